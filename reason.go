@@ -13,7 +13,7 @@ const (
 	ConnectTimeout   Reason = "connect_timeout"    // 504: no connection within connect_timeout
 	BackendDisabled  Reason = "backend_disabled"   // 502: an operator disabled the backend during the request, or its drain time ended
 	BackendDown      Reason = "backend_down"       // 502: the backend failed its check during the request, and check.down is set to close
-	BackendStandby   Reason = "backend_standby"    // 502: a pool with balance: first switched to another backend during the request
+	BackendStandby   Reason = "backend_standby"    // 502: a `balance: first` pool switched backends during the request
 	UpstreamTLS      Reason = "upstream_tls"       // 502: the handshake with the backend failed
 	UpstreamReset    Reason = "upstream_reset"     // 502: the backend closed the connection before the end of the response
 	UpstreamTimeout  Reason = "upstream_timeout"   // 504: no response headers in time, or a pause in the response body
@@ -31,7 +31,8 @@ const (
 	VersionRejected  Reason = "version_rejected"   // 505: the HTTP version is not supported
 	NotImplemented   Reason = "not_implemented"    // 501: an unknown transfer coding
 	ExpectRejected   Reason = "expect_rejected"    // 417: an unknown expectation
-	// 421: the listener passes this host through without decrypting it, or no longer has the address.
+	// 421: the listener is set to pass this host's TLS through undecrypted, or it no longer listens on the address that
+	// the client connected to.
 	Misdirected     Reason = "misdirected"
 	RateLimited     Reason = "rate_limited"     // 429: a rate limit is exceeded
 	AccessDenied    Reason = "access_denied"    // 403: the client's address is not allowed

@@ -1,6 +1,6 @@
 package bpf
 
-// NodeCapturing is a flag of a Node: a capture is running.
+// NodeCapturing is the Node flag that is set while a packet capture is running.
 const NodeCapturing = 0x40
 
 // Sizes of samples, in bytes.
@@ -29,5 +29,5 @@ type Filter struct {
 	_            uint32
 	Until        uint64 // monotonic ns
 	Left         uint64 // packets still to be captured
-	Lost         uint64 // captured while the ring buffer was full
+	Lost         uint64 // packets that were not captured because the ring buffer was full
 }

@@ -9,15 +9,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// natCompiled is the object code of nat.c. The bindings that bpf2go generates for it are not kept, because NATObjects
-// serves that purpose.
+// natCompiled is the object code of nat.c. The Go bindings that bpf2go generates are discarded; use NATObjects instead.
 //
 //go:embed nat_bpfel.o
 var natCompiled []byte
 
 // Flags for NAT services.
 const (
-	// ServedNAT is a flag for Served. It means that the rows select the node that gets this service's packets.
+	// ServedNAT is the Served flag for a NAT service. The forwarding table decides which node handles each of the
+	// service's packets.
 	ServedNAT = 0x40
 	VIPNAT    = 0x80 // a VIP flag: one of its ports has ServedNAT
 )
@@ -28,12 +28,12 @@ type NATTuple struct {
 	Src, Dst     Address
 	Sport, Dport [2]byte // network order
 	Protocol     uint8
-	Reply        bool   // backend to node; otherwise client to VIP
+	Reply        bool   // true for the direction from backend to node, false for client to VIP
 	Query        uint16 // ID of a DNS query in network order, or 0
 }
 
-// NATEntry is a value in the flow table. An entry for the reply direction uses only Other and Expires. A DNS query is
-// the exception: it has no other entry than the reply entry, so that entry holds the state.
+// NATEntry is a value in the flow table. A flow normally has one entry per direction, and the entry for replies uses
+// only Other and Expires. A DNS query has just the entry for replies, which then holds all the state.
 type NATEntry struct {
 	Other         NATTuple // key of the other direction
 	Expires       uint64   // monotonic ns

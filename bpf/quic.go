@@ -8,22 +8,22 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// reuseportCompiled is the object code of reuseport.c. The bindings that bpf2go generates for it are not kept, because
-// ReuseportObjects serves that purpose.
+// reuseportCompiled is the object code of reuseport.c. The Go bindings that bpf2go generates are discarded; use
+// ReuseportObjects instead.
 //
 //go:embed reuseport_bpfel.o
 var reuseportCompiled []byte
 
-// Limits of the maps of one UDP address.
+// Size limits for the BPF maps. Each UDP listening address has its own maps.
 const (
 	QUICSockets = 4096
 	QUICLive    = 256
 )
 
-// QUICBind holds the settings for the program of one UDP address.
+// QUICBind configures the reuseport program, which selects the socket for each QUIC packet, on one UDP address.
 type QUICBind struct {
 	Key    [8]QUICKey // indexed by the key number in a connection ID
-	Live   uint64     // entries of Socket in use
+	Live   uint64     // how many elements of the Socket array are in use
 	Socket [QUICLive]uint16
 }
 
@@ -33,7 +33,7 @@ type QUICKey struct {
 	Node uint64 // this node's number in those IDs
 }
 
-// ServedQUIC is a flag of Served: connection IDs select the node.
+// ServedQUIC is the Served flag for a port whose packets are steered to nodes by their QUIC connection ID.
 const ServedQUIC = 0x80
 
 // QUICSettings holds the settings shared by all ports that have the ServedQUIC flag.

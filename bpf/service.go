@@ -17,7 +17,7 @@ const (
 // Flags of a Service.
 const (
 	ServiceByClient = 1 << iota // all flows of a client go to one backend
-	ServiceTracks               // a backend is silent, so every connection is recorded in the flow table
+	ServiceTracks               // record every connection in the flow table, because a backend answers no queries
 	ServiceShared               // l2 service with a backend on this node, so other nodes send frames here
 )
 
@@ -28,7 +28,8 @@ type Service struct {
 	Timeout uint16 // idle timeout of a UDP session or client, in FlowTicks; 0 means none
 }
 
-// Host is the host of a backend. Service 0 stands for all services whose backends reply directly.
+// Host identifies a machine that runs a backend for the given service. If Service is 0, the entry applies to all
+// services whose backends reply directly to clients.
 type Host struct {
 	Address Address
 	Service uint32
@@ -57,7 +58,7 @@ type Limits struct {
 	IPv6Mask      Address // IPv6 addresses that agree in these bits are one source
 }
 
-// NodeGuarded is a flag of a Node: check the source of packets.
+// NodeGuarded is the Node flag that makes the programs check each packet's source address.
 const NodeGuarded = 0x80
 
 // Sources is the maximum number of prefixes.
@@ -65,15 +66,15 @@ const Sources = 262144
 
 // Flags of a Backend.
 const (
-	BackendBounce   = 1 << iota // as PeerBounce
-	BackendByKernel             // as PeerByKernel
+	BackendBounce   = 1 << iota // XDP_TX works on the interface to the backend
+	BackendByKernel             // the interface to the backend accepts no frames from XDP
 	BackendHere                 // on this node
-	BackendKeeps                // keeps its flows
+	BackendKeeps                // still receives the packets of its existing flows
 	BackendTakes                // gets new flows
 	BackendSilent               // answers no queries: it lacks the agent, or is unreachable
 )
 
-// BackendTagged is a flag of a Backend, as PeerTagged.
+// BackendTagged is a Backend flag. It means that the interface to the backend is a VLAN.
 const BackendTagged = 0x80
 
 // Backend is a backend of a service and the path to it.
@@ -93,7 +94,7 @@ type Backend struct {
 type Flow struct {
 	Src, Dst Address
 	Hash     uint64
-	Place    uint64 // the hash that selects its ring position
+	Place    uint64 // the hash that selects the flow's position in the Maglev ring
 	_        uint64
 	Service  uint32
 	_        [20]byte

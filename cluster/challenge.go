@@ -5,17 +5,18 @@ import (
 	"time"
 )
 
-// Suppose that a host is reinstalled before its peers notice that it was down. The new installation answers their
-// probes, so the old identity would seem alive for ever and block the new one. To prevent this, a peer that sees a new
-// key for a live name at the same address sends challenges to that address. If the owner of the pinned key is still
-// there, it replies with fresh metadata, which no other node can sign.
+// Suppose that a host is reinstalled, and gets a new signing key, before its peers notice that it was down. The new
+// installation answers their probes, so the old installation would seem alive for ever and never release the node name.
+//
+// To prevent this, a peer sends challenges when a live node's name and address appear with a new key. If the old
+// installation is still there, it replies with fresh metadata, signed with the old key.
 
-// maxChallenges is the number of unanswered challenges after which a name is free. A challenge is sent with each
-// periodic digest.
+// maxChallenges is how many challenges must go unanswered before a new key may take over a node name. runCompare sends
+// one challenge in each round.
 const maxChallenges = 10
 
-// contest records that a node at the given address claims name with a key that differs from the pinned key. The result
-// is how long the name has been unused. The caller holds mu.
+// contest records that the node at the given address claims a name that is already tied to another key. It returns how
+// long the name has been unused. The caller holds mu.
 func (c *Cluster) contest(name string, at netip.AddrPort) (free time.Duration) {
 	p, known := c.view.peers[name]
 	if !known || !p.alive() || p.gossip != at {

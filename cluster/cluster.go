@@ -47,8 +47,8 @@ type Options struct {
 	// Keys are the cluster keys. The first one encrypts, and all of them decrypt. The list may be empty only if Bind is
 	// a loopback address.
 	Keys []Key
-	// StateFile preserves the epochs and the peers across a restart of this process. The file belongs in run_dir, which
-	// lasts as long as the fast path does. If StateFile is "", a restarted node learns the epochs and the peers from
+	// StateFile preserves the epochs and the peers across a restart of this process. Put the file in run_dir, which has
+	// the same lifetime as the BPF fast path. If StateFile is "", a restarted node learns the epochs and the peers from
 	// other nodes.
 	StateFile string
 	// IdentityFile stores the key with which this node signs its records, and the public keys of the other nodes. The
@@ -81,7 +81,7 @@ type Counters struct {
 	Forgotten   uint64 // epochs removed because no connection needs them, or to keep at most 32
 	Dials       uint64 // connection attempts to seeds
 	DialsFailed uint64
-	Dropped     uint64 // messages and events that found a full queue
+	Dropped     uint64 // messages and events dropped because a queue was full
 }
 
 // Cluster is this node's membership in a cluster. Create it with Open.
@@ -97,7 +97,7 @@ type Cluster struct {
 	// A signal on one of these channels makes runSave write the state file or the identity file.
 	stateUnsaved, identityUnsaved chan struct{}
 
-	changeDue atomic.Bool // a timer is already set to signal changed
+	changeDue atomic.Bool // a timer is already set to signal the `changed` channel
 
 	opened  time.Time
 	reclaim time.Duration // how long a node must be gone before another may take its name
@@ -207,7 +207,7 @@ func (c *Cluster) Run(ctx context.Context) error {
 	running.Go(func() { c.seeds.run(ctx) })
 	running.Wait()
 	c.saveState()
-	c.saveIdentity() // a member may just have left
+	c.saveIdentity() // save once more, in case a member has just left
 	return nil
 }
 
@@ -247,8 +247,8 @@ func (c *Cluster) runEvents(ctx context.Context) {
 	}
 }
 
-// update changes the view and creates the epochs that the rules then require, so that no
-// reader sees a list that is about to be replaced.
+// update applies change to the view, and creates any epochs that this makes necessary. Both happen under one lock, so
+// readers never see the changed view with outdated epochs.
 func (c *Cluster) update(change func(*view)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -360,7 +360,8 @@ func (c *Cluster) epochsFor(q epochRequest) (epochs []steering.Epoch, from peer,
 	return lacking(c.view.epochs, q.Have), from, known
 }
 
-// setSynced records that this node has received the cluster's epochs, or has given up because no peer responds.
+// setSynced records that this node has received the cluster's epochs, or has stopped waiting for them because no peer
+// responds.
 func (c *Cluster) setSynced() {
 	c.update(func(v *view) {
 		if !v.synced {
@@ -380,7 +381,8 @@ func (c *Cluster) SetWeight(weight int) {
 	c.update(func(v *view) { v.self.Weight, v.self.Trial = min(max(weight, 0), maxWeight), 0 })
 }
 
-// SetTrial sets steering.Member.Trial for this node, until the next call of SetWeight.
+// SetTrial gives this node a few new flows while it is out of service (see steering.Member.Trial). The next call of
+// SetWeight ends the trial.
 func (c *Cluster) SetTrial(trial int) {
 	c.update(func(v *view) { v.self.Trial = min(max(trial, 0), maxWeight) })
 }

@@ -41,13 +41,13 @@ type identity struct {
 // pin ties a member's name to its public key.
 type pin struct {
 	Key []byte `json:"key"`
-	// Seq is the highest number received in signed metadata. Lower ones are replays.
+	// Seq is the highest sequence number seen in the peer's signed metadata. Metadata with a lower number is a replay.
 	Seq uint64 `json:"-"`
-	// Member is true unless the peer has left the cluster. Missed is when this node first restarted after it last heard
-	// from the peer. Roster uses both fields.
+	// Member is true unless the peer has left the cluster. Missed is the time of this node's first restart since it
+	// last heard from the peer. Roster uses both fields to list peers that have not reappeared.
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
-	Life   uint64    `json:"life,omitempty"` // the pinned node's number of starts when it was last heard from
+	Life   uint64    `json:"life,omitempty"` // how many times the peer had started when it was last heard from
 	// Gossip is where this node dials the member after a reboot, even if Options.Join does not name it.
 	Gossip netip.AddrPort `json:"gossip,omitzero"`
 
@@ -58,11 +58,11 @@ type pin struct {
 // savedIdentity is the content of the identity file.
 type savedIdentity struct {
 	Seed []byte         `json:"seed"`
-	Life uint64         `json:"life"` // number of starts, so that a record is newer than those of all earlier starts
+	Life uint64         `json:"life"` // counts starts, so that sequence numbers keep rising across restarts
 	Pins map[string]pin `json:"pins"`
 }
 
-const lifeBits = 24 // 40 bits remain for the starts
+const lifeBits = 24 // the other 40 bits of a sequence number count the node's starts
 
 // newIdentity reads the identity file and increments the number of starts. If the file is unusable, the error says why,
 // and the returned identity has a new key.
@@ -199,11 +199,11 @@ func signed(context string, body []byte) []byte {
 	return slices.Concat([]byte(context), []byte{0}, body)
 }
 
-// errForged reports a record that another member signed.
+// errForged reports a record that was not signed by the member whose name it carries.
 var errForged = errors.New("it is not signed by the key of that name")
 
-// pinKey decides whether key may sign for name, and if so pins the key. The argument free is how long the name has been
-// unused. The result first is true if the key was not pinned before. The caller holds the cluster's mu.
+// pinKey ties a public key to a node name, or returns an error if the key may not use that name. `free` is how long the
+// name has been unused. `first` is true if the key was not pinned before. The caller holds the cluster's mu.
 func (c *Cluster) pinKey(name string, key []byte, free time.Duration) (first bool, err error) {
 	id := c.identity
 	known, pinned := id.pins[name]
@@ -217,7 +217,7 @@ func (c *Cluster) pinKey(name string, key []byte, free time.Duration) (first boo
 	}
 	id.pins[name] = pin{Key: bytes.Clone(key)}
 	c.pinsChanged = true
-	delete(c.records, name) // records of the previous holder
+	delete(c.records, name) // drop the records that the name's previous owner published
 	return true, nil
 }
 

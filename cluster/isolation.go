@@ -8,7 +8,7 @@ import "github.com/cirque-lb/lb/internal/steering"
 //
 // From the isolated node's point of view, it is the peers that are isolated. To keep the two sides from removing each
 // other, only a majority may remove isolated nodes. The removed nodes learn of their removal from heartbeats, and then
-// withdraw. If there is no majority, all nodes keep their rows.
+// stop attracting traffic. If there is no majority, all nodes stay in the forwarding table.
 
 // isolatedAfter is the number of rounds, 10 s in all, after which a peer counts as isolated.
 const isolatedAfter = 100
@@ -34,12 +34,11 @@ func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 	return 2*count > all
 }
 
-// updateExcluded marks this node as excluded if two conditions hold:
-//   - The node cannot gossip with a majority of the nodes.
-//   - The heartbeats of that majority all carry the same view, and this node has a different view.
+// updateExcluded sets v.excluded if a majority of the nodes has moved on without this node. That is the case if this
+// node cannot gossip with them, and their heartbeats all carry the same epoch digest, which differs from this node's.
 //
-// The mark then stays for as long as the isolation lasts, without another check of the views. After every change, the
-// views within the majority differ for a moment, so a repeated check would keep clearing the mark.
+// The flag stays set until the isolation ends, and the digests are not compared again. The majority's digests disagree
+// for a moment after every change, so comparing them again would keep clearing the flag.
 func (v *view) updateExcluded() {
 	if !v.isMajority(peer.isIsolated, false) {
 		v.excluded = false

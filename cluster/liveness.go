@@ -21,15 +21,15 @@ const (
 	// deadAfter is the number of rounds without an objection after which a doubted peer is dead. Rounds are counted
 	// instead of time, so that a node does not declare its peers dead after it has been paused itself.
 	deadAfter = 8
-	// stalledAfter replaces deadAfter where the evidence is weaker (see lost). These rounds take just under 3 s, which
-	// is how long the peer's own supervisor would wait for stalled event loops.
+	// stalledAfter replaces deadAfter where the evidence is weaker (see evidence.lost). These rounds take just under 3
+	// s, which is how long the peer's own supervisor would wait for stalled event loops.
 	stalledAfter = 25
 	witnesses    = 3 // how many other peers are asked in each round
 	maxDoubted   = 8 // how many names a message may carry, so that it fits into a datagram
 )
 
-// evidence is what this node knows about whether a peer is alive. If neither watched nor probed is set, memberlist
-// decides alone.
+// evidence is what this node knows about whether a peer is alive. If the fields `watched` and `probed` are both false,
+// there are no heartbeats to go by, and memberlist decides alone.
 type evidence struct {
 	reported  api.PeerState      // the peer's state according to memberlist
 	watched   bool               // the peer has answered a heartbeat at some time
@@ -39,7 +39,7 @@ type evidence struct {
 	// excused is set if the peer's supervisor has been heard from since the heartbeats failed. This node then need not
 	// remove the peer, because a running supervisor can withdraw its own node.
 	excused    bool
-	unattended bool // the peer was unresponsive at its last good heartbeat
+	unattended bool // the peer was not answering gossip at the time of its last good heartbeat
 	doubts     int  // rounds since the last good heartbeat or objection
 	isolated   int  // consecutive rounds in which the peer's supervisor ran but answered no gossip
 }
@@ -79,8 +79,8 @@ func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 	} else if !e.isIsolated() {
 		e.isolated = 0
 	}
-	// The peer's kernel has just stopped replying. Forget any earlier excuse, because a host that was only stalled at
-	// that time may have crashed now.
+	// The peer's kernel has just stopped replying, so it no longer matters that its supervisor was heard from earlier.
+	// A host that was only stalled then may have crashed now.
 	if p.Silent && !e.heartbeat.Silent {
 		e.excused = false
 	}
@@ -93,9 +93,9 @@ func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 	return e
 }
 
-// afterObjection resets the count of doubts. If the objection came from the peer itself, this node stops doubting the
-// peer. It may doubt the peer again only after one of two things has happened: the peer has answered heartbeats again,
-// or memberlist has declared the peer dead.
+// afterObjection resets the count of doubts, because a node has replied that the peer is alive. If the peer itself
+// replied, the count stays at zero until the peer's heartbeats recover and fail again, or until memberlist declares the
+// peer dead.
 func (e evidence) afterObjection(byPeer bool) evidence {
 	e.doubts = 0
 	if byPeer {
@@ -114,9 +114,9 @@ func (e evidence) afterReport(state api.PeerState) evidence {
 	return e
 }
 
-// doubted reports whether to ask other nodes in this round whether the peer is alive. For some seconds this also
-// applies to a peer that seems isolated, because a saturated link may be all that keeps memberlist from reaching the
-// peer. The questions stop when memberlist agrees that the peer is dead.
+// doubted reports whether to ask other nodes in this round whether the peer is alive. This node asks when the peer's
+// heartbeats fail. It also asks in the last seconds before the peer would count as isolated, because gossip may only be
+// failing on a saturated link. It stops asking when memberlist agrees that the peer is dead.
 func (e evidence) doubted() bool {
 	return (e.doubts > 0 || e.isolated > isolatedAfter/2 && !e.isIsolated()) && (e.reported == api.PeerAlive || e.verdict().Serves())
 }
@@ -144,7 +144,7 @@ func (c *Cluster) runLiveness(ctx context.Context) {
 	}
 }
 
-// judge applies one round of heartbeats, and returns the doubts to send.
+// judge updates the peers' states from one round of heartbeats, and returns the doubt messages to send.
 func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Heartbeat) []outboundMessage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -160,8 +160,8 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Heartbeat) []outbound
 	for _, p := range c.view.peers {
 		pulse, probed := heartbeats[p.Address.Unmap()]
 		if !probed && time.Since(c.opened) < appearWithin {
-			// This supervisor has only just started, and sends no heartbeats until it has written its rows. It is too
-			// early to judge the peer.
+			// It is too early to judge the peer. This supervisor has only just started, and sends no heartbeats until
+			// it has written the forwarding table.
 			continue
 		}
 		if p.reported != api.PeerAlive && taken[p.Address] {

@@ -51,13 +51,13 @@ type gossiper struct {
 	address netip.AddrPort
 	opened  time.Time
 
-	started    chan struct{} // closed when list is set
+	started    chan struct{} // closed once memberlist is running and g.list is set
 	dirty      chan struct{} // signals that this node's metadata has changed
 	metadataMu sync.Mutex
 	send       chan outboundMessage
-	nodes      atomic.Int32 // live nodes, for the number of retransmissions
+	nodes      atomic.Int32 // number of live nodes; determines how often a broadcast is retransmitted
 
-	sendTimeout  time.Duration // bound for sending changed metadata
+	sendTimeout  time.Duration // how long to wait for changed metadata to be sent
 	compareEvery time.Duration
 }
 
@@ -181,7 +181,7 @@ func (g *gossiper) leave(ctx context.Context) error {
 	case err := <-left:
 		return err
 	case <-ctx.Done():
-		return ctx.Err() // the call in progress ends at its own timeout
+		return ctx.Err() // sayGoodBye continues in the background until its own timeout
 	}
 }
 

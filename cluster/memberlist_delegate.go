@@ -37,7 +37,8 @@ func (c *Cluster) metadataContext(name string, at netip.AddrPort) string {
 // lets every node forward, and therefore forge, other nodes' metadata.
 func (g *gossiper) NotifyAlive(n *memberlist.Node) error {
 	err := g.cluster.verifyMetadata(n.Name, addrPort(n), n.Meta)
-	if err != nil && !errors.Is(err, errReplayed) { // memberlist also forwards old metadata
+	// A replay does not count as a fault, because memberlist also forwards old metadata.
+	if err != nil && !errors.Is(err, errReplayed) {
 		g.countError(fmt.Errorf("%s at %s: %w", n.Name, addrPort(n), err))
 	}
 	return err
@@ -125,7 +126,7 @@ func (g *gossiper) LocalState(join bool) []byte {
 	return encode(kindList, l)
 }
 
-// MergeRemoteState receives the list of a peer from a push/pull.
+// MergeRemoteState handles the state that a peer sends in a push/pull (see LocalState).
 func (g *gossiper) MergeRemoteState(message []byte, _ bool) {
 	g.NotifyMsg(message)
 }

@@ -56,7 +56,7 @@ func (g *gossiper) countError(err error) {
 	n := &g.cluster.count
 	switch {
 	case errors.Is(err, errReplayed):
-		n.replayed.Add(1) // gossip repeats messages
+		n.replayed.Add(1) // raise no event, because it is normal for gossip to repeat messages
 	case errors.Is(err, errForged):
 		g.cluster.eventSometimes(n.forged.Add(1), "gossip.rejected", "forged", err.Error())
 	case errors.Is(err, errVersion):
@@ -225,8 +225,8 @@ func (g *gossiper) receiveGoodBye(body []byte) error {
 	return nil
 }
 
-// leaves reports whether a missing node had announced its departure. A node that has sent
-// newer metadata since then is back.
+// leaves reports whether a node has announced that it is leaving the cluster. The announcement no longer counts if
+// newer metadata shows that the node has come back.
 func (c *Cluster) leaves(name string, a signedMetadata) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

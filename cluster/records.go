@@ -25,11 +25,11 @@ import (
 // UDP gossip carries small records, and only announces larger ones. Every second, a node also compares digests with a
 // random peer, so that a node that was unreachable catches up.
 const (
-	maxRecordSize = gossip.MaxRecordSize // bytes of a record
+	maxRecordSize = gossip.MaxRecordSize // size limit for one record, in bytes
 	maxRecords    = gossip.MaxRecords    // per member
 	smallRecord   = 700                  // largest signed record that UDP gossip carries, in bytes
-	maxRequested  = 1024                 // records in a request and in its reply
-	replySize     = 1 << 20              // bytes of a reply
+	maxRequested  = 1024                 // most records in one request or reply
+	replySize     = 1 << 20              // size limit for a reply, in bytes
 	buckets       = 64                   // hash buckets in a digest
 )
 
@@ -48,7 +48,7 @@ type record struct {
 
 	hash     uint64    // hash of Member, Name and Seq
 	bucket   int       // digest bucket, derived from Name
-	raw      []byte    // signed, as the member sent it
+	raw      []byte    // the record with its signature, as the member sent it
 	received time.Time // when the record arrived, on the monotonic clock
 }
 
@@ -60,7 +60,7 @@ type recordID struct {
 	Holder string `json:"h,omitempty"`
 }
 
-// recordRequest requests records for the member From.
+// recordRequest asks a peer for records. The From field names the member that is asking.
 type recordRequest struct {
 	From string     `json:"f"`
 	Want []recordID `json:"w"`
@@ -183,7 +183,8 @@ func (c *Cluster) aliveLocked(name string) bool {
 	return name == c.view.self.Name || c.view.peers[name].alive()
 }
 
-// context returns the signature context for a use. It is valid in one cluster only.
+// context returns the signature context for one purpose. It includes the cluster's name, so that a signature is not
+// valid in any other cluster.
 func (c *Cluster) context(use string) string { return "cirque " + use + " of " + c.options.Name }
 
 func (c *Cluster) keep(s record) {
@@ -233,7 +234,9 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	old, exists := c.records[s.Member][s.Name]
 	switch {
 	case !pinned:
-		return nil // the key is unknown; the peer offers the record again after this node has met the member
+		return nil
+		// Ignore the record, because the member's key is not known yet. The peer will offer it again after this
+		// node has met the member.
 	case s.Seq <= old.Seq:
 		return errReplayed
 	case !sealedBy(key, c.context("record"), s.raw):
@@ -251,13 +254,13 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	return nil
 }
 
-// republishAll signs all of this node's records again with higher sequence numbers. It is called when a peer holds a
-// record from this node whose sequence number is higher than any that this node remembers issuing.
+// republishAll signs all of this node's records again, with sequence numbers above theirs.Seq. It is called when this
+// node has lost track of its sequence number: a peer holds one of its records with a higher number than it remembers.
 func (c *Cluster) republishAll(theirs record) {
 	c.identity.raiseAbove(theirs.Seq)
 	c.pinsChanged = true
 	signal(c.wake)
-	signal(c.gossip.dirty) // peers learn the new incarnation from the metadata
+	signal(c.gossip.dirty) // resend the metadata, so that peers learn the new sequence number
 	self := c.view.self.Name
 	if _, ours := c.records[self][theirs.Name]; !ours {
 		c.keep(record{Member: self, Name: theirs.Name}) // an empty record replaces the peer's copy
@@ -269,7 +272,7 @@ func (c *Cluster) republishAll(theirs record) {
 
 func everyBucket(int) bool { return true }
 
-// recordIDs lists the records of some buckets.
+// recordIDs returns the IDs of all records in the digest buckets that the function `wanted` selects.
 func (c *Cluster) recordIDs(wanted func(bucket int) bool) []recordID {
 	var all []recordID
 	for member, parts := range c.records {
@@ -299,9 +302,9 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 		case !pinned && n.Member != c.view.self.Name, n.Seq <= c.records[n.Member][n.Name].Seq:
 			continue
 		case n.Seq <= last.seq && now.Sub(last.at) < askAgain:
-			continue // the reply is on its way
+			continue // requested recently, so the reply should be on its way
 		case len(w.Want) == maxRequested:
-			continue // the next push/pull lists them again
+			continue // the request is full; the next push/pull offers the remaining records again
 		}
 		c.requests[key] = lastRequest{n.Seq, now}
 		w.Want = append(w.Want, recordID{Member: n.Member, Name: n.Name, Seq: n.Seq})

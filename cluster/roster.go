@@ -36,8 +36,8 @@ func (c *Cluster) Roster() []api.Peer {
 
 func byName(a, b api.Peer) int { return strings.Compare(a.Name, b.Name) }
 
-// enrol saves a peer's membership for the next process. A peer's death does not change the saved state, so handling a
-// death never waits for the disk. The caller holds mu.
+// enrol records in the identity file whether a peer is a member, so that this node still knows after a restart. A
+// peer's death does not change the saved state, so handling a death never waits for the disk. The caller holds mu.
 func (c *Cluster) enrol(met peer) {
 	p, pinned := c.identity.pins[met.Name]
 	member, life := met.state != api.PeerLeft, p.Seq>>lifeBits
@@ -47,8 +47,8 @@ func (c *Cluster) enrol(met peer) {
 	}
 }
 
-// departure reports that a particular process of a member has left the cluster. The report does not apply to that
-// member's later processes, or to a member with a different key.
+// departure records that a member has left the cluster. It no longer applies once that member has restarted, or if
+// another key has taken over the name.
 type departure struct {
 	Member string `json:"m"`
 	Key    []byte `json:"k"`

@@ -31,7 +31,7 @@ type saved struct {
 // are small and rarely change.
 var savedTopics = []string{gossip.VIPs.Name, gossip.Neighbours.Name, gossip.PeerAddress.Name}
 
-// savedPeer is a peer that serves.
+// savedPeer is a peer's entry in the state file. Only peers that are serving traffic are saved.
 type savedPeer struct {
 	Member  steering.Member `json:"member"`
 	Gossip  netip.AddrPort  `json:"gossip"`
@@ -154,7 +154,7 @@ func (c *Cluster) saveState() {
 	}
 }
 
-// savePause lets the changes of many peers share one write.
+// savePause is the pause after each write, so that changes in quick succession are saved together.
 const savePause = 20 * time.Millisecond
 
 // runSave calls save after each signal on unsaved, until ctx ends. Each file has its own goroutine, so that a hanging

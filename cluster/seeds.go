@@ -29,7 +29,7 @@ type seeds struct {
 	join    []string
 	base    time.Duration
 
-	// Only run uses these.
+	// Only the run method uses the fields below.
 	targets map[string]*target
 	spread  time.Duration // in a large cluster, nodes spread their dials of a target over this period
 
@@ -87,8 +87,8 @@ func (s *seeds) dialDue(ctx context.Context, first bool) {
 	dials.Wait()
 }
 
-// missing returns the targets that are not part of the cluster. For targets that are part of it, missing resets the
-// back-off.
+// missing returns the addresses of the targets that are not in the cluster. It also resets the back-off of all other
+// targets.
 func (s *seeds) missing(first bool) (addresses []string) {
 	alive, dead := s.cluster.reach()
 	s.spread = 0

@@ -46,7 +46,7 @@ func (g *gossiper) welcomeBack(p peer, current steering.Epoch) {
 	}
 }
 
-// announce announces that this node has e.
+// announce tells all peers that they can fetch epoch e from this node.
 func (g *gossiper) announce(e steering.Epoch) {
 	g.queue.QueueBroadcast(uniqueBroadcast(encode(kindAnnounce, announce(e, g.name))))
 	g.queue.Prune(broadcastQueue)
@@ -128,7 +128,8 @@ func (g *gossiper) runMetadata(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-g.dirty:
-			if err := g.sendMetadata(); err != nil { // the next push/pull carries the metadata anyway
+			// A failure needs no retry, because the next push/pull carries the metadata anyway.
+			if err := g.sendMetadata(); err != nil {
 				g.cluster.options.Log.Debug("metadata not yet gossiped", "error", err)
 			}
 		}
@@ -168,7 +169,8 @@ func (g *gossiper) sendDatagram(l outboundMessage) {
 	select {
 	case <-g.started:
 	default:
-		return // memberlist is still starting; the peer will repeat the message that this one answers
+		return
+		// Drop this reply, because memberlist is still starting. The peer will ask again.
 	}
 	if err := g.list.SendToAddress(memberlist.Address{Name: l.to, Addr: l.at.String()}, l.body); err != nil {
 		g.cluster.options.Log.Debug("datagram not sent", "to", l.to, "error", err)

@@ -11,7 +11,8 @@ import (
 // In a small cluster, every change is sent to everyone immediately. If a large cluster did the same, each event would
 // make every node do work for every other node. This file holds the rules that keep large clusters cheap.
 const (
-	// smallCluster is the number of nodes up to which UDP gossip carries lazy records and changes of the view.
+	// smallCluster is the most nodes that a cluster can have and still count as small. Only small clusters use UDP
+	// gossip to spread lazy records (see Publish) and changes of a node's epoch digest.
 	smallCluster = 16
 	// maxRelayed limits relaying in a large cluster. If a reply to a record request has at most this many records, the
 	// node gossips them further. A larger reply only repairs this node's own state.
@@ -30,9 +31,9 @@ const (
 // isLarge reports whether gossip has more than smallCluster live nodes.
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
-// mayRefute reports whether a member that was declared dead keeps its rows for refuteWithin, so that it can prove that
-// it is alive. The member gets this time if only memberlist, without evidence from heartbeats, has declared it dead. In
-// a large cluster, some node often pauses long enough to look dead. Each such mistake would cost two epochs: one to
+// mayRefute reports whether to wait for refuteWithin before removing a dead member, so that it can prove that it is
+// alive. The member gets this time if only memberlist, without evidence from heartbeats, has declared it dead. In a
+// large cluster, some node often pauses long enough to look dead. Each such mistake would cost two epochs: one to
 // remove the node, and one to add it back.
 func (v *view) mayRefute(p peer) bool {
 	return p.state == api.PeerDead && !p.watched && !p.probed && len(v.current().Members) > promptMembers

@@ -33,7 +33,7 @@ const (
 // view is what this node knows about the cluster, together with the rules for creating epochs and merging other nodes'
 // epochs. A view uses neither a clock nor the network, so the same calls always produce the same view.
 //
-// Invariant: epochs is sorted strictly newest first, and has at most `retained` entries.
+// Invariant: the epochs are sorted strictly newest first, and there are at most maxEpochs of them.
 type view struct {
 	self     steering.Member // this node, with the weight that it wants in the next epoch
 	ready    bool            // this node can serve traffic
@@ -49,11 +49,11 @@ type view struct {
 	epochs []steering.Epoch
 	peers  map[string]peer      // all other nodes that gossip has reported
 	absent map[string]time.Time // when to remove each member of the current epoch that is not alive
-	noted  steering.Epoch       // the epoch that absent refers to
+	noted  steering.Epoch       // the epoch for which the `absent` map was computed
 
 	unlisted time.Time // when this node became ready without being a member; otherwise zero
 
-	created   int // epochs created since the rate limit was last full
+	created   int // how much of the rate limit's burst is used up (see view.budget)
 	filled    time.Time
 	forgotten uint64
 	unwanted  map[uint64]bool // digests of epochs that are no longer in use
@@ -68,8 +68,8 @@ type peer struct {
 	gossip netip.AddrPort
 	since  time.Time
 
-	evidence      // the observations that state is derived from
-	recalled bool // only the previous process of this node has met the peer
+	evidence      // the observations from which the state field is derived
+	recalled bool // restored from the state file, and not met since this node restarted
 }
 
 func (p peer) alive() bool { return p.state == api.PeerAlive }
@@ -128,7 +128,7 @@ func (v *view) merge(epochs []steering.Epoch) (learnt []steering.Epoch) {
 }
 
 // leastNeeded returns the index of the epoch to discard. It prefers the oldest epoch that has the same members as a
-// newer one, because such an epoch adds no owner to any row. Otherwise it chooses the oldest epoch.
+// newer one, because the newer one maps flows to the same nodes. Otherwise it chooses the oldest epoch.
 func leastNeeded(epochs []steering.Epoch) int {
 	for i, e := range slices.Backward(epochs) {
 		if slices.ContainsFunc(epochs[:i], e.SameMembers) {
@@ -161,9 +161,9 @@ func (v *view) adopt(seed [16]byte, agreed bool, epochs []steering.Epoch) (chang
 	return changed
 }
 
-// create creates the epoch that the rules require from this node now, if any. The result again is the time for the next
-// call, or zero if the caller should wait for a change. The last member of a cluster is never removed, because an empty
-// epoch would serve no traffic.
+// create creates a new epoch if this node needs to change the member list now. `again` is when to call create next, or
+// zero if the caller should wait for a change. The last member of a cluster is never removed, because an empty epoch
+// would serve no traffic.
 func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time.Time) {
 	v.noteAbsent(now)
 	members, again := v.wanted(now)
@@ -179,7 +179,7 @@ func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time
 	return e, true, now
 }
 
-// wanted applies the rules to the current epoch. It returns nil if no new epoch is necessary.
+// wanted returns the members that the next epoch should have, or nil if this node should not create an epoch now.
 func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time) {
 	current := v.current()
 	i, listed := find(current.Members, v.self.Name)
@@ -200,7 +200,7 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 		}
 		return v.joined(current.Members), again
 	case !listed:
-		return nil, again // only the node itself adds its entry, once it is ready
+		return nil, again // this node is not a member, and cannot join until it is ready
 	}
 	members = slices.Clone(current.Members)
 	switch me := members[i]; {
@@ -244,7 +244,8 @@ func (v *view) joined(members []steering.Member) []steering.Member {
 	return slices.SortedFunc(maps.Values(set), func(a, b steering.Member) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// withoutDead removes absent members, after a delay that depends on the rank of this node.
+// withoutDead removes the members that are dead or have not appeared. Each node waits for a different time, based on
+// its position among the live members, so that the nodes do not all act at once.
 func (v *view) withoutDead(members []steering.Member, now time.Time) (rest []steering.Member, again time.Time) {
 	if len(v.absent) == 0 {
 		return members, again
@@ -297,9 +298,10 @@ func (v *view) forgetOldest() {
 	delete(v.peers, oldest)
 }
 
-// noteAbsent updates absent after a change of the current epoch or of the peers. When a member dies, its removal is due
-// at once, unless mayRefute applies. A new epoch may also list a member that this node considers dead or has never
-// seen. That member gets time to appear (appearWithin), because the epoch's creator may have newer information.
+// noteAbsent updates the removal deadlines in v.absent after the current epoch or the peers have changed. When a member
+// dies, its removal is due at once, unless mayRefute applies. A new epoch may also list a member that this node
+// considers dead or has never seen. That member gets time to appear (appearWithin), because the epoch's creator may
+// have newer information.
 func (v *view) noteAbsent(now time.Time) {
 	if !v.synced {
 		return // no peer has been contacted yet
@@ -325,8 +327,8 @@ func (v *view) noteAbsent(now time.Time) {
 	v.absent, v.noted = absent, current
 }
 
-// budget takes one epoch from the rate limit, or returns how long to wait. The limit matters when two nodes disagree
-// permanently, for example over a link that works in only one direction.
+// budget rate-limits new epochs with a token bucket. It takes a token and returns 0, or returns how long to wait for
+// one. The limit matters when two nodes disagree permanently, for example over a link that works in only one direction.
 func (v *view) budget(now time.Time) (wait time.Duration) {
 	if n := int(now.Sub(v.filled) / refill); n >= v.created {
 		v.created, v.filled = 0, now
@@ -341,7 +343,7 @@ func (v *view) budget(now time.Time) (wait time.Duration) {
 	return 0
 }
 
-// valid rejects an epoch that the rules cannot produce.
+// valid returns an error for an epoch that no correctly working node could have created.
 func valid(e steering.Epoch) error {
 	switch {
 	case e.Counter == 0 || e.Counter >= 1<<62:

@@ -14,15 +14,15 @@ import (
 const (
 	kindAnnounce     byte = 'a' // announcement: an epoch exists
 	kindEpochRequest byte = 'q' // epochRequest: send the epochs that I lack
-	kindEpochs       byte = 'e' // []lb.Epoch
+	kindEpochs       byte = 'e' // []steering.Epoch
 	kindList         byte = 'l' // list, by push/pull only
-	kindChallenge    byte = 'c' // without a body: send new metadata
+	kindChallenge    byte = 'c' // no body; asks the receiver to send freshly signed metadata
 
 	kindRecords       byte = 's' // signed records, one per line
 	kindRecordID      byte = 'n' // recordID: a record exists
 	kindRecordRequest byte = 'w' // recordRequest: send these records
 	kindDigest        byte = 'h' // digest of all records of the sender
-	kindRecordIDs     byte = 'N' // recordIDs: the reply to a different digest
+	kindRecordIDs     byte = 'N' // recordIDs: the reply to a digest that does not match
 	kindGoodBye       byte = 'b' // goodBye
 	kindDepartures    byte = 'L' // []departure
 
@@ -73,7 +73,7 @@ func announce(e steering.Epoch, holder string) announcement {
 	return announcement{e.Counter, e.Origin, e.Digest(), holder}
 }
 
-// epochRequest requests the epochs that Have lacks.
+// epochRequest asks a peer for all epochs except those listed in the Have field.
 type epochRequest struct {
 	From string         `json:"f"`
 	Have []announcement `json:"h"`
@@ -150,7 +150,7 @@ func decodeEpochRequest(body []byte) (q epochRequest, err error) {
 	return q, nil
 }
 
-// lacking returns the epochs that have does not list.
+// lacking returns the epochs that are not listed in `have`.
 func lacking(epochs []steering.Epoch, have []announcement) (rest []steering.Epoch) {
 	known := map[announcement]bool{}
 	for _, h := range have {

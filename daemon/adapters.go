@@ -40,7 +40,7 @@ func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
 		Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
 		BeforeAccept: u.BeforeAccept, Rehearsal: u.Rehearsal,
 		FullState: func() state.State {
-			f.setLast(u) // the monitor builds its targets from the update
+			f.setLast(u) // store the update now, because the health monitor builds its targets from it
 			return u.FullState()
 		},
 	}); err != nil || u.Rehearsal {
@@ -173,7 +173,7 @@ func ticketSecrets(keys []cluster.Key) [][]byte {
 	return secrets
 }
 
-// openCluster prepares the membership. The node joins when the cluster runs. note receives
+// openCluster opens this node's Cluster, which does not join its peers until it is run. The callback `note` receives
 // events about members and epochs.
 func (d *daemon) openCluster(keys []cluster.Key, note func(lb.Event)) (*cluster.Cluster, error) {
 	c := d.config

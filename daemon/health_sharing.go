@@ -50,7 +50,8 @@ func healthFile(c *config.Config) string { return filepath.Join(c.Node.RunDir, "
 func (d *daemon) loadHealthFile() {
 	text, err := os.ReadFile(healthFile(d.config))
 	if err == nil {
-		err = d.monitor.Restore(text, d.handover != nil) // after an upgrade, the results are current
+		// After an upgrade (d.handover is set), tell the monitor that the saved results are still current.
+		err = d.monitor.Restore(text, d.handover != nil)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		d.log.Warn("the saved health results are unusable, so all backends are checked again", "err", err)
@@ -120,7 +121,7 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 }
 
 // refreshFailingNames resolves the host names again for pools in which requests have failed since the last call. It
-// returns the failure count of each pool that has host names. Pass that result to the next call as before.
+// returns the failure count of each pool that has host names. That result is the argument for the next call.
 func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64 {
 	now := map[string]uint64{}
 	for _, p := range d.node.Snapshot().Config.Pools {

@@ -85,7 +85,8 @@ func describeSharedConfigErrors(es config.Errors) string {
 	for _, e := range es {
 		switch e.Code {
 		case config.CodeFileRead:
-			text += e.Message + "\n" // the message leaks no secret, because it contains only a path that was readable before
+			// Print the full message. It cannot leak a secret, because it contains only a path that was once readable.
+			text += e.Message + "\n"
 		case config.CodeFileContent, config.CodeFilePair:
 		default:
 			advice = documentAdvice
@@ -154,7 +155,7 @@ func newRoot() *cobra.Command {
 		Version:       thisVersion(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
-		// An unknown word is an error, not an argument.
+		// Reject an unknown subcommand instead of treating it as a positional argument.
 		Args: usage(cobra.NoArgs),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
@@ -195,7 +196,7 @@ func newVersion() *cobra.Command {
 	}
 }
 
-// thisVersion returns the version from the linker, or the revision of the build.
+// thisVersion returns Program.Version if it is set, or else the build's VCS revision, or else "dev".
 func thisVersion() string {
 	if thisProgram.Version != "" {
 		return thisProgram.Version

@@ -60,7 +60,7 @@ const (
 	openPause    = 20 * time.Millisecond
 )
 
-// retryOpen calls open repeatedly for up to a second, as long as open fails with the error taken.
+// retryOpen calls open(), and retries for up to a second while it fails with the given "already in use" error.
 func retryOpen[T any](open func() (T, error), taken error) (T, error) {
 	for range openAttempts {
 		if v, err := open(); !errors.Is(err, taken) {
@@ -120,8 +120,8 @@ func (d *daemon) open() error {
 	if err := d.listen(); err != nil {
 		return err
 	}
-	// Missing features only appear in the datapath's Report. Open returns an error only with fastpath.required, or in
-	// an upgrade.
+	// Missing kernel features normally just show up in the datapath's Report. A failure to open the datapath stops lbd
+	// only if fastpath.required is set, or if an upgrade cannot take over the previous binary's datapath.
 	var pathless error
 	d.datapath, pathless = d.openDatapath()
 	if pathless != nil && c.Fastpath.Required || errors.Is(pathless, l4.ErrNoTakeover) {
@@ -131,7 +131,7 @@ func (d *daemon) open() error {
 		d.supervisor.SetHeartbeat(d.datapath.LoopHeartbeatFD())
 	}
 	d.announcer = d.openAnnouncer()
-	note := func(e lb.Event) { d.node.Note(e) } // the node exists before the first event
+	note := func(e lb.Event) { d.node.Note(e) } // d.node is still nil here, but is set before any event
 	d.speaker = bgp.NewSpeaker(note)
 	d.roleChanged = make(chan struct{}, 1)
 	d.monitor = health.New(health.Options{
@@ -160,7 +160,8 @@ func (d *daemon) open() error {
 			}
 		}
 	}
-	d.interfaces, _ = netdev.Watch(netdev.Interfaces) // without netlink, the node reports that it cannot read the addresses
+	// Ignore the error. If netlink is unavailable, the node itself reports that it cannot read the addresses.
+	d.interfaces, _ = netdev.Watch(netdev.Interfaces)
 	d.acme = acme.New(d.acmeOptions(note))
 	d.node, err = node.New(d.nodeOptions(pathless))
 	if err != nil {
@@ -227,7 +228,9 @@ func (d *daemon) listen() (err error) {
 	if d.deploy == nil {
 		listenDeploy := func() (net.Listener, error) { return admin.ListenDeploy(admin.DeploySocket(c.Socket), c.DeployGroup) }
 		d.deploy, err = retryOpen(listenDeploy, admin.ErrServed)
-		if err != nil { // unless lbd runs as root, its user must be a member of the group
+		if err != nil {
+			// Carry on without the deploy socket. One cause is that lbd's user is neither root nor a member of the
+			// group.
 			d.log.Warn("there is no socket for admin.deploy_group", "err", err)
 			err = nil
 		}
@@ -259,7 +262,8 @@ func (d *daemon) keyring() *handler.Keyring {
 func (d *daemon) openDatapath() (*datapath, error) {
 	o := pathOptions(d.config)
 	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
-	// If the takeover fails, restore the previous binary, so that its BPF programs are not left without a supervisor.
+	// In an upgrade, make Open fail if it cannot take over the running BPF programs. The previous binary is then
+	// restored, so those programs are not left without a supervisor.
 	o.Replaces = d.handover.revocable()
 	began := time.Now()
 	p, err := l4.Open(o)
@@ -289,8 +293,8 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	o.Readiness = d.traffic
 	if d.cluster != nil {
 		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
-		// After an upgrade, the node need not wait for its peers' records, because the previous binary had them until a
-		// moment ago.
+		// Wait for the peers' gossip records only after an ordinary start. In an upgrade, the previous binary was up to
+		// date until a moment ago.
 		if d.handover == nil {
 			o.CatchUp = d.cluster.CatchUp
 		}

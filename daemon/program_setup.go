@@ -27,8 +27,10 @@ var (
 	filters     map[string]stock.Builder
 	ownFlags    []string // the arguments that the program parsed itself; they are passed on to each of its processes
 
-	compiled     *render.Document // Program.Config rendered as YAML; nil if a file holds the configuration
-	compiledFile string           // the file name that messages use for compiled; relative paths are resolved against this name's directory
+	compiled *render.Document // Program.Config rendered as YAML; nil if a file holds the configuration
+	// compiledFile is the file name that error messages show for Program.Config. Relative paths in the configuration
+	// are resolved against its directory.
+	compiledFile string
 )
 
 const compiledName = "Program.Config"

@@ -91,7 +91,8 @@ func (d *daemon) downPeers() []netip.Addr {
 	if d.datapath == nil || !d.node.Snapshot().Fastpath.Forwards() {
 		return nil
 	}
-	if s := d.node.Snapshot(); plan.AwaitsJoin(s.Epochs, s.Name) { // peers ignore this node's heartbeats until it has joined
+	if s := d.node.Snapshot(); plan.AwaitsJoin(s.Epochs, s.Name) {
+		// This node has not joined yet, so peers ignore its heartbeats. Do not report them as down.
 		return nil
 	}
 	return d.datapath.DownPeers()

@@ -84,7 +84,7 @@ type pendingReload struct {
 	Request string          `json:"request,omitempty"` // the request ID; a client that repeats the request gets the result
 	By      string          `json:"by"`
 	Force   bool            `json:"force,omitempty"`
-	Back    node.Generation `json:"back"` // the generation with the previous settings
+	Back    node.Generation `json:"back"` // the generation to return to if the reload fails
 }
 
 // reload applies the configuration file. If the result has Upgrade set, the next supervisor completes the reload.

@@ -129,7 +129,7 @@ func run(file string) error {
 			default: // the queue is full
 			}
 		}
-		previous.Signals = nil // revert adds the signals that are still queued
+		previous.Signals = nil // avoids duplicates: previous.revert re-adds those that are still queued
 	}
 	return previous.revert(located(start(file, previous, signals)), signals)
 }
@@ -263,7 +263,9 @@ func (d *daemon) serve() (next *successor, err error) {
 	cancel()
 	d.awaitParts()
 	if signalled && !d.workersStay {
-		_ = d.replyFor(nil) // no worker is left to serve the VIPs; if this call fails, the next start clears the VIPs
+		// Stop answering for the VIPs, because no worker is left to serve them. If this fails, the next start clears
+		// them.
+		_ = d.replyFor(nil)
 	}
 	d.close()
 	return next, err
@@ -354,7 +356,9 @@ func (d *daemon) ready(ctx context.Context) {
 	}
 	notifyUntilSent(ctx, "READY=1")
 	d.storeSockets()
-	go func() { printNotes(d.node.Config().Notes()) }() // slow with many routes, so it must not delay the watchdog or an exit
+	// Print the notes in the background. Computing them is slow with many routes, and must not delay the watchdog or an
+	// exit.
+	go func() { printNotes(d.node.Config().Notes()) }()
 	d.runWatchdog(ctx)
 }
 
@@ -392,7 +396,8 @@ func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
 		err = d.upgrade(ctx, "", api.ChangeOptions{By: "SIGUSR2"})
 	}
 	switch {
-	case err != nil && ctx.Err() != nil: // the successor handles the signal
+	case err != nil && ctx.Err() != nil:
+		// This supervisor is stopping. Queue the signal again, so that its successor handles it.
 		select {
 		case d.signals <- s:
 		default:

@@ -73,7 +73,7 @@ func (d *daemon) drainAndStop(stopNode func()) error {
 		}
 	})
 	d.speaker.Withdraw(ctx)
-	d.drainConnections(ctx, limit/2) // the other half is for leaving the cluster, and for the workers
+	d.drainConnections(ctx, limit/2) // keep half of the time for leaving the cluster and stopping the workers
 	stopNode()
 	var errs []error
 	if d.datapath != nil {
@@ -87,7 +87,7 @@ const leaveTimeout = 2 * time.Second
 
 // drainConnections moves new connections to other nodes before the listeners close, and waits until the open
 // connections end. A standalone node only marks the workers as draining, because no other node can accept its
-// connections. The wait lasts at most limit; 0 means no limit.
+// connections. A non-zero limit caps the wait.
 func (d *daemon) drainConnections(ctx context.Context, limit time.Duration) {
 	select {
 	case <-d.node.Serving():

@@ -82,7 +82,7 @@ func newPreflight() *cobra.Command {
 		if _, err := clusterKeys(config, *file); err != nil {
 			return err
 		}
-		fmt.Fprintln(c.OutOrStdout()) // ends any line that the program's main has printed
+		fmt.Fprintln(c.OutOrStdout()) // start on a new line, in case the program's main has printed something
 		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{
 			thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout,
 			workerLaunch(), fixedSettings(config),
@@ -98,7 +98,7 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 	defer cancel()
 	c := exec.CommandContext(ctx, "/proc/self/fd/3", slices.Concat(ownFlags, []string{"preflight", "-c", d.file})...)
 	c.ExtraFiles = []*os.File{program} // descriptor 3 in the child; if the program is a script, its interpreter reads the script from there
-	// After the time limit, the binary's child processes must end as well, because they can hold the output pipe open.
+	// On timeout, kill the whole process group, because the binary's children could keep the output pipe open.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	c.WaitDelay = time.Second
@@ -161,7 +161,7 @@ func firstLines(text string) string {
 	return text[:min(len(text), 1000)]
 }
 
-// upgrade checks the binary, replaces the workers, and lets serve replace the supervisor.
+// upgrade checks the binary, replaces the workers, and asks d.serve to replace the supervisor.
 func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	if err := d.awaitHandover(ctx); err != nil {
 		return err
@@ -249,11 +249,12 @@ type successor struct {
 	emptyCache bool // see handover.EmptyCache
 }
 
-// replaceBy asks serve to execute a successor, unless another successor is already about to be executed.
+// replaceBy asks d.serve to execute a successor, unless another successor is already about to be executed.
 func (d *daemon) replaceBy(next *successor) {
 	select {
 	case d.successor <- next:
-		<-d.adminClosed // so that the client's next command reaches the successor
+		// Wait until this supervisor stops accepting commands, so that the client's next command reaches the successor.
+		<-d.adminClosed
 	default:
 		next.program.Close()
 	}

@@ -74,7 +74,7 @@ type handover struct {
 	Old     int             `json:"old"`               // the previous binary
 	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; writing a byte confirms that the successor serves
 	Watch   int             `json:"watch,omitempty"`   // PID of the guard
-	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
+	Program int             `json:"program,omitempty"` // the executed file; kept open in case it is a script
 	Signals []int           `json:"signals,omitempty"` // signals that were received but not handled yet
 	Extra   time.Duration   `json:"extra,omitempty"`   // extra time for the successor, in ns; depends on configuration size and host speed
 	Failure string          `json:"failure,omitempty"` // why the successor failed; set for a restored previous binary
@@ -378,7 +378,8 @@ func (d *daemon) handOver(to *successor) error {
 	if err := h.startGuard(); err != nil {
 		d.log.Warn("the upgrade runs without a guard process", "err", err)
 	}
-	h.Sessions = d.speaker.HandOver() // last, so that the routers notice only a short silence
+	// Hand over the BGP sessions as late as possible, to minimise the time in which the routers hear nothing.
+	h.Sessions = d.speaker.HandOver()
 	why := h.execute(byDescriptor(next), d.signals)
 	next.Close()
 	defer runtime.KeepAlive(old) // h uses old's descriptor
@@ -518,8 +519,8 @@ func terminated(pidfd int) bool {
 // workers keep serving in the meantime.
 const restartGrace = 1500 * time.Millisecond
 
-// otherSupervisorStarted reports whether a supervisor with a PID other than was has started. The function tries the
-// supervisor's lock only at the end, so as not to block a supervisor that is starting.
+// otherSupervisorStarted waits up to restartGrace, and reports whether a supervisor other than the one with the given
+// PID has started. It tries to take the run directory's lock only at the end, so as not to block a starting supervisor.
 func otherSupervisorStarted(dir string, was int) bool {
 	for end := time.Now().Add(restartGrace); time.Now().Before(end); time.Sleep(restartGrace / 30) {
 		if pid := supervisor.LockedBy(dir); pid != 0 && pid != was {

@@ -46,9 +46,9 @@ func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 	return detail, nil
 }
 
-// readPast reads until the input contains want, and returns the bytes after want. The argument `in` holds input that
-// was already read. If sent is true, the step has just sent a message. The bytes in `in` are then left over from an
-// earlier response, and do not prove that the server has answered.
+// readPast reads until it finds the expected bytes (want), and returns what follows them. `in` holds input that was
+// already read. `sent` says that this step has just sent a message, so `in` is left over from an earlier response and
+// does not show that the server has answered.
 func (t Target) readPast(conn io.Reader, in, want []byte, sent bool) (rest []byte, err error) {
 	earlier := 0
 	if sent {
@@ -92,12 +92,13 @@ func probeDatabase(ctx context.Context, conn net.Conn, t Target) (detail string,
 		detail, err = database.Redis(conn, c.Redis)
 	}
 	if secure != nil {
-		defer secure.Close() // PostgreSQL logs a connection that ends without close_notify
+		defer secure.Close() // send close_notify, or PostgreSQL logs the disconnection
 	}
 	if err != nil {
 		return "", describeError(name, err, t.Check.Timeout)
 	}
-	if err := checkExpiry(secure, t.Check.Certificate); err != nil { // checked last, because failing earlier would abort MySQL's handshake
+	// Check the certificate's expiry last, because failing earlier would leave MySQL's handshake incomplete.
+	if err := checkExpiry(secure, t.Check.Certificate); err != nil {
 		return "", err
 	}
 	return detail, nil

@@ -6,7 +6,8 @@ import "syscall"
 // first. The server program then never sees the connection, so the server logs nothing and counts no failed handshake.
 // The count matters because MySQL and MariaDB block a host after 100 failed handshakes.
 func halfOpen(_, _ string, c syscall.RawConn) error {
-	return c.Control(func(fd uintptr) { // the probe also works without these options
+	return c.Control(func(fd uintptr) {
+		// Ignore errors, because the probe also works without these options.
 		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_DEFER_ACCEPT, 1)
 		_ = syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
 	})

@@ -100,14 +100,14 @@ type Options struct {
 	Funcs map[string]func(ctx context.Context, address string) error
 	// Dial opens a probe's connection. If Dial is nil, an ordinary socket is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// AsWorker runs connect with the permissions of the worker processes, so that the check also fails on a Unix socket
-	// that the workers cannot open. If AsWorker is nil, probes use this process's permissions.
+	// AsWorker calls connect() with the permissions of the worker processes, so that the check also fails on a Unix
+	// socket that the workers cannot open. If AsWorker is nil, probes use this process's permissions.
 	AsWorker func(connect func() error) error
 	// ProbePath probes a Target.Path until ctx ends. ProbePath is required if any target has a Path.
 	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
-	// DialPath opens a flow for a udp or dns check along a service's path to the backend. via describes that path. The
-	// flow ends with ctx. If DialPath is nil, or returns neither a flow nor an error, the check goes directly to the
-	// backend's address.
+	// DialPath opens a flow for a udp or dns check along a service's path to the backend. The `via` result describes
+	// that path. The flow ends with ctx. If DialPath is nil, or returns neither a flow nor an error, the check goes
+	// directly to the backend's address.
 	DialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
 }
 
@@ -119,7 +119,7 @@ type Monitor struct {
 	prober     prober
 	inProgress chan struct{} // one element per probe in progress
 	wake       chan struct{} // signalled when the schedule has a new first entry
-	hasChanges chan struct{} // signalled when changes is not empty
+	hasChanges chan struct{} // signalled when there are changes to deliver
 
 	mu      sync.Mutex // guards what follows, and every target's fields
 	targets map[key]*target
@@ -182,8 +182,8 @@ type target struct {
 	inFlight  bool // a probe is in progress
 	removed   bool // an update has removed the target
 
-	assigned      bool     // this node is one of the probers
-	probing       bool     // this node probes the target, because the node is assigned or no prober has a result
+	assigned      bool     // the cluster has assigned this node to probe the target
+	probing       bool     // this node probes it, either by assignment or because no assigned node has a result
 	scheduled     bool     // in Monitor.due
 	probers       []string // the nodes that probe the target, or nil if all nodes do
 	formerProbers []string // the probers before the list of nodes last changed
@@ -193,7 +193,9 @@ type target struct {
 
 	passedEarlier bool      // the backend was up or busy before a restart, or under its previous check
 	refusedAt     time.Time // start of the last probe that found the port closed
-	relievedAt    time.Time // when the backend went silent while others took its traffic, or zero
+	// relievedAt is when a busy backend was first seen unresponsive while other backends were taking its traffic. It
+	// is zero while that is not the case.
+	relievedAt time.Time
 
 	state   state
 	since   time.Time
@@ -258,7 +260,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 		if h := t.state.health; h == lb.Up || h == lb.Busy || h == lb.Unknown && t.passedEarlier {
 			passed[t.ID] = true
 		}
-		t.removed = true // cleared if list finds the target again
+		t.removed = true // m.list clears this if the target is still configured
 		delete(m.failing, t.ID)
 	}
 	listed := m.list(targets, passed)
@@ -275,8 +277,8 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.applyPeerResults(slices.Values(listed))
 }
 
-// list finds or creates the state of each target, and adds the target to its pool. The map passed supplies
-// target.passedEarlier for new targets.
+// list finds or creates the state of each target, and adds the target to its pool. The `passed` map holds the backends
+// that were up or busy before this update; it sets passedEarlier on new targets.
 func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target {
 	listed := make([]*target, 0, len(targets))
 	var k key
@@ -396,7 +398,7 @@ func (m *Monitor) runProbe(ctx context.Context, t *target) {
 	took := time.Since(start)
 	reached := anyReached()
 	if ctx.Err() != nil {
-		return // the monitor ends, and the probe has no result
+		return // the monitor is stopping, so discard the interrupted probe
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		m.mu.Lock()
@@ -441,7 +443,7 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	}
 }
 
-// noteChange records a change of the target's health. The argument from is the previous health.
+// noteChange records that the target's health has changed from the given previous value.
 func (t *target) noteChange(from lb.Health, reason string) {
 	t.upSince = time.Time{}
 	if from == lb.Up {

@@ -13,14 +13,14 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks backends of a lost pool (see
-// LostPools). The numbers differ because a single success confirms that a pool is reachable, whereas only many failures
-// confirm that it is lost.
+// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks backends of a "lost" pool, whose
+// backends all seem unreachable (see LostPools). The numbers differ because a single success confirms that a pool is
+// reachable, whereas only many failures confirm that it is lost.
 const maxRechecks, maxLostRechecks = 3, 32
 
-// Recheck tests a lost pool with about lostProbes probes, started extraEvery apart. It takes that many to tell a lost
-// pool from heavy packet loss. For example, if 60 % of the SYNs are dropped, three probes in a row often fail. But 24
-// in a row fail only once in 200 000 times.
+// Recheck sends about lostProbes probes to a pool that seems unreachable, with a gap of extraEvery between them. It
+// takes that many to rule out heavy packet loss. For example, if 60 % of the SYNs are dropped, three probes in a row
+// often fail. But 24 in a row fail only once in 200 000 times.
 const lostProbes, extraEvery = 24, 10 * time.Millisecond
 
 // Ignore sets the backends that get no requests, so that LostPools, LastSuccess and Recheck disregard those backends.
@@ -92,8 +92,8 @@ func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	return newest
 }
 
-// Recheck immediately probes a few of a pool's backends. They are chosen among the backends that this node finds up. If
-// the pool is lost, they are chosen among all backends that this node probes.
+// Recheck immediately probes a few of a pool's backends. They are chosen among the backends that are up according to
+// this node's own probes. If the pool is lost, they are chosen among all backends that this node probes.
 func (m *Monitor) Recheck(pool string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -140,8 +140,8 @@ func cameFromBackend(err error, refusal api.Refusal) bool {
 	return errors.As(err, new(connectedError)) || refusal != 0 && refusal != api.NotProbed
 }
 
-// passes reports whether the backend is up and this node's last probe really reached the backend. A path that needs no
-// probe counts as up, but proves nothing about the network.
+// passes reports whether the backend is up and this node's last probe really reached the backend. It is false for a
+// service path that counts as up without being probed, because that proves nothing about the network.
 func (t *target) passes() bool {
 	if !t.probing || t.state.health != lb.Up || len(t.results) == 0 {
 		return false
@@ -149,9 +149,9 @@ func (t *target) passes() bool {
 	return t.results[0].OK && (!t.isPath() || t.results[0].Detail == t.Path.Replied())
 }
 
-// cutOffPools returns the pools that this node may be unable to reach. In such a pool, this node finds all of its
-// assigned targets down, while peers find at least one of them up. This node then probes the whole pool itself, because
-// peers' results do not show whether this node can reach a backend.
+// cutOffPools returns the pools that this node may be unable to reach. In such a pool, all the backends assigned to
+// this node fail its probes, although peers report at least one of them as up. This node then probes the whole pool
+// itself, because peers' results do not show whether this node can reach a backend.
 func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	disputed, reached := map[string]bool{}, map[string]bool{}
 	for t := range targets {

@@ -164,7 +164,8 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 	return conn, nil
 }
 
-// dialAsWorker connects to a Unix socket. For Unix sockets, package net calls connect(2) on the calling goroutine.
+// dialAsWorker connects to a Unix socket with the workers' permissions. This works because, for Unix sockets, package
+// net calls connect(2) on the calling goroutine.
 func (p prober) dialAsWorker(ctx context.Context, network, path string) (conn net.Conn, err error) {
 	err = p.asWorker(func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, network, path)
@@ -202,7 +203,8 @@ func (t Target) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) 
 // proxyHeader returns a probe's PROXY header. Like a client's header, it carries the connection's real addresses,
 // because some servers reject the forms without addresses (UNKNOWN and LOCAL).
 func (t Target) proxyHeader(conn net.Conn) []byte {
-	from, _ := conn.LocalAddr().(*net.TCPAddr) // nil for a Unix socket, which then gets a form without addresses
+	// For a Unix socket the address is nil, and the header then carries no addresses.
+	from, _ := conn.LocalAddr().(*net.TCPAddr)
 	to, _ := conn.RemoteAddr().(*net.TCPAddr)
 	if t.ProxyV1 {
 		return proxyproto.AppendV1(nil, from.AddrPort(), to.AddrPort())
@@ -241,7 +243,8 @@ func (t Target) tlsConfig() *tls.Config {
 func (t Target) protocols() []string {
 	switch {
 	case t.Check.IsDatabase():
-	case t.usesHTTP2() && t.Check.Send == "" && len(t.Check.Steps) == 0: // a dialogue has no HTTP/2 frames
+	case t.usesHTTP2() && t.Check.Send == "" && len(t.Check.Steps) == 0:
+		// Offer h2 only if the check sends no data of its own, because that data would not be HTTP/2 frames.
 		return []string{"h2"}
 	case !t.usesHTTP2() && t.Check.HTTP != "":
 		return []string{"http/1.1"}
@@ -272,7 +275,8 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 		switch res.status {
 		case 429:
 			err = refusedError{err, api.Full}
-		// A 503 does not prove overload. A server also sends it while starting, draining or acting as a standby.
+		// Unlike 429, do not treat 503 as overload. A server also sends it while starting, draining or acting as a
+		// standby.
 		case 503:
 			err = refusedError{err, api.Declined}
 		}
@@ -312,7 +316,8 @@ func (t Target) fields(defaults ...h2.Field) []h2.Field {
 	return append(defaults, own...)
 }
 
-// describeError returns a short error for operators. doing is the operation that failed.
+// describeError returns a short error for operators. The first argument names the operation that failed, such as
+// "receive".
 func describeError(doing string, err error, timeout time.Duration) error {
 	var number syscall.Errno
 	switch {

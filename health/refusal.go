@@ -16,7 +16,7 @@ type refusedError struct {
 	refusal api.Refusal
 }
 
-// timeoutError is a probe that has reached the timeout of its check.
+// timeoutError reports that a probe exceeded its check's timeout.
 type timeoutError struct {
 	error
 	connected bool
@@ -49,7 +49,9 @@ func lacksResource(err error) bool {
 	}
 	switch call.Err {
 	case syscall.EADDRNOTAVAIL:
-		return call.Syscall == "connect" // from bind, this error means that the node lacks the pool's source address
+		// From connect(2), this error means that no local port is free. From bind(2), it means that the node does not
+		// have the pool's source address, which is not a shortage.
+		return call.Syscall == "connect"
 	case syscall.EADDRINUSE, syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM:
 		return true
 	}

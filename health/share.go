@@ -30,16 +30,19 @@ import (
 // With more than 5 nodes, the choice of probers depends on the list of nodes, and two nodes may have different lists. A
 // peer's result then counts only if the peer has the same list as this node, or was a prober under the previous list.
 const (
-	allProbeLimit     = 5 // nodes
+	allProbeLimit     = 5 // in a cluster of up to this many nodes, every node probes every backend
 	probersPerBackend = 3
-	downLists         = gossip.HealthShards // per node; if a backend changes, only the list with that backend is published again
-	maxHashes         = 5000                // per record
+	// downLists is the number of lists into which a node splits its failing backends. When a backend changes, only the
+	// list that holds it has to be published again.
+	downLists = gossip.HealthShards
+	maxHashes = 5000 // most hashes in one gossip record
 )
 
 var summaryTopic = gossip.Topic[summary]{Spec: gossip.Health}
 
-// downTopic returns the topic for one list of down or busy targets, given as sorted hashes. A target's hash determines
-// which list holds the target. A busy target has its busyHash as a second entry in the same list.
+// downTopic returns the gossip topic for one of the lists of failing targets. A list holds sorted target hashes, and
+// the hash also determines which list a target belongs to. To mark a target as busy rather than down, the list holds
+// its busyHash as well.
 func downTopic(list int) gossip.Topic[gossip.Hashes] {
 	return gossip.Topic[gossip.Hashes]{Spec: gossip.HealthDown[list]}
 }
@@ -159,7 +162,7 @@ func (m *Monitor) assignProbers(targets iter.Seq[*target]) {
 	s := &m.sharing
 	sums := map[string]uint64{}
 	for t := range targets {
-		sums[t.ID.Pool] += t.hash // a sum does not depend on the order
+		sums[t.ID.Pool] += t.hash // adding makes the digest independent of the targets' order
 		t.probers = nil
 		t.assigned = len(s.nodes) <= allProbeLimit || t.isPath()
 		if !t.assigned {
@@ -312,7 +315,7 @@ func (m *Monitor) ownResults() nodeResults {
 	return out
 }
 
-// Suspect starts quick probes of a backend, because requests to it fail.
+// Suspect tells the Monitor that requests to a backend are failing, so that it probes the backend sooner than usual.
 func (m *Monitor) Suspect(id lb.BackendID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -13,7 +13,7 @@ type state struct {
 	health lb.Health
 	ok     bool // whether the last probe succeeded
 	streak int  // successes or failures in a row
-	downs  int  // failures in a row that load does not explain
+	downs  int  // consecutive probes that found the backend down, not merely busy
 }
 
 // after returns the new state after a probe has found the backend up, busy or down. After `fall` consecutive failures,
@@ -44,8 +44,8 @@ func (s state) isContradicted() bool {
 	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
 }
 
-// frozenAfter is how long a busy backend may leave probes unanswered before it counts as down. The time runs only while
-// other backends take its traffic. A backend that was merely overloaded has therefore emptied its queue by then.
+// frozenAfter is how long a busy backend may leave probes unanswered before it counts as down. The clock runs only
+// while other backends take its traffic, so a backend that was merely overloaded would have emptied its queue by then.
 const frozenAfter = 30 * time.Second
 
 // advance applies the result of a probe to the state of a target. The caller holds mu.

@@ -57,7 +57,8 @@ func (p prober) probeUDP(ctx context.Context, t Target) (detail string, err erro
 	return detail + via, nil
 }
 
-// errNoReply makes a backend down rather than busy, because UDP has no handshake to show that a server is there.
+// errNoReply reports an unanswered UDP probe. The backend then counts as down rather than busy, because UDP has no
+// handshake to show that a server is there.
 var errNoReply = errors.New("no reply")
 
 type closedPortError struct{}
@@ -65,8 +66,8 @@ type closedPortError struct{}
 func (closedPortError) Error() string { return "port unreachable" }
 func (closedPortError) Unwrap() error { return syscall.ECONNREFUSED }
 
-// dialUDP opens a flow along a service's path to the backend if such a path exists, and a plain socket otherwise. via
-// describes the path, and is appended to the result text.
+// dialUDP opens a flow along a service's path to the backend if such a path exists, and a plain socket otherwise. The
+// `via` result describes the path, and is appended to the result text.
 func (p prober) dialUDP(ctx context.Context, t Target) (conn io.ReadWriteCloser, via string, err error) {
 	if to, err := netip.ParseAddrPort(t.address()); err == nil && p.dialPath != nil && !t.Check.Address.IsValid() {
 		if conn, via, err := p.dialPath(ctx, t.ID.Pool, to); conn != nil || err != nil {
@@ -140,9 +141,9 @@ var responseCodes = map[dnsmessage.RCode]string{
 	dnsmessage.RCodeServerFailure: "SERVFAIL", dnsmessage.RCodeNameError: "NXDOMAIN", dnsmessage.RCodeRefused: "REFUSED",
 }
 
-// icmpPause is how long unanswered probes are ignored after an ICMP "port unreachable", if silence would pass the
-// check. Linux sends only one such message per second to an address, for all ports together. So a probe of a port that
-// is still closed may get no message.
+// icmpPause applies to UDP checks that pass when there is no reply. After an ICMP "port unreachable", their successes
+// are ignored for this long. Linux sends only one such message per second to an address, for all ports together, so
+// silence does not prove that the port has opened.
 const icmpPause = 5 * time.Second
 
 // passesBySilence reports whether a probe succeeds if the datagram gets no reply.

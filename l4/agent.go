@@ -21,7 +21,8 @@ import (
 // Bytes that GUE, the encapsulation with the larger overhead, adds to a packet.
 const gueOverhead4, gueOverhead6 = 32, 52
 
-// Addresses for documentation (RFC 5737, RFC 3849), which only a default route matches.
+// These addresses are used to look up the default routes. They are reserved for documentation (RFC 5737, RFC 3849), so
+// no more specific route should match them.
 var distant4, distant6 = netip.MustParseAddr("203.0.113.255"), netip.MustParseAddr("2001:db8:ffff:ffff::1")
 
 // placeAgent attaches the programs if this host is a backend, and removes them from all other interfaces.
@@ -88,7 +89,7 @@ func (d *Datapath) agentRole() (role uint32, overhead int, ingress []netlink.Lin
 	return role, overhead, ingress
 }
 
-// defaultInterfaces returns the Ethernet interfaces of the routes to distant clients.
+// defaultInterfaces returns the Ethernet interfaces that the IPv4 and IPv6 default routes use.
 func (d *Datapath) defaultInterfaces() []netlink.Link {
 	return slices.Concat(d.interfacesTo(distant4), d.interfacesTo(distant6))
 }

@@ -20,11 +20,15 @@ import (
 const (
 	// agentProbeEvery is the pause between rounds of probes. The pause grows by the same amount for every
 	// agentProbeBatch targets.
-	agentProbeEvery   = time.Second
-	agentProbeBatch   = 2000
-	agentSilentAfter  = 2                     // unanswered probes; a false positive only costs flow table entries
+	agentProbeEvery = time.Second
+	agentProbeBatch = 2000
+	// agentSilentAfter is the number of unanswered probes after which an agent counts as silent. It can be low, because
+	// a false positive only costs some flow table entries.
+	agentSilentAfter  = 2
 	agentAnswersDelay = 10 * time.Millisecond // time to batch answers before updating the maps
-	agentProbeBuffer  = 8 << 20               // bytes; probes to dead hosts wait in the buffer until their lookup fails
+	// agentProbeBuffer is the socket buffer size in bytes. It is large because probes to dead hosts stay in the buffer
+	// until ARP or neighbour discovery gives up.
+	agentProbeBuffer = 8 << 20
 )
 
 // An agentTarget is a backend, with the VIP of its service.
@@ -122,8 +126,8 @@ func (p *agentProbes) run(stop <-chan struct{}, changed func()) {
 	}
 }
 
-// due returns the targets to probe now: every target if all is set, otherwise only the new targets. It also returns the
-// total number of targets, and whether any target has just become silent.
+// due returns the targets to probe now: every target if the argument is true, otherwise only the new targets. It also
+// returns the total number of targets, and whether any target has just become silent.
 func (p *agentProbes) due(all bool) (due []agentTarget, total int, failed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,7 +177,7 @@ func (p *agentProbes) runAnswers() {
 	}
 }
 
-// hasFailed reports whether a target is silent although it had the time to answer.
+// hasFailed reports whether a target is silent even though it has had enough time to answer.
 func (p *agentProbes) hasFailed(t agentTarget) bool {
 	if p == nil {
 		return false

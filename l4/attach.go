@@ -69,7 +69,8 @@ func (a *attacher) keepLink(path string, l link.Link) {
 func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.FastpathMode, k *kernel) attempt {
 	last, now := a.tried[iface.Attrs().Index], conditionsOf(h, iface, mode)
 	if last.mode != lb.FastpathOff {
-		last.mtu, last.ports = now.mtu, now.ports // changing these does not detach a program
+		// A program is attached, and stays attached when the MTU or the ports change, so ignore such changes.
+		last.mtu, last.ports = now.mtu, now.ports
 	}
 	if last.conditions == now {
 		return last
@@ -100,7 +101,8 @@ func obstaclesAt(h *netdev.Host, iface netlink.Link) (causes []string) {
 	return causes
 }
 
-// attachedAt reports how XDP currently runs on or below an inlet, whoever owns the program.
+// attachedAt reports the mode in which XDP currently runs on an inlet's interface, or on the devices underneath it. It
+// does not matter who attached the program.
 func attachedAt(h *netdev.Host, in inlet) InterfaceReport {
 	if in.link == nil {
 		return InterfaceReport{in.name, lb.FastpathOff, unfit(h, nil)}
@@ -238,7 +240,7 @@ func otherProgram(attrs *netlink.LinkAttrs) string {
 }
 
 // attachNeighbourFinder attaches the program of bpf/neighbour.c. It uses TCX, or a tc filter before Linux 6.6. It
-// reports whether the interface lacked the program.
+// reports whether the program was not already attached.
 func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Program) (lacked bool, err error) {
 	if !a.noTCX {
 		lacked, err = a.attachTCX(iface, program)
@@ -260,7 +262,7 @@ func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Progr
 }
 
 // neighbourFilter returns the tc filter for bpf/neighbour.c. This filter runs before the NAT filter, because the NAT
-// program must not see marked frames.
+// program must not see the frames that XDP has marked for the kernel to send.
 func neighbourFilter(l netlink.Link, pins string) *netlink.BpfFilter {
 	return ingressFilter(l, pins, natPriority-1, "lbd-neighbour")
 }
@@ -281,7 +283,7 @@ func (a *attacher) attachTCX(iface netlink.Link, program *ebpf.Program) (lacked 
 	a.forget(path)
 	l, err := link.AttachTCX(link.TCXOptions{
 		Program: program, Interface: iface.Attrs().Index, Attach: ebpf.AttachTCXIngress,
-		Anchor: link.Head(), // other programs must not see marked frames
+		Anchor: link.Head(), // run first, so other programs never see the frames that XDP marked for sending
 	})
 	if err != nil {
 		return true, err

@@ -45,10 +45,11 @@ func (d *Datapath) receiveBeacons() (senders []netip.Addr) {
 	for _, peer := range d.down {
 		awaited[tokenOf(d.steering.Seed, peer)] = peer
 	}
-	if len(awaited) > 0 { // the router returns some beacons to their sender
+	if len(awaited) > 0 {
+		// Expect this node's own token too, because the router sends some beacons back to their sender.
 		awaited[tokenOf(d.steering.Seed, d.planner.address)] = d.planner.address
 	}
-	// After an error a beacon counts as lost, and the next call repeats the write.
+	// Map errors are ignored below. At worst a beacon counts as lost, and the next call repeats the writes.
 	arrived := map[beaconToken]uint32{}
 	_ = readMap(d.kernel.Beacons, arrived)
 	for token := range arrived {

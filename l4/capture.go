@@ -136,7 +136,7 @@ func readSample(ring *ringbuf.Reader, began uint64, done *Captured, add func(Pac
 	return add(s)
 }
 
-// setCapturing writes into the node's flags whether a capture runs.
+// setCapturing tells the BPF programs, through the node's flags, whether a capture is running.
 func (d *Datapath) setCapturing(flag uint8) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -9,10 +9,11 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// Many drivers restart their card for the first native XDP program, and the link must then be negotiated again.
+// Many drivers reset the network card when a native XDP program is first attached, and the link then has to be
+// negotiated again.
 
 const (
-	carrierWait  = 15 * time.Second // 10GBASE-T trains for several seconds
+	carrierWait  = 15 * time.Second // a 10GBASE-T link takes several seconds to come up
 	carrierEvery = 50 * time.Millisecond
 )
 

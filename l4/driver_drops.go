@@ -18,8 +18,9 @@ type driverDrops struct {
 	links   []link.Link
 }
 
-// CountDriverDrops starts counting the frames that drivers drop after XDP. Samples includes the counts until Close.
-// Call CountDriverDrops only once. It does nothing without the XDP program, and fails on a kernel without tracepoints.
+// CountDriverDrops starts counting the frames that drivers drop after XDP. Datapath.Samples then includes these counts,
+// until Close is called. Call CountDriverDrops only once. It does nothing without the XDP program, and fails on a
+// kernel without tracepoints.
 func (d *Datapath) CountDriverDrops() error {
 	if d.kernel == nil || d.kernel.SteerPacket == nil {
 		return nil

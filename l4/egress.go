@@ -25,7 +25,8 @@ func (p *placement) egress(l netlink.Link) uint16 {
 	case !p.redirectable(l):
 		return bpf.PeerByKernel
 	case l.Type() == "device":
-		// A veth accepts XDP_TX only if its other end runs XDP, and a bond's frames arrive at its ports.
+		// Allow XDP_TX only on physical devices. A veth accepts XDP_TX only if its other end runs XDP, and a bond's
+		// frames arrive on its ports rather than on the bond itself.
 		return bpf.PeerBounce
 	}
 	return 0
@@ -56,7 +57,8 @@ func (p *placement) describeLinks(h *netdev.Host) {
 			continue
 		}
 		if mode != lb.FastpathNative {
-			p.byKernel = true // generic XDP would send a frame with the tag that it arrived with
+			// Let the kernel do the sending, because generic XDP would leave the incoming VLAN tag on the frame.
+			p.byKernel = true
 			continue
 		}
 		for _, l := range append(h.Lowers(device), device) {

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// PinnedFlows lists this node's connections and NAT flows whose rows belong to another node, as of the last Apply. It
-// asks the kernel for the sockets and computes their rows with rowHash.
+// PinnedFlows lists the local connections and NAT flows that hash to a forwarding table row owned by another node, as
+// of the last Apply. It asks the kernel for the sockets and computes their rows with rowHash.
 func (d *Datapath) PinnedFlows() (pinnedFlows []steering.PinnedFlow, err error) {
 	if d.diag == nil {
 		return nil, errors.New("the kernel cannot list its sockets")
@@ -135,7 +135,7 @@ func (s *diag) close() error {
 const (
 	sockDiagByFamily = 20
 
-	// The states of connections: neither listening nor closed nor in TIME_WAIT.
+	// Bit mask of the TCP states to list: all except LISTEN, CLOSE and TIME_WAIT.
 	connected = 1<<1 | 1<<3 | 1<<4 | 1<<5 | 1<<8 | 1<<9 | 1<<11 | 1<<12
 )
 

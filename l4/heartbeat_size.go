@@ -40,19 +40,19 @@ type pathSize struct {
 	passes [len(plateaus)]int
 }
 
-// next returns the padded sizes to send with this heartbeat. After a recent loss, it returns sizes even if due is
-// false.
+// next returns the sizes of the padded heartbeats to send in this round. The argument says whether the peer is due for
+// one. After a recent loss, padded heartbeats are sent even if none is due.
 func (s *pathSize) next(due bool) (sizes []int) {
 	if pending := s.missed > 0 && s.missed <= narrowAfter; s.full == 0 || !due && !pending {
 		return nil
 	}
-	sizes = []int{s.full} // first, because a full queue drops the end of a burst
+	sizes = []int{s.full} // send the full size first, because a full queue drops the end of a burst
 	for i, size := range plateaus {
 		if s.missed >= searchAfter && size < s.full {
 			sizes, s.passes[i] = append(sizes, size), max(0, s.passes[i]-1)
 		}
 	}
-	s.missed++ // the reply resets the count
+	s.missed++ // count it as missed for now; a reply resets the count
 	return sizes
 }
 
@@ -85,7 +85,7 @@ func outerHeaders(peer netip.Addr) int {
 	return 20 + 8
 }
 
-// padTo sets the full size for a peer.
+// padTo sets the size to which heartbeats to a peer are padded, which is that of the largest tunnel packet.
 func (p *prober) padTo(peer netip.Addr, full int) {
 	if p == nil {
 		return

@@ -11,7 +11,8 @@ import (
 
 const tableHolders = "holders"
 
-const _ = uint(bpf.PublishedFlows - steering.MaxPublished) // the map has room for the flows of all members
+// Check at compile time that the BPF map has room for the flows of all members.
+const _ = uint(bpf.PublishedFlows - steering.MaxPublished)
 
 // planHolders lists the holders of each pinned flow, and marks the flow's row (bpf/holder.h). A holder is a node that
 // still serves a connection although the connection's row has moved to another node. If a holder's gossip record has
@@ -40,7 +41,7 @@ func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	if len(want.holders) == 0 {
 		return
 	}
-	want.rows = slices.Clone(want.rows) // the planner caches the rows
+	want.rows = slices.Clone(want.rows) // copy before modifying, because the planner caches the original
 	for key := range want.holders {
 		want.rows[rowOf(key)] |= bpf.PublishedBit(key)
 	}

@@ -25,7 +25,7 @@ func (p pins) openInner(outer *ebpf.Map, index uint32) (*ebpf.Map, error) {
 	}
 	inner, err := ebpf.LoadPinnedMap(p.innerPath(id), nil)
 	if errors.Is(err, fs.ErrNotExist) {
-		inner, err = ebpf.NewMapFromID(id) // other software has removed the pin
+		inner, err = ebpf.NewMapFromID(id) // other software has removed the pin, so try opening by ID
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", p.innerPath(id), err)

@@ -68,7 +68,8 @@ func (d *Datapath) hasAddress(address netip.Addr) bool {
 // interfacesTo returns the Ethernet interfaces of all next hops of the route to an address.
 func (d *Datapath) interfacesTo(address netip.Addr) (links []netlink.Link) {
 	options := &netlink.RouteGetOptions{FIBMatch: true, OifIndex: d.upkeep.vrf}
-	routes, _ := d.network.RouteGetWithOptions(address.AsSlice(), options) // none without a route
+	// On error, such as no route, the list is empty.
+	routes, _ := d.network.RouteGetWithOptions(address.AsSlice(), options)
 	for _, r := range routes {
 		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex}) {
 			if l := d.host.At(hop.LinkIndex); l != nil && netdev.IsEthernet(l) {
@@ -79,7 +80,8 @@ func (d *Datapath) interfacesTo(address netip.Addr) (links []netlink.Link) {
 	return links
 }
 
-// clientInterfaces returns the interfaces at which the kernel routes the packets of clients.
+// clientInterfaces returns the interfaces on which the kernel's IP stack receives client packets. For example, if a
+// bond's port is configured, it returns the bond.
 func (d *Datapath) clientInterfaces() (links []netlink.Link) {
 	for _, name := range slices.Concat(d.options.Announce, d.options.Interfaces) {
 		if l := d.host.Named(name); l != nil && !slices.Contains(links, d.host.Top(l)) {

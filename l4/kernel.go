@@ -57,7 +57,7 @@ func (k *kernel) steerPacket(mode lb.FastpathMode) (*ebpf.Program, error) {
 	return k.generic, nil
 }
 
-const genericName = bpf.SteerPacket + "_g" // the kernel keeps 15 characters
+const genericName = bpf.SteerPacket + "_g" // the kernel truncates program names to 15 characters
 
 // words is a memory-mapped BPF array. It is written in whole 64-bit words, so a program never reads a half-written
 // word.
@@ -284,7 +284,8 @@ func (k *kernel) putQUICNode(w write) error {
 	return err
 }
 
-// restoreQUICCopies writes all copies, which a migration from another layout may have lost.
+// restoreQUICCopies rewrites every entry of the map quic_copies, because a migration from another map layout may have
+// lost them.
 func (k *kernel) restoreQUICCopies(nodes map[uint32]uint32) {
 	copies := make([]uint64, len(k.copies.word))
 	for number, peer := range nodes {

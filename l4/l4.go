@@ -122,7 +122,7 @@ type Datapath struct {
 	upkeep    upkeep
 	applied   tables
 	steering  steering.Steering
-	derived   *derivation     // rows computed from steering
+	derived   *derivation     // forwarding table rows computed from d.steering
 	writes    int             // number of map writes in the last Apply
 	missing   map[string]bool // error messages about peers without a next hop
 	notes     map[string]bool // notes about peers that XDP cannot send to, or whose path MTU is small
@@ -263,7 +263,9 @@ func (d *Datapath) load() (err error) {
 	if err == nil {
 		err = d.migration.begin(k)
 	}
-	if err == nil && (adopted || d.migration != nil) { // skip new maps: they are empty, and reading costs a system call per slot
+	if err == nil && (adopted || d.migration != nil) {
+		// Read the existing contents. This is skipped for newly created maps, because they are empty and reading costs
+		// a system call per slot.
 		d.applied, err = k.read()
 	}
 	if err == nil {
@@ -276,7 +278,8 @@ func (d *Datapath) load() (err error) {
 		k.close()
 		return err
 	}
-	if d.applied.node.Flags&bpf.NodeCapturing != 0 { // the process that captured has died
+	if d.applied.node.Flags&bpf.NodeCapturing != 0 {
+		// An earlier process died during a packet capture, so clear the flag that it left set.
 		d.applied.node.Flags &^= bpf.NodeCapturing
 		k.storeNode(d.applied.node)
 	}
@@ -554,7 +557,8 @@ func Detach(o Options) error {
 	switch lock, err := pinsIn(o.Pins).lock(o); {
 	case err == nil:
 		defer lock.Close()
-	case errors.Is(err, errPinsInUse): // with any other error, such as a missing directory, there may still be routes to remove
+	case errors.Is(err, errPinsInUse):
+		// Only this error is fatal. After any other, such as a missing directory, there may still be routes to remove.
 		return err
 	}
 	network, err := netlink.NewHandle(unix.NETLINK_ROUTE)

@@ -79,8 +79,8 @@ type prober struct {
 	// sooner than the strain of any single path.
 	strain  int
 	members []steering.Member // members of the current epoch
-	// earlier maps this node's earlier views to their members. It holds only views from which the current view follows
-	// by removing members, so any other change of the members starts the map afresh.
+	// earlier maps this node's previous views (membership digests) to their member lists. It is kept only while members
+	// leave; any other membership change clears it.
 	earlier map[uint16][]steering.Member
 	awaits  bool // see steering.Steering.AwaitsFlows
 }
@@ -100,7 +100,7 @@ type liveness struct {
 	waited        int    // repeatEvery intervals since the first unanswered request
 	strain, slack int    // see maxSlack
 	prompt        bool   // the last reply arrived within repeatEvery
-	vouched       int    // heartbeats for which the peer still counts as possibly alive; see vouchFor
+	vouched       int    // rounds left in which the peer counts as possibly alive; see vouchFor
 	differed      int    // consecutive replies with a view that differs from ours
 	joining       bool   // this node has joined, and the peer has not replied since
 	replied       bool   // at least one reply has arrived
@@ -120,8 +120,8 @@ func (l *liveness) dead() bool   { return l.missed >= deadAfter }
 // cutOff reports whether the peer does not reply, but may be alive.
 func (l *liveness) cutOff() bool { return l.down() && l.vouched > 0 && l.missed < maxHeld }
 
-// newProber opens its socket in the caller's network namespace. If early is set, the socket can bind to the address
-// before the host has that address.
+// newProber opens its socket in the caller's network namespace. If the argument early is true, the socket can bind to
+// the address before the host has that address.
 func newProber(from netip.Addr, early bool) (*prober, error) {
 	if !from.IsValid() {
 		return nil, errors.New("node.address is not set")
@@ -130,7 +130,8 @@ func newProber(from netip.Addr, early bool) (*prober, error) {
 		return raw.Control(func(fd uintptr) {
 			netdev.MarkAsControl(fd)
 			if early {
-				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1) // also for IPv6; bind reports a failure
+				// This option covers IPv6 too. If setting it fails, the bind reports the error.
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
 			}
 			// Padded heartbeats must not be fragmented, because the tunnel packets that they simulate are not either.
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
@@ -153,8 +154,10 @@ const (
 	heartbeatSize       = 20
 	heartbeatRequest    = 1
 	heartbeatReply      = 2
-	heartbeatCompatible = 3          // a request to a peer whose view is old but compatible; see lacksOnlyDeaths
-	noAges              = 0xffffffff // placeholder in a request; the peer fills in its workers' and supervisor's ages
+	heartbeatCompatible = 3 // a request to a peer whose view is old but compatible; see lacksOnlyDeaths
+	// noAges is a placeholder in a request. In its reply, the peer fills in how long ago its supervisor and its workers
+	// were last active.
+	noAges = 0xffffffff
 )
 
 func (p *prober) request(n uint32) []byte {
@@ -252,8 +255,8 @@ func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	return true
 }
 
-// sendRequests sends the next heartbeat to each peer. Without a cluster key there is no tag, and peers reject packets
-// without a tag.
+// sendRequests sends the next heartbeat to each peer. It sends nothing if there is no cluster key, because peers reject
+// packets without the authentication tag derived from that key.
 func (p *prober) sendRequests() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -299,8 +302,8 @@ func (p *prober) repeatRequests() (waiting bool) {
 	return waiting
 }
 
-// runRequests sends heartbeats until stop is closed, and signals each round on sent. It takes none of the Datapath's
-// locks, so a long Apply does not delay the heartbeats.
+// runRequests sends heartbeats until stop is closed, and signals the channel sent after each round. It takes none of
+// the Datapath's locks, so a long Apply does not delay the heartbeats.
 func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}) {
 	defer close(sent)
 	ticker := time.NewTicker(heartbeatEvery)
@@ -333,7 +336,7 @@ func (l *liveness) countRequest(view uint16) {
 	if l.view == view || l.down() {
 		l.differed = 0
 	}
-	l.missed++ // the reply resets the count
+	l.missed++ // count it as missed for now; a reply resets the count
 	l.requests++
 	l.vouched = max(0, l.vouched-1)
 }
@@ -360,7 +363,7 @@ func (p *prober) runReplies() {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err == nil { // an error here is an ICMP error about a request
+		if err == nil { // ignore errors, which are ICMP errors caused by an earlier request
 			p.receive(from.Addr().Unmap(), b[:n])
 		}
 	}
@@ -374,7 +377,9 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 		return
 	}
 	behind := l.requests - binary.BigEndian.Uint32(b[12:])
-	if behind >= downAfter+maxSlack { // a full queue may delay a reply beyond the next requests
+	if behind >= downAfter+maxSlack {
+		// The reply is too old. Replies that are only a few requests behind are accepted, because a full queue can
+		// delay them that long.
 		return
 	}
 	if l.missed > 0 && l.replied && !l.joining && !l.silent() {
@@ -408,10 +413,10 @@ func (p *prober) updateStrain(l *liveness, overtaken bool) {
 	p.strain = min(max(p.strain+change, 0), maxSlack+1)
 }
 
-// state evaluates the replies. differing is true if any peer has a different membership view, is cut off, or is
-// suspected but not yet dead. Such a peer may have connections whose segments arrive at this node, so the programs then
-// drop unknown segments instead of resetting the connections. down and silent list the peers that have missed downAfter
-// and silentAfter heartbeats.
+// state summarises the peers' heartbeat replies. The result differing is true if any peer has a different membership
+// view, is cut off, or is suspected but not yet dead. Such a peer may have connections whose segments arrive at this
+// node, so the programs then drop unknown segments instead of resetting the connections. down and silent list the peers
+// that have missed downAfter and silentAfter heartbeats.
 func (p *prober) state() (differing bool, down, silent []netip.Addr) {
 	if p == nil {
 		return false, nil, nil
@@ -444,7 +449,7 @@ func (p *prober) close() error {
 	return p.conn.Close()
 }
 
-// runLiveness sends beacons after each round of heartbeats, and updates the node's times (transition_until,
+// runLiveness sends beacons after each round of heartbeats, and updates the node's deadlines (transition_until,
 // converging_until) and the peers that are down.
 func (d *Datapath) runLiveness(sent <-chan struct{}) {
 	for range sent {
@@ -462,7 +467,7 @@ func (d *Datapath) runLiveness(sent <-chan struct{}) {
 	}
 }
 
-// updateLiveness applies the replies of the peers.
+// updateLiveness updates the datapath according to the peers' latest heartbeat replies.
 func (d *Datapath) updateLiveness() {
 	differing, down, silent := d.prober.state()
 	if !slices.Equal(down, d.down) || !slices.Equal(silent, d.silent) {
@@ -495,7 +500,7 @@ func extendConvergence(n *bpf.Node, reason bool, now uint64) {
 	}
 }
 
-// beginTransition records a change of the epochs in the node's times.
+// beginTransition starts the two periods that follow a membership change; see transitionFor and convergingFor.
 func beginTransition(n *bpf.Node, now uint64) {
 	n.TransitionUntil = now + uint64(transitionFor)
 	extendConvergence(n, true, now)

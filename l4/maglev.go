@@ -14,8 +14,9 @@ type share struct {
 	active bool   // if false, the other backends take over this share
 }
 
-// ring returns one entry for each of the steering.Rows ring positions. The entry is the index in shares of the backend
-// that takes new flows, or -1. The algorithm is Google's Maglev hashing (NSDI 2016, section 3.4) with weights.
+// ring returns one entry for each of the steering.Rows ring positions. The entry is an index into the shares slice, and
+// identifies the backend that takes new flows at that position. It is -1 if no backend does. The algorithm is Google's
+// Maglev hashing (NSDI 2016, section 3.4) with weights.
 //
 // The positions are first divided among all backends, and then the inactive backends' positions are reassigned. So when
 // a backend stops taking flows, only its own positions move. The order of shares does not affect the result.
@@ -70,8 +71,8 @@ func compareNames(a, b string) int {
 	return 0
 }
 
-// divide assigns all places. In every round the heaviest backend claims its next free
-// place, and the others do so in proportion to their weights.
+// divide assigns every ring position to a backend. The backends take turns claiming their next free position. The one
+// with the highest weight gets a turn in every round, and the others less often, in proportion to their weights.
 func divide(places []int16, claimants []claimant) {
 	heaviest := 0
 	for _, t := range claimants {

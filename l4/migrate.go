@@ -27,8 +27,8 @@ import (
 // layoutVersion must be changed when a field changes its meaning, because the layout hash cannot detect that.
 const layoutVersion = "v2"
 
-// spare adds bytes to the entries of rows and peers. spare is a variable, so that a test can build another layout and
-// migrate to that layout: -ldflags "-X github.com/cirque-lb/lb/l4.spare=8".
+// spare is the number of padding bytes to add to each entry of the BPF maps "rows" and "peers". A test sets it at link
+// time to get a different map layout to migrate to: -ldflags "-X github.com/cirque-lb/lb/l4.spare=8".
 var spare = ""
 
 // ownSpec returns the programs and maps of this build.
@@ -81,7 +81,7 @@ func writeType(h interface{ Write([]byte) (int, error) }, t btf.Type) {
 	}
 }
 
-// A migration takes over from the pins of another layout, whose links are in use.
+// A migration takes over from a build with a different map layout, whose programs are still attached.
 type migration struct {
 	from pins
 	maps map[string]*ebpf.Map // pinned maps of the other layout
@@ -126,8 +126,8 @@ func (p pins) migrationTo(k *kernel) (*migration, error) {
 	return m, errors.Join(errs...)
 }
 
-// notCopied lists the maps that hold sockets, times or state that the programs create
-// again.
+// notCopied lists the maps that a migration skips. They hold sockets, timestamps, or state that the programs rebuild by
+// themselves.
 var notCopied = []string{tableSlots, "clock", "scratch", "message", "accounts", "nat_key", "view_mismatch",
 	"allowance", "beacons", "handshakes", "loop_heartbeat", "supervised_at", "sample", "drops_sampled", "filter", "drops", "captures"}
 
@@ -181,7 +181,9 @@ func copyMap(from, to *ebpf.Map) error {
 	it := from.Iterate()
 	for it.Next(&key, &value) {
 		err := to.Put(key, value)
-		if err != nil && !errors.Is(err, unix.E2BIG) { // E2BIG: the new map is smaller; Apply reports objects without room
+		// Ignore E2BIG, which means that the new map is smaller and is now full. Apply later reports whatever does not
+		// fit.
+		if err != nil && !errors.Is(err, unix.E2BIG) {
 			return err
 		}
 	}
@@ -205,7 +207,7 @@ func copyWords(from, to *ebpf.Map) error {
 	return nil
 }
 
-// copyInner puts the same inner maps into both maps.
+// copyInner copies a map of maps. The inner maps are shared rather than duplicated.
 func (m *migration) copyInner(from, to *ebpf.Map, own pins) error {
 	for i := range min(from.MaxEntries(), to.MaxEntries()) {
 		inner, err := m.from.openInner(from, i)

@@ -20,7 +20,7 @@ func maxOverhead(node netip.Addr) int {
 
 const maxSegment = 32767 // limit of TCP_MAXSEG
 
-// Headers of a segment without options, by IP version.
+// Combined size of the IP and TCP headers without options, for each IP version.
 const (
 	headers4 = 20 + 20
 	headers6 = 40 + 20
@@ -78,7 +78,7 @@ func limitSocket(fd, limit int, sockets map[uint64]int) error {
 		return ignoring(unix.EBADF, err)
 	}
 	defer unix.Close(own)
-	cookie, _ := cookieOf(own) // 0 for other files
+	cookie, _ := cookieOf(own) // 0 if the descriptor is not a socket
 	if _, known := sockets[cookie]; !known {
 		return nil
 	}

@@ -19,7 +19,7 @@ type translator struct {
 	ports    *sourcePorts
 	services map[uint32]steering.SteeredService // keyed by service number
 	attached map[int]bool                       // indexes of the interfaces with the program
-	unrouted bool                               // backends were written that have no source address yet
+	unrouted bool                               // newly written backends still need a source address
 }
 
 // prepareNAT loads the program and writes its settings, before Apply writes the services. A node
@@ -86,8 +86,9 @@ func (d *Datapath) writeNATSettings() error {
 	return d.nat.ports.write(d.nat.Ports)
 }
 
-// routeNewBackends runs before each write of Apply. A NAT flow needs a source address for its backend, and the NAT
-// program on the interface where the replies arrive. Both must be in place before a ring refers to the backend.
+// routeNewBackends runs before each map write in Apply, and prepares new NAT backends just before a ring refers to
+// them. Each backend needs a source address, and the NAT program must be attached to the interface where its replies
+// arrive.
 func (d *Datapath) routeNewBackends(next write) {
 	if d.nat == nil {
 		return
@@ -120,8 +121,8 @@ func (d *Datapath) finishNAT() {
 	d.nat, d.natProblems = nil, nil
 }
 
-// refreshNAT follows changes of interfaces, routes and sysctls. During a migration the program of
-// the previous build continues, because the new maps may be incomplete.
+// refreshNAT updates the NAT setup after interfaces, routes or sysctls have changed. During a migration it leaves the
+// previous build's program running, because the new maps may be incomplete.
 func (d *Datapath) refreshNAT() {
 	if d.nat == nil || d.migration != nil {
 		return

@@ -51,8 +51,8 @@ func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
 	return errs
 }
 
-// routedAt returns the indexes of the interfaces on which the kernel routes packets that arrive at the inlets. These
-// are the inlets themselves and their VLANs and macvlans. A port of a bond or bridge is replaced by its master.
+// routedAt returns the indexes of the interfaces on which the kernel's IP stack receives the inlets' packets. These are
+// the inlets themselves and their VLANs and macvlans. A port of a bond or bridge is replaced by its master.
 func routedAt(h *netdev.Host, inlets []inlet) map[int]bool {
 	found := map[int]bool{}
 	var add func(l netlink.Link)

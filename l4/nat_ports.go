@@ -21,10 +21,11 @@ type sourcePorts struct {
 	count               int
 }
 
-const firstSourcePort = 1024 // some servers trust lower ports
+const firstSourcePort = 1024 // stay above the privileged ports, which some servers trust
 
 func openSourcePorts() (*sourcePorts, error) {
-	ephemeral, err := os.Open("/proc/sys/net/ipv4/ip_local_port_range") // both apply to IPv6 as well
+	// Despite their paths, these two sysctls apply to IPv6 as well.
+	ephemeral, err := os.Open("/proc/sys/net/ipv4/ip_local_port_range")
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,8 @@ func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
 	for index := range d.tunnels {
 		tunnel = d.host.At(index)
 	}
-	// If several interfaces lead to the peers, they are taken to be uplinks, which lead to the clients too.
+	// Override the interface only if exactly one leads to the peers. If several do, assume that they are uplinks, which
+	// lead to the clients too.
 	if tunnel == nil || len(d.tunnels) > 1 {
 		return
 	}
@@ -27,7 +28,9 @@ func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
 	if clients == tunnel {
 		return
 	}
-	network := netip.PrefixFrom(vip, vip.BitLen()) // the default is just the VIP, which matches no client
+	// Find the subnet of the tunnel's interface. If it has none, use a prefix that contains only the VIP, and so
+	// matches no client.
+	network := netip.PrefixFrom(vip, vip.BitLen())
 	for _, p := range d.host.Addresses(tunnel) {
 		if p.Addr().Is4() == vip.Is4() && p.Addr().IsGlobalUnicast() {
 			network = p
@@ -38,7 +41,8 @@ func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
 	s.Network, s.Mask = bpf.AddressOf(network.Addr()), bpf.Address(net.CIDRMask(128-vip.BitLen()+network.Bits(), 128))
 }
 
-// Addresses that are reserved for benchmarks (RFC 2544, RFC 5180), so that only a default route contains them.
+// These addresses are used to look up the default routes. They are reserved for benchmarks (RFC 2544, RFC 5180), so no
+// more specific route should match them.
 var (
 	remote4 = netip.MustParseAddr("198.19.255.254")
 	remote6 = netip.MustParseAddr("2001:2::1")

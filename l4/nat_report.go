@@ -56,7 +56,7 @@ func (d *Datapath) natSamples() []stats.Sample {
 	}
 }
 
-// crowded is the percentage of the flow table or source ports in use at which a problem is reported.
+// crowded is a usage threshold in percent. A problem is reported once the flow table or the source ports are this full.
 const crowded = 75
 
 // natShortages returns a problem message if the flow table or the source ports are nearly used up.

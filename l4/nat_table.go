@@ -137,7 +137,7 @@ func (t *flowTable) capacity() (flows int) {
 // lastCounts returns the result of the last sweep.
 func (t *flowTable) lastCounts() *flowCounts { return cmp.Or(t.last.Load(), &flowCounts{}) }
 
-// currentCounts sweeps first if the maps have changed since the last sweep began.
+// currentCounts is like lastCounts, but first runs a new sweep if the maps have changed since the last one began.
 func (t *flowTable) currentCounts() *flowCounts {
 	if c := t.last.Load(); c == nil || c.changes != t.changes.Load() {
 		t.sweep()
@@ -151,7 +151,7 @@ func (t *flowTable) isLive(e *bpf.NATEntry, now uint64) bool {
 	return e.Expires > now && b.Life == e.Life && b.Flags&bpf.BackendKeeps != 0
 }
 
-// sweep removes the flows that have ended, and then the reservations of ports without a flow.
+// sweep removes the flows that have ended, and then releases the reserved source ports that no flow uses.
 func (t *flowTable) sweep() {
 	t.sweeping.Lock()
 	defer t.sweeping.Unlock()
@@ -176,9 +176,8 @@ func (t *flowTable) sweep() {
 		})
 		if c.err == nil && reservations != c.flows {
 			c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
-				// The first pass cannot have missed a flow that uses an expired reservation, because a flow begins
-				// before its reservation expires. So an expired reservation that the first pass did not see in use can
-				// be removed.
+				// Remove a port reservation if it has expired and the first pass saw no flow using it. The first pass
+				// cannot have missed such a flow, because a flow always begins before its reservation expires.
 				if _, used := reserved[*key]; key.Reply && !used && e.Expires <= now {
 					t.removeUnchanged(key, e)
 				}
@@ -212,7 +211,8 @@ func (t *flowTable) removeUnchanged(key *bpf.NATTuple, read *bpf.NATEntry) bool 
 	return t.table.Update(key, &e, ebpf.UpdateNoExist) != nil
 }
 
-// eachEntry reads a table by buckets, so concurrent changes neither repeat nor hide other entries.
+// eachEntry calls f for each entry of a hash map. It reads whole buckets at a time, so a concurrent change to one entry
+// cannot cause others to be repeated or skipped.
 func eachEntry[K, V any](table *ebpf.Map, f func(*K, *V)) error {
 	keys, entries := make([]K, sweepBatch), make([]V, sweepBatch)
 	for cursor := new(ebpf.MapBatchCursor); ; {

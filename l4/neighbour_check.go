@@ -61,7 +61,8 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 	defer l.network.Close()
 	ticker := time.NewTicker(lookupTime)
 	defer ticker.Stop()
-	var asked, known map[neighbourKey]Unanswered // the kernel is currently resolving the addresses in asked
+	// `asked` holds the addresses that the kernel is resolving right now, and `known` the candidates of the last round.
+	var asked, known map[neighbourKey]Unanswered
 	var last time.Time
 	for {
 		candidates, err := l.candidates()
@@ -77,7 +78,9 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 			for key := range candidates {
 				(&nextHops{network: l.network}).resolve(key.iface, key.ip)
 			}
-			ticker.Reset(lookupTime) // on a busy host, the next tick may be due already
+			// Give the kernel the full lookupTime from now. On a busy host, the next tick might otherwise be due
+			// already.
+			ticker.Reset(lookupTime)
 		}
 		select {
 		case <-ticker.C:

@@ -120,7 +120,8 @@ func joinGroups(network *netlink.Handle, link netlink.Link, vips []netip.Addr) (
 		one := &netlink.Addr{
 			IPNet: &net.IPNet{IP: group.AsSlice(), Mask: net.CIDRMask(128, 128)}, Flags: unix.IFA_F_MCAUTOJOIN | unix.IFA_F_NODAD,
 		}
-		// A link that goes down loses the address but keeps the membership, which EADDRINUSE then reports.
+		// Ignore EADDRINUSE, which means that the group is already joined. A link that goes down loses the address but
+		// keeps the group membership.
 		if err := network.AddrAdd(link, one); err != nil && !errors.Is(err, unix.EEXIST) && !errors.Is(err, unix.EADDRINUSE) {
 			return joined, fmt.Errorf("join the group %s on %s: %w", group, link.Attrs().Name, err)
 		}

@@ -113,7 +113,8 @@ func (w *nextHops) route(address netip.Addr) (_ netlink.Route, err error) {
 	for _, vrf := range w.vrfs {
 		var routes []netlink.Route
 		routes, err = w.network.RouteGetWithOptions(address.AsSlice(), &netlink.RouteGetOptions{OifIndex: vrf})
-		if len(routes) > 0 && (routes[0].LinkIndex != vrf || routes[0].Type == unix.RTN_LOCAL) { // without a route, a VRF returns itself
+		// Skip a result that just points at the VRF device itself. The kernel returns that when the VRF has no route.
+		if len(routes) > 0 && (routes[0].LinkIndex != vrf || routes[0].Type == unix.RTN_LOCAL) {
 			return routes[0], nil
 		}
 	}
@@ -184,7 +185,8 @@ func (w *nextHops) macs(hop nextHop) (macs [2][6]byte, err error) {
 	return macs, err
 }
 
-// neighbour returns the MAC address of next, and lets the kernel confirm that address.
+// neighbour returns the MAC address of a next hop. If the neighbour entry is missing or stale, it also asks the kernel
+// to resolve the address.
 func (w *nextHops) neighbour(iface int, next netip.Addr) (net.HardwareAddr, error) {
 	n, known := w.neighbours[neighbourKey{iface, next}]
 	if !known || n.State&reachability == 0 || len(n.HardwareAddr) != 6 {

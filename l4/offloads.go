@@ -48,7 +48,8 @@ func newOffloads(runDir string) *settings {
 	return &settings{file: fileIn(runDir, "offloads.json"), get: get, set: set}
 }
 
-// reconcileOffloads turns GRO off on the cards below generic programs, if this node forwards packets in XDP.
+// reconcileOffloads turns GRO off on the network cards underneath interfaces that run generic XDP, if this node
+// forwards packets in XDP.
 func (d *Datapath) reconcileOffloads() error {
 	if d.migration != nil {
 		return nil // the programs are not placed yet
@@ -77,8 +78,8 @@ func (d *Datapath) reconcileOffloads() error {
 	return hidden
 }
 
-// cardsBelowGenericXDP returns the lowest interfaces at or below the generic programs. If the real card is in another
-// namespace, the lowest interface is a VLAN or macvlan of that card.
+// cardsBelowGenericXDP returns the network cards behind the interfaces that run generic XDP. If the real card is in
+// another namespace, its VLAN or macvlan in this namespace is returned instead.
 func (d *Datapath) cardsBelowGenericXDP() (cards []netlink.Link) {
 	forwards := d.options.Clustered
 	for _, s := range d.steering.Services {
@@ -104,7 +105,7 @@ type mergedPackets struct {
 	at    time.Time
 }
 
-const suspectGROFor = 5 * time.Minute // after the last such packet
+const suspectGROFor = 5 * time.Minute // how long to keep warning after the last oversized packet
 
 // suspectGRO returns an error if oversized packets have recently arrived on an interface whose network card this node
 // cannot configure.

@@ -109,8 +109,8 @@ func (d *Datapath) runDrops(drops *ringbuf.Reader) {
 	}
 }
 
-// watchDrops starts the events about dropped packets. The first Apply calls watchDrops, because the receiver of the
-// events may not be ready earlier.
+// watchDrops starts emitting events about dropped packets. The first Apply calls watchDrops, because the receiver of
+// the events may not be ready earlier.
 func (d *Datapath) watchDrops() {
 	if d.options.Note == nil || d.kernel == nil || d.drops != nil {
 		return

@@ -29,7 +29,7 @@ func (k *kernel) forgetPath(index uint32) {
 	}
 }
 
-// narrow lowers a peer's MTU to the reported path MTU, unless the reported value has expired. note is a line for the
+// narrow lowers a peer's MTU to the reported path MTU, unless the reported value has expired. It returns a note for the
 // Report, or "".
 func (k *kernel) narrow(index uint32, p *bpf.Peer, now uint64) (note string) {
 	path := k.path(index)
@@ -39,7 +39,9 @@ func (k *kernel) narrow(index uint32, p *bpf.Peer, now uint64) (note string) {
 	case now > path.At+uint64(pathMTUTTL):
 		k.forgetPath(index)
 		return ""
-	case path.MTU > uint32(p.MTU): // the two MTUs are equal if the kernel has also learnt the path MTU, from a padded heartbeat
+	case path.MTU > uint32(p.MTU):
+		// The peer's MTU is already lower. Equal MTUs must still produce the note below, because the kernel may have
+		// learnt the same path MTU from a padded heartbeat.
 		return ""
 	}
 	p.MTU = uint16(path.MTU)

@@ -32,7 +32,7 @@ type PathProber struct {
 
 	mu      sync.Mutex // guards the fields below
 	sockets []*os.File // receive replies, one for each IP version; the first one also sends
-	mark    uint16     // upper half of every token; the socket filters match on it
+	mark    uint16     // upper 16 bits of every probe's ID (token); socket filters match on it
 	serial  uint16
 	waiting map[uint16]chan probeReply // keyed by portOf(token)
 	closed  bool
@@ -85,7 +85,7 @@ func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (deta
 	}
 }
 
-// await returns the next reply to the probe, unless the time or ctx ends first.
+// await returns the next reply to the probe. It gives up when the timer channel fires or ctx ends.
 func (p pathProbe) await(ctx context.Context, replies <-chan probeReply, until <-chan time.Time) (probeReply, bool) {
 	for {
 		select {
@@ -166,7 +166,7 @@ func (p *PathProber) begin() (token uint32, replies chan probeReply, err error) 
 		p.serial++
 		token = uint32(p.mark)<<16 | uint32(p.serial)
 		if p.waiting[portOf(token)] == nil {
-			replies = make(chan probeReply, 4) // each request may get one
+			replies = make(chan probeReply, 4) // room for a reply to each packet of the probe
 			p.waiting[portOf(token)] = replies
 			return token, replies, nil
 		}
@@ -235,7 +235,7 @@ func (p *PathProber) runReplies(socket *os.File) {
 	}
 }
 
-// send sends IP packets to the next hop. The kernel adds the header of the link.
+// send sends IP packets to the next hop. The kernel adds the link-layer header.
 func (p *PathProber) send(route probeRoute, packets ...[]byte) error {
 	raw, err := p.sockets[0].SyscallConn()
 	if err != nil {

@@ -93,11 +93,14 @@ func (p pathProbe) segment(sequence uint32, flags byte) []byte {
 // packet writes the checksum at the offset checksumAt in the payload, and adds the headers that forward_to in
 // bpf/service.h would send.
 func (p pathProbe) packet(protocol byte, payload []byte, checksumAt int) []byte {
-	var pseudo []byte // RFC 9293, section 3.1; the sum is the same for the layout of IPv6
+	// Build the pseudo-header (RFC 9293, section 3.1). IPv6 lays it out differently, but the checksum comes out the
+	// same.
+	var pseudo []byte
 	if protocol != unix.IPPROTO_ICMP {
 		pseudo = slices.Concat(p.client.AsSlice(), p.VIP.Addr.AsSlice(), []byte{0, protocol}, lengthOf(len(payload)))
 	}
-	binary.BigEndian.PutUint16(payload[checksumAt:], cmp.Or(internetChecksum(append(pseudo, payload...)), 0xffff)) // for UDP, 0 means none
+	// Send a zero checksum as 0xffff, because in UDP zero means "no checksum".
+	binary.BigEndian.PutUint16(payload[checksumAt:], cmp.Or(internetChecksum(append(pseudo, payload...)), 0xffff))
 	inner, innerProtocol := ipPacket(p.client, p.VIP.Addr, protocol, probeTTL, payload), byte(unix.IPPROTO_IPV6)
 	if p.client.Is4() {
 		innerProtocol = unix.IPPROTO_IPIP
@@ -165,7 +168,7 @@ func parseProbeReply(packet []byte) (r probeReply, ok bool) {
 	return r, true
 }
 
-// splitIP reads an IP header without options. The payload of any other packet is empty.
+// splitIP parses an IP packet. If the packet is not plain IP without options, the returned payload is empty.
 func splitIP(packet []byte) (from, to netip.Addr, protocol byte, payload []byte) {
 	switch {
 	case len(packet) >= 20 && packet[0] == 0x45:
@@ -186,7 +189,8 @@ func replyFilter6(mark uint16) []unix.SockFilter {
 
 // replyFilter returns a classic BPF program that accepts replies to probes. ICMP messages, SYNs and RSTs match if their
 // token begins with mark. Datagrams and "port unreachable" errors match if their port belongs to such a token.
-// protocolAt and payloadAt are offsets in the IP packet. closed holds the ICMP type and code of "port unreachable".
+// protocolAt and payloadAt are offsets in the IP packet. The last argument holds the ICMP type and code of "port
+// unreachable".
 func replyFilter(mark uint16, protocolAt, payloadAt, icmp, closed uint32) []unix.SockFilter {
 	const (
 		loadByte = unix.BPF_LD | unix.BPF_B | unix.BPF_ABS

@@ -25,8 +25,8 @@ type refusals struct {
 	swept time.Time
 }
 
-// holds reports whether to postpone the path's probe. That is the case if its port is one of several closed ports on the
-// same host, and its turn has not come yet.
+// holds reports whether to skip this path's probe for now. When several ports on one host are known to be closed, they
+// take turns to be probed, and a port is skipped until its turn comes.
 func (r *refusals) holds(path steering.BackendPath, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

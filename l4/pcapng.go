@@ -33,7 +33,7 @@ const (
 	nanoseconds    = 9 // if_tsresol: digits after the decimal point
 )
 
-// NewPcapng writes the header of the file. name returns the name of an interface.
+// NewPcapng writes the header of the file. The callback maps an interface index to its name.
 func NewPcapng(w io.Writer, snaplen int, name func(ifindex int) string) (*Pcapng, error) {
 	b := binary.LittleEndian.AppendUint32(nil, byteOrder)
 	b = append(b, 1, 0, 0, 0) // version 1.0
@@ -43,7 +43,8 @@ func NewPcapng(w io.Writer, snaplen int, name func(ifindex int) string) (*Pcapng
 	return p, p.block(blockSection, endOptions(b))
 }
 
-// Write adds a packet. The first packet of an interface also describes the interface.
+// Write appends a packet to the file. Before the first packet from each interface, it writes a block that describes the
+// interface.
 func (p *Pcapng) Write(s PacketSample) error {
 	number, known := p.interfaces[s.Ifindex]
 	if !known {

@@ -92,8 +92,8 @@ func (p pins) open() error {
 // errPinsInUse means that the pins belong to another daemon.
 var errPinsInUse = errors.New("another lbd is using it; stop that lbd, or set a different fastpath.pins")
 
-// A process that has just exited or upgraded may have left the lock to a child, which holds it until it executes its own
-// binary. So lock tries again for 2 s.
+// pins.lock retries for 2 s. A process that has just exited or upgraded may have forked a child, which inherits the
+// lock and holds it until it calls exec.
 const (
 	lockTries = 100
 	lockPause = 20 * time.Millisecond
@@ -160,7 +160,8 @@ func onBPFFS(path string) bool {
 	return unix.Statfs(path, &s) == nil && s.Type == unix.BPF_FS_MAGIC
 }
 
-// loader is bpf.Load. Tests replace it to reuse programs, because the verifier would take most of their time.
+// loader is the type of bpf.Load. Tests substitute a function that reuses loaded programs, because they would otherwise
+// spend most of their time in the BPF verifier.
 type loader func(*ebpf.CollectionSpec, ebpf.CollectionOptions) (bpf.Objects, error)
 
 // load loads the programs that o needs. It reuses the pinned maps, and pins the maps that are new. It reports whether

@@ -37,7 +37,8 @@ func (d *Datapath) place() {
 			candidates[trunk.Attrs().Index] = true
 		}
 	}
-	// Detach first, because the kernel attaches no XDP program below another XDP program.
+	// Detach first, because the kernel refuses to attach XDP to a device while an upper device, such as its bond, runs
+	// XDP.
 	d.placed.note(d.attach.detachOthers("xdp", candidates))
 	reports := map[string]InterfaceReport{}
 	for _, in := range slices.SortedStableFunc(slices.Values(inlets), d.lowestFirst) {
@@ -46,7 +47,8 @@ func (d *Datapath) place() {
 	}
 	d.report.Interfaces = nil
 	for _, in := range inlets {
-		// Services work without XDP on an interface that only leads to backends.
+		// Leave an interface out of the report if it only leads to backends and has no XDP. Services work without XDP
+		// there.
 		if !in.toBackends || d.placed.modes[in.link.Attrs().Index] != "" {
 			d.report.Interfaces = append(d.report.Interfaces, reports[in.name])
 		}
@@ -135,10 +137,10 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 	return result
 }
 
-// trunkOf returns the card or bond below a VLAN on which a native program can steer the VLAN's packets, or nil. A
-// program on that device also sees the packets of all other VLANs. So the device qualifies only if none of its VLANs
-// leads to other hosts or to another VRF. trunkOf never returns the port of a bridge or the parent of a macvlan,
-// because these devices also carry other hosts' packets.
+// trunkOf returns the card or bond underneath a VLAN, if a native XDP program can be attached there to steer the VLAN's
+// packets. Otherwise it returns nil. A program on that device also sees the packets of all other VLANs. So the device
+// qualifies only if none of its VLANs leads to other hosts or to another VRF. trunkOf never returns the port of a
+// bridge or the parent of a macvlan, because these devices also carry other hosts' packets.
 func trunkOf(h *netdev.Host, vlan netlink.Link) netlink.Link {
 	parent := h.Parent(vlan)
 	if vlan.Type() != "vlan" || parent == nil || h.Master(parent) != nil ||
@@ -160,7 +162,9 @@ func unfit(h *netdev.Host, l netlink.Link) string {
 		return "find the interface: it does not exist"
 	case l.Type() == "vrf":
 		return "XDP sees no packets on a VRF; name the interfaces in it"
-	case l.Type() == "bond" && len(h.Lowers(l)) == 0: // an empty bond with a native program would reject new ports that lack XDP
+	case l.Type() == "bond" && len(h.Lowers(l)) == 0:
+		// Wait for the bond's ports. With a native program attached, the bond would reject new ports that lack XDP
+		// support.
 		return "the bond " + l.Attrs().Name + " has no port yet"
 	case !netdev.IsEthernet(l) && l.Attrs().EncapType != "loopback":
 		return fmt.Sprintf("the program reads Ethernet frames, which this %s interface lacks; use an Ethernet interface", l.Type())
@@ -168,8 +172,8 @@ func unfit(h *netdev.Host, l netlink.Link) string {
 	return ""
 }
 
-// below returns a device below l whose XDP program sees l's packets, or nil. If all is set, every port of l must be
-// covered by a program.
+// below looks underneath l for a device that runs the XDP program, and so sees l's packets. It returns nil if there is
+// none. If the last argument is true, it also returns nil unless every port of l is covered by a program.
 func (p *placement) below(h *netdev.Host, l netlink.Link, all bool) (found netlink.Link) {
 	for _, lower := range h.Lowers(l) {
 		if p.modes[lower.Attrs().Index] == "" {

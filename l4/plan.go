@@ -201,7 +201,8 @@ func (p *planner) planRows(s steering.Steering, have tables, want *tables) error
 	return nil
 }
 
-// derive returns the chains of the epochs, from the cache if nothing changed.
+// derive computes each row's chain of current and previous owners from the epochs. It returns the cached result if
+// nothing has changed.
 func (p *planner) derive(epochs []steering.Epoch, gone []string) *derivation {
 	var digests []uint64
 	for _, e := range epochs {
@@ -334,7 +335,7 @@ func planVIPs(s steering.Steering, services map[steering.VIP]uint32, have tables
 			number = 0
 		}
 		if number == 0 || have.vips[number] != served[address] {
-			number, _ = free() // there are twice as many numbers as VIPs in a Steering
+			number, _ = free() // cannot fail: there are twice as many numbers as a Steering may have VIPs
 		}
 		want.vips[number] = served[address]
 		want.vipTable[place] = bpf.VIPEntry{Address: address, VIP: number}
@@ -377,7 +378,8 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 		switch {
 		case slices.Contains(s.QUIC, v):
 			port.Flags |= bpf.ServedQUIC
-			value.AnyUDP = cmp.Or(value.AnyUDP, port.Port) // a QUIC port drops fragments, so prefer any other UDP port
+			// Use a QUIC port as AnyUDP only if the VIP has no other UDP port, because QUIC ports drop fragments.
+			value.AnyUDP = cmp.Or(value.AnyUDP, port.Port)
 		case v.Protocol == lb.UDP:
 			value.AnyUDP = port.Port
 		default:
@@ -411,7 +413,7 @@ func (t tables) vipAt(a netip.Addr) (uint32, bpf.VIP) {
 	return 0, bpf.VIP{}
 }
 
-// takesFragments reports whether the rows of a VIP ignore ports.
+// takesFragments reports whether a VIP accepts IP fragments, in which case its packets are hashed without their ports.
 func takesFragments(s steering.Steering, vip netip.Addr) bool {
 	return slices.ContainsFunc(s.Fragments, func(a netip.Addr) bool { return a.Unmap() == vip.Unmap() })
 }

@@ -32,7 +32,7 @@ func flagsOf(b steering.SteeredBackend) (flags uint16) {
 	return flags
 }
 
-// identityOf returns the key of a backend in the result of inverseBackends.
+// identityOf returns the key for looking up b in the map that inverseBackends returns.
 func identityOf(b steering.SteeredBackend, service uint32) backend {
 	return backend{address: bpf.AddressOf(b.Address), port: b.Port, service: service}
 }
@@ -70,7 +70,7 @@ func (p *planner) planServices(s steering.Steering, have tables, want *tables) (
 		vip := unmappedVIP(one.VIP)
 		number := known[vip]
 		if number == 0 {
-			number, _ = free() // the limits of a Steering leave room for all
+			number, _ = free() // cannot fail, because the Steering's size is limited
 		}
 		numbers[vip] = number
 		want.services[number] = serviceOf(one, takesFragments(s, vip.Addr))
@@ -139,7 +139,7 @@ func serviceOf(s steering.SteeredService, fragments bool) bpf.Service {
 	out := bpf.Service{
 		Forward: map[string]uint8{"ipip": bpf.ForwardIPIP, "gue": bpf.ForwardGUE, "l2": bpf.ForwardL2, "nat": bpf.ForwardNAT}[s.Forward],
 	}
-	if s.ByClient || fragments { // both select the backend without ports
+	if s.ByClient || fragments { // in both cases, choose the backend without looking at ports
 		out.Flags |= bpf.ServiceByClient
 	}
 	timeout := s.IdleTimeout

@@ -18,7 +18,9 @@ func planSources(all []steering.SteeredSource, want *tables) {
 	anyIPv4 := sourceKey(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
 	for _, s := range all {
 		if _, listed := want.sources[anyIPv4]; !listed && s.Prefix.Contains(netip.AddrFrom16(anyIPv4.Address)) {
-			want.sources[anyIPv4] = bpf.Source{} // IPv4 addresses are mapped, but ::/0 must not match them
+			// IPv4 addresses are stored as IPv4-mapped IPv6, so a prefix such as ::/0 would match them. Prevent that
+			// with an empty entry that covers all of IPv4.
+			want.sources[anyIPv4] = bpf.Source{}
 		}
 		key := sourceKey(s.Prefix)
 		v := want.sources[key]

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// protectSockets attaches bpf/protect_socket.c to the sockets of the protected listeners whose packets XDP does not
-// check. It removes that program from all other sockets.
+// protectSockets attaches the socket filter in bpf/protect_socket.c to each protected listener, unless XDP already
+// checks that listener's packets. It removes the filter from all other sockets.
 func (d *Datapath) protectSockets() error {
 	hasXDP := slices.ContainsFunc(d.report.Interfaces, func(i InterfaceReport) bool { return i.Mode != lb.FastpathOff })
 	for _, b := range d.steering.Binds {

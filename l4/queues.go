@@ -10,13 +10,14 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// All tunnel packets between two hosts have the same addresses; only their UDP source port depends on the flow. By default,
-// cards such as igb and ixgbe select the receive queue of UDP without the ports, so one CPU would get the whole tunnel.
+// All tunnel packets between two hosts have the same addresses; only their UDP source port depends on the flow. By
+// default, cards such as igb and ixgbe ignore UDP ports when they select a receive queue, so one CPU would get the
+// whole tunnel.
 
 // Values of rx-flow-hash, as in ethtool(8).
 const hashOfAddresses, hashOfPorts = "sd", "sdfn"
 
-// newHashes returns settings with keys such as "eth0 udp4".
+// newHashes returns the settings that control the cards' receive hashes (rx-flow-hash). Keys look like "eth0 udp4".
 func newHashes(runDir string) *settings {
 	get := func(key string) (string, error) {
 		iface, flow, _ := strings.Cut(key, " ")
@@ -36,7 +37,8 @@ func newHashes(runDir string) *settings {
 	return &settings{file: fileIn(runDir, "hashes.json"), get: get, set: set}
 }
 
-// reconcileHashes adds the UDP ports to the hash of the cards at which tunnel packets arrive. It returns the limitations that remain.
+// reconcileHashes makes the cards that receive tunnel packets include UDP ports in their receive hash. It returns a
+// note for each case in which a tunnel may still use only one queue.
 func (d *Datapath) reconcileHashes() (notes []string) {
 	want := map[string][]string{}
 	for _, card := range d.tunnelCards() {
@@ -45,7 +47,7 @@ func (d *Datapath) reconcileHashes() (notes []string) {
 			continue
 		}
 		for _, flow := range []string{"udp4", "udp6"} {
-			if _, err := netdev.HashesPorts(name, flow); err == nil { // an error means that the driver does not show its hash
+			if _, err := netdev.HashesPorts(name, flow); err == nil { // skip drivers that do not report their hash
 				want[name+" "+flow] = []string{hashOfPorts}
 			}
 		}

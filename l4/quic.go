@@ -17,7 +17,7 @@ const noQUICNode = 1 << 32
 // steered by row instead.
 func (p *planner) planQUIC(s steering.Steering, have tables, want *tables) {
 	if len(s.QUIC) == 0 {
-		want.quic = have.quic // the programs use the key until the last port is removed
+		want.quic = have.quic // keep the old key, which is in use until the last QUIC port is removed
 		return
 	}
 	self := quicid.Node(s.QUICSecret, s.Self)
@@ -63,8 +63,8 @@ func quicProblems(s steering.Steering) (problems []string) {
 // that need no tunnel.
 const unprobedQUIC = 1350 + 8 + 40
 
-// limitQUIC limits QUIC packets to the room in a tunnel, as limitSegments does for TCP. mtu is the
-// smallest MTU of the routes to peers, or 0 if none is known.
+// limitQUIC limits the size of QUIC packets so that they fit through the tunnel, as limitSegments does for TCP. mtu is
+// the smallest MTU of the routes to peers, or 0 if none is known.
 //
 // Clients do not expect the limit to fall during a connection. The first node of a cluster therefore applies the limit
 // from the start, instead of lowering it when a peer joins. For the same reason, the limit ignores the temporary MTUs

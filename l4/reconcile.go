@@ -21,7 +21,7 @@ const (
 	// After each comparison, the loop pauses for ten times as long as the comparison took, and at least reconcilePause.
 	// On a host with many netlink events, such as one with a BGP table, this limits the cost to a tenth of a CPU.
 	reconcilePause = 50 * time.Millisecond
-	repairPause    = time.Second // after a repair, which other software may undo at once
+	repairPause    = time.Second // longer pause after a repair, as other software may undo it at once
 	maxEvents      = 64          // events queued for Options.Note; further ones are dropped
 )
 
@@ -62,7 +62,7 @@ func (d *Datapath) runReconcile() {
 	runtime.LockOSThread() // interface indexes are relative to the thread's network namespace
 	defer runtime.UnlockOSThread()
 	if currentNamespace() != d.upkeep.namespace {
-		return // in tests, one process has several namespaces
+		return // wrong network namespace; happens in tests, where a process uses several
 	}
 	ticker := time.NewTicker(reconcileEvery)
 	defer ticker.Stop()
@@ -96,7 +96,7 @@ func (d *Datapath) reconcile() (repaired bool) {
 		d.reconcileTraffic()
 	}
 	var events []lb.Event
-	if d.upkeep.sockets != nil { // the receiver of events may not exist before the first Apply
+	if d.upkeep.sockets != nil { // hold events until the first Apply, as their receiver may not exist yet
 		events, d.upkeep.events = d.upkeep.events, nil
 	}
 	d.mu.Unlock()
@@ -109,8 +109,8 @@ func (d *Datapath) reconcile() (repaired bool) {
 	return repaired
 }
 
-// reconcileAttachments follows interfaces that appear, disappear, or are re-created under the same name, as happens
-// with a bond, a VLAN or a reloaded driver.
+// reconcileAttachments updates where the programs are attached when interfaces appear, disappear, or are re-created
+// under the same name, as happens with a bond, a VLAN or a reloaded driver.
 func (d *Datapath) reconcileAttachments() {
 	if d.attach == nil || d.migration != nil || d.options.Backend {
 		return

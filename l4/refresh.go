@@ -37,7 +37,7 @@ func (d *Datapath) runRefresh() {
 	}
 }
 
-// refreshNextHops reports whether every peer has a next hop.
+// refreshNextHops updates the next hops of all peers and backends, and reports whether it found all that are needed.
 func (d *Datapath) refreshNextHops() bool {
 	if d.kernel == nil {
 		return true
@@ -90,7 +90,7 @@ func (d *Datapath) refreshNextHops() bool {
 		if d.applied.translates(v) && b.Ifindex != 0 {
 			continue // NAT needs only the route, because the kernel sends its packets
 		}
-		if v.keeps() { // a backend that is down needs no next hop
+		if v.keeps() { // do not report a missing next hop for a backend that is down
 			d.noteMissing(missing)
 		}
 	}

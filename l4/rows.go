@@ -123,7 +123,7 @@ var noChain = chain{-1, -1, -1}
 // chains derives every row's chain from epochs, which are ordered newest first. The entries of a chain are indexes into
 // the returned list of members. That list holds each member once, as described in the member's newest epoch.
 //
-// Members in gone are never previous owners, because their sockets no longer exist.
+// Dead members, which the gone argument lists, are never previous owners, because their sockets no longer exist.
 //
 // A host that has rebooted since it owned a row comes last in the chain, because the reboot ended its connections. It
 // stays in the chain because nodes that had not yet heard of the reboot may have sent it new connections.
@@ -182,8 +182,8 @@ func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Membe
 	return members, present, rebooted
 }
 
-// addOwners appends an epoch's owners to the rows' chains, and calls the callback for each chain that has no room.
-// index translates the epoch's member indexes to the indexes used in chains.
+// addOwners appends an epoch's owners to the rows' chains, and calls the callback for each chain that has no room. The
+// index slice translates the epoch's member indexes to the indexes used in chains.
 func addOwners(rows []chain, owners, index []int16, full func(c *chain, row int, owner int16)) {
 	for row, owner := range owners {
 		if owner >= 0 && index[owner] >= 0 && !rows[row].add(index[owner]) {

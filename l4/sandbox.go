@@ -83,7 +83,7 @@ func (k *keptSandbox) release() {
 	}
 }
 
-// forget removes the service of the previous flow.
+// forget clears the scratch state and the service rings that the previous explanation left in the sandbox.
 func (s *sandbox) forget() error {
 	cleared := slices.Repeat([][]byte{make([]byte, s.Scratch.ValueSize())}, ebpf.MustPossibleCPU())
 	err := s.Scratch.Put(uint32(0), cleared)
@@ -138,7 +138,8 @@ const ethernetHeader = 14 // bytes
 func frameOf(t steering.Tuple, flags byte) []byte {
 	transport := []byte{12: 5 << 4, 13: flags, 19: 0}
 	if t.Protocol == lb.UDP {
-		transport = []byte{5: 64, 8: 0xc0, 12: 1, 13: 8, 63: 0} // length; long header, version 1, length of the ID
+		// UDP length; then a QUIC long header with version 1 and an 8-byte connection ID.
+		transport = []byte{5: 64, 8: 0xc0, 12: 1, 13: 8, 63: 0}
 	}
 	binary.BigEndian.PutUint16(transport, t.Src.Port())
 	binary.BigEndian.PutUint16(transport[2:], t.Dst.Port())

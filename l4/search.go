@@ -17,8 +17,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// The BPF programs search the backends for a TCP connection without help from user space (bpf/search.h). User space
-// only finds out which backends answer queries (agent_probes.go), and lists these backends for each service.
+// In a search, the BPF programs ask a service's backends which of them has a given TCP connection (bpf/search.h). User
+// space only finds out which backends answer queries (agent_probes.go), and lists these backends for each service.
 
 // searches is the user-space state that supports searches. Datapath.mu guards it.
 type searches struct {
@@ -27,7 +27,8 @@ type searches struct {
 	active bool         // the maps may have entries for services
 }
 
-// searchingServices returns the VIPs of the TCP services whose backends reply directly, by number.
+// searchingServices returns the VIPs of the services that use searches, keyed by service number. These are the TCP
+// services whose backends reply directly to clients.
 func searchingServices(t tables) map[uint32]netip.AddrPort {
 	all := map[uint32]netip.AddrPort{}
 	for vip, number := range numbersOf(t) {
@@ -60,14 +61,14 @@ func (d *Datapath) startSearches() {
 	d.refreshSearches()
 }
 
-// followAgents writes the results of probes.
+// followAgents writes the latest results of the agent probes to the BPF maps.
 func (d *Datapath) followAgents() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.refreshSearches()
 }
 
-// refreshSearches follows changes of the backends, of their paths, and of their agents.
+// refreshSearches updates the maps that searches use, after a change to the backends, their next hops or their agents.
 func (d *Datapath) refreshSearches() {
 	if len(d.applied.services) == 0 && !d.searches.active {
 		return

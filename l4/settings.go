@@ -27,7 +27,7 @@ type settings struct {
 // A change is a setting that apply has written.
 type change struct {
 	key, from, to string
-	again         bool // the last apply also wanted this setting, so other software has changed it since
+	again         bool // set if this is a repair: other software changed it since the last apply
 }
 
 func fileIn(runDir, name string) string {
@@ -72,7 +72,7 @@ func (s *settings) apply(want map[string][]string) (changes []change, err error)
 	return changes, errors.Join(errs...)
 }
 
-// unlessGone ignores the error of an interface that was deleted.
+// unlessGone returns err, or nil if err only means that the interface was deleted.
 func unlessGone(err error) error { return ignoring(unix.ENODEV, ignoring(fs.ErrNotExist, err)) }
 
 // load returns the previous values, by key.

@@ -141,14 +141,14 @@ func diff(have, want tables) (w []write) {
 func rowWrites(w []write, have, want []uint64) []write {
 	for row, owners := range want {
 		if have[row] != owners {
-			w = slices.Grow(w, len(want)-row) // once, because a new epoch changes thousands of rows
+			w = slices.Grow(w, len(want)-row) // grow once up front, as a new epoch changes thousands of rows
 			w = append(w, write{tableRows, uint32(row), owners})
 		}
 	}
 	return w
 }
 
-// entryWrites appends a write for each entry that is new or has changed, by key.
+// entryWrites appends a write for each entry that is new or has changed, in key order.
 func entryWrites[K comparable, V comparable](w []write, table string, have, want map[K]V, order func(a, b K) int) []write {
 	for _, k := range slices.SortedFunc(maps.Keys(want), order) {
 		if v, ok := have[k]; !ok || v != want[k] {

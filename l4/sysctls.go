@@ -56,7 +56,7 @@ func (d *Datapath) silenceARP(want map[string][]string) {
 		names = append(names, l.Attrs().Name)
 	}
 	for _, name := range names {
-		// With any of these values, the kernel ignores addresses without an interface.
+		// With any of these values, the kernel does not answer ARP for an address that is assigned to no interface.
 		want[filepath.Join(ipv4Settings, name, "arp_ignore")] = []string{"1", "2", "3", "8"}
 		want[filepath.Join(ipv4Settings, name, "arp_announce")] = []string{"2"}
 	}
@@ -65,7 +65,8 @@ func (d *Datapath) silenceARP(want map[string][]string) {
 // loosenReversePath relaxes rp_filter on the tunnel interfaces. A client's packet may arrive through the tunnel on an
 // interface that has no route back to the client, and strict filtering would drop it (RFC 3704, section 2.2).
 func (d *Datapath) loosenReversePath(want map[string][]string) {
-	all, _ := readSysctl(filepath.Join(ipv4Settings, "all/rp_filter")) // the write reports errors
+	// Any error is reported later, when the sysctls are written.
+	all, _ := readSysctl(filepath.Join(ipv4Settings, "all/rp_filter"))
 	for index := range d.tunnels {
 		tunnel := d.host.At(index)
 		if tunnel == nil || !slices.ContainsFunc(d.clientInterfaces(), func(l netlink.Link) bool { return l != tunnel }) {

@@ -24,7 +24,7 @@ type vipRoutes struct {
 	network *netlink.Handle
 	lo      int               // index of the interface lo
 	metric  int               // route metric, unique to this daemon on the host
-	assigns bool              // VIPs also become addresses of lo
+	assigns bool              // also add each VIP as an address on lo
 	wanted  map[vipRoute]bool // routes that the last reconcileRoutes wanted
 }
 
@@ -37,7 +37,9 @@ func newVIPRoutes(h *netdev.Host, o Options) (*vipRoutes, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open netlink: %w", err)
 	}
-	_ = network.SetStrictCheck(true) // the kernel then filters the lists; otherwise it sends every route of a BGP table
+	// Strict checking makes the kernel filter route dumps. Without it, the kernel sends every route, which may be a
+	// full BGP table.
+	_ = network.SetStrictCheck(true)
 	return &vipRoutes{network: network, lo: lo.Attrs().Index, metric: routeMetric(cmp.Or(o.RunDir, o.Pins)), assigns: o.Backend}, nil
 }
 
@@ -138,7 +140,7 @@ func (v *vipRoutes) list(h *netdev.Host) (map[vipRoute]bool, error) {
 				filter := &netlink.Route{Table: table, Protocol: routeProtocol}
 				return v.network.RouteListFiltered(family, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
 			})
-			if ignoring(unix.ENOENT, err) != nil { // a table does not exist until it has a route
+			if ignoring(unix.ENOENT, err) != nil { // ENOENT only means that the table has no routes yet
 				return nil, fmt.Errorf("list the local routes: %w", err)
 			}
 			for _, r := range routes {
@@ -164,7 +166,8 @@ func (d *Datapath) adoptRoutes() error {
 	return err
 }
 
-// reconcileRoutes makes each VIP local in the local table and in the VRFs of the inlets.
+// reconcileRoutes ensures that each VIP has a local route, both in the kernel's "local" table and in each VRF on which
+// packets arrive.
 func (d *Datapath) reconcileRoutes() error {
 	have, err := d.routes.list(d.host)
 	if err != nil {

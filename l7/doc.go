@@ -20,9 +20,9 @@
 //	wait for a database or a backend     Filter.Blocking, Filter.MaxBlocking, Session.Context
 //	load data, and refresh it            Filter.Start, Filter.Run
 //	decide by the body                   Filter.ReadBody, Filter.MaxBody, Session.Body
-//	reject a connection, also of TCP     Filter.Connect
+//	reject an HTTP or TCP connection     Filter.Connect
 //	steer one request                    Session.SetTimeout, Session.Delay, Session.SetHashKey, Session.Backends, Filter.RetryStatus
-//	read facts of TLS and of the result  Session.TLS, Session.Result
+//	inspect TLS details and the outcome  Session.TLS, Session.Result
 //	add metrics and log fields           Session.Count, Session.Observe, Session.LogField
 //
 // # Rules

@@ -21,8 +21,8 @@ func (s Source) String() string {
 	return [...]string{"proxy", "client", "upstream"}[min(s, FromUpstream)]
 }
 
-// Error says why a client did not get a complete response from a backend. To choose the status and reason itself, a
-// filter returns an Error from a phase. Any other error from a filter becomes a 500.
+// Error says why a client did not get a complete response from a backend. A filter can return an Error from a phase to
+// choose the status and reason. Any other error from a filter becomes a 500.
 type Error struct {
 	// Status is the response status; 0 means 500. If the response has already begun, Status is ignored and the response
 	// is aborted.

@@ -8,7 +8,8 @@ import (
 )
 
 // TLS returns the state of the client's TLS connection: version, cipher suite, key exchange, protocol and certificates.
-// It returns nil if the connection does not use TLS, and in a filter after `cache` while the cache fetches a response.
+// It returns nil if the connection does not use TLS. It also returns nil for the requests that the cache itself makes,
+// which filters placed after `cache` see.
 //
 // Each call allocates, so prefer the fields of Request where they suffice. The result stays valid after the request; do
 // not change its certificates. Over TCP, TLSUnique is empty and ExportKeyingMaterial returns an error, unless
@@ -20,11 +21,12 @@ func (s *Session) TLS() *tls.ConnectionState {
 	return s.proxy.TLS()
 }
 
-// Result holds the access log's fields that a Session lacks. A Result stays valid after the request.
+// Result describes how a request ended. It holds the access log fields that are not available on Session. A Result
+// stays valid after the request.
 type Result struct {
 	Status    int           // the status that the client got, or 0 if it got none
 	Reason    lb.Reason     // "" if a backend or the route sent a complete response
-	Backend   string        // address used by the last attempt, even an attempt by the cache; "" without an attempt
+	Backend   string        // address of the last backend tried, also by the cache; "" if none was tried
 	Attempts  int           // number of attempts, including those that the cache made
 	BytesIn   int64         // size of the request body
 	BytesOut  int64         // size of the response body

@@ -21,9 +21,9 @@ type Filter struct {
 	// the name of one of the filter's functions.
 	Name string
 
-	// Blocking lets the filter's phases block: each runs on a goroutine while the request waits. A worker runs 256 such
-	// phases at once for any clients. Beyond that, and up to 512, it starts a phase only if the client has few phases
-	// in progress. Other requests get a 503.
+	// Blocking lets the filter's phases block: each runs on a goroutine while the request waits. A worker runs up to
+	// 512 such phases at once. The first 256 are open to all clients, and the rest are reserved for clients that have
+	// few phases in progress. Other requests get a 503.
 	Blocking bool
 
 	// MaxBlocking gives the filter its own limit on phases in progress, instead of the shared limit of 256. Raise the
@@ -32,13 +32,14 @@ type Filter struct {
 	// separately to each route that uses the filter.
 	MaxBlocking int
 
-	// Borrows avoids copying each message head. The strings of a request and its response then point into memory that
-	// the next request overwrites. So the filter must call strings.Clone on any string that it keeps, such as a map
-	// key. The filter must also return a new Response each time, because other filters change that Response.
+	// Borrows, if set, saves the proxy from copying each message head for this filter. The strings of a request and its
+	// response then point into memory that the next request overwrites. So the filter must call strings.Clone on any
+	// string that it keeps, such as a map key. The filter must also return a new Response each time, because other
+	// filters change that Response.
 	Borrows bool
 
-	// Inline reports whether a Blocking filter's Request phase will not block for this request, and so can run on the
-	// loop.
+	// Inline lets a Blocking filter skip the goroutine for some requests. If it returns true, the Request phase runs
+	// directly on the event loop for this request, and must not block.
 	Inline func(*Session) bool
 
 	// Identity lists request headers that backends trust because this filter sets them, such as a header with the
@@ -73,8 +74,8 @@ type Filter struct {
 	RewritesPath bool
 	// AddsNoRights declares that the filter gives a request no additional rights at the backend. This matters for
 	// ambiguous paths. For example, /public/..;/admin matches the route for /public, but some backends read it as
-	// /admin. The proxy serves such a request through one of the two routes only if that route has all the filters of
-	// the other. Each additional filter on that route must set AddsNoRights.
+	// /admin. The proxy serves such a request only through a route that is at least as strict as the other one: it must
+	// have all of the other route's filters, and any extra filters must set AddsNoRights.
 	AddsNoRights bool
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass through it. The proxy
 	// then does not check these messages' headers again.
@@ -184,14 +185,14 @@ type Filter struct {
 	Fail func(*Session, error) *Response
 
 	// Log runs once, after the last byte or an error. The error is nil for a complete response. If an upgrade moves the
-	// request to another worker, Log runs in the old worker at that moment, with a nil error. The exception is a
-	// request that the new worker's filter continues; see Movable.
+	// request to another worker, Log runs in the old worker at that moment, with a nil error. This does not apply if
+	// the same filter in the new worker takes the request over; see Movable.
 	Log func(*Session, error)
 
-	// Movable reports whether, in an upgrade, the same filter in another worker can continue this request. The other
-	// worker has nothing that the Request and body phases have stored, such as a Local. So return true only if the
-	// remaining phases do not need that state. If the response has not begun, the new worker repeats the Upstream phase
-	// and discards the result. That phase must not block.
+	// Movable reports whether this request may be handed over to a new worker during an upgrade, where the same filter
+	// continues it. State that the Request and body phases have stored, such as a Local, is not handed over. So return
+	// true only if the remaining phases do not need that state. If the response has not begun, the new worker repeats
+	// the Upstream phase and discards the result. That phase must not block.
 	//
 	// If Movable is nil and the filter has phases other than Request and Log, a request moves only after the client has
 	// received the response head. A request never moves while a filter is reading a body. Movable runs on the loop, at

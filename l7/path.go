@@ -33,9 +33,9 @@ func CanonicalPath(target string) string {
 	return urlpath.WithoutDotSegments(urlpath.WithoutEmptySegments(urlpath.DecodeEscapes(path, urlpath.Visible)))
 }
 
-// Resolve returns a target whose path all backends resolve to the same folder. A path with dot segments or a leading
-// "//" is normalized as by Normal, and others are unchanged. ok is false if only some backends would find a dot segment
-// or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
+// Resolve rewrites a request target so that all backends agree on which folder its path refers to. A path with dot
+// segments or a leading "//" is normalized as by Normal, and others are unchanged. ok is false if only some backends
+// would find a dot segment or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
 func Resolve(target string) (resolved string, ok bool) {
 	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {

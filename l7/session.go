@@ -73,8 +73,8 @@ func (s *Session) Client() netip.Addr {
 	return s.trusted.Client(s.Request.Client.Addr(), s.Request.Header)
 }
 
-// ClientNetwork returns the address under which limits count the client. For IPv4, this is Client. For IPv6, it is the
-// first address of the client's network, whose size is set by protect.ipv6_prefix.
+// ClientNetwork returns the address that identifies the client for per-client limits. For IPv4, this is Client. For
+// IPv6, it is the first address of the client's network, whose size is set by protect.ipv6_prefix.
 func (s *Session) ClientNetwork() netip.Addr {
 	client := s.Client()
 	if s.proxy == nil || client.Is4() {
@@ -140,8 +140,9 @@ func (s *Session) SetTimeout(d time.Duration) {
 // Delay makes the request wait for d after this Request phase, without using a goroutine. The wait ends early if the
 // client leaves. Delay does nothing if d is not positive.
 //
-// A worker lets 1024 requests from any clients wait. Beyond that, and up to 2048, a request may wait only if its client
-// has few requests waiting. Other requests get a 429, as do those that would wait past their deadline.
+// Up to 2048 requests can wait in a worker. The first 1024 places are open to all clients, and the rest are reserved
+// for clients that have few requests waiting. Other requests get a 429, as do those that would wait past their
+// deadline.
 func (s *Session) Delay(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.Delay(d)
@@ -188,10 +189,10 @@ func (s *Session) Observe(name string, v float64) {
 	}
 }
 
-// LogField sets a member of "fields" in the request's line in the JSON access log; an empty text omits the member. The
-// proxy copies the first 1 KiB of the text. A request can have up to 16 fields, whose names follow the rules of
-// Observe. A field of the same name in log.fields takes precedence. In a filter after `cache`, LogField has no effect
-// while the cache fetches a response.
+// LogField adds a custom field to this request's JSON access log entry, inside the "fields" object. A field with empty
+// text is omitted. The proxy copies the first 1 KiB of the text. A request can have up to 16 fields, whose names follow
+// the rules of Observe. A field of the same name in log.fields takes precedence. In a filter after `cache`, LogField
+// has no effect while the cache fetches a response.
 func (s *Session) LogField(name, text string) {
 	if s.proxy != nil && !s.proxy.LogField(name, text) {
 		s.Count("lbd", "log_field_dropped")
@@ -237,7 +238,7 @@ type localEntry struct {
 
 // Local stores one value per request for a filter. The zero value is ready for use. Declare a Local where the filter is
 // built, so that all phases share the same Local.
-type Local[T any] struct{ _ byte } // not empty, because the address must be unique
+type Local[T any] struct{ _ byte } // not zero-sized, because each Local needs a unique address
 
 type localValue[T any] struct{ v T }
 

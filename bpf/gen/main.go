@@ -120,8 +120,8 @@ func table(list []reason) []byte {
 	return b.Bytes()
 }
 
-// sum writes one line per file that the objects are made of, in sha256sum's
-// format, so that a test without clang can tell whether they are fresh.
+// sum writes the checksums of the compiled BPF objects and their sources to sources.sum, in sha256sum's format. A test
+// can then tell, without clang, whether the objects are up to date.
 func sum(elsewhere []string) error {
 	var files []string
 	for _, pattern := range append([]string{"*.c", "*.h", "*.o", "bpf.go", "main.go"}, elsewhere...) {

@@ -211,7 +211,7 @@ func (c *ctl) edit(cmd *cobra.Command, e api.BackendEdit, id string, a api.Chang
 	})
 }
 
-// backendID parses an argument.
+// backendID parses a POOL/ADDRESS argument, such as app/10.0.1.1:8080.
 func backendID(text string) (id lb.BackendID, err error) {
 	if err := id.UnmarshalText([]byte(text)); err != nil || id.Pool == "" || id.Address == "" {
 		return id, usage{fmt.Errorf("%q: expected POOL/ADDRESS, such as app/10.0.1.1:8080", text)}

@@ -68,8 +68,8 @@ func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Comman
 	return cmd
 }
 
-// drainLeft adds up the drain progress of all nodes, or of the single node named by only. left is "" if the drain is
-// over.
+// drainLeft describes what a drain is still waiting for, or returns "" if the drain is over. It covers all nodes,
+// unless the argument `only` names one.
 func drainLeft(id, only string, all []api.DrainProgress) (left string, unreachable []string, err error) {
 	active, nodes := 0, map[string][]string{}
 	for _, p := range all {

@@ -43,8 +43,8 @@ func (c *ctl) banRemove() *cobra.Command {
 		}}
 }
 
-// sendBan sends a ban command, and prints the result and the nodes that lack the change. If there is such a node, it
-// returns an error of type degraded.
+// sendBan sends a ban command and prints the result. If some nodes have not applied the change, it lists them and
+// returns a degraded{} error.
 func (c *ctl) sendBan(cmd *cobra.Command, b api.BanCommand) error {
 	if _, _, err := b.Parse(); err != nil {
 		return usage{err}

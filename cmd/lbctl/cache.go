@@ -58,7 +58,7 @@ func writeCache(w io.Writer, s admin.Cache, wide bool) error {
 	return reasons.writeTitled(w, "NOT STORED", wide)
 }
 
-// cacheResults are the results of the cache in the order of the columns.
+// cacheResults lists the possible outcomes of a cache lookup, in the order of the table's columns.
 var cacheResults = []string{"hit", "stale", "joined", "refreshed", "miss", "pass"}
 
 func cacheTable(all []admin.CacheTraffic) *table {

@@ -22,10 +22,10 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// maxWarmed is the largest number of URLs of one run.
+// maxWarmed is the most URLs that one `lbctl cache warm` command accepts.
 const maxWarmed = 100_000
 
-// warmed is the result of one URL.
+// warmed is the result of requesting one URL.
 type warmed struct {
 	URL    string        `json:"url"`
 	Status int           `json:"status,omitempty"` // 0 if there was no response
@@ -38,7 +38,7 @@ type warmed struct {
 // warmer requests URLs from the listeners of this node.
 type warmer struct {
 	listeners []admin.Listener
-	name      string // the listener for all URLs; "" selects one by scheme and port
+	name      string // name of the listener to use; "" picks one for each URL by scheme and port
 	header    map[string]string
 	timeout   time.Duration
 	clients   sync.Map // *http.Client by listener
@@ -115,7 +115,7 @@ func (w *warmer) run(ctx context.Context, urls []string, parallel int) []warmed 
 		})
 	}
 	for i := range urls {
-		next <- i // after an interrupt, each request fails at once
+		next <- i // no need to check ctx: after an interrupt, the remaining requests fail at once
 	}
 	close(next)
 	workers.Wait()
@@ -129,7 +129,7 @@ func (w *warmer) request(ctx context.Context, text string) warmed {
 	out.Took = time.Since(began)
 	if err != nil {
 		if u := (*url.Error)(nil); errors.As(err, &u) {
-			err = u.Err // the output already shows the URL
+			err = u.Err // strip the URL from the error, because the output already shows it
 		}
 		out.Error = err.Error()
 	}
@@ -201,7 +201,8 @@ func (w *warmer) client(l admin.Listener) *http.Client {
 				return new(net.Dialer).DialContext(ctx, "tcp", at.String())
 			},
 			MaxIdleConnsPerHost: 256, DisableCompression: true,
-			TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // the connection stays on this host
+			// Skipping verification is safe, because the connection never leaves this host.
+			TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		},
 	})
 	return c.(*http.Client)

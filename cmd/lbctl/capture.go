@@ -74,8 +74,8 @@ func captureSummary(done admin.CaptureResult, interrupted bool) string {
 	return text
 }
 
-// captureTo opens the output of a capture. The returned function end closes the output. If the capture failed and left
-// the file empty, end also removes the file.
+// captureTo opens the output for a packet capture, and returns a function that closes it. That function also removes
+// the file if the capture failed and left it empty.
 func (c *ctl) captureTo(file string) (w io.Writer, end func(good bool) error, err error) {
 	if file == "-" {
 		if c.terminal(c.out) {

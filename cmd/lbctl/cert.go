@@ -55,7 +55,7 @@ func certTable(all []api.Certificate) *table {
 	return withColumn(t, 4, "ONLY ON", all, func(x api.Certificate) string { return someOf(x.Nodes) })
 }
 
-// renewalText returns the time of the next order, or the error with which the last order failed.
+// renewalText says when lbd will next try to renew a certificate, or why the last attempt failed.
 func renewalText(r *api.Renewal) string {
 	switch {
 	case r == nil:

@@ -45,7 +45,7 @@ func (c *ctl) words(word string, words func(context.Context, *admin.Client) ([]s
 	return fit, cobra.ShellCompDirectiveNoFileComp
 }
 
-// statusWords returns completions from the status.
+// statusWords returns a function that fetches lbd's status and calls `of` to extract shell completions from it.
 func statusWords(of func(admin.Status) []string) func(context.Context, *admin.Client) ([]string, error) {
 	return func(ctx context.Context, api *admin.Client) ([]string, error) {
 		s, err := api.Status(ctx)
@@ -75,12 +75,12 @@ func poolNames(suffix string) func(admin.Status) []string {
 	}
 }
 
-// completePool completes the value of a flag, independent of the arguments.
+// completePool offers pool names as the value of a flag. It ignores the command's positional arguments.
 func (c *ctl) completePool(_ *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
 	return c.words(word, statusWords(poolNames("")))
 }
 
-// completePoolPrefix completes the pool in the name of a new backend.
+// completePoolPrefix completes the "POOL/" part of a new backend's POOL/ADDRESS argument.
 func (c *ctl) completePoolPrefix(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 	names, d := c.complete(statusWords(poolNames("/")))(cmd, args, word)
 	return names, d | cobra.ShellCompDirectiveNoSpace

@@ -170,7 +170,8 @@ func unanswered(err error) error {
 	return timeout{fmt.Errorf("%s, so the change may or may not take effect; see `lbctl config history`", cause)}
 }
 
-// lagging reports the live nodes that have not applied a committed change, or have not accepted a dry run.
+// lagging reports the live nodes that have not applied a committed change. For a dry run, it reports those that have
+// not accepted the change.
 func (c *ctl) lagging(done api.ChangeResult) error {
 	nodes := done.Lagging()
 	switch {
@@ -212,7 +213,7 @@ func (c *ctl) read(file string) ([]byte, error) {
 	return text, err
 }
 
-// plainChange returns a command for a change without further parameters.
+// plainChange builds a command that changes the configuration and takes no arguments.
 func (c *ctl) plainChange(
 	use, short, long, what string, do func(*admin.Client, *cobra.Command, api.ChangeOptions) (api.ChangeResult, error),
 ) *cobra.Command {
@@ -393,7 +394,7 @@ func (c *ctl) showNodes(all []api.NodeResult) {
 	}
 }
 
-// showBuilt prints the result of each worker.
+// showBuilt prints whether each worker accepted or rejected the configuration.
 func (c *ctl) showBuilt(w io.Writer, all []api.BuildResult) {
 	for _, b := range all {
 		result := "ok"

@@ -48,11 +48,11 @@ new certificate together with its key. If the command fails, no file has changed
 		}}, &a)
 }
 
-// readDraft reads a configuration and the files that the configuration refers to. The list of those files comes from
-// lbd, because it depends on lbd's filters.
+// readDraft reads a configuration and the files that it refers to. It asks lbd which files those are, because that
+// depends on the filters compiled into lbd.
 //
-// The node may be compromised, so lbctl sends only files whose names also appear in the configuration text, and does
-// not let a remote host choose the directory. If lbctl cannot read a file, lbd keeps its current copy of that file.
+// A compromised node could ask for any file. So lbctl sends only files whose names also appear in the configuration
+// text, and does not let a remote host choose the directory. If lbctl cannot read a file, lbd keeps its current copy.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
 	d.Text, err = c.readDocument(file)
 	if err != nil {
@@ -69,7 +69,8 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 		named.Directory = filepath.Dir(file)
 	}
 	written := sync.OnceValue(func() map[string]bool {
-		expanded, _ := config.Expand(file, d.Text, os.LookupEnv) // some variables may be set only on the node
+		// Ignore errors, because some environment variables may be set only on the node.
+		expanded, _ := config.Expand(file, d.Text, os.LookupEnv)
 		return config.WrittenFiles(expanded)
 	})
 	r := fileReader{files: map[string]api.File{}}
@@ -96,8 +97,8 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	return d, nil
 }
 
-// locate returns the local path for a file name. It looks for a relative name beside the applied file first, and then
-// beside the node's configuration file.
+// locate returns the local path for a file name. It looks for a relative name first in `applied`, the directory of the
+// configuration being applied, and then in `node`, the directory of the node's own configuration file.
 func locate(name, applied, node string) string {
 	if filepath.IsAbs(name) {
 		return name
@@ -110,7 +111,7 @@ func locate(name, applied, node string) string {
 
 var errTooLarge = fmt.Errorf("the files total more than %d MiB", api.MaxSharedBytes>>20)
 
-// fileReader collects files up to api.MaxSharedBytes.
+// fileReader collects files, up to a total size of api.MaxSharedBytes.
 type fileReader struct {
 	files map[string]api.File
 	total int64

@@ -14,8 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// drainable describes the commands "drain" and "undrain" of a noun: node, listener, worker
-// or backend.
+// drainable describes the "drain" and "undrain" commands for one kind of object: node, listener, worker or backend.
 type drainable struct {
 	noun     string
 	arg      string // the argument in the usage line, in brackets if it is optional
@@ -27,15 +26,18 @@ type drainable struct {
 
 	forcible bool // lbd may refuse the drain, so the command has --force
 
-	qualify func(predicate string) string // adds the nodes for which a result is true; it may be nil
+	// qualify, if not nil, rewords a result such as "is empty", for example to say that some nodes were unreachable.
+	qualify func(predicate string) string
 
 	// report returns the result of --wait as an object and as text. If report is nil, lbctl prints the override and the
-	// phrase from the field empty.
+	// phrase in drainable.empty.
 	report func(name string) (result any, text string)
-	until  string // the end condition in the help for --wait; by default built from the fields noun and empty
+	// until tells the reader of --wait's help what the flag waits for. The default is built from drainable.noun and
+	// drainable.empty.
+	until string
 
-	// send sends an override, and returns it. It also returns the name of the affected object, because the command line
-	// may have omitted that name.
+	// send asks lbd to drain or undrain an object, and returns the override that it sent. It also returns the object's
+	// name, which the command line may have omitted.
 	send func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (override any, object string, err error)
 	// progress returns what is left, such as "2 connections open", and whether the drain is
 	// over.

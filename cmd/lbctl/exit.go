@@ -19,7 +19,7 @@ const (
 	exitError       = 1
 	exitUsage       = 2
 	exitRejected    = 3 // invalid configuration
-	exitTimeout     = 4 // time limit of --wait, or the outcome of a change is unknown
+	exitTimeout     = 4 // --wait timed out, or the outcome of a change is unknown
 	exitConflict    = 5 // the object does not exist, or its state does not allow the change
 	exitMissing     = 6 // missing privilege or kernel feature
 	exitUnreachable = 7
@@ -39,12 +39,12 @@ type postponed struct{ rejection *admin.Error }
 
 func (p postponed) Error() string { return p.rejection.Error() }
 
-// degraded reports problems that the status has already printed.
+// degraded is returned when the command has already printed the problems, and only the exit code remains to be set.
 type degraded struct{}
 
 func (degraded) Error() string { return "degraded" }
 
-// differs reports differences that config diff has already printed.
+// differs is returned when `lbctl config diff` has found and printed differences.
 type differs struct{}
 
 func (differs) Error() string { return "differs" }
@@ -52,7 +52,7 @@ func (differs) Error() string { return "differs" }
 // missing reports a missing privilege or kernel feature.
 type missing struct{ error }
 
-// explainFailure prints an error and the next step, and returns the exit code.
+// explainFailure prints an error and what the operator should do next, and returns the exit code.
 func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 	var (
 		rejected    *admin.Error

@@ -86,8 +86,8 @@ binary must be beside lbctl or in PATH. The result shows no backends and no pack
 	return cmd
 }
 
-// explainFile runs lbd to explain a request against a configuration file, because only lbd contains the route selection
-// and the operator's own filters.
+// explainFile explains how a configuration file would handle a request. It runs the lbd binary to do so, because only
+// lbd contains the routing code and the operator's own filters.
 func explainFile(ctx context.Context, file string, q admin.ExplainRequest) (e admin.Explanation, err error) {
 	if q.URL == "" {
 		return e, usage{errors.New("-c needs a URL, because the path of a packet depends on the running node")}
@@ -183,8 +183,8 @@ func writeExplanation(w io.Writer, e admin.Explanation) {
 	fmt.Fprintln(w, e.Verdict)
 }
 
-// ownersText describes the nodes that own a row. The rows of an L4 service have no owners, because those rows lead to
-// backends.
+// ownersText names the nodes that own a row of the forwarding table now, or did so earlier. It returns "" for an L4
+// service, whose rows point to backends instead of nodes.
 func ownersText(chain []string) string {
 	switch len(chain) {
 	case 0:

@@ -23,7 +23,7 @@ type handover struct {
 	draining int // workers with connections that may still move or close soon
 }
 
-// handoverOf adds up drains. It also counts the workers that are draining but have not reported yet.
+// handoverOf sums the workers' drain reports. It also counts the workers that are draining but have not reported yet.
 func handoverOf(drains []stats.WorkerDrain, workers []api.Worker) (h handover) {
 	for _, d := range drains {
 		if d.Connections != nil {
@@ -50,7 +50,7 @@ func drainsSince(before, now admin.Status) []stats.WorkerDrain {
 	return slices.DeleteFunc(slices.Clone(now.Drains), func(d stats.WorkerDrain) bool { return hasDrain(before, d) })
 }
 
-// runningOf returns how many of the workers listed in before are still draining or lingering.
+// runningOf returns how many of the workers in the earlier status are still draining or lingering now.
 func runningOf(before, now admin.Status) (n int) {
 	for _, d := range now.Drains {
 		if !d.Exited && hasDrain(before, d) {
@@ -91,7 +91,7 @@ func (h handover) summary() string {
 		c.Moved, stats.Total(c.Lingering), until, reasonLines(c.Lingering), stats.Total(c.Ended), reasonLines(c.Ended)) + earlier
 }
 
-// reasonLines lists the most frequent reason first.
+// reasonLines formats one line per reason, with the most frequent reason first.
 func reasonLines(counts map[string]int) string {
 	var text strings.Builder
 	order := func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) }

@@ -15,8 +15,7 @@ import (
 
 var formats = []string{"table", "wide", "json", "yaml", "name"}
 
-// table is a table with headings. The field narrow says how many leading columns are shown by default; -o wide shows
-// all columns.
+// table is a table with headings. By default only the first `narrow` columns are shown; -o wide shows them all.
 type table struct {
 	heads  []string
 	narrow int // number of columns for -o table; 0 means all

@@ -18,8 +18,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A request times out after requestTimeout without any answer from the daemon. An answer to a liveness probe counts
-// too, and restarts the time.
+// A request times out when the daemon has been silent for requestTimeout. Each answer to a liveness probe restarts that
+// timer.
 const (
 	requestTimeout = 2 * time.Minute
 	probeEvery     = 15 * time.Second
@@ -33,7 +33,7 @@ type ctl struct {
 	format    string
 	remote    *admin.Client // cached, so that the ssh connection is reused
 	onlyNode  string        // see coverCluster
-	parsed    bool          // the command line is valid, and the command runs
+	parsed    bool          // the command line was valid, and the command has started
 }
 
 func (c *ctl) root() *cobra.Command {

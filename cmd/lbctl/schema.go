@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// ownOutputs maps names to the lbctl outputs that are not part of the admin API.
+// ownOutputs lists, by name, the output types that lbctl defines itself instead of taking them from the admin API.
 var ownOutputs = map[string]any{
 	"findings": []doctor.Finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{},
 	"key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},

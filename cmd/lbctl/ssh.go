@@ -41,7 +41,8 @@ func sshArguments(address string) ([]string, error) {
 		args = append(args, "-p", u.Port())
 	}
 	args = append(args, "--", u.Hostname(), "lbctl", "dial-stdio")
-	if len(u.Path) > 1 { // quoted, because the remote shell parses it
+	if len(u.Path) > 1 {
+		// Quote the socket's path, because the remote shell parses the command line.
 		args = append(args, "--addr", "'"+strings.ReplaceAll(u.Path, "'", `'\''`)+"'")
 	}
 	return args, nil
@@ -74,7 +75,7 @@ func dialSSH(ctx context.Context, address string) (net.Conn, error) {
 	}
 	conn, relay := net.Pipe()
 	go func() {
-		_, _ = io.Copy(in, relay) // the client reports a broken connection
+		_, _ = io.Copy(in, relay) // ignore errors: the admin client notices a broken connection itself
 		in.Close()
 	}()
 	go func() {
@@ -96,7 +97,9 @@ func (c *ctl) dialStdio() *cobra.Command {
 			defer conn.Close()
 			fmt.Fprint(c.out, connectedLine)
 			go func() {
-				_, _ = io.Copy(conn, c.in) // once the client is gone, close the socket so that lbd does not begin its change
+				// Close the socket as soon as the client disconnects, so that lbd does not start a change that the
+				// client has abandoned.
+				_, _ = io.Copy(conn, c.in)
 				conn.Close()
 			}()
 			if _, err := io.Copy(c.out, conn); !errors.Is(err, net.ErrClosed) && !errors.Is(err, os.ErrClosed) {

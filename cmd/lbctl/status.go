@@ -127,7 +127,7 @@ func storeTable(s *api.StoreStatus) *table {
 	return t
 }
 
-// vipTable shows how packets find each VIP.
+// vipTable shows how each VIP is announced to the network.
 func vipTable(all []steering.Reach, routers []api.BGPPeer) *table {
 	t := &table{heads: []string{"VIP", "ANNOUNCED"}}
 	for _, r := range all {
@@ -160,7 +160,8 @@ func writeVerdict(w io.Writer, s admin.Status) error {
 	return err
 }
 
-// owner returns where operators change listeners, routes, pools and services.
+// owner returns a phrase that tells operators where to edit listeners, routes, pools and services: "in FILE" or "with
+// lbctl".
 func owner(s admin.Status) string {
 	if s.Owner == "file" {
 		return "in " + s.File

@@ -15,7 +15,7 @@ import (
 const (
 	watchEvery = time.Second
 	waitEvery  = 250 * time.Millisecond
-	quietFor   = 500 * time.Millisecond // shorter requests print no progress
+	quietFor   = 500 * time.Millisecond // how long a request must take before progress is shown
 )
 
 // repeat runs f once or, if watch is set, repeatedly until lbctl is interrupted. On a terminal, each output replaces

@@ -1,8 +1,8 @@
-// Lbd-store is one member of the etcd cluster that orders the edits of a shared configuration.
+// Lbd-store is one member of the etcd cluster that serialises the edits to a shared configuration.
 //
-// Only lbd starts it (package daemon/internal/etcdmember). It is a process of its own, because etcd
-// ends its process on a fatal error, and because it must keep its vote while lbd is replaced.
-// The flags and descriptors are an interface between versions of the two binaries.
+// Only lbd starts it (package daemon/internal/etcdmember). It runs as a separate process for two reasons: etcd exits
+// the process on a fatal error, and the member must keep voting while lbd is replaced. Keep the flags and inherited
+// descriptors compatible, because the two binaries may have different versions.
 package main
 
 import (
@@ -25,8 +25,8 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// These descriptors are inherited from lbd; descriptor 3 is this binary. The process's user cannot open any of these
-// files by its path.
+// These descriptors are inherited from lbd, because the user that this process runs as cannot open the files by path.
+// Descriptor 3 is this binary.
 const (
 	dataDir      = "/proc/self/fd/4"
 	identityFile = "/proc/self/fd/5" // certificate and key
@@ -34,7 +34,8 @@ const (
 	lockFD       = 7
 )
 
-// lockCheckEvery is the interval at which the process checks that lbd can still find it.
+// lockCheckEvery is how often the process checks that its lock file still exists. Without that file lbd cannot find the
+// process, so the process exits.
 const lockCheckEvery = 5 * time.Second
 
 var (
@@ -62,12 +63,15 @@ func main() {
 }
 
 func run(as privilege.User) error {
-	// lbd executes this binary through a descriptor, so ps would show the descriptor's number as the process name.
+	// Set the process name. lbd executes this binary through a descriptor, so ps would otherwise show the descriptor's
+	// number.
 	_ = os.WriteFile("/proc/self/comm", []byte("lbd-store"), 0)
 	if err := privilege.Drop(as); err != nil {
 		return err
 	}
-	runtime.GOMAXPROCS(1) // a request passes through many goroutines, and waking other threads costs more than its work
+	// Use a single thread. A request passes through many goroutines, and waking other threads for them would cost more
+	// than handling the request.
+	runtime.GOMAXPROCS(1)
 	if err := lock(); err != nil {
 		return err
 	}
@@ -107,7 +111,7 @@ func run(as privilege.User) error {
 	}
 }
 
-// lock takes a POSIX lock, whose holder a later lbd can look up.
+// lock takes a POSIX lock on the lock file. A later lbd finds this process by asking the kernel who holds the lock.
 func lock() error {
 	if err := unix.FcntlFlock(lockFD, unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
 		return fmt.Errorf("lock run_dir against another lbd-store: %w", err)
@@ -124,14 +128,15 @@ func configure() (*embed.Config, error) {
 	c.Name, c.Dir, c.InitialClusterToken = *name, dataDir, *store
 	c.ListenClientUrls = []url.URL{{Scheme: "https", Host: *client}}
 	c.ListenPeerUrls = []url.URL{{Scheme: "https", Host: *peer}}
-	// A separate HTTP listener, which no client uses, makes etcd give gRPC its own server instead of the slower
-	// net/http.
+	// Add an HTTP listener that no client uses. With a separate HTTP listener, etcd serves gRPC directly instead of
+	// through the slower net/http.
 	c.ListenClientHttpUrls = []url.URL{{Scheme: "unixs", Host: "@lbd-store-" + rand.Text()}}
 	c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, c.ListenPeerUrls
 	c.InitialCluster = c.InitialClusterFromName(c.Name)
 	c.ClientTLSInfo = transport.TLSInfo{
 		CertFile: identityFile, KeyFile: identityFile, TrustedCAFile: trustedFile, ClientCertAuth: true,
-		ServerName: *store, SkipClientSANVerify: true, // a certificate names the store, not a host
+		// Do not check host names, because the certificates carry the store's name instead.
+		ServerName: *store, SkipClientSANVerify: true,
 	}
 	c.PeerTLSInfo, c.TlsMinVersion = c.ClientTLSInfo, "TLS1.3"
 	c.EnableGRPCGateway = false
@@ -140,7 +145,7 @@ func configure() (*embed.Config, error) {
 	// Take snapshots often. etcd keeps all log entries since the last snapshot in memory, and one entry can exceed 1
 	// MiB.
 	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 100
-	wal.SegmentSizeBytes = 8 << 20 // etcd allocates two segments in advance
+	wal.SegmentSizeBytes = 8 << 20 // keep WAL segments small, because etcd preallocates two
 	// etcd's own check rejects membership changes for 5 s after each new connection, so lbd does the check itself.
 	c.StrictReconfigCheck = false
 
@@ -149,7 +154,7 @@ func configure() (*embed.Config, error) {
 	case "join":
 		c.ClusterState, c.InitialCluster = embed.ClusterStateFlagExisting, *members
 	case "resume", "recover":
-		// Without a log, etcd would create an empty store.
+		// Refuse to start without the write-ahead log, because etcd would create an empty store.
 		if !wal.Exist(filepath.Join(dataDir, "member", "wal")) {
 			return nil, errors.New("the member's log is missing from data_dir")
 		}

@@ -29,7 +29,7 @@ type AuditEntry struct {
 	Path       string    `json:"path"`
 	Subject    string    `json:"subject,omitempty"`    // such as "backend app/10.0.0.1:80" or "config"
 	Body       any       `json:"body,omitempty"`       // the request body; for a configuration, only its size and digest
-	Generation string    `json:"generation,omitempty"` // result of the change
+	Generation string    `json:"generation,omitempty"` // the configuration generation that the change produced
 	DryRun     bool      `json:"dry_run,omitempty"`
 	// Rejected is the error, or "" if the change was applied. Do not rename the JSON key, because other versions of lbd
 	// read the same log file.
@@ -91,12 +91,12 @@ func (a *AuditLog) write(line []byte) error {
 	if err != nil {
 		a.file.Close()
 		a.file = nil
-		return err // err is an *fs.PathError with the path
+		return err // not wrapped, because the error already names the path
 	}
 	return nil
 }
 
-// open opens the file, and terminates a line that a full disk or a crash has truncated.
+// open opens the file. If a full disk or a crash has left the last line incomplete, it appends a newline.
 func (a *AuditLog) open() error {
 	if a.file != nil {
 		return nil

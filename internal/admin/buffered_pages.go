@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Bounds of pages that clients have not read yet. A page with 10 000 backends has about 10
-// MB, or 1 MB compressed.
+// Limits on responses that are buffered until clients read them. A page that covers 10 000 backends takes about 10 MB,
+// or 1 MB compressed.
 const (
 	maxHeld     = 64 << 20 // bytes in memory
 	pageTime    = 5 * time.Second

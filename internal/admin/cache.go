@@ -17,14 +17,14 @@ type Cache struct {
 }
 
 // CacheTraffic counts the requests from one listener to one pool, on routes with a cache filter. The keys of Requests
-// and Bytes are the results hit, stale, refreshed, joined, miss and pass.
+// and Bytes are the cache results: "hit", "stale", "refreshed", "joined", "miss" and "pass".
 type CacheTraffic struct {
 	Listener  string             `json:"listener"`
 	Pool      string             `json:"pool"`
 	Requests  map[string]float64 `json:"requests"`
 	Bytes     map[string]float64 `json:"bytes"`      // response body bytes
 	HitRatio  float64            `json:"hit_ratio"`  // share of the requests, 0 to 1, that caused no request to a backend
-	ByteRatio float64            `json:"byte_ratio"` // the same share of the bytes
+	ByteRatio float64            `json:"byte_ratio"` // like HitRatio, but counted in bytes
 }
 
 // SetRatios derives the two ratios from the counts.

@@ -25,7 +25,7 @@ type CaptureResult struct {
 	Lost    uint64 `json:"lost"` // matching packets that arrived faster than they were written
 }
 
-// pcapng marks a response body with captured packets.
+// pcapng is a marker type in the endpoint table. It stands for a response body of captured packets.
 type pcapng struct{}
 
 const pcapngType = "application/x-pcapng"
@@ -51,7 +51,7 @@ func (a *endpointServer) capture(c *call) error {
 	}
 	if err != nil {
 		a.log.Warn("a capture was aborted", "err", err)
-		panic(http.ErrAbortHandler) // otherwise the truncated file would look complete
+		panic(http.ErrAbortHandler) // abort the response, or the truncated capture would look complete
 	}
 	c.w.Header().Set(capturedTrailer, strconv.FormatUint(done.Packets, 10))
 	c.w.Header().Set(lostTrailer, strconv.FormatUint(done.Lost, 10))

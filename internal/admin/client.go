@@ -44,8 +44,8 @@ func Dial(address string) *Client {
 	}}}
 }
 
-// DialWith returns a client that gets its connections from dial. The client reuses these connections, because they are
-// expensive. The argument address appears in error messages.
+// DialWith returns a client that opens its connections with the given function. It reuses them, because they are
+// expensive. The address is for error messages.
 func DialWith(address string, dial func(context.Context) (net.Conn, error)) *Client {
 	return &Client{path: address, http: &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -81,7 +81,7 @@ func (c *Client) Backends(ctx context.Context) (b []Backend, err error) {
 	return b, c.get(ctx, "/v1/backends", &b)
 }
 
-// Cache returns the memory, the hit ratios and the reasons of the HTTP cache.
+// Cache returns the HTTP cache's memory use, its hit ratios, and the reasons why responses were not stored.
 func (c *Client) Cache(ctx context.Context) (s Cache, err error) {
 	return s, c.get(ctx, "/v1/cache", &s)
 }
@@ -112,7 +112,7 @@ func (c *Client) FailedRequests(ctx context.Context) (all []stats.FailedRequest,
 	return all, c.get(ctx, "/v1/failures", &all)
 }
 
-// Clients returns the heaviest addresses and networks of the last minutes.
+// Clients returns the client addresses and networks that caused the most load in the last few minutes.
 func (c *Client) Clients(ctx context.Context) (all stats.Clients, err error) {
 	return all, c.get(ctx, "/v1/clients", &all)
 }
@@ -212,17 +212,17 @@ func (c *Client) PutFiles(ctx context.Context, files map[string]api.File, how ap
 	return a, c.call(ctx, "PUT", "/v1/config/files?"+changeQuery(how), how.Match, body, &a)
 }
 
-// Confirm keeps a change that waits for confirmation.
+// Confirm makes a change that is awaiting confirmation permanent.
 func (c *Client) Confirm(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/confirm", how, nil)
 }
 
-// Adopt moves the objects from the file to the shared configuration.
+// Adopt moves the listeners, routes, pools and services from the node's file to the shared configuration.
 func (c *Client) Adopt(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/adopt", how, nil)
 }
 
-// Release moves the objects from the shared configuration back to the file.
+// Release moves the listeners, routes, pools and services from the shared configuration back to the file.
 func (c *Client) Release(ctx context.Context, o ReleaseRequest, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/release", how, o)
 }
@@ -249,7 +249,7 @@ func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeR
 	return done, err
 }
 
-// Rollback restores the objects of an earlier generation as a new generation.
+// Rollback restores the listeners, routes, pools and services of an earlier generation as a new generation.
 func (c *Client) Rollback(ctx context.Context, o RollbackRequest, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/rollback", how, o)
 }
@@ -325,7 +325,8 @@ func (c *Client) Upgrade(ctx context.Context, o UpgradeRequest, how api.ChangeOp
 	return c.post(ctx, "/v1/upgrade", how.Match, o, nil)
 }
 
-// changeQuery encodes the options of a change as a query. more holds further name and value pairs.
+// changeQuery encodes a change's options as a URL query. Any further arguments are extra parameters, given as name,
+// value, name, value.
 func changeQuery(a api.ChangeOptions, more ...string) string {
 	q := url.Values{}
 	for i := 0; i+1 < len(more); i += 2 {

@@ -13,9 +13,9 @@ import (
 // less, and a difference this small does no harm to bans, tokens or cached responses.
 const clockTolerance = 2 * time.Second
 
-// clockOffset is the range within which another node's clock is ahead of this node's clock. It is a range because the
-// other node read its clock at an unknown moment between the request and the response. A slow response thus only widens
-// the range, and is never mistaken for a wrong clock.
+// clockOffset says how far another node's clock is ahead of this node's, as a minimum and a maximum. It is a range
+// because the other node read its clock at an unknown moment between the request and the response. A slow response thus
+// only widens the range, and is never mistaken for a wrong clock.
 type clockOffset struct {
 	node        string // empty if the node has not responded
 	least, most time.Duration

@@ -68,8 +68,8 @@ func (p *connLimiter) leastNeeded() (leastNeeded *limitedConn) {
 	return leastNeeded
 }
 
-// lessNeeded reports whether c is closed before d. Idle connections are closed first, then connections of the client
-// that has the most connections, then the oldest connections.
+// lessNeeded reports whether c should be closed before d. Idle connections are closed first, then connections of the
+// client that has the most connections, then the oldest connections.
 func (c *limitedConn) lessNeeded(d *limitedConn, has map[string]int) bool {
 	idle, other := c.busy.Load() == 0, d.busy.Load() == 0
 	switch {
@@ -94,7 +94,7 @@ func (p *connLimiter) count() int {
 	return len(p.conns)
 }
 
-// awaitEmpty waits until no connection is open, at most for limit.
+// awaitEmpty waits until no connection is open, or until the time limit has passed.
 func (p *connLimiter) awaitEmpty(limit time.Duration) {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()

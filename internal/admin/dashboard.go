@@ -24,8 +24,8 @@ import (
 //go:embed dashboard
 var dashboardFiles embed.FS
 
-// PointStep is the time between two points. All nodes take their points at the same moments, namely at multiples of
-// PointStep.
+// PointStep is the time between two data points in the dashboard's charts. All nodes sample at the same moments: at
+// multiples of PointStep.
 const PointStep = verdict.Step
 
 // Paths that only other nodes request, for their dashboards.
@@ -37,7 +37,7 @@ const (
 
 const (
 	refreshEvery      = time.Second
-	firstEvents       = 100 // events that a page gets at its start
+	firstEvents       = 100 // number of past events sent to a newly opened page
 	shownRoutes       = 200 // most routes shown in the routing table
 	shownCertificates = 100
 )
@@ -141,8 +141,8 @@ func (a *endpointServer) ownPoints(c *call) error {
 	return writeJSON(c.w, slices.DeleteFunc(slices.Clone(all), func(p Point) bool { return p.Time < since }))
 }
 
-// clusterPoints returns the cluster-wide sums for this node's new points. The sums start two steps before the first new
-// point, because other nodes may have added their points late.
+// clusterPoints returns cluster-wide totals for the period that this node's new points cover. The sums start two steps
+// before the first new point, because other nodes may have added their points late.
 func (a *endpointServer) clusterPoints(ctx context.Context, own []Point) any {
 	if _, others := a.nodes(); len(others) == 0 {
 		return own
@@ -251,7 +251,7 @@ func (l *dashboardCache) latest(ctx context.Context) (json.RawMessage, error) {
 	return l.encoded, err
 }
 
-// send writes one server-sent event. JSON has no line breaks.
+// send writes one server-sent event. One data line is enough, because json.Marshal emits no line breaks.
 func send(w http.ResponseWriter, kind string, v any) {
 	if body, err := json.Marshal(v); err == nil {
 		fmt.Fprintf(w, "event: %s\ndata: %s\n\n", kind, body)

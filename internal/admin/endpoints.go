@@ -30,8 +30,8 @@ type endpoint struct {
 	access       access
 	summary      string
 	query        []param
-	in           any // zero value of the request body's type; nil for no body, document for text
-	out          any // zero value of the response's type; nil for {}, document for text
+	in           any // zero value of the request body's type; nil for no body, document{} for YAML
+	out          any // zero value of the response's type; nil for an empty object, document{} for YAML
 	handle       func(*call) error
 }
 
@@ -41,13 +41,13 @@ type param struct {
 	name, kind, text string // kind: string | boolean | integer | duration
 }
 
-// document marks a body of YAML.
+// document is a marker type for endpoint.in and endpoint.out. It stands for a YAML body.
 type document struct{}
 
-// draft marks a body of YAML, or an api.Draft with the media type draftType.
+// draft is a marker type like document. The body is either YAML, or an api.Draft with the media type draftType.
 type draft struct{}
 
-// Parameters of changes.
+// Query parameters of the endpoints that change something.
 var (
 	dryRun    = param{"dry_run", "boolean", "validate and return the changes without applying them"}
 	force     = param{"force", "boolean", "make the change even if lbd expects it to make requests fail"}
@@ -245,8 +245,9 @@ func (p param) check(text string) error {
 	return nil
 }
 
-// options returns the options of a change whose parameters are valid. It rejects the request if the client has
-// disconnected, because that client may have sent a newer change since. So call options right before making the change.
+// options builds the ChangeOptions from the request's parameters, which have already been validated. It fails if the
+// client has disconnected, because that client may have sent a newer change since. So call it right before making the
+// change.
 func (c *call) options() (api.ChangeOptions, error) {
 	by := peer(c.r)
 	if by.gone() {
@@ -271,7 +272,7 @@ func (c *call) options() (api.ChangeOptions, error) {
 	return a, err
 }
 
-// read serves the result of a query.
+// read returns a handler that responds with the result of get(), as JSON.
 func read[T any](get func(context.Context) (T, error)) func(*call) error {
 	return func(c *call) error {
 		v, err := get(c.r.Context())
@@ -282,7 +283,7 @@ func read[T any](get func(context.Context) (T, error)) func(*call) error {
 	}
 }
 
-// part serves a part of the status.
+// part returns a handler that responds with one part of the node's Status, selected by the given function.
 func part[T any](from Control, of func(Status) T) func(*call) error {
 	return read(func(ctx context.Context) (T, error) {
 		s, err := from.Status(ctx)
@@ -290,7 +291,7 @@ func part[T any](from Control, of func(Status) T) func(*call) error {
 	})
 }
 
-// serveQuery serves a query with a JSON body.
+// serveQuery returns a handler that decodes the JSON request body, passes it to do(), and responds with the result.
 func serveQuery[In, Out any](do func(context.Context, In) (Out, error)) func(*call) error {
 	return func(c *call) error {
 		var in In
@@ -324,7 +325,7 @@ func withoutSecret(order any) any {
 	return order
 }
 
-// action serves a change without a result.
+// action returns a handler for a command that has no result. On success, the response is an empty JSON object.
 func action[In any](do func(context.Context, In, api.ChangeOptions) error, about func(In) string) func(*call) error {
 	return func(c *call) error {
 		in, a, err := readChange(c, about)
@@ -338,7 +339,7 @@ func action[In any](do func(context.Context, In, api.ChangeOptions) error, about
 	}
 }
 
-// change serves a change of the configuration.
+// change returns a handler for a request that changes the configuration. The response is the ChangeResult.
 func change[In any](do func(context.Context, In, api.ChangeOptions) (api.ChangeResult, error), about func(In) string) func(*call) error {
 	return func(c *call) error {
 		in, a, err := readChange(c, about)
@@ -350,7 +351,7 @@ func change[In any](do func(context.Context, In, api.ChangeOptions) (api.ChangeR
 	}
 }
 
-// changeWithoutBody serves a change of the configuration that has no body.
+// changeWithoutBody is like the change function, for a request that has no body.
 func changeWithoutBody(do func(context.Context, api.ChangeOptions) (api.ChangeResult, error)) func(*call) error {
 	return func(c *call) error {
 		c.subject = "config"
@@ -366,7 +367,7 @@ func changeWithoutBody(do func(context.Context, api.ChangeOptions) (api.ChangeRe
 	}
 }
 
-// answer writes the result of a change with its generation.
+// answer writes a change's result as JSON, with the resulting generation as the ETag.
 func (c *call) answer(done api.ChangeResult, err error) error {
 	if err != nil {
 		return err

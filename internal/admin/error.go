@@ -9,7 +9,7 @@ import (
 
 // Error codes of the admin API. Package config defines the codes for configuration errors.
 const (
-	CodeOwnedByFile = "LB5001" // the configuration file owns the objects
+	CodeOwnedByFile = "LB5001" // the node is configured by its file, so the API cannot make this edit
 	CodeNotFound    = "LB5002" // no such backend, pool, node, generation
 	CodeConflict    = "LB5003" // If-Match names another generation
 	CodeOtherNode   = "LB5004" // only the node itself can execute the command

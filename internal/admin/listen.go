@@ -33,8 +33,8 @@ const Group = "lbd-admin"
 var ErrServed = errors.New("another lbd is listening on it; stop it, or set a different admin.socket")
 
 // Listen opens the admin socket with mode 0660. The socket gets the group lbd-admin if that group exists. The socket is
-// renamed to path only after its permissions are set. An existing socket at path is replaced if no process listens
-// there, and causes an error otherwise.
+// created under a temporary name, and renamed only after its permissions are set. An existing socket at the path is
+// replaced if no process listens there, and causes an error otherwise.
 func Listen(path string) (net.Listener, error) { return listen(path, grant) }
 
 // ListenReadOnly opens a socket that every user of the host may use.
@@ -54,12 +54,13 @@ func listen(path string, grant func(string) error) (net.Listener, error) {
 		return nil, fmt.Errorf("listen on %s: the path exists and is a %s, not a socket", path, kind(i))
 	}
 	fresh := path + ".new"
-	os.Remove(fresh) // left by a killed process; if the removal fails, listening fails with the reason
+	// Remove any socket that a killed process left behind. If that fails, the attempt to listen reports the problem.
+	os.Remove(fresh)
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: fresh, Net: "unix"})
 	if err != nil {
 		return nil, err
 	}
-	l.SetUnlinkOnClose(false) // when l is closed, the path may belong to a successor
+	l.SetUnlinkOnClose(false) // by the time l is closed, the next supervisor may be using the path
 	if err := errors.Join(grant(fresh), os.Rename(fresh, path)); err != nil {
 		l.Close()
 		os.Remove(fresh)
@@ -110,15 +111,15 @@ func serve(ctx context.Context, l net.Listener, s *http.Server, log *slog.Logger
 	}
 	s.ReadHeaderTimeout, s.ReadTimeout, s.IdleTimeout, s.MaxHeaderBytes = headTime, readTime, idleTime, maxHead
 	s.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelWarn)
-	s.BaseContext = func(net.Listener) context.Context { return ctx } // ends event streams
+	s.BaseContext = func(net.Listener) context.Context { return ctx } // so that event streams end with ctx
 	bounded := newConnLimiter(l, connections)
 	s.Handler, s.ConnContext = countRequests(s.Handler), withConn
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	err := s.Serve(bounded)
-	// Serve has returned, so no more connections are accepted and the count in bounded is complete.
+	// If ctx has ended, give the open connections time to finish. Serve has returned, so no new ones can be added.
 	if !stop() {
 		s.SetKeepAlivesEnabled(false)
-		bounded.awaitEmpty(shutdownTime) // Shutdown would drop a request that is still being read
+		bounded.awaitEmpty(shutdownTime) // not s.Shutdown, which would drop a request that is still being read
 		s.Close()
 		return nil
 	}

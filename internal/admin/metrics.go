@@ -21,7 +21,9 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 // make the registry reject the whole response.
 func (c collector) Collect(out chan<- prometheus.Metric) {
 	seen := map[string]bool{}
-	ownHelps := map[string]string{} // Prometheus requires one help text per name, but two builds may use different texts
+	// Use the first help text seen for each of the program's own metrics. Prometheus requires one text per name, but
+	// workers from two builds may report different ones.
+	ownHelps := map[string]string{}
 	left := 0
 	for _, s := range c.control.Samples() {
 		key := s.Name + "\x00" + strings.Join(s.Labels, "\x00")

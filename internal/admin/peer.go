@@ -43,7 +43,7 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 // sudoHeader names the user who ran the client with sudo, because the socket's credentials do not show that user.
 const sudoHeader = "Cirque-Sudo-User"
 
-// isUserName reports whether a name is short, and cannot forge a line of a log.
+// isUserName reports whether a user name is safe to log: it is short, and has no characters that could fake a log line.
 func isUserName(name string) bool {
 	return name != "" && len(name) <= 64 && !strings.ContainsFunc(name, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// scrapes bounds the number of concurrent responses with metrics.
+// scrapes is the most /metrics requests that are served at once.
 const scrapes = 4
 
 // ReadOnly serves the dashboard, /metrics, /healthz and /readyz. These endpoints change

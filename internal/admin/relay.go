@@ -35,7 +35,9 @@ const (
 	relayedAtOnce = 32
 	readPatience  = 4 * time.Second // long enough to outlast a supervisor upgrade
 	relayAgain    = 250 * time.Millisecond
-	relayedTime   = 9 * time.Second // limits the handler, so that its error arrives before the cluster ends the call
+	// relayedTime limits the handling of a relayed request. It is shorter than the cluster's own timeout for the call,
+	// so that the handler's error still reaches the caller.
+	relayedTime = 9 * time.Second
 )
 
 var (
@@ -44,8 +46,9 @@ var (
 	oneNode = param{"node", "string", "name of the node that executes the request"}
 )
 
-// relayedAlone lists the paths that can be relayed to a single node, in addition to the paths in sums. A node executes
-// no other relayed request. So someone who holds only the cluster key cannot, for example, trigger an upgrade.
+// relayedAlone lists the paths that can be relayed to a single node, in addition to those in the sums table (sum.go). A
+// node executes no other relayed request. So someone who holds only the cluster key cannot, for example, trigger an
+// upgrade.
 var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain"}
 
 // A Cluster carries requests to other nodes, as cluster.Cluster does.
@@ -194,7 +197,8 @@ func (a *endpointServer) route(c *call) error {
 			Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(),
 			Hint: "`lbctl node list` shows its state; run lbctl there",
 		}
-		if c.endpoint.access == modifies { // a stalled node will still read the request once it resumes
+		if c.endpoint.access == modifies {
+			// Warn that the change may still happen, because a stalled node reads the request once it resumes.
 			e.Detail += "; it may still execute the request"
 		}
 		return e
@@ -227,7 +231,7 @@ func (a *endpointServer) gather(ctx context.Context, path string, query url.Valu
 	return a.askAll(ctx, path, relayedRequest{Method: http.MethodGet, URI: path + "?" + query.Encode(), ReadOnly: a.access == everyUser})
 }
 
-// askAll is gather for any request.
+// askAll is like the gather method, but is not limited to GET requests.
 func (a *endpointServer) askAll(ctx context.Context, path string, r relayedRequest) (sum any, unanswered []string, err error) {
 	self, others := a.nodes()
 	if path == statusPath {
@@ -239,7 +243,8 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 	for i, node := range others {
 		asking.Go(func() {
 			askedAt := time.Now()
-			responses[i], _ = a.ask(ctx, node, r) // the sum lists the missing node, and this node's status shows why
+			// Ignore the error. The node is listed as unanswered below, and this node's status shows why.
+			responses[i], _ = a.ask(ctx, node, r)
 			if clock := responses[i].Clock; !clock.IsZero() {
 				clocks[i] = clockOffset{node, time.Until(clock), clock.Sub(askedAt)}
 			}

@@ -64,7 +64,7 @@ func (s *schemas) named(t reflect.Type) object {
 		return s.structure(t)
 	}
 	if s.defs[t.Name()] == nil {
-		s.defs[t.Name()] = object{} // ends the recursion of a type that contains itself
+		s.defs[t.Name()] = object{} // a placeholder, so that a recursive type does not recurse forever
 		s.defs[t.Name()] = s.structure(t)
 	}
 	return object{"$ref": s.refs + t.Name()}
@@ -74,7 +74,7 @@ func (s *schemas) structure(t reflect.Type) object {
 	properties, required := object{}, []string{}
 	for _, f := range reflect.VisibleFields(t) {
 		if f.Anonymous || !f.IsExported() {
-			continue // VisibleFields also lists the fields of embedded structs
+			continue // skip an embedded struct itself; VisibleFields lists its fields separately
 		}
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if name == "-" {
@@ -107,7 +107,7 @@ var outputs = map[string]any{
 }
 
 // Schema returns the JSON Schema of the named output. If name is "", the schema has one property for each output. The
-// map more holds the caller's additional outputs, by name. ok is false if the name is unknown.
+// caller can supply additional outputs, by name, in the map. The second result is false if the name is unknown.
 func Schema(name string, more map[string]any) (text []byte, ok bool) {
 	s := schemas{refs: "#/$defs/", defs: object{}}
 	all := object{}

@@ -47,10 +47,10 @@ type Control interface {
 	// Events returns the events after a sequence number, oldest first, and a channel that is closed when the next event
 	// occurs.
 	Events(after uint64) ([]lb.Event, <-chan struct{})
-	// Points returns the rates of the last hour that follow a position, oldest first, and the position of the last
-	// point.
+	// Points returns the chart points added since the given position, oldest first, going back at most an hour. It also
+	// returns the position to pass to the next call.
 	Points(after int) (points []Point, last int)
-	// Earlier returns the counters of some seconds ago, or false while the node starts.
+	// Earlier returns the counters as they were a few seconds ago, or false while the node is starting.
 	Earlier() (Counters, bool)
 
 	Document(ctx context.Context, generation string) (Document, error) // "" selects the running generation
@@ -97,7 +97,7 @@ const (
 type endpointServer struct {
 	control  Control
 	log      *slog.Logger
-	audit    *AuditLog // if nil, changes are written only to log
+	audit    *AuditLog // if nil, changes are recorded only in the ordinary log
 	access   access    // the rights of this server's clients
 	cluster  Cluster   // nil on a standalone node
 	relaying chan struct{}
@@ -133,7 +133,7 @@ func ReadOnlyHandler(c Control, o Options) http.Handler {
 	return mux
 }
 
-// mux serves the endpoints of the table that want selects, together with the endpoints of ReadOnly.
+// mux returns a ServeMux with every endpoint for which want(e) is true, plus the pages that ReadOnly serves.
 func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 	mux := http.NewServeMux()
 	for _, e := range a.endpoints() {
@@ -145,7 +145,8 @@ func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 	return mux
 }
 
-// serve sets the limits of an endpoint, records changes, and converts errors to responses.
+// serve returns the HTTP handler for an endpoint. The handler applies the endpoint's limits, logs changes for the
+// audit, and turns errors into responses.
 func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		limit := int64(maxDocument)
@@ -193,7 +194,7 @@ type call struct {
 	r          *http.Request
 	subject    string // object of the change, for the audit log
 	body       any    // request body, for the audit log
-	generation string // result of the change
+	generation string // the configuration generation that the change produced
 	dry        bool
 }
 
@@ -204,7 +205,8 @@ func (a *endpointServer) record(c *call, err error) {
 		Time: time.Now().UTC(), By: peer(c.r).name, Method: c.r.Method, Path: c.r.URL.RequestURI(),
 		Subject: c.subject, Body: c.body, Generation: c.generation, DryRun: c.dry,
 	}
-	if err != nil && problemOf(err).Code != CodeLate { // CodeLate is no rejection: the change is in effect on some workers
+	// Do not record CodeLate as a rejection, because the change is in effect on some workers.
+	if err != nil && problemOf(err).Code != CodeLate {
 		e.Rejected = problemOf(err).Public()
 	}
 	attrs := []any{"method", e.Method, "path", e.Path, "by", e.By, "subject", e.Subject}

@@ -44,7 +44,7 @@ var sums = map[string]sumFunc{
 
 type sumFunc func(all []answer[json.RawMessage], unanswered []string) (any, error)
 
-// decoded builds a sumFunc that decodes each node's JSON response as a T, and passes the results to sum.
+// decoded builds a sumFunc that decodes each node's JSON response as a T, and passes the results to sum().
 func decoded[T, Sum any](sum func(all []answer[T], unanswered []string) Sum) sumFunc {
 	return func(encoded []answer[json.RawMessage], unanswered []string) (any, error) {
 		all := make([]answer[T], len(encoded))
@@ -58,7 +58,7 @@ func decoded[T, Sum any](sum func(all []answer[T], unanswered []string) Sum) sum
 	}
 }
 
-// added builds a sumFunc that combines all nodes' responses by calling add on two of them at a time.
+// added builds a sumFunc that combines all nodes' responses by calling add() on two of them at a time.
 func added[T any](add func(sum, more T) T) sumFunc {
 	return decoded(func(all []answer[T], _ []string) T { return fold(all, add) })
 }
@@ -79,11 +79,11 @@ func partOf[T, Part any](all []answer[T], part func(T) Part) (parts []answer[Par
 	return parts
 }
 
-// maxMerged bounds a list with the records of all nodes.
+// maxMerged limits the length of a list merged from all nodes' records.
 const maxMerged = 4096
 
-// byTime merges lists of records, oldest first. The function fields returns pointers to a record's node and time. Times
-// from a node with a wrong clock are corrected, because that node's records would otherwise all come first or last.
+// byTime merges lists of records, oldest first. The callback returns pointers to a record's node and time. Times from a
+// node with a wrong clock are corrected, because that node's records would otherwise all come first or last.
 func byTime[T any](all []answer[[]T], fields func(*T) (node *string, at *time.Time)) []T {
 	records := []T{}
 	for _, a := range all {
@@ -112,8 +112,8 @@ func sumFailures(all []answer[[]stats.FailedRequest], _ []string) []stats.Failed
 		stats.MaxFailedRequests)
 }
 
-// addByKey adds each element of more to the element of sum that has the same key. Elements without a match are
-// appended.
+// addByKey merges the second slice into the first. Elements with the same key are combined with add(), and the others
+// are appended.
 func addByKey[T any, K comparable](sum, more []T, key func(T) K, add func(*T, T)) []T {
 	index := make(map[K]int, len(sum))
 	for i, x := range sum {
@@ -129,7 +129,7 @@ func addByKey[T any, K comparable](sum, more []T, key func(T) K, add func(*T, T)
 	return sum
 }
 
-// addCounts adds the values in more to the values in sum. sum may be nil.
+// addCounts adds the second map's values to the first map, which may be nil, and returns the result.
 func addCounts[K comparable, V uint64 | float32 | float64](sum, more map[K]V) map[K]V {
 	if sum == nil {
 		return maps.Clone(more)
@@ -171,7 +171,7 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 	}
 	sum.Problems = sumProblems(partOf(all, func(s Status) []api.Problem { return s.Problems }))
 	for _, n := range sum.Nodes {
-		// An unreachable node is already reported as a problem.
+		// Report each node that did not answer, unless it is unreachable and so already has a problem listed.
 		if !api.PeerState(n.State).Unreachable() && slices.Contains(unanswered, n.Name) {
 			sum.Problems = append(sum.Problems,
 				api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
@@ -348,8 +348,9 @@ func sumCertificates(all []answer[[]api.Certificate], _ []string) []api.Certific
 	return sum
 }
 
-// certificateKey ignores the serial of a placeholder, because each node signs its own placeholder until the CA has
-// issued the certificate.
+// certificateKey returns the key by which certificates from different nodes are matched. For a placeholder certificate
+// it uses the names instead of the serial number, because each node signs its own placeholder until the CA has issued
+// the real one.
 func certificateKey(c api.Certificate) [4]string {
 	if c.IsPlaceholder() {
 		c.Serial = fmt.Sprint(c.Names)

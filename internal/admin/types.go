@@ -19,30 +19,33 @@ type Status struct {
 	State      string    `json:"state"`               // starting | serving | not ready | witness | draining | empty
 	Withdrawn  bool      `json:"withdrawn,omitempty"` // other nodes take this node's traffic; the first problem gives the reason
 	Generation string    `json:"generation"`
-	// SharedGeneration is the revision of the shared configuration, if the shared configuration owns the objects.
-	SharedGeneration string              `json:"shared_generation,omitempty"`
-	Since            time.Time           `json:"since,omitzero"`  // start of the generation
-	Trial            *api.Trial          `json:"trial,omitempty"` // nil unless a confirmation is pending
-	Owner            string              `json:"owner"`           // owner of the objects: file | shared
-	File             string              `json:"file"`
-	Fastpath         Fastpath            `json:"fastpath"`
-	Connections      int                 `json:"connections"`
-	Requests         int                 `json:"requests"`
-	Listeners        []Listener          `json:"listeners"`
-	Routes           []Route             `json:"routes"`
-	Canaries         []api.Canary        `json:"canaries"`
-	Pools            []Pool              `json:"pools"`
-	Services         []Service           `json:"services"`
-	Sources          []Source            `json:"sources"` // sources of discovered backends
-	Workers          []api.Worker        `json:"workers"`
-	Drains           []stats.WorkerDrain `json:"worker_drains,omitempty"` // drains of old workers, including workers that exited recently
-	Nodes            []Node              `json:"nodes"`
-	Unreachable      []string            `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
-	Store            *api.StoreStatus    `json:"store,omitempty"`       // the store of the shared configuration; nil if there is none
-	Routers          []api.BGPPeer       `json:"routers"`               // the BGP peers that get routes to the VIPs
-	VIPs             []steering.Reach    `json:"vips"`
-	Problems         []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
-	Notes            []string            `json:"notes"`    // chosen modes, and limitations of this host
+	// SharedGeneration is the revision of the shared configuration. It is set only if Owner is "shared".
+	SharedGeneration string    `json:"shared_generation,omitempty"`
+	Since            time.Time `json:"since,omitzero"` // when the running generation took effect
+	// A change that awaits an operator's confirmation, or nil.
+	Trial *api.Trial `json:"trial,omitempty"`
+	// Where listeners, pools and other objects are defined: file | shared.
+	Owner       string              `json:"owner"`
+	File        string              `json:"file"`
+	Fastpath    Fastpath            `json:"fastpath"`
+	Connections int                 `json:"connections"`
+	Requests    int                 `json:"requests"`
+	Listeners   []Listener          `json:"listeners"`
+	Routes      []Route             `json:"routes"`
+	Canaries    []api.Canary        `json:"canaries"`
+	Pools       []Pool              `json:"pools"`
+	Services    []Service           `json:"services"`
+	Sources     []Source            `json:"sources"` // sources of discovered backends
+	Workers     []api.Worker        `json:"workers"`
+	Drains      []stats.WorkerDrain `json:"worker_drains,omitempty"` // drains of old workers, including workers that exited recently
+	Nodes       []Node              `json:"nodes"`
+	// Unreachable lists the nodes that are dead or cut off, including nodes known from before a restart.
+	Unreachable []string         `json:"unreachable,omitempty"`
+	Store       *api.StoreStatus `json:"store,omitempty"` // the store of the shared configuration; nil if there is none
+	Routers     []api.BGPPeer    `json:"routers"`         // the BGP peers that get routes to the VIPs
+	VIPs        []steering.Reach `json:"vips"`
+	Problems    []api.Problem    `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
+	Notes       []string         `json:"notes"`    // which modes lbd has chosen, and what this host cannot do
 
 	// Recent describes the recent traffic. The admin server looks for problems in it, and adds them to Problems.
 	Recent *verdict.Report `json:"-"`
@@ -55,7 +58,7 @@ type Status struct {
 	Unanswered []string `json:"unanswered,omitempty"` // nodes that are missing from that sum
 }
 
-// Condition returns the state for a headline: "withdrawn" takes the place of "serving".
+// Condition returns the state to show in a headline. A withdrawn node is shown as "withdrawn" instead of "serving".
 func (s Status) Condition() string {
 	if s.Withdrawn && s.State == "serving" {
 		return "withdrawn"
@@ -66,7 +69,7 @@ func (s Status) Condition() string {
 // Degraded reports whether there is a problem that an operator can fix.
 func (s Status) Degraded() bool { return len(s.Problems) > 0 }
 
-// Fastpath describes how packets are steered, with the reason for a limitation.
+// Fastpath describes how the node steers packets. If steering is limited on this node, it also gives the reason.
 type Fastpath struct {
 	Wanted     string            `json:"wanted"`
 	Mode       string            `json:"mode"` // native | generic | sk_lookup | off
@@ -96,7 +99,7 @@ type Route struct {
 	Index   int      `json:"index"`
 	Name    string   `json:"name,omitempty"`
 	Line    int      `json:"line"`
-	File    string   `json:"file,omitempty"` // if the route is in an included file
+	File    string   `json:"file,omitempty"` // the included file that defines the route, if any
 	Match   string   `json:"match"`
 	Filters []string `json:"filters,omitempty"`
 	Target  string   `json:"target"` // pool app | split a:90 b:10 | redirect 308 | respond 200
@@ -128,13 +131,14 @@ type Service struct {
 	Backends int    `json:"backends"`
 	Usable   int    `json:"usable"`
 
-	Packets     float64          `json:"packets"` // since the maps were created
+	Packets     float64          `json:"packets"` // counted since the BPF maps were created
 	Bytes       float64          `json:"bytes"`
 	Connections float64          `json:"connections"` // SYNs; with NAT, new flows
 	Members     []ServiceBackend `json:"members"`
 
-	Flows       int `json:"flows,omitempty"`        // for NAT, the flows open on this node
-	SourcePorts int `json:"source_ports,omitempty"` // for NAT, the most flows to one backend
+	Flows int `json:"flows,omitempty"` // for NAT, the flows open on this node
+	// SourcePorts is the number of source ports for NAT, which limits the number of flows to each backend.
+	SourcePorts int `json:"source_ports,omitempty"`
 }
 
 // ServiceBackend holds the share and the counters of one backend of a service.
@@ -151,7 +155,7 @@ type ServiceBackend struct {
 type Source struct {
 	Name     string    `json:"name"` // such as "dns app.internal:80"
 	Pools    []string  `json:"pools"`
-	Backends int       `json:"backends"` // in the last valid result, which is in use
+	Backends int       `json:"backends"` // number of backends in use, from the last valid result
 	Answered time.Time `json:"answered,omitzero"`
 	Failing  time.Time `json:"failing,omitzero"` // start of the failure
 	Error    string    `json:"error,omitempty"`
@@ -182,9 +186,11 @@ type Backend struct {
 	Took        time.Duration `json:"took_ns,omitempty"`
 	Disputed    bool          `json:"disputed,omitempty"` // this node finds the backend down, but all peers find it up
 
-	CheckFix string `json:"check_fix,omitempty"` // advice, if the failed check points to the settings rather than to the backend
+	// CheckFix is advice for the operator. It is set if the check seems to fail because of its own settings.
+	CheckFix string `json:"check_fix,omitempty"`
 
-	Standby bool      `json:"standby,omitempty"`  // down by design, because the backend has another role
+	// Standby is set if the backend is expected to fail its check because of its role, such as a database replica.
+	Standby bool      `json:"standby,omitempty"`
 	DownFor []string  `json:"down_for,omitempty"` // services whose packets the backend does not receive
 	Ejected *Ejection `json:"ejected,omitempty"`
 
@@ -202,7 +208,7 @@ type Ejection struct {
 	Times  int       `json:"times"` // ejections in a row; each ejection lasts longer than the one before
 
 	Workers int  `json:"workers"`          // workers that ejected the backend; each worker decides for itself
-	Of      int  `json:"of"`               // all workers
+	Of      int  `json:"of"`               // total number of workers
 	Serves  bool `json:"serves,omitempty"` // the backend still gets requests, because no other backend is left
 }
 
@@ -215,7 +221,8 @@ type BackendExplanation struct {
 	Events  []lb.Event        `json:"events"`  // events of the backend and its pool, oldest first
 	Audit   []AuditEntry      `json:"audit"`   // changes by operators, oldest first
 
-	Failed []stats.FailedRequest `json:"failed_requests,omitempty"` // lbctl adds these requests from /v1/failures, which needs more rights
+	// Failed is filled in by lbctl from /v1/failures, because reading failed requests needs more permissions.
+	Failed []stats.FailedRequest `json:"failed_requests,omitempty"`
 }
 
 // Traffic holds cumulative counters. Clients compute rates from two responses.
@@ -229,7 +236,8 @@ type Traffic struct {
 	Hosts     []TrafficCounters `json:"hosts,omitempty"`  // hosts that have had requests, named by their metrics label
 	Packets   []PacketCounter   `json:"packets"`          // by XDP verdict and reason
 
-	Summed     []string `json:"summed,omitempty"` // as in Status; rates need two responses with the same nodes
+	// Summed is as in Status. A rate computed from two responses is valid only if both list the same nodes.
+	Summed     []string `json:"summed,omitempty"`
 	Unanswered []string `json:"unanswered,omitempty"`
 }
 
@@ -244,7 +252,7 @@ type TrafficCounters struct {
 	Errors      float64  `json:"errors"` // 5xx responses, missing responses and failed attempts
 	BytesIn     float64  `json:"bytes_in"`
 	BytesOut    float64  `json:"bytes_out"`
-	Cacheable   float64  `json:"cacheable,omitempty"` // requests of a listener on routes with a cache
+	Cacheable   float64  `json:"cacheable,omitempty"` // for a listener, requests that matched a route with a cache
 	Cached      float64  `json:"cached,omitempty"`    // the cacheable requests that needed no backend request
 	Latency     *Latency `json:"latency,omitempty"`
 
@@ -272,7 +280,7 @@ type Node struct {
 	Address          string     `json:"address,omitempty"`
 	State            string     `json:"state"` // serving | witness | withdrawn | draining | empty | dead | left
 	Ready            bool       `json:"ready"`
-	Listed           bool       `json:"listed"` // owns rows in the current epoch
+	Listed           bool       `json:"listed"` // the current epoch gives the node a share of the flows
 	Weight           int        `json:"weight"`
 	View             uint16     `json:"view,omitempty"`
 	InSync           bool       `json:"in_sync"`                     // the node has the same epoch and objects as the responding node
@@ -331,7 +339,7 @@ type Recovery struct {
 type KeyChange struct {
 	Action string `json:"action"` // add | use | remove
 	Key    string `json:"key"`    // the secret for add, or the key's name for use and remove
-	// Force proceeds even if nodes without this key are locked out.
+	// Force makes the change even if it would lock some nodes out of the cluster.
 	Force bool `json:"force,omitempty"`
 }
 
@@ -374,7 +382,8 @@ type Explanation struct {
 	Verdict  string          `json:"verdict"`
 }
 
-// PacketPath describes the row, the owners and the slot of a flow.
+// PacketPath describes how a flow's packets are steered: the table row that the flow hashes to, the nodes that own that
+// row, and the listener slot that receives the flow.
 type PacketPath struct {
 	Tuple string   `json:"tuple"`
 	VIP   string   `json:"vip,omitempty"`
@@ -389,10 +398,10 @@ type PacketPath struct {
 	Node    string    `json:"node,omitempty"`    // the other node that gets the packet
 
 	Service string `json:"service,omitempty"` // L4 service of the flow
-	Backend string `json:"backend,omitempty"` // backend of new flows of the service
+	Backend string `json:"backend,omitempty"` // the backend that the service would pick for a new flow
 }
 
-// QUICTarget is the receiver that a connection ID names.
+// QUICTarget is the node and the workers to which a QUIC connection ID routes packets.
 type QUICTarget struct {
 	Node    string       `json:"node"`
 	Socket  int          `json:"socket"`
@@ -412,7 +421,7 @@ type QUICWorker struct {
 type RouteVerdict struct {
 	Index   int    `json:"index"`
 	Line    int    `json:"line"`
-	File    string `json:"file,omitempty"` // if the route is in an included file
+	File    string `json:"file,omitempty"` // the included file that defines the route, if any
 	Match   string `json:"match"`
 	Matches bool   `json:"matches"`
 	Why     string `json:"why"`

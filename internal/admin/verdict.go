@@ -22,7 +22,7 @@ const (
 	recentPath   = "/verdict/traffic"
 )
 
-// evidence is the status of a node before its traffic is judged.
+// evidence is a node's status together with its recent traffic, which has not been checked for problems yet.
 type evidence struct {
 	Status Status          `json:"status"`
 	Recent *verdict.Report `json:"recent,omitempty"`
@@ -40,13 +40,14 @@ func (a *endpointServer) ownEvidence(ctx context.Context) (evidence, error) {
 	return evidence{s, s.Recent}, err
 }
 
-// ownStatus judges this node alone.
+// ownStatus returns the status of this node alone, including the problems found in its traffic.
 func (a *endpointServer) ownStatus(ctx context.Context) (Status, error) {
 	e, err := a.ownEvidence(ctx)
 	return judge([]answer[evidence]{{node: e.Status.Node, value: e}}, nil), err
 }
 
-// judge adds up the statuses of nodes, and adds the problems in their traffic and with their clocks.
+// judge merges the statuses of several nodes. It adds any problems that it finds in their combined traffic or by
+// comparing their clocks.
 func judge(all []answer[evidence], unanswered []string) Status {
 	s := sumStatus(partOf(all, func(e evidence) Status { return e.Status }), unanswered)
 	var reports []*verdict.Report
@@ -90,8 +91,8 @@ func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	return slices.DeleteFunc(reports, func(r *verdict.Report) bool { return r == nil })
 }
 
-// sumEvents lists the start or the end of a problem only once, if several nodes have recorded the same event within a
-// minute.
+// sumEvents merges the events of several nodes in time order. If they recorded the start or end of the same problem
+// within a minute, that event is listed only once.
 func sumEvents(all []answer[[]lb.Event], _ []string) []lb.Event {
 	events := []lb.Event{}
 	last := map[[2]string]int{}

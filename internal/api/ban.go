@@ -20,7 +20,7 @@ type Ban struct {
 	Network netip.Prefix `json:"network"`
 	Until   time.Time    `json:"until"`
 	Reason  string       `json:"reason,omitempty"`
-	By      string       `json:"by"` // the user or the rule, and the node
+	By      string       `json:"by"` // the user or rule that added the ban, and on which node
 	// Rule names the protect.ban rule that created the ban. It is empty if an operator added the ban.
 	Rule string `json:"rule,omitempty"`
 	// Inactive says why this node does not enforce the ban: it is a dry run, the node lacks the rule, or the network

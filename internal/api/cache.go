@@ -34,10 +34,10 @@ type CachePurged struct {
 	Nodes []NodeResult `json:"nodes"` // the node that got the request comes first
 }
 
-// maxPurgeText bounds the selection of a purge, because other nodes store it.
+// maxPurgeText limits the length of the tag, URL, prefix or host to purge, because other nodes have to store it.
 const maxPurgeText = 16 << 10
 
-// Scope names the selection, such as "tag news". The error says what is missing.
+// Scope describes what is purged, such as "tag news". It returns an error if p is not a valid purge.
 func (p CachePurge) Scope() (string, error) {
 	scopes := []string{}
 	for _, s := range [][2]string{{"tag", p.Tag}, {"url", p.URL}, {"prefix", p.Prefix}, {"host", p.Host}} {
@@ -107,7 +107,7 @@ type CacheObject struct {
 	Fetched         time.Time `json:"fetched"`
 	Age             int64     `json:"age"`                    // seconds, as in the response header Age
 	TTL             int64     `json:"ttl"`                    // remaining lifetime in seconds; negative if the response is stale
-	StaleRevalidate int64     `json:"stale_while_revalidate"` // seconds after the lifetime
+	StaleRevalidate int64     `json:"stale_while_revalidate"` // how many seconds past expiry it may still be served
 	StaleError      int64     `json:"stale_if_error"`
 	Hits            int       `json:"hits"` // since it was stored; counted up to 3
 }

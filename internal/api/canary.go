@@ -4,7 +4,8 @@ import (
 	"time"
 )
 
-// Canary is the progress of a pool that a route with `promote` compares with a stable pool.
+// Canary is the progress of a canary release, in which a route with the `promote` key compares a new pool with a stable
+// pool.
 type Canary struct {
 	Pool    string      `json:"pool"`
 	Stable  string      `json:"stable"`

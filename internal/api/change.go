@@ -21,7 +21,7 @@ type ChangeOptions struct {
 // Draft is a new text for the shared configuration, with the files that it names.
 type Draft struct {
 	Text []byte `json:"text"`
-	Name string `json:"-"` // what error messages call the text
+	Name string `json:"-"` // the name to show for Text in error messages
 	// Files is keyed by the file names used in Text. A file that is omitted keeps its current content in the shared
 	// configuration.
 	Files map[string]File `json:"files,omitempty"`
@@ -69,7 +69,9 @@ type ChangeResult struct {
 
 // Difference is one difference between two configurations, with its effect on traffic.
 type Difference struct {
-	Path   string `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.2.pool counts from 1
+	// Path is the changed key, such as pools.app.backends.127.0.0.1:9001.weight or routes.2.pool. List positions start
+	// at 1.
+	Path   string `json:"path"`
 	Text   string `json:"text"`
 	Breaks string `json:"breaks,omitempty"` // the effect on clients; empty if there is none
 }
@@ -103,7 +105,7 @@ const (
 	EditUnreachable = "unreachable"
 )
 
-// Lagging returns the live nodes that should run the change, and do not.
+// Lagging returns the nodes that have rejected the change or have not reported a result in time.
 func (c ChangeResult) Lagging() (nodes []string) {
 	for _, n := range c.Nodes {
 		if n.State == EditRejected || n.State == EditPending {

@@ -15,7 +15,8 @@ type Problem struct {
 	Text    string `json:"text"`
 	Do      string `json:"do,omitempty"` // the next step for an operator
 
-	Kind string `json:"kind,omitempty"` // identifies a problem whose text has numbers that differ between nodes
+	// Kind is used to recognise the same problem on several nodes when the numbers in Text differ.
+	Kind string `json:"kind,omitempty"`
 	// Nodes lists, in a cluster status, the nodes that have the problem. It is nil if only the responding node has it.
 	Nodes []string `json:"nodes,omitempty"`
 
@@ -30,7 +31,7 @@ const KindReverted = "reverted"
 
 // Worker describes one worker process.
 type Worker struct {
-	Node string `json:"node,omitempty"` // only in the list of a cluster
+	Node string `json:"node,omitempty"` // set only in a cluster-wide list
 	// Name is SET.POSITION, such as 2.0. Each start and each upgrade of lbd creates a worker
 	// set with the next number.
 	Name        string    `json:"name"`
@@ -40,7 +41,7 @@ type Worker struct {
 	Connections int       `json:"connections"` // client connections at the last poll
 	Generation  uint64    `json:"generation"`
 	Version     string    `json:"version,omitempty"`
-	Since       time.Time `json:"since,omitzero"`    // start of the process, or its adoption
+	Since       time.Time `json:"since,omitzero"`    // when the process started, or when this supervisor adopted it
 	Restarts    int       `json:"restarts"`          // how often the worker at this position was restarted
 	Adopted     bool      `json:"adopted,omitempty"` // an earlier supervisor started it
 	Detail      string    `json:"detail,omitempty"`
@@ -56,11 +57,11 @@ type Refusal uint8
 
 // The refusals.
 const (
-	WrongRole  Refusal = iota + 1 // a database has another role than the check requires
-	Declined                      // status 503, or a dialogue without the expected text
+	WrongRole  Refusal = iota + 1 // a database does not have the role that the check requires
+	Declined                      // an error response such as status 503, or a reply without the expected text
 	Full                          // the server reports that it is at a limit
 	Silent                        // it accepts the connection, but does not respond in time
-	Backlogged                    // it accepts no connection in time, but responds to requests
+	Backlogged                    // the probe's connect timed out, but the server still responds to requests
 	NotProbed                     // this node lacks a port, a descriptor or memory for the probe
 )
 
@@ -75,8 +76,8 @@ type HealthReport struct {
 	Fails  uint64
 	Last   []CheckResult // at most 8, newest first
 
-	// UpSince is set only if the last change of Health was from up to another state. It is the time at which that
-	// period of being up began.
+	// UpSince is when the backend last came up. It is set only if the latest change of Health was from up to another
+	// state.
 	UpSince time.Time
 
 	ByPeers            bool // other nodes check the backend, and this node uses their results
@@ -84,7 +85,7 @@ type HealthReport struct {
 	PeersUp, PeersDown int  // other nodes with a recent result
 }
 
-// Fix returns the advice that belongs to Detail, or "".
+// Fix returns advice on how to fix the last failed check, or "" if the latest result has no advice.
 func (r HealthReport) Fix() string {
 	if r.ByPeers || len(r.Last) == 0 {
 		return ""
@@ -94,7 +95,8 @@ func (r HealthReport) Fix() string {
 
 // Detail returns the detail of the last check result, or "" if there is none.
 func (r HealthReport) Detail() string {
-	if r.ByPeers { // an earlier probe of this node may contradict the health
+	if r.ByPeers {
+		// Ignore this node's own last probe, which is old and may contradict what the peers have found.
 		return r.Reason
 	}
 	if len(r.Last) == 0 {
@@ -119,7 +121,7 @@ type CheckResult struct {
 // SourceStatus is the state of a source of discovered backends.
 type SourceStatus struct {
 	Name     string // such as "dns app.internal:80"
-	Backends int    // in the last good result
+	Backends int    // number of backends in the last good result
 	Skipped  int    // unusable entries in that result
 	Reasons  string // why the first few of them were skipped
 	Answered time.Time
@@ -137,7 +139,7 @@ type Peer struct {
 	State  PeerState
 	Ready  bool      // the node reports that it can serve
 	Listed bool      // it is in the current epoch
-	View   uint16    // digest of its epoch list; equal views give equal rows
+	View   uint16    // digest of its epoch list; nodes with the same digest steer flows alike
 	Since  time.Time // when State last changed
 	Self   bool      // it is this node
 
@@ -214,7 +216,7 @@ type BGPPeer struct {
 	Sessions  uint64       `json:"sessions"`        // established since the start of lbd
 	BFD       string       `json:"bfd,omitempty"`   // down | init | up; empty if BFD is not configured
 	Error     string       `json:"error,omitempty"` // the last error
-	Do        string       `json:"do,omitempty"`    // its fix
+	Do        string       `json:"do,omitempty"`    // what an operator should do about Error
 	Failed    time.Time    `json:"failed,omitzero"` // time of the error
 
 	Problems []Problem `json:"-"` // what is currently wrong with the session
@@ -228,6 +230,6 @@ func (p BGPPeer) Name() string {
 	return p.Address.String()
 }
 
-// IsRoutine reports whether an event only records the bookkeeping of a cluster. Each change of its members causes several epoch events
-// on every node, so lists of events must not let them displace the others.
+// IsRoutine reports whether an event is just cluster bookkeeping. Every membership change causes several epoch events
+// on every node, so a list of limited length should drop these before other events.
 func IsRoutine(e lb.Event) bool { return strings.HasPrefix(e.Kind, "epoch.") }

@@ -10,21 +10,23 @@ var ErrNoStore = errors.New("the cluster has no store; `lbctl config adopt` crea
 
 // StoreStatus is one node's view of the etcd cluster that orders the edits of the shared configuration.
 type StoreStatus struct {
-	External    bool          `json:"external,omitempty"` // cluster.store selects it, and lbd does not manage its members
-	Incarnation uint64        `json:"incarnation"`        // rises with each `lbctl cluster recover`
-	Quorum      bool          `json:"quorum"`             // a leader answered the last probe
+	// External is set if the cluster.store key names an existing etcd cluster, whose members lbd does not manage.
+	External    bool          `json:"external,omitempty"`
+	Incarnation uint64        `json:"incarnation"` // rises with each `lbctl cluster recover`
+	Quorum      bool          `json:"quorum"`      // a leader answered the last probe
 	Members     []StoreMember `json:"members,omitempty"`
-	Error       string        `json:"error,omitempty"`   // why the last probe failed
-	Local       string        `json:"local,omitempty"`   // why this node cannot run a member
-	Missing     int           `json:"missing,omitempty"` // number of voters that live nodes should have added at least a minute ago
-	Ports       string        `json:"-"`                 // the TCP ports of this node's member, such as "7948 and 7949"
-	Probed      time.Time     `json:"-"`                 // the start of the last probe
-	// Lost is set if the quorum has been missing for longer than an election or a start takes. An edit then need not
-	// wait for it.
+	Error       string        `json:"error,omitempty"` // why the last probe failed
+	Local       string        `json:"local,omitempty"` // why this node cannot run an etcd member
+	// Missing is how many more voters the store should have. It stays 0 until the shortage has lasted a minute.
+	Missing int       `json:"missing,omitempty"`
+	Ports   string    `json:"-"` // the TCP ports of this node's member, such as "7948 and 7949"
+	Probed  time.Time `json:"-"` // the start of the last probe
+	// Lost is set if the store has had no quorum for longer than an election or a start-up would explain. An edit then
+	// need not wait for the quorum to return.
 	Lost bool `json:"-"`
 }
 
-// Voters counts the members with a vote, and those of them that run.
+// Voters returns how many voting members are running, and how many there are in total.
 func (s StoreStatus) Voters() (alive, all int) {
 	for _, m := range s.Members {
 		if m.Learner {

@@ -39,8 +39,8 @@ func ParseCRLs(text, cas []byte) (CRLs, error) {
 	return revoked, nil
 }
 
-// add uses the older parser, because x509.ParseRevocationList rejects version 1, which `openssl ca -gencrl` writes
-// unless the CA numbers its lists.
+// add adds the entries of one revocation list to the set. It uses the deprecated parser because
+// x509.ParseRevocationList rejects version 1 lists, which `openssl ca -gencrl` writes unless the CA uses CRL numbers.
 func (s CRLs) add(der []byte, issuers []*x509.Certificate) error {
 	//lint:ignore SA1019 version 1
 	list, err := x509.ParseDERCRL(der)

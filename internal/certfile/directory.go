@@ -28,7 +28,7 @@ var (
 	// otherNames lists files that count as certificates only if they have a separate key file. For example, a
 	// Kubernetes Secret can hold a ca.crt beside the server's certificate.
 	otherNames = []string{"ca.crt", "dhparam.pem", "dhparams.pem"}
-	// layouts are the certificate and the key in a subdirectory, as certbot and Kubernetes name them.
+	// layouts lists the file names that certbot and Kubernetes use for a certificate and its key in a subdirectory.
 	layouts = [][2]string{{"fullchain.pem", "privkey.pem"}, {"tls.crt", "tls.key"}}
 )
 
@@ -41,9 +41,9 @@ func IsName(name string) bool { return strings.HasSuffix(name, "/") }
 
 // List returns the listing of a directory, in the order of names. It follows symbolic links, and omits hidden entries.
 //
-// Each file is a certificate, unless it has the suffix of a key or of a known other file. The key of a.pem is a.pem.key,
-// a.key, a-key.pem or a.key.pem, or else in a.pem itself. A subdirectory counts if it has a fullchain.pem or a tls.crt.
-// It fails if the directory cannot be read, or has more than 100 000 certificates.
+// Every file counts as a certificate, unless its suffix marks it as a key or is in otherSuffixes. The key for a.pem is
+// in a.pem.key, a.key, a-key.pem or a.key.pem, or else in a.pem itself. A subdirectory is included if it contains
+// fullchain.pem or tls.crt. List fails if the directory cannot be read, or has more than 100 000 certificates.
 func List(directory string) ([]byte, error) {
 	entries, err := os.ReadDir(directory)
 	if err != nil {
@@ -135,9 +135,9 @@ func Vacant(name string, listing []byte) (all []string) {
 
 func vacantPart(listing []byte) []byte { return listing[bytes.LastIndexByte(listing, 0)+1:] }
 
-// KeepKeys prevents a wrong key file from replacing the one in use. If listing pairs a certificate with a different key
-// file than previous did, KeepKeys calls fits to ask whether the new key matches the certificate. If it does not, the
-// returned listing keeps the old key file. fits gets the file names in the form that Pairs returns.
+// KeepKeys prevents a wrong key file from replacing the one in use. If the new listing pairs a certificate with a
+// different key file than the previous listing did, KeepKeys calls fits(cert, key) to check that they match. If they do
+// not, the result keeps the old key file. The callback gets the file names in the form that Pairs returns.
 func KeepKeys(name string, listing, previous []byte, fits func(cert, key string) bool) []byte {
 	if len(previous) == 0 || bytes.Equal(listing, previous) {
 		return listing

@@ -42,6 +42,8 @@ var errOnlyType = errors.New("only the type of the settings is needed")
 func settingsOf(check func(Node) error) reflect.Type {
 	var settings reflect.Type
 	u := uses{settings: &settings}
-	_ = check(Node{doc: &document{uses: &u}}) // Decode records the type and returns errOnlyType
+	// Run the filter's check on an empty node. Its call to Node.Decode only records the type, and fails with
+	// errOnlyType.
+	_ = check(Node{doc: &document{uses: &u}})
 	return settings
 }

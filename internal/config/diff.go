@@ -114,8 +114,8 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	}
 }
 
-// object compares two objects key by key. If no key differs although the function equal finds a difference, the whole
-// object is reported as changed. That way no change is ever hidden.
+// object compares two objects key by key. If the objects are unequal but no single key differs, it reports the whole
+// object as changed, so that no change is ever hidden.
 func (d *differ) object(path string, old, new reflect.Value) {
 	if equal(old, new) {
 		return
@@ -301,8 +301,8 @@ func (d *differ) byIdentity(path string, old, new []reflect.Value, identity func
 	}
 }
 
-// withoutShared returns the elements of list that are not also in other, compared by memory address. Successive
-// configurations share their unchanged pools, so those pools need no comparison.
+// withoutShared returns the elements of the first list that are not in the second, compared by memory address.
+// Successive configurations share their unchanged pools, so those pools need no comparison.
 func withoutShared(list, other []reflect.Value) []reflect.Value {
 	shared := make(map[uintptr]bool, len(other))
 	for _, v := range other {
@@ -311,7 +311,7 @@ func withoutShared(list, other []reflect.Value) []reflect.Value {
 	return slices.DeleteFunc(slices.Clone(list), func(v reflect.Value) bool { return shared[v.UnsafeAddr()] })
 }
 
-// inside runs step with v recorded as the current pool or backend.
+// inside records v as the pool or backend that is being compared, and then runs the callback.
 func (d *differ) inside(v reflect.Value, step func()) {
 	pool, backend := d.pool, d.backend
 	switch o := v.Interface().(type) {

@@ -334,7 +334,7 @@ func (e *edit) removeFlow(i int) {
 		item.start = e.item(i - 1).end
 	}
 	if item.start > item.end || bytes.ContainsRune(e.text[item.start:item.end], '#') {
-		e.fail() // a comment between two elements could belong to either
+		e.fail() // give up rather than delete a YAML comment that may belong to the neighbouring element
 	}
 	e.replace(item.start, item.end, "")
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Objects returns the sections listeners, routes, pools, services, acme and protect of a document, with
-// their comments and the included files. It returns nil if the document is not YAML.
+// Objects returns a document's `listeners`, `routes`, `pools`, `services`, `acme` and `protect` sections, with their
+// comments and the included files. It returns nil if the document is not YAML.
 func Objects(doc []byte) []byte {
 	files := parts("", doc)
 	files[0].text = sections(files[0].text, func(key string) bool { return slices.Contains(objectSections, key) })
@@ -38,7 +38,8 @@ func Protect(doc []byte) []byte {
 // ParseWith does for the two separate ones.
 func Join(settings, objects []byte) []byte {
 	own := bytes.TrimRight(sections(parts("", settings)[0].text, settingsBeside(objects)), "\n")
-	return slices.Concat(own, []byte("\n"), Objects(objects)) // in block style, without --- or braces around the objects
+	// Objects strips any leading --- or enclosing braces, so its result can be appended to the settings.
+	return slices.Concat(own, []byte("\n"), Objects(objects))
 }
 
 // sections returns the parts of a document whose top-level keys are wanted.
@@ -60,7 +61,7 @@ func sections(text []byte, want func(key string) bool) []byte {
 		from := sectionStart(lines, firstToken(m).Position.Line-1)
 		to := len(lines)
 		if i == 0 && want("") {
-			from = 0 // comments at the top of the file belong to its settings
+			from = 0 // keep the comments at the top of the file with the node's settings
 		}
 		if i+1 < len(root.Values) {
 			to = sectionStart(lines, firstToken(root.Values[i+1]).Position.Line-1)
@@ -80,8 +81,8 @@ func withoutEnd(text []byte) []byte {
 	return text
 }
 
-// sectionStart returns the index of the first comment line directly above a key's line. If there is no such comment, it
-// returns line.
+// sectionStart returns the index of the line at which a section begins, given the line of its key. Comment lines
+// directly above the key belong to the section.
 func sectionStart(lines [][]byte, line int) int {
 	for line > 0 && bytes.HasPrefix(bytes.TrimLeft(lines[line-1], " \t"), []byte("#")) {
 		line--

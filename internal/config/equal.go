@@ -126,9 +126,9 @@ var nameFields = map[reflect.Type]string{
 type structKey struct {
 	name  string
 	index []int
-	// omitted is the index of a bool field that records whether the document omitted the key, or nil. Such a field
-	// exists where omitting a key differs from writing the key's default. For example, timeout.idle applies to streams
-	// only if it is written explicitly. RouteTimeout therefore has the field DefaultIdle beside Idle.
+	// omitted is the index of the bool field that records whether the key was left out, or nil if there is no such
+	// field. For some keys, leaving them out differs from writing their default. For example, timeout.idle applies to
+	// streams only if it is written explicitly, so RouteTimeout has DefaultIdle beside Idle.
 	omitted []int
 }
 

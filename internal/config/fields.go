@@ -11,7 +11,8 @@ func (f *ProxyHeaderSettings) Keeps(name string) bool {
 	return !strings.Contains(name, "_") || f.Underscores && !readsLikeOwned(name)
 }
 
-// readsLikeOwned reports whether a name matches an owned header when underscores count as hyphens, as they do in CGI.
+// readsLikeOwned reports whether a CGI backend would mistake name for one of the proxy's own headers. For example, CGI
+// reads x_forwarded_for as x-forwarded-for.
 func readsLikeOwned(name string) bool {
 	for _, own := range owned {
 		if len(name) == len(own) || len(name) > len(own) && own[len(own)-1] == '-' {
@@ -23,8 +24,8 @@ func readsLikeOwned(name string) bool {
 	return false
 }
 
-// readsLike compares without allocating, because the comparison runs for each header of a request. field is in lower
-// case.
+// readsLike reports whether name begins with field, ignoring case and treating underscores as hyphens. field must be in
+// lower case, and no longer than name. This runs while serving requests, so it avoids allocating.
 func readsLike(name, field string) bool {
 	for i := range len(field) {
 		c := name[i]

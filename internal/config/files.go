@@ -16,8 +16,8 @@ import (
 	"github.com/cirque-lb/lb/internal/certfile"
 )
 
-// SystemCAs is the pseudo file name under which a configuration's files hold the host's CA certificates. A pool that
-// sets tls but not ca uses these certificates. No real file can have this name.
+// SystemCAs is a pseudo file name for the host's CA certificates, used in the map of a configuration's files. A pool
+// uses these certificates if it sets `tls` without `ca`. No real file can have this name.
 const SystemCAs = "\x00system-cas"
 
 // maxFiles bounds the total size of all files of a configuration, in bytes. The bound leaves room for 100 000 RSA
@@ -43,7 +43,7 @@ type fileGroup struct {
 	// check validates the contents. It returns the index of the faulty file with a code and a message, or an empty code
 	// if all are valid.
 	check func(contents [][]byte) (at int, code, message string)
-	// judge, if set, replaces check. The errors that judge returns already carry their positions.
+	// judge, if set, is called instead of the check function. Its errors already include their positions.
 	judge func(o FileOptions, contents map[string][]byte) error
 }
 
@@ -53,7 +53,8 @@ type fileName struct {
 	at   Error // only the position is set
 }
 
-// fileAt returns a fileName with the position of the decoded field to which at points.
+// fileAt returns a fileName that records where the document names the file. Pass a pointer to the decoded field as the
+// second argument.
 func (v *validator) fileAt(name string, at any) fileName {
 	place := v.places[at]
 	if place.doc == nil {
@@ -296,7 +297,8 @@ func wholePEM(text []byte) error {
 		return errors.New("two PEM blocks share a line; put a line break before -----BEGIN")
 	case block == nil && bytes.Contains(text, []byte("B\x00E\x00G\x00I\x00N\x00")):
 		return errors.New("it is in UTF-16; save it as ASCII")
-	case block == nil && len(text) > 1 && text[0] == 0x30 && text[1] >= 0x77: // an ASN.1 sequence that is at least as long as a key
+	case block == nil && len(text) > 1 && text[0] == 0x30 && text[1] >= 0x77:
+		// The text looks like binary ASN.1: a SEQUENCE tag (0x30), followed by a length large enough for a key.
 		return errors.New("it is in DER or PKCS #12; convert it to PEM with openssl")
 	}
 	if block == nil {
@@ -329,9 +331,9 @@ type FileOptions struct {
 	Read func(name string) ([]byte, error)
 	// Known holds contents that passed the checks before, such as those in use. Unchanged files are not checked again.
 	Known map[string][]byte
-	// Refused maps each file whose new contents must be treated as invalid to the reason.
+	// Refused lists files whose new contents must be treated as invalid. It maps each file name to the reason.
 	Refused map[string]string
-	// Filters check the files that filters name. Pass the same map as in Options.
+	// Filters is used to check the files that are named in filter settings. Pass the same map as Options.Filters.
 	Filters map[string]func(Node) error
 }
 
@@ -432,7 +434,7 @@ func (r *fileReader) read(name string) {
 		r.contents[name] = known // share the known slice, which makes later comparisons with it fast
 		return
 	}
-	r.contents[name] = append(make([]byte, 0, len(text)), text...) // never nil
+	r.contents[name] = append(make([]byte, 0, len(text)), text...) // a copy that is non-nil even for an empty file
 }
 
 // readDirectory reads the certificates in a directory whose listing has been read. It returns nil if f is not a
@@ -447,7 +449,8 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 		return &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair}
 	}
 	listing := r.opts.Known[f.name]
-	if now := r.contents[f.name]; !certfile.IsEmpty(now) { // an empty listing is reverted later
+	// If the directory now has no certificates, keep using the old listing. r.contents is reverted to it later.
+	if now := r.contents[f.name]; !certfile.IsEmpty(now) {
 		listing = certfile.KeepKeys(f.name, now, listing, func(cert, key string) bool { return r.right(pair(cert, key), false) })
 		r.contents[f.name] = listing
 	}

@@ -445,7 +445,8 @@ var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "fil
 var variableHints = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +
 	`|%\[[^\]]+\]`)
 
-// hintForVariable returns the first nginx or HAProxy variable in the value of a verbatim key, or "".
+// hintForVariable returns the first nginx or HAProxy variable in a key's value, or "". It checks only the keys in the
+// verbatim list, whose values lbd would send without expanding such a variable.
 func hintForVariable(place, text string) string {
 	if !strings.ContainsAny(text, "${%") || !slices.Contains(verbatim, place) {
 		return ""

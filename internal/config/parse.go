@@ -12,7 +12,7 @@ import (
 // Options configures Parse.
 type Options struct {
 	File string // the document's name in errors; may be empty
-	// Objects is the name that errors use for the second document of ParseWith.
+	// Objects is the file name to show for errors in ParseWith's second document.
 	Objects string
 	// Filters maps each filter's name to a function that checks its settings. A filter that is not in the map is an
 	// error. If the map is nil, filters are not checked.
@@ -71,19 +71,20 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	})
 }
 
-// parseBy returns the configuration that the function read decodes. For speed, the first attempt parses the routes
-// separately from the rest of their document. If that attempt fails, parseBy parses each document again as a whole,
-// unless the documents are too large.
+// parseBy builds a configuration, using the callback to decode the documents. For speed, the first attempt parses the
+// routes separately from the rest of their document. If that attempt fails, parseBy parses each document again as a
+// whole, unless the documents are too large.
 func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
-	// If notes are wanted, reuse pieces only from a parse that also looked for notes. notePools explains why.
+	// Reuse the unchanged pools and certificates ("pieces") from the previous parse. If the caller wants notes, do so
+	// only if that parse also collected notes; see notePools.
 	if o.Previous != nil && (o.Notes == nil || o.Previous.noted != nil) {
 		p.known = o.Previous.pieces
 	}
 	read(p)
 	c, err := p.finish()
-	// Parse again without skipping any piece if the shortcut was not enough. For example, errors need the positions of
-	// all pieces.
+	// If unchanged pieces were skipped but turn out to be needed, parse everything again. For example, reporting an
+	// error needs the positions of all pieces.
 	if p.skips && (err != nil || p.needsAll || !c.checksPiecesLike(o.Previous)) {
 		p = newParse(o)
 		read(p)
@@ -125,10 +126,10 @@ type parse struct {
 	routeFiles []routeFile // in the order of their routes
 	unreadable *Error      // the error from routeList.parse, if any
 
-	known    map[textDigest]*checkedPiece // the pieces from Options.Previous
+	known    map[textDigest]*checkedPiece // pools and certificates that can be reused from Options.Previous
 	pieces   map[any]*placedPiece         // by *Pool or *CertificateFiles
 	skips    bool                         // the parser has skipped known pieces
-	needsAll bool                         // the skipped pieces may exceed a limit, so a full parse is needed
+	needsAll bool                         // parse again without skipping, to check a limit or find a position
 }
 
 func newParse(o Options) *parse {
@@ -141,7 +142,8 @@ func newParse(o Options) *parse {
 	return p
 }
 
-// read decodes the sections of a document that choose selects. The routes are returned as unparsed text.
+// read decodes a document, calling choose(key) to decide what to do with each top-level section. The routes are
+// returned as unparsed text.
 func (p *parse) read(into *Config, from part, choose func(key string) section) (routes *routeList) {
 	doc, err := p.open(from.file, from.text)
 	if err != nil {

@@ -14,7 +14,7 @@ type checkedPiece struct {
 	pool        *Pool // nil if the piece is a certificate
 	certificate CertificateFiles
 	tokens      int
-	line        int         // the line at which the piece began when the positions in files were recorded
+	line        int         // the piece's first line in its original document; used to adjust positions if it moves
 	files       []fileGroup // the files that the piece names
 }
 
@@ -27,8 +27,8 @@ type placedPiece struct {
 	shared bool // reused from Options.Previous, so the parse has no positions for its fields
 }
 
-// isKnown reports whether Options.Previous has a piece with this text. It serves as the parse's omitter, so the parser
-// skips such pieces.
+// isKnown reports whether Options.Previous has a piece with this text. The parser calls it to decide which pieces to
+// skip.
 func (p *parse) isKnown(text string) bool { return p.known[digestOf(text)] != nil }
 
 // addPieces inserts the pools and certificates that the parser has skipped, and records the text of those that were
@@ -111,8 +111,8 @@ func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
 // isShared reports whether a pool or certificate was checked for an earlier configuration.
 func (p *parse) isShared(object any) bool { return p.pieces[object] != nil && p.pieces[object].shared }
 
-// pieceFiles appends the files that a checked *Pool or *CertificateFiles names. The function list supplies those files,
-// unless the object is reused from an earlier configuration. pieceFiles also saves the object for the next parse.
+// pieceFiles appends the files named by a checked *Pool or *CertificateFiles. It gets them from the callback, or from
+// the earlier configuration if the object is reused. If possible, it also saves the object for the next parse to reuse.
 func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGroup) []fileGroup {
 	p := v.pieces[object]
 	if p == nil {

@@ -15,7 +15,7 @@ const maxRoutes = 100_000
 type routeFile struct {
 	name    string // for Route.File
 	decoded []*Route
-	nodes   []Node // the YAML nodes of the routes in decoded, for notes
+	nodes   []Node // the YAML node of each decoded route, to give notes a position
 	list    *routeList
 }
 
@@ -41,7 +41,7 @@ func (v *validator) routes() {
 	v.config.Routes = all
 }
 
-// tooManyRoutes reports whether the number of routes in a file exceeds room. If so, it records an error at the first
+// tooManyRoutes reports whether a file has more routes than there is room for. If so, it records an error at the first
 // route over the limit.
 func (v *validator) tooManyRoutes(f routeFile, room int) bool {
 	const message = "all files together have more than %d routes"
@@ -102,7 +102,8 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 			r.text = digestOf(f.list.textOf(from+i, from+i+1))
 		}
 	}
-	// Only the canary check needs these positions later. Notes look up their positions with placeIn.
+	// Discard the batch's positions unless it has a canary route, because only the canary check needs them later. Notes
+	// look up their positions with placeIn.
 	if !slices.ContainsFunc(routes, func(r *Route) bool { return r.Promote != nil }) {
 		for at := range d.places {
 			delete(v.places, at)

@@ -97,8 +97,8 @@ func (a *ACMESettings) URL() string {
 	return a.Directory
 }
 
-// Pseudo file names under which a configuration's files hold what lbd obtains by ACME. No real file can have these
-// names.
+// Certificates and other data from ACME are stored in the map of a configuration's files, under these pseudo file
+// names. No real file can have these names.
 const (
 	acmePrefix   = "\x00acme "
 	formerPrefix = "\x00acme-former "
@@ -228,7 +228,7 @@ func (v *validator) acmeRecords(r *ACMERecords) {
 	if r.Exec == "" && r.RFC2136 == nil {
 		v.errorf(&v.config.ACME.DNS, CodeACME, "add rfc2136 or exec", "acme.dns has no way to create records")
 	}
-	// The name is restricted because other nodes of the cluster can set it.
+	// Allow only a program in the configuration file's directory, because other nodes of the cluster can set this key.
 	if strings.Contains(r.Exec, "/") || r.Exec == "." || r.Exec == ".." {
 		v.errorf(&r.Exec, CodeACME, "write only the file name",
 			"exec: %q is not a program in the directory of the configuration file", r.Exec)

@@ -49,7 +49,9 @@ type Discovery struct {
 	// PEM file with the private key of the client certificate.
 	Key string `yaml:"key"`
 
-	UDP bool `yaml:"-"` // set if the source selects the port and only UDP services use the pool
+	// UDP makes the source pick a backend's UDP port instead of its TCP port. It is set if no port is configured and
+	// only UDP services use the pool.
+	UDP bool `yaml:"-"`
 }
 
 // ConsulService selects instances of a service in Consul.
@@ -147,8 +149,8 @@ func (p *Pool) Sources() []Discovery {
 	return all
 }
 
-// FoundFile is the pseudo file name under which a configuration's files hold the discovered backends. No real file can
-// have this name.
+// FoundFile is the pseudo file name for the discovered backends, used in the map of a configuration's files. No real
+// file can have this name.
 const FoundFile = "\x00found"
 
 // MaxBackends is the maximum number of backends in a pool, and in a discovery source.
@@ -183,7 +185,8 @@ func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, e
 		v.distinctBackend(&Pool{}, &b, seen)
 		d.errs = p.errs
 		switch {
-		case len(d.errs) >= maxErrors: // further errors would not be recorded
+		case len(d.errs) >= maxErrors:
+			// Reject the whole list. No more errors are recorded, so further bad entries would look valid.
 			return nil, nil, d.errs.sorted()
 		case len(d.errs) > before:
 			skipped = append(skipped, d.errs[before])

@@ -77,7 +77,7 @@ func (v *validator) folder(f *Folder) {
 	}
 }
 
-// noteOpenFolders reports a route that serves a folder to everybody although another route guards the same folder.
+// noteOpenFolders warns if one route serves a folder to everybody while another route restricts access to it.
 func (v *validator) noteOpenFolders() {
 	open := map[string][]int{} // route indices, by root folder
 	for i, r := range v.config.Routes {

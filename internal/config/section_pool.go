@@ -68,7 +68,7 @@ type Pool struct {
 
 	Names []string `yaml:"-"` // the entries in backends that have a host name
 
-	hasProxyKeys bool // the pool sets a key that services ignore
+	hasProxyKeys bool // the pool sets a key that applies only to the proxy, not to L4 services
 }
 
 // ClientTLS configures TLS to backends.

@@ -52,8 +52,8 @@ func (c *Config) Canaries() []*Promote {
 	return all
 }
 
-// canaries checks `promote` in all routes, and fills in its derived fields. Routes with the same canary take their
-// steps together, so they need the same settings.
+// canaries checks `promote` in all routes, and fills in its derived fields. Routes with the same canary pool shift
+// their traffic together, so they need the same settings.
 func (v *validator) canaries() {
 	first := map[string]*Route{}
 	for _, r := range v.config.Routes {

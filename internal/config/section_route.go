@@ -71,8 +71,8 @@ func (c *Config) PickingPools() map[string]bool {
 	return all
 }
 
-// Destinations yields one group of pools for each route, listener and service: the pools that receive its traffic. That
-// traffic fails if neither those pools nor their fallbacks have a backend.
+// Destinations yields, for each route, listener and service, the pools to which it sends traffic. The traffic fails if
+// none of those pools, and none of their fallbacks, has a backend.
 func (c *Config) Destinations(yield func(pools []string) bool) {
 	single := map[string]bool{}
 	for _, r := range c.Routes {
@@ -89,7 +89,9 @@ func (c *Config) Destinations(yield func(pools []string) bool) {
 	}
 	for f := range c.allFilters {
 		for _, name := range f.pools {
-			single[name] = single[name] || f.role.Has(Authorizes) // a guard's pool is needed, but a mirror's is not
+			// Count a filter's pool only if the filter authorises requests. Requests fail without their auth server,
+			// but not without a mirror, for example.
+			single[name] = single[name] || f.role.Has(Authorizes)
 		}
 	}
 	for _, l := range c.Listeners {
@@ -113,7 +115,8 @@ func (c *Config) Destinations(yield func(pools []string) bool) {
 
 func picks(f FilterSpec) bool { return f.role.Has(Picks) }
 
-// mayPick is like picks, but is also true for a filter whose roles are unknown, such as one from another build.
+// mayPick reports whether a filter might select the backend itself. It assumes so if the filter's roles are unknown, as
+// they are for a filter from another build.
 func mayPick(f FilterSpec) bool { return picks(f) || !f.checked }
 
 // Match is a set of conditions that must all hold. An empty field matches all requests.
@@ -175,13 +178,13 @@ type FilterSpec struct {
 
 	written  string         // the conditions as written in the document
 	place    Node           // the position of the name
-	checked  bool           // Options.Filters has checked the settings
-	files    []fileName     // files that the settings name; known after the check
-	pools    []string       // pools that the settings name; known after the check
-	role     Role           // known after the check
-	reserved ReservedFields // known after the check
-	shared   sharedState    // known after the check
-	texts                   // known after the check
+	checked  bool           // Options.Filters has checked the settings, and so filled in the fields below
+	files    []fileName     // files that the settings name
+	pools    []string       // pools that the settings name
+	role     Role           // the roles that the filter declares
+	reserved ReservedFields // request headers that the filter reserves
+	shared   sharedState    // state that the filter shares with other filters
+	texts                   // the filter's use of placeholders
 }
 
 // FilterConditions select the requests to which a filter applies.

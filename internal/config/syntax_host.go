@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// This file analyses the host conditions of routes. It guesses what an invalid condition was meant to be, and finds the
-// conditions that cover a given condition.
+// This file analyses the host conditions of routes. It guesses what an invalid condition was meant to be, and finds
+// broader conditions that include a given one, such as *.example for a.example.
 
 // isHostPattern reports whether s can appear in a Host header. It does not handle IPv6 addresses.
 func isHostPattern(s string) bool {
@@ -55,8 +55,8 @@ func hostPatternProblem(pattern string) (problem, hint string) {
 	return "", ""
 }
 
-// coversHosts reports whether every name that matches the list narrow also matches the list wide. An empty list matches
-// all names.
+// coversHosts reports whether the first list matches every host name that the second list matches. An empty list
+// matches all names.
 func coversHosts(wide, narrow []string) bool {
 	isOther := func(host string) bool {
 		return !slices.ContainsFunc(widerHosts(host), func(wider string) bool { return slices.Contains(wide, wider) })
@@ -64,8 +64,8 @@ func coversHosts(wide, narrow []string) bool {
 	return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, isOther)
 }
 
-// widerHosts returns the host conditions that match everything that host matches. For a.example, these include
-// *.example and a.*. A regular expression is covered only by itself and by the empty condition.
+// widerHosts returns the host conditions that are at least as broad as the given one. For a.example, these include
+// *.example and a.*. For a regular expression, it returns only the expression itself and the empty condition.
 func widerHosts(host string) []string {
 	if host == "" {
 		return []string{""}

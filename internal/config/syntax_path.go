@@ -77,7 +77,7 @@ func badEscape(path string) bool {
 	return strings.Count(path, "%") != len(percentEscape.FindAllString(path, -1))
 }
 
-// widerPaths returns the path conditions that match everything that path matches. For /a/b, these include / and /a.
+// widerPaths returns the path conditions that are at least as broad as the given one. For /a/b, these include / and /a.
 func widerPaths(path string) []string {
 	wider := []string{"/", path}
 	full := strings.TrimPrefix(path, "=")

@@ -65,7 +65,7 @@ func literals(re *syntax.Regexp) iter.Seq[*syntax.Regexp] {
 	}
 }
 
-// regexpProblem is the error without the package's own prefix.
+// regexpProblem returns the error's text without the prefix that package regexp adds.
 func regexpProblem(err error) string {
 	return strings.TrimPrefix(err.Error(), "error parsing regexp: ")
 }
@@ -125,8 +125,8 @@ const resolved = "double slashes and dot segments are resolved before matching"
 func firstOfPattern(int) int  { return 0 }
 func lastOfPattern(n int) int { return n - 1 }
 
-// hasSlash reports whether every match of an expression begins or ends with "/". The function end selects which side is
-// tested.
+// hasSlash reports whether every match of an expression has a "/" at one end. Pass firstOfPattern to test the
+// beginning, or lastOfPattern to test the end.
 func hasSlash(re *syntax.Regexp, end func(n int) int) bool {
 	switch re.Op {
 	case syntax.OpLiteral:

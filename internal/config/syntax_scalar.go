@@ -17,7 +17,7 @@ import (
 // scalarProblem says why a text is not a valid value. The first %s in message stands for the key.
 type scalarProblem struct {
 	message, hint string
-	outOfRange    bool // the syntax is correct
+	outOfRange    bool // the value is well-formed, but too large or too small
 }
 
 func isNot(text, what, hint string) *scalarProblem {

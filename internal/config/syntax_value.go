@@ -39,8 +39,8 @@ func valueProblem(value string) (problem, hint string) {
 	return "", ""
 }
 
-// coversValues reports whether each request that meets the conditions of narrow also meets those of wide. It does not
-// compare different patterns.
+// coversValues reports whether the first set of conditions accepts every request that the second set accepts. It does
+// not try to work out whether one regular expression includes another.
 func coversValues[L ~[]string](wide, narrow map[string]L) bool {
 	for name, accepted := range wide {
 		values, ok := narrow[name]

@@ -43,8 +43,8 @@ func (f *FilterSpec) Destinations() []string {
 	return f.pools
 }
 
-// uses collects what one filter's settings refer to and declare. The filter reads its settings through a copy of the
-// document whose uses field points here.
+// uses collects what one filter refers to (such as files and pools) and declares (such as its roles). Each filter reads
+// its settings from its own copy of the document, in which document.uses points to this struct.
 type uses struct {
 	path     string // filters.NAME, the path under which hints for the filter's settings are found
 	files    []fileName
@@ -64,8 +64,8 @@ type fieldUse struct {
 	name string
 }
 
-// GoesBy declares that a filter depends on a request header, whose name is at this node. A document that removes this
-// header from all requests is then rejected.
+// GoesBy declares that a filter depends on a request header. Call it on the YAML node that names the header. The
+// configuration is then rejected if it removes this header from all requests.
 func (n Node) GoesBy(field string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.fields = append(n.doc.uses.fields, fieldUse{n, field})
@@ -78,9 +78,9 @@ type sharedState struct {
 	name, terms string
 }
 
-// Shares declares that the filter shares state with all filters of its kind that declare the same name. The node is the
-// position of that name. terms holds, as YAML text, the settings on which these filters must agree. A document is
-// rejected if the filters' terms differ.
+// Shares declares that the filter shares state with other filters of the same kind that use the same name. Call it on
+// the YAML node that holds the name. The second argument is the YAML text of the settings that these filters must agree
+// on. The configuration is rejected if that text differs between them.
 func (n Node) Shares(name, terms string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.shared = sharedState{n, name, terms}
@@ -95,9 +95,9 @@ type Role uint16
 // that caches.
 const (
 	Authorizes      Role = 1 << iota // it rejects clients
-	Identifies                       // the backend can tell its users apart
+	Identifies                       // it identifies the user, so the backend's response may differ per user
 	Caches                           // it responds in place of the later filters
-	CountsInCluster                  // it needs the other nodes
+	CountsInCluster                  // it counts across the cluster, so it must reach the other nodes
 	RewritesPath                     // the backend gets a different path from the one that selected the route
 	AddsNoRights                     // it gives a request no additional rights at the backend
 	Connects                         // it accepts or rejects connections, so it also works on a listener without requests
@@ -129,7 +129,8 @@ type ReservedFields struct {
 	// filter belongs to a listener, and then only from that listener's requests.
 	Discards []string
 	Copies   []string // exceptions to Discards
-	Sets     []string // these count as Identity if they are marks; see FilterConditions.Marks
+	// Sets lists headers that the filter sets. Those that FilterConditions.Marks selects are treated like Identity.
+	Sets []string
 }
 
 // Reserve declares the reserved headers of the filter to which the node belongs.
@@ -142,7 +143,8 @@ func (n Node) Reserve(r ReservedFields) {
 // Reserved returns the headers that the filter has declared. There are none if Options.Filters was nil.
 func (f *FilterSpec) Reserved() ReservedFields {
 	r := f.reserved
-	if f.IsConditional() { // before routing, it is not known whether the filter applies
+	if f.IsConditional() {
+		// Do not remove the headers before routing, because at that point it is not known whether the filter applies.
 		r.Discards = nil
 	}
 	return r
@@ -159,9 +161,9 @@ func (c *Config) Reserved() (all ReservedFields) {
 	return all
 }
 
-// Marks returns the marks among the headers in sets. A mark is a header whose presence tells the backend who the client
-// is. For example, a filter may set X-Staff only for the office network, so other clients must not be able to send
-// X-Staff themselves.
+// Marks takes the headers that a filter sets, and returns those that are marks. A mark is a header whose presence tells
+// the backend who the client is. For example, a filter may set X-Staff only for the office network, so other clients
+// must not be able to send X-Staff themselves.
 //
 // A header is a mark if the filter's conditions require a certain client address, header, cookie or parameter. The
 // exceptions are headers that the conditions read, and headers that carry the client's address.

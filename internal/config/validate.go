@@ -161,7 +161,7 @@ const maxSocketPath = 107
 func (v *validator) socketLength(c *Config) {
 	at := &c.Admin.Socket
 	if !v.has(at) {
-		at = &c.Node.RunDir // the default socket is in this directory
+		at = &c.Node.RunDir // report the error at node.run_dir, from which the default path is built
 	}
 	if n := len(c.Admin.Socket); n > maxSocketPath {
 		v.errorf(at, CodePath, "", "the admin socket's path has %d bytes; the limit is %d", n, maxSocketPath)
@@ -245,8 +245,8 @@ func (v *validator) store(s *StoreSettings) {
 	}
 }
 
-// CacheBind returns the address at which a node serves its part of the shared HTTP cache and of the cluster-wide limits
-// to other nodes. The result is the gossip address with the port plus one, or is invalid if there is no such port.
+// CacheBind returns the address at which other nodes reach this one for the shared HTTP cache and for cluster-wide
+// limits. It is the gossip address with the next higher port. The result is invalid if there is no such port.
 func (c *ClusterSettings) CacheBind() netip.AddrPort {
 	if port := c.Bind.Port(); port > 0 && port < 65535 {
 		return netip.AddrPortFrom(c.Bind.Addr(), port+1)
@@ -271,7 +271,8 @@ func (v *validator) binds() {
 			return
 		}
 		if a.Addr() == netip.IPv4Unspecified() {
-			a = netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port()) // this address accepts IPv4 too
+			// Treat 0.0.0.0 as [::]. The two conflict, because [::] accepts IPv4 too.
+			a = netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port())
 		}
 		if first, taken := seen[place{a, p}]; taken {
 			v.errorf(o.at, CodeBindTwice, "", "%s binds %s, which %s binds already", o.name, a, first.name)

@@ -94,8 +94,8 @@ func (v *validator) checkDatagram(c *Check) {
 	}
 }
 
-// validQueryName reports whether a DNS check can look up name. It rejects "true", which is probably copied from tcp:
-// true or udp: true.
+// validQueryName reports whether a DNS check can look up name. It rejects `dns: true`, which is probably a mistake
+// modelled on `tcp: true` or `udp: true`.
 func validQueryName(name string) bool {
 	labels := strings.Split(strings.TrimSuffix(name, "."), ".")
 	invalid := func(label string) bool { return len(label) > 63 || !validToken(label) }

@@ -16,7 +16,8 @@ func (v *validator) missingBackends() {
 	picking := sync.OnceValue(v.config.PickingPools)
 	for _, p := range v.config.Pools {
 		if p.Backends == nil && p.Discover == nil && !v.has(&p.Backends) && !picking()[p.Name] {
-			v.needsAll = v.needsAll || v.isShared(p) // the error needs the pool's position
+			// If the pool was reused from an earlier parse, ask for a full parse, because the error needs its position.
+			v.needsAll = v.needsAll || v.isShared(p)
 			v.errorf(p, CodeMissing, "", "backends is missing")
 		}
 	}
@@ -69,7 +70,8 @@ func (v *validator) discoveredPorts() {
 	}
 }
 
-// selectsPort reports whether the source of a pool selects the port of its backends.
+// selectsPort reports whether the pool discovers backends from Kubernetes or Docker without a configured port, so that
+// discovery has to pick the port.
 func (p *Pool) selectsPort() bool {
 	d := p.Discover
 	return d != nil && (d.Kubernetes != nil && d.Kubernetes.Port == "" || d.Docker != nil && d.Docker.Port == 0)
@@ -137,8 +139,8 @@ func (v *validator) lookupAddress(at *string) {
 	}
 }
 
-// foundName sets the name against which the certificates of discovered backends are verified, if the document sets
-// none. DNS discovery uses the name that is looked up. Other sources need tls.server_name.
+// foundName fills in a missing tls.server_name, which is needed to verify the certificates of discovered backends. With
+// DNS discovery, the default is the name that is looked up. Other sources must set the key explicitly.
 func (v *validator) foundName(p *Pool) {
 	if p.TLS == nil || p.TLS.ServerName != "" || p.TLS.Insecure {
 		return

@@ -11,8 +11,8 @@ func (p *Pool) Hashes() bool { return p.Balance == "maglev" || p.Balance == "rin
 // OneAtATime reports whether only one backend of the pool may have connections.
 func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 
-// AwaitsCheck reports whether a new backend gets no traffic until it has passed the check, because the backend may have
-// the wrong role.
+// AwaitsCheck reports whether a new backend must pass its health check before it gets traffic. That matters where it
+// could have the wrong role, such as a replica in a pool meant for the primary database.
 func (p *Pool) AwaitsCheck() bool { return p.Check != nil && (p.OneAtATime() || p.Check.Role() != "") }
 
 // KeepsPrimary reports whether the current backend stays in use as long as it passes the check, regardless of its
@@ -97,7 +97,7 @@ func (v *validator) fallbacks() {
 	}
 }
 
-// serviceFailover rejects a pool that needs a proxy for its failover.
+// serviceFailover rejects `balance: first` and `fallback` in an L4 service's pool. Only the proxy supports them.
 func (v *validator) serviceFailover(s *Service, p *Pool) {
 	if p.OneAtATime() {
 		v.errorf(&s.Pool, CodeServicePool, "use a listener with protocol: tcp",
@@ -109,7 +109,7 @@ func (v *validator) serviceFailover(s *Service, p *Pool) {
 	}
 }
 
-// noteFailover warns about settings that suggest a kind of failover which they do not provide.
+// noteFailover warns about settings that will not fail over in the way that the operator probably expects.
 func (v *validator) noteFailover(p *Pool) {
 	backups := 0
 	for _, b := range p.Backends {

@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// taker is a listener or service that receives packets at an address, together with the taker's fragments setting.
+// taker is a listener or service that receives packets at an address, together with its `fragments` setting.
 type taker struct {
 	name      string
 	at        netip.AddrPort
@@ -17,10 +17,10 @@ type taker struct {
 	service   *Service
 }
 
-// sharesFragments reports whether two takers can share an address. Only a packet's first fragment has the port that
-// tells the takers apart, so both must send a client's fragments to the same place. That holds for two listeners, which
-// select the same node. It also holds for two UDP services with the same pool and forward mode, unless they use NAT,
-// which changes the port.
+// sharesFragments reports whether two listeners or services can share an address that accepts IP fragments. Only the
+// first fragment carries the port that tells them apart, so both must send a client's fragments to the same place. Two
+// listeners do, because they select the same node. So do two UDP services with the same pool and forward mode, unless
+// they use NAT, which changes the port.
 func (t taker) sharesFragments(other taker) bool {
 	a, b := t.service, other.service
 	if a == nil || b == nil {

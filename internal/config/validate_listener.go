@@ -43,8 +43,9 @@ func (v *validator) listenerFilters(l *Listener) {
 	}
 }
 
-// listenerTemplates checks the placeholders and Pick phases in each listener's filters against the caches on that
-// listener's routes, including routes reused from Options.Previous. It reports at most one route per listener.
+// listenerTemplates checks that a listener's filters are compatible with the caches on its routes. A filter can
+// conflict with a cache through its placeholders, or by picking the backend. Routes reused from Options.Previous are
+// checked too. At most one route is reported per listener.
 func (v *validator) listenerTemplates() {
 	for _, l := range v.config.Listeners {
 		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 || picks(f) }) {

@@ -148,8 +148,8 @@ func (v *validator) conditions(m *Conditions) {
 	v.values(&m.Cookie, "cookie", v.matchCookie)
 }
 
-// values checks the conditions on headers, parameters or cookies. It calls check for each name, with the values that
-// are not patterns.
+// values checks the conditions on headers, parameters or cookies. For each name, it passes the exact values (those that
+// are not regular expressions) to the callback.
 func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
 	for _, name := range keys(*m) {
 		at := v.keyAt(m, name)
@@ -210,7 +210,8 @@ func checkNetworks(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// keyAt returns the position of a key in the mapping that was decoded into the field to which at points.
+// keyAt returns the position of a key in a YAML mapping. The first argument points to the field that the mapping was
+// decoded into.
 func (v *validator) keyAt(at any, key string) Node { return v.places[at].key(key) }
 
 func (v *validator) matchHeader(at Node, name string, exact []string) {
@@ -220,7 +221,9 @@ func (v *validator) matchHeader(at Node, name string, exact []string) {
 	case slices.ContainsFunc(exact, func(value string) bool { return !validField(value) }):
 		v.errorNode(at, CodeMatch, "write the value without them",
 			"header %q: a value never has a control character or leading or trailing space", name)
-	case !strings.EqualFold(name, "upgrade"): // the proxy stores Upgrade separately, so routes can match it
+	case !strings.EqualFold(name, "upgrade"):
+		// Check that the header is not removed before routing. Upgrade is exempt: although it is hop-by-hop, the proxy
+		// keeps its value for routes to match.
 		v.arrives(at, CodeMatch, name)
 	}
 }

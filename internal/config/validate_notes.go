@@ -43,7 +43,7 @@ func (v *validator) notes() {
 // note adds a note at a field outside the routes.
 func (v *validator) note(at any, hint, format string, args ...any) {
 	if v.places[at].doc == nil && v.hasRoomForNotes() {
-		v.needsAll = true // the field belongs to a pool whose text the parser has skipped
+		v.needsAll = true // the parser skipped this field's pool, so ask for a full parse to get the position
 	}
 	v.noteNode(v.places[at], hint, format, args...)
 }
@@ -129,7 +129,8 @@ func (v *validator) noteChangedHeaders() {
 		var before []FilterSpec
 		for _, l := range v.config.Listeners {
 			for i := range l.Filters {
-				if f := &l.Filters[i]; f.IsConditional() && r.Match.takes(l) { // unconditional filters remove the headers before routing
+				// Only conditional listener filters matter here. The others remove their headers before routing.
+				if f := &l.Filters[i]; f.IsConditional() && r.Match.takes(l) {
 					before = append(before, *f)
 				}
 			}
@@ -153,7 +154,7 @@ func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
 	}
 	for _, name := range m.headers() {
 		if name == "x-forwarded-for" || name == "x-forwarded-proto" || name == "x-forwarded-host" {
-			continue // only a trusted proxy can send these headers
+			continue // no warning, because only a trusted proxy can send these headers
 		}
 		matches := func(pattern string) bool { ok, _ := path.Match(strings.ToLower(pattern), name); return ok }
 		if i := slices.IndexFunc(before, func(f FilterSpec) bool { return slices.ContainsFunc(f.reserved.Discards, matches) }); i >= 0 {

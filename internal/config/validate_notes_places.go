@@ -10,7 +10,7 @@ import (
 // within a route after checking the route, and skips a route whose text is already known. To find a note's position,
 // that one route is decoded again. The result is the same for every YAML style, and with or without Options.Previous.
 
-// noted is what a Config keeps if it was parsed with Options.Notes.
+// noted holds the notes, and the data needed to find their positions. A Config has it only if Options.Notes was set.
 type noted struct {
 	notes      Errors
 	routeFiles []routeFile
@@ -64,7 +64,7 @@ func (n Node) note(message, hint string) *Error {
 
 func wholeRoute(r *Route) any { return r }
 
-// placeIn returns the position of a value in a route. The function field selects the value by returning its address.
+// placeIn returns the position of a value in a route. The callback selects the value by returning a pointer to it.
 func (c *Config) placeIn(r *Route, field func(*Route) any) Node {
 	again, places := c.decodeAgain(slices.Index(c.Routes, r))
 	if again == nil {

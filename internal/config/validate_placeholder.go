@@ -11,7 +11,7 @@ import (
 // texts holds what a filter declares about its placeholders.
 type texts struct {
 	templates []templateUse
-	keyed     []string // see KeysBy
+	keyed     []string // for a cache filter, the request headers in its key; see KeysBy
 	otherHost *Node    // the setting that gives the backend a different Host from the requested one, or nil
 }
 
@@ -111,7 +111,8 @@ func (v *validator) hashKey(p *Pool) {
 	if h.Template != nil && !h.Template.Varies() {
 		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
 	}
-	h.Client = h.Client || h.Key == "{client}" // so that the key also works for TCP connections
+	// Treat `key: "{client}"` like `client: true`, so that it also works for TCP connections.
+	h.Client = h.Client || h.Key == "{client}"
 }
 
 // serverName checks the placeholder in the server name of a pool.

@@ -119,8 +119,8 @@ const MaxConditional = 32
 const pickBeforeCacheHint = "if it picks only by the URL and the cache's key, move it after the cache and set Cacheable; " +
 	"otherwise remove the cache"
 
-// filterOrder requires that clients pass every filter that can reject them before the cache
-// responds.
+// filterOrder checks the order of filters relative to the cache. For example, a filter that can reject clients must
+// come before the cache, or cache hits would bypass it.
 func (v *validator) filterOrder(filters []FilterSpec) {
 	cache := slices.IndexFunc(filters, isCache)
 	if cache < 0 {

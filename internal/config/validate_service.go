@@ -67,8 +67,8 @@ func (v *validator) service(s *Service) {
 	}
 }
 
-// distinctRange reports a port range that overlaps an earlier range or a single port that something else binds. Port 0
-// gives way to both ranges and single ports, and so conflicts only with another port 0.
+// distinctRange reports an error if a service's port range overlaps an earlier range, or includes a port that is
+// already bound. Port 0 stands for all remaining ports, so it conflicts only with another port 0.
 func (v *validator) distinctRange(s *Service, earlier []*Service, ownerOf func(port uint16) string) {
 	const hint = "split the range, or write port 0 for all ports that nothing else binds"
 	b := s.Bind
@@ -99,7 +99,7 @@ type proxyKey struct {
 }
 
 // proxyKeys returns the proxy-only keys that p sets. `balance: maglev` does not count, because a service hashes in the
-// same way. The keys protocol, tls and bind do not count either if the pool's check uses them.
+// same way. `protocol`, `tls` and `bind` do not count either if the pool's health check uses them.
 func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	const listener, affinity = "remove it, or use a listener with protocol: tcp", "remove it, and write affinity: client in the service"
 	keys := []proxyKey{
@@ -124,7 +124,8 @@ func (v *validator) servicePools() {
 	var handled map[string]bool
 	for _, s := range v.config.Services {
 		p := v.poolOf[s.Pool]
-		if p == nil || !p.hasProxyKeys || p.OneAtATime() { // serviceFailover rejects balance: first
+		// Pools with `balance: first` are skipped too, because serviceFailover already rejects them.
+		if p == nil || !p.hasProxyKeys || p.OneAtATime() {
 			continue
 		}
 		if handled == nil {
@@ -134,7 +135,8 @@ func (v *validator) servicePools() {
 			continue
 		}
 		handled[p.Name] = true
-		v.needsAll = v.needsAll || v.isShared(p) // the errors need the positions of the pool's keys
+		// If the pool was reused from an earlier parse, ask for a full parse, because the errors need positions.
+		v.needsAll = v.needsAll || v.isShared(p)
 		for _, k := range v.proxyKeys(p) {
 			v.errorf(k.at, CodeServicePool, k.hint, "%s has no effect in pool %q: service %q forwards packets by a hash",
 				k.name, p.Name, s.Name)
@@ -142,7 +144,7 @@ func (v *validator) servicePools() {
 	}
 }
 
-// hasUncheckedFilter reports whether the pools that some filter uses are unknown.
+// hasUncheckedFilter reports whether any filter's settings have not been checked. Such a filter might use any pool.
 func (v *validator) hasUncheckedFilter() bool {
 	for f := range v.config.allFilters {
 		if !f.checked {

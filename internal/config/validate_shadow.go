@@ -97,8 +97,8 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 	return a.takes(l) && methods && clients && coversHosts(a.SNI, b.SNI) && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }
 
-// isWithin reports whether one of the networks contains n. A file's contents can change, so a file is contained only in
-// the same file.
+// isWithin reports whether one of the networks contains n. If n names a file, only an entry that names the same file
+// counts, because the file's contents can change.
 func (n Network) isWithin(networks []Network) bool {
 	return slices.ContainsFunc(networks, func(o Network) bool {
 		return n.File != "" && o.File == n.File || o.Prefix.Bits() <= n.Prefix.Bits() && o.Prefix.Contains(n.Prefix.Addr())
@@ -106,8 +106,8 @@ func (n Network) isWithin(networks []Network) bool {
 }
 
 // mayLeadBack reports whether a redirect could lead to the URL that was requested. A redirect route skips such
-// requests, so they still reach the later routes. For example, a redirect to https hides no later route from https
-// requests.
+// requests, so they still reach the later routes. For example, a redirect to https skips requests that already use
+// https.
 func (v *validator) mayLeadBack(r *Redirect, l *Listener) bool {
 	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted.From) > 0)
 }

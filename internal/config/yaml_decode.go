@@ -214,7 +214,8 @@ func (d *decoder) list(n ast.Node, v reflect.Value, f field) {
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
 	for i, item := range items {
-		if isCondition(v.Type().Elem()) { // hints for conditions use the same path with or without a list
+		if isCondition(v.Type().Elem()) {
+			// Do not add "*" to the key path, so that a list of conditions gets the same hints as a single condition.
 			d.value(item, element(v, i), f.item(""))
 		} else {
 			d.at("*", item, element(v, i), f.item(""))

@@ -15,8 +15,11 @@ import (
 // The limits of a document.
 const (
 	maxDocument = 16 << 20
-	maxTokens   = 1_400_000 // per call of the parser, which needs half a kilobyte per token and stack space per key
-	maxKeys     = 10_000    // per mapping, not counting lines that liftPairs removes; parsing time is quadratic in the keys
+	// maxTokens limits each call to the parser, which needs half a kilobyte per token, and stack space for each key.
+	maxTokens = 1_400_000
+	// maxKeys limits each mapping, because parsing time is quadratic in the number of keys. Keys that liftPairs sets
+	// aside to be parsed in batches do not count.
+	maxKeys     = 10_000
 	maxDepth    = 64
 	maxExpanded = 100_000 // values read through aliases
 )
@@ -69,7 +72,8 @@ func (d *document) load(text []byte) (string, *Error) {
 	return source, nil
 }
 
-// parse sets the root from source, which is the document's text without the lines in gaps.
+// parse parses source and sets d.root. Some of the document's lines may have been cut out of source; the second
+// argument says which.
 func (d *document) parse(source string, gaps []gap) *Error {
 	tokens, err := d.scan(source, gaps)
 	if err != nil {

@@ -31,7 +31,8 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 			continue // Parse reports the problem
 		}
 		ast.Walk(e, e.doc.root)
-		for _, n := range slices.Backward(e.values) { // so that the columns of earlier values stay valid
+		// Go backwards, so that a replacement does not shift the columns of the values that are still to be replaced.
+		for _, n := range slices.Backward(e.values) {
 			e.replace(n)
 		}
 		files[i].text, errs = []byte(unmark.Replace(strings.Join(e.lines, "\n"))), append(errs, e.errs...)
@@ -127,7 +128,7 @@ func (e *expander) replace(n *ast.StringNode) {
 	}
 	value := e.value(n, n.Value)
 	if quoted(n) || !plainText.MatchString(value) {
-		text, _ := json.Marshal(value) // cannot fail; YAML reads JSON
+		text, _ := json.Marshal(value) // cannot fail; a JSON string is also a valid YAML string
 		value = string(text)
 	}
 	e.lines[at.Line-1] = before + value + rest[len(source):]

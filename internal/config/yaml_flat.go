@@ -10,7 +10,7 @@ import (
 const (
 	maxFlatWord    = 128 // bytes; the address of a Unix socket is shorter
 	maxFlatDepth   = 3
-	maxFlatEntries = 4 * MaxBackends // a backend and its keys
+	maxFlatEntries = 4 * MaxBackends // allows for each backend's list entry and its keys
 )
 
 // checkFlat rejects tokens that cannot occur in a list of backends. Such a list can come from an untrusted registry,

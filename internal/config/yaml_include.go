@@ -13,10 +13,10 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Include returns text followed by the files that the text's include key names; see parts. The key itself becomes a
-// comment, so that the result depends on no other file. Relative patterns are resolved against the directory of file,
-// and lookup supplies the variables in patterns. Call Expand afterwards. On failure, Include returns the text unchanged
-// and an Errors.
+// Include appends the files listed under the `include` key to the text; func parts splits them apart again. The key
+// itself is commented out, so that the result is self-contained. Relative patterns are resolved against the main file's
+// directory, and the lookup function supplies their variables. Call Expand afterwards. On failure, Include returns the
+// text unchanged and an Errors.
 func Include(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
 	main := parts(file, text)[0].text
 	if !bytes.Contains(main, []byte("include")) {
@@ -117,8 +117,8 @@ func matchingFiles(pattern string) (files []string, err error) {
 	return files, nil
 }
 
-// readIncluded reads a file whose size is at most room bytes. It rejects an empty file, which is more likely the result
-// of a failed write than intended.
+// readIncluded reads a file, which must not exceed the given size in bytes. It rejects an empty file, because that is
+// probably the result of a failed write.
 func readIncluded(file string, room int) ([]byte, error) {
 	switch info, err := os.Stat(file); {
 	case err != nil:

@@ -126,7 +126,7 @@ func (f *FilterSpec) decodeCondition(d *decoder, e entry) bool {
 		return false
 	}
 	outer := d.path
-	d.path = "routes.*.match" // so that the hints for match apply
+	d.path = "routes.*.match" // use the same error hints as for a route's `match`
 	d.value(e.node.Value, v.FieldByIndex(key.index), key)
 	d.path = outer
 	f.written += ", " + e.key + ": " + Node{d.doc, e.node.Value}.String()

@@ -94,7 +94,9 @@ func uniqueNames[T any](v *validator, kind string, all []*T, nameOf func(*T) *st
 	for _, object := range all {
 		name := nameOf(object)
 		if at, twice := first[*name]; twice && at.doc == nil {
-			v.needsAll = true // the first object with this name was reused, so its position is unknown
+			// The first object with this name was reused from an earlier parse. Ask for a full parse to get its
+			// position.
+			v.needsAll = true
 		} else if twice {
 			hint := fmt.Sprintf("first in %s:%d", at.doc.file, firstToken(at.node).Position.Line)
 			v.errorf(name, CodeDuplicate, hint, "%s %q appears in two files", kind, *name)

@@ -25,7 +25,7 @@ func omitAll(string) bool { return true }
 // findPieces returns the lists of pools and certificates in which each entry begins on its own line.
 func findPieces(source string, omit omitter) (lists [][]piece) {
 	if hasMark(source, '&') && hasMark(source, '*') {
-		return nil // an alias needs its anchor, which could be in a skipped piece
+		return nil // skip nothing, because an alias might refer to an anchor in a skipped piece
 	}
 	at, number, section := 0, 1, ""
 	for line := range strings.Lines(source) {
@@ -102,7 +102,8 @@ func (d *document) placePieces(lists [][]piece) bool {
 	return len(d.pieces) == len(lists)
 }
 
-// beginIn reports whether exactly one of the nodes begins in each piece that the parser got.
+// beginIn reports whether the parsed nodes match the pieces one to one, ignoring skipped pieces. Each node must begin
+// within the lines of its piece.
 func beginIn(nodes []ast.Node, list []piece) bool {
 	for _, p := range list {
 		if p.omitted {
@@ -126,7 +127,8 @@ func (d *document) tokensIn(from, to int) int {
 	return end - first
 }
 
-// otherPools returns an omitter that skips all certificates, and every pool that clearly has a different name.
+// otherPools returns an omitter for callers that need only the named pool. It skips all certificates, and every pool
+// that clearly has a different name.
 func otherPools(pool string) omitter {
 	return func(text string) bool {
 		text = strings.TrimLeft(text, " ")

@@ -26,8 +26,8 @@ type routeList struct {
 // routeBatch is the largest number of routes that the parser gets at once.
 const routeBatch = 64
 
-// outline is like open, but gives the parser less to do. If the routes are a list with dashes, they are left unparsed
-// in document.routes. outline also skips the pieces that omit selects.
+// outline parses a document as func open does, but leaves parts out to save work. If the routes are a list with dashes,
+// they stay unparsed in document.routes. Pools and certificates are skipped if the omitter selects them.
 func outline(file string, text []byte, omit omitter) (*document, *Error) {
 	d := &document{file: file}
 	source, err := d.load(text)
@@ -69,7 +69,7 @@ type gap struct {
 	lines int // total number of lines in this gap and all earlier ones
 }
 
-// without returns source with the spans in cuts removed, and the resulting gaps.
+// without removes the given spans from source. It returns the remaining text, and where lines were removed.
 func without(source string, cuts []span) (rest string, gaps []gap) {
 	if len(cuts) == 0 {
 		return source, nil
@@ -122,7 +122,7 @@ func cutRoutes(file, source string) (list *routeList, at span, keyLine int) {
 	at.end = at.start + entries[len(entries)-1].end
 	text := source[at.start:at.end]
 	if has := hasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
-		return nil, span{}, 0 // an alias needs its anchor in the same parse
+		return nil, span{}, 0 // do not split the text, because an alias must be parsed together with its anchor
 	}
 	return &routeList{file: file, text: text, entries: entries, last: at.end == len(source)}, at, keyLine
 }

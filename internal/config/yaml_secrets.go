@@ -57,7 +57,8 @@ func maskPart(f part) ([]byte, bool) {
 		secret[v.node] = (soFar || !seen) && strings.TrimSpace(v.text) != "" && checkSecret.MatchString(v.path)
 	}
 	changed := false
-	for _, v := range slices.Backward(values) { // so that the columns of earlier values stay valid
+	// Go backwards, so that masking a value does not shift the columns of the values that are still to be masked.
+	for _, v := range slices.Backward(values) {
 		if secret[v.node] && !v.aliased {
 			changed = true
 			maskScalar(doc.lines, v)
@@ -76,7 +77,7 @@ func maskPart(f part) ([]byte, bool) {
 	})
 }
 
-// leaf is one use of a scalar.
+// leaf is a scalar at one key path. A scalar that aliases refer to has several leaves.
 type leaf struct {
 	node    ast.Node
 	path    string // the keys that lead to the scalar, such as /pools/db/check/send
@@ -123,7 +124,9 @@ func maskScalar(lines []string, v leaf) {
 		start += size
 	}
 	last, end, found := scalarEnd(lines, start, v)
-	for !found && start > 0 { // the parser's column is too large by the number of blanks after the value
+	// Search leftwards for the real start. If blanks follow the value, the parser reports a column too far to the
+	// right.
+	for !found && start > 0 {
 		start--
 		last, end, found = scalarEnd(lines, start, v)
 	}
@@ -154,7 +157,8 @@ func scalarEnd(lines []string, start int, v leaf) (line, end int, found bool) {
 		}
 		return 0, 0, false
 	}
-	for word := range strings.FieldsSeq(v.text) { // without quotes, only white space differs from the source
+	// Match an unquoted scalar word by word, because its value differs from the source text only in white space.
+	for word := range strings.FieldsSeq(v.text) {
 		for line < len(lines) && strings.TrimSpace(lines[line][end:]) == "" {
 			line, end = line+1, 0
 		}

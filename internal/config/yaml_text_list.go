@@ -11,8 +11,8 @@ type listEntry struct {
 	start, end int // byte offsets in the list's text
 }
 
-// findEntries returns the entries of the list with which a text begins, up to the next top-level key. first is the
-// number of the first line. It returns nil for any other form.
+// findEntries returns the entries of the list at the start of text, up to the next top-level key. It returns nil if the
+// text has any other form. The second argument is the number of the text's first line.
 func findEntries(text string, first int) (entries []listEntry) {
 	at, number, dashes := 0, first, -1
 	for line := range strings.Lines(text) {
@@ -41,7 +41,7 @@ func isBlank(rest string) bool {
 	return rest == "" || rest[0] == '\n' || rest[0] == '#'
 }
 
-// hasMark reports whether a word may be an anchor (&) or an alias (*).
+// hasMark reports whether text may contain a YAML anchor (if mark is '&') or alias (if mark is '*').
 func hasMark(text string, mark byte) bool {
 	for {
 		at := strings.IndexByte(text, mark)
@@ -55,8 +55,8 @@ func hasMark(text string, mark byte) bool {
 	}
 }
 
-// findBlock returns the entries of the indented list or mapping with which a text begins. first is the number of
-// the first line.
+// findBlock returns the entries of the indented list or mapping at the start of text. The second argument is the number
+// of the text's first line.
 func findBlock(text string, first int) (entries []listEntry) {
 	at, number, column, isList := 0, first, 0, false
 	for line := range strings.Lines(text) {

@@ -13,10 +13,12 @@ import (
 // them are inserted into the mapping afterwards.
 const pairsAtOnce = 250
 
-// liftedPairs holds the tokens that were taken out of runs, indexed by the key that precedes them.
+// liftedPairs holds the tokens that liftPairs removed from each run of "key: value" lines, indexed by the run's first
+// key.
 type liftedPairs map[*token.Token]token.Tokens
 
-// liftPairs removes the inner lines of long runs from tokens. It returns the remaining tokens and the removed lines.
+// liftPairs finds long runs of "key: value" lines, and removes all but the first and last line of each. It returns the
+// remaining tokens and the removed ones.
 func liftPairs(tokens token.Tokens) (rest token.Tokens, lifted liftedPairs) {
 	if len(tokens) < 3*pairsAtOnce {
 		return tokens, nil
@@ -35,8 +37,8 @@ func liftPairs(tokens token.Tokens) (rest token.Tokens, lifted liftedPairs) {
 	return rest, lifted
 }
 
-// leadingPairs returns the run of pairs with which the tokens begin, leaving out comments. length counts the run's
-// tokens including the comments.
+// leadingPairs returns the tokens of the consecutive "key: value" lines at the start of the input, without comments.
+// The second result is the number of tokens consumed, including comments.
 func leadingPairs(tokens token.Tokens) (run token.Tokens, length int) {
 	isScalar := func(t *token.Token) bool {
 		return t.Type == token.StringType || t.Type == token.SingleQuoteType || t.Type == token.DoubleQuoteType

@@ -1,7 +1,8 @@
 // Package cpuquota tells how many CPUs this process can keep busy. A container with a quota of two CPUs still sees all 64
 // of its host. With a thread for each, it would use up the quota in a few milliseconds, and then stall until the next period.
 //
-// The Go runtime reads the quota too, but does not report one below two CPUs, and workers replace its GOMAXPROCS.
+// GOMAXPROCS cannot be used instead. The Go runtime does derive it from the quota, but rounds a small quota up to two
+// CPUs, and worker processes override the value.
 package cpuquota
 
 import (

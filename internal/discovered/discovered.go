@@ -1,6 +1,6 @@
-// Package discovered makes backends from DNS or a registry look like those in the file, so that the proxy and the
-// health checks need no second kind. They change far more often than the configuration, so they travel to the
-// workers and the disk separately, and each receiver merges them:
+// Package discovered merges backends found through DNS or a registry into the configuration, so that the proxy and the
+// health checks can treat them like configured backends. Discovered backends change far more often than the
+// configuration, so they are sent to the workers and saved to disk separately. Each receiver does the merge itself:
 //
 //	found, err := cache.Decode(message)
 //	effective := cache.Merge(configured, found)
@@ -27,11 +27,11 @@ type Cache struct {
 	decoded map[string]decodedLine // keyed by the text of the line
 }
 
-// mergeKey is what a merged pool depends on, besides its list.
+// mergeKey holds the inputs for merging one pool, apart from the list of discovered backends.
 type mergeKey struct {
 	pool      *config.Pool // the pool as configured
 	prefers6  bool
-	isSteered bool // a service uses the pool, and cannot try a second address
+	isSteered bool // an L4 service uses the pool; it cannot fall back to a backend's second address
 }
 
 // derived is a result, and the list that it was computed from.
@@ -134,13 +134,13 @@ func withFound(key mergeKey, found []config.Backend) *config.Pool {
 	return &with
 }
 
-// unanswered is the prefix of Backend.Name that marks a host name whose lookups got no answer. Such a list element has
-// no address.
+// unanswered is a prefix for Backend.Name. It marks a placeholder entry, which has no address and stands for a host
+// name whose DNS lookups got no answer.
 const unanswered = "?"
 
-// Unanswered returns the list element for a host name whose addresses this node could not look up. Merge then omits
-// every backend that "balance: first" would use after that name, because other nodes may have resolved the name and be
-// writing to its server.
+// Unanswered returns a placeholder entry for a host name that this node could not look up. With "balance: first", Merge
+// then omits all backends that come after the name in failover order. This node must not fail over to them, because
+// other nodes may have resolved the name and still be writing to its server.
 func Unanswered(name string) config.Backend { return config.Backend{Name: unanswered + name} }
 
 // beforeUnanswered finds the first host name, in the pool's failover order, whose lookup got no answer. It returns the
@@ -181,7 +181,8 @@ func ofOneVersion(resolved []config.Backend, bind netip.Addr, prefers6 bool) []s
 	return v4
 }
 
-// Collect returns the list of a pool for Merge and Encode. lookup returns the last answer of a source.
+// Collect returns a pool's discovered backends, in the form that Merge and Encode expect. The lookup function returns
+// the latest backends found for a DNS name or another discovery source.
 func Collect(p *config.Pool, lookup func(config.Discovery) []config.Backend) []config.Backend {
 	var all []config.Backend
 	for _, name := range p.Names {

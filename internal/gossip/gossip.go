@@ -62,7 +62,7 @@ type Message[T any] struct {
 	Value    T
 	Alive    bool      // always true for this node; a dead member's value is still returned
 	Received time.Time // on the monotonic clock of this node
-	Changed  bool      // the previous read of the same Cache did not return this value
+	Changed  bool      // the value is new or has changed since the last read with the same Cache
 }
 
 // Publish replaces this node's value, without waiting for the network. If the value does not fit into the topic's

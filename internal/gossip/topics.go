@@ -32,7 +32,7 @@ var (
 	CanaryCounts = declare(Spec{Name: "canary-counts"}) // canary: requests, errors and latencies
 
 	Purges        = declare(Spec{Name: "purges"})         // purge: the member's own log
-	PurgesRelayed = declare(Spec{Name: "purges-relayed"}) // purge: logs whose authors are gone
+	PurgesRelayed = declare(Spec{Name: "purges-relayed"}) // purge: logs passed on for nodes that are gone
 	Purged        = declare(Spec{Name: "purged"})         // purge: progress
 
 	Bans       = declare(Spec{Name: "bans", Chunks: 24, Compressed: true})       // ban: the table, from a few nodes

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Flags lists the flags of root and all its subcommands, keyed by command path. Each inner map gives the type of a long
-// flag such as "--name", and the long name of a shorthand such as "-n".
+// Flags lists the flags of root and all its subcommands, keyed by command path. In each inner map, a long flag maps to
+// its type ("--name": "string"), and a shorthand to its long name ("-n": "name").
 func Flags(root *cobra.Command) map[string]map[string]string {
 	flags := map[string]string{}
 	root.LocalFlags().VisitAll(func(f *pflag.Flag) {

@@ -93,7 +93,7 @@ func Commands(c *cobra.Command) (all []*cobra.Command) {
 		switch {
 		case !sub.IsAvailableCommand() || sub.Name() == "help" || sub.Name() == "completion":
 		case sub.HasAvailableSubCommands():
-			if sub.Long != "" { // it also does something without a subcommand
+			if sub.Long != "" { // a long description marks a parent command that can also run on its own
 				all = append(all, sub)
 			}
 			all = append(all, Commands(sub)...)
@@ -143,7 +143,7 @@ func table(b *strings.Builder, set *pflag.FlagSet) {
 	})
 }
 
-// paragraphs converts a text to roff, and keeps the lines of examples.
+// paragraphs converts text to roff. Indented lines are examples, and are not reflowed.
 func paragraphs(s string) string {
 	var out []string
 	for line := range strings.SplitSeq(s, "\n") {

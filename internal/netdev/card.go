@@ -24,7 +24,7 @@ type Obstacle struct{ Cause, Fix string }
 type limits struct {
 	mtu          int  // largest MTU with 4 KiB pages; 0 if the driver accepts multi-buffer frames
 	noMerging    bool // LRO and hardware GRO must be off
-	halfChannels bool // it needs a second transmit queue for each channel
+	halfChannels bool // only half of the channels may be used, as XDP needs a second transmit queue for each
 }
 
 // drivers lists each driver's limits as of Linux 6.12. See docs/reference/platforms.md.
@@ -40,7 +40,7 @@ var drivers = map[string]limits{
 	"vmxnet3":    {mtu: 3494},
 }
 
-// FixedGROFix is the way to turn off hardware GRO that the driver cannot change.
+// FixedGROFix tells the operator how to turn off hardware GRO when the driver cannot do it.
 const FixedGROFix = "turn it off in the hypervisor (qemu: ctrl_guest_offloads=on), or use another model of card"
 
 // ReadCard returns the settings of an interface. Those that the driver does not report are zero.

@@ -61,7 +61,7 @@ func (m *Monitor) Changed() <-chan struct{} {
 func (m *Monitor) Read() (*Host, error) { return Read(m.network) }
 
 func (m *Monitor) receive() {
-	header := make([]byte, unix.NLMSG_HDRLEN) // the kernel discards the rest of an event
+	header := make([]byte, unix.NLMSG_HDRLEN) // read only the header; the kernel discards the rest of the event
 	for {
 		if _, err := m.events.Read(header); err != nil && !errors.Is(err, unix.ENOBUFS) { // ENOBUFS: events were lost
 			return

@@ -81,11 +81,11 @@ func (h *Host) Named(name string) netlink.Link {
 	return nil
 }
 
-// Addresses returns the addresses of an interface, each with the length of its network.
+// Addresses returns the addresses of an interface, each with its prefix length.
 func (h *Host) Addresses(l netlink.Link) []netip.Prefix { return h.addresses[l.Attrs().Index] }
 
-// Holder returns the interface that has an address and exchanges frames with other hosts. It returns
-// nil for an address of lo, a dummy or a VRF, whose packets arrive at other interfaces.
+// Holder returns the interface to which the address is assigned, or nil. It ignores loopback, dummy and VRF interfaces,
+// because packets for their addresses arrive on other interfaces.
 func (h *Host) Holder(address netip.Addr) netlink.Link {
 	for _, l := range h.Links {
 		virtual := l.Attrs().RawFlags&unix.IFF_LOOPBACK != 0 || l.Type() == "dummy" || l.Type() == "vrf"

@@ -24,7 +24,7 @@ func ReceiveQueues(iface string) int {
 	return int(queues)
 }
 
-// HashesPorts reports whether the hash of a card includes the ports of a flow type, udp4 or udp6.
+// HashesPorts reports whether a card's RSS hash includes the ports. flow is "udp4" or "udp6".
 func HashesPorts(iface, flow string) (bool, error) {
 	fields, err := readRXNFC(iface, unix.ETHTOOL_GRXFH, udpFlows[flow])
 	return fields&hashPorts == hashPorts, err

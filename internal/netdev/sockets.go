@@ -6,7 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// NetworkOrder converts an EtherType for the protocol of a packet socket (packet(7)).
+// NetworkOrder converts an EtherType to network byte order, as a packet socket's protocol argument requires
+// (packet(7)).
 func NetworkOrder(n uint16) uint16 {
 	return binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, n))
 }

@@ -5,11 +5,13 @@ package pace
 
 import "time"
 
-// After returns a channel that receives once, at the next multiple of a period on the wall clock. That is after
-// 1/8 to 9/8 of the period. A step of the clock only shifts the multiples.
+// After returns a channel that receives once, when the wall clock next reaches a multiple of period. The wait is
+// between 1/8 and 9/8 of the period, even if the wall clock jumps.
 func After(period time.Duration) <-chan time.Time {
 	wait := period - time.Duration(time.Now().UnixNano())%period
-	if wait < period/8 { // the last timer may have expired early, because it runs on the monotonic clock
+	if wait < period/8 {
+		// Skip to the following multiple, so that a task does not run twice for this one. Timers use the monotonic
+		// clock, so the previous timer may have fired slightly early by the wall clock.
 		wait += period
 	}
 	return time.After(wait)

@@ -28,7 +28,8 @@ func RaisePriority() {
 			}
 		}
 	}
-	// With autogroups, the kernel first divides the time between sessions, and each worker has its own (sched(7)).
+	// If this process leads its session, raise the session's priority too. With autogroups, the kernel first divides
+	// CPU time between sessions, and each worker has its own session (sched(7)).
 	if session, _ := unix.Getsid(0); session == os.Getpid() {
 		_ = os.WriteFile("/proc/self/autogroup", []byte(strconv.Itoa(raisedNice)), 0)
 	}

@@ -41,7 +41,8 @@ func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 			return fmt.Errorf("prctl(PR_SET_NO_NEW_PRIVS): %w", err)
 		}
-		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) // fails only if the kernel has none
+		// This fails only if the kernel does not support ambient capabilities.
+		_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
 		if os.Geteuid() != 0 {
 			if err := clearCapabilities(); err != nil {
 				return err
@@ -60,8 +61,8 @@ func hasCapabilities() (bool, error) {
 	return sets[0].Permitted|sets[1].Permitted != 0, nil
 }
 
-// clearCapabilities empties this thread's capability sets. Even with no_new_privs, a child gets any file capability
-// (setcap) of its binary that its parent also holds.
+// clearCapabilities empties this thread's capability sets. no_new_privs alone is not enough: if the child's binary has
+// file capabilities (setcap), the child still gets those that its parent holds.
 func clearCapabilities() error {
 	// Skip capset if there is nothing to clear, because a systemd unit without capabilities may forbid the call.
 	if has, err := hasCapabilities(); !has {
@@ -71,9 +72,9 @@ func clearCapabilities() error {
 	return os.NewSyscallError("capset", unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]))
 }
 
-// Drop makes all threads of this process run as a user, unless that is the zero User. In any case,
-// only root can open the memory and descriptors of the process afterwards, and it leaves no core
-// file. After an error the process must exit.
+// Drop switches all threads of this process to the given user. With the zero User, it keeps the current user. Either
+// way, only root can open the process's memory and descriptors afterwards, and the process leaves no core file. After
+// an error the process must exit.
 func Drop(to User) error {
 	if to.UID != 0 || to.GID != 0 {
 		if err := become(to); err != nil {

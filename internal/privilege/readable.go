@@ -32,7 +32,8 @@ func setEffective(call uintptr, id uint32) error {
 	return nil
 }
 
-// CheckReadable returns the error that a user would get from opening a path; nil is the user of this process.
+// CheckReadable returns the error that the given user would get from opening path. A nil user means this process's
+// user.
 func CheckReadable(as *User, path string) error {
 	return As(as, func() error { return tryOpen(path) })
 }

@@ -49,7 +49,7 @@ func (u *User) Set(text string) error {
 func (u User) WithGroups(except ...string) User {
 	var ids []string
 	if entry, err := user.LookupId(fmt.Sprint(u.UID)); err == nil {
-		ids, _ = entry.GroupIds() // without /etc/group, the user has none
+		ids, _ = entry.GroupIds() // on error, as without /etc/group, the user gets no supplementary groups
 	} else {
 		own, _ := os.Getgroups()
 		for _, gid := range own {
@@ -81,8 +81,7 @@ func (u User) groupList() (list []int) {
 	return list
 }
 
-// UserFlag defines the --user flag, through which Start tells the child which user to pass to Drop. The binary must
-// print its flags for -h.
+// UserFlag defines the --user flag, through which Start tells the child which user to pass to Drop.
 func UserFlag(flags *flag.FlagSet, u *User) { flags.Var(u, "user", "`UID:GID` to change to") }
 
 // Lookup returns a user of the host by its name or its uid.
@@ -96,7 +95,8 @@ func Lookup(name string) (u User, found bool) {
 }
 
 // fallbackStoreID is the UID and GID of lbd-store on a host without such a user. It differs from the ID of the user
-// nobody, which workers fall back to. Neither Debian nor systemd allocates it, and containers map it.
+// "nobody", which workers fall back to. Neither Debian nor systemd allocates 65533, and it lies within the range of IDs
+// that containers map.
 const fallbackStoreID = 65533
 
 // StoreUser returns the user that lbd-store runs as. Workers must run as a different user, because they parse untrusted

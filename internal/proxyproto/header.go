@@ -15,14 +15,14 @@ import (
 // proxy-protocol.txt, section 2). It does no I/O, and accepts the header in pieces of any
 // size. The zero value is ready to use.
 type Header struct {
-	// The addresses of the proxied connection. If they are not valid, the addresses of the
-	// socket apply (LOCAL, UNKNOWN, UNIX).
+	// The addresses of the proxied connection. They are zero if the header carries no IP addresses (LOCAL, UNKNOWN,
+	// UNIX), and the caller should then use the socket's own addresses.
 	Source, Destination netip.AddrPort
 
 	head      [maxProxyV1]byte
 	length    int
 	needed    int // version 2: header length up to the end of the addresses, or 0 until known
-	skipBytes int // version 2: bytes to skip behind the addresses
+	skipBytes int // version 2: bytes to skip after the addresses
 }
 
 const (
@@ -144,8 +144,7 @@ func (h *Header) parseV2Prefix() (whole bool, err error) {
 	return length == 0, nil
 }
 
-// parseV2Addresses parses the addresses of a version 2 header. The TLVs behind them are
-// skipped.
+// parseV2Addresses parses the addresses of a version 2 header. The TLVs that follow them are skipped.
 func (h *Header) parseV2Addresses() (whole bool, err error) {
 	b := h.head[ProxyV2Prefix:h.needed]
 	size := (len(b) - 4) / 2
@@ -167,8 +166,8 @@ func AppendV1(b []byte, source, destination netip.AddrPort) []byte {
 	if from.Is6() || to.Is6() {
 		from, to, kind = netip.AddrFrom16(from.As16()), netip.AddrFrom16(to.As16()), "TCP6"
 	}
-	// Addr.String writes an IPv4-mapped address as ::ffff:192.0.2.1, but the specification allows no dots in an IPv6
-	// address.
+	// Format IPv4-mapped addresses without dots. Addr.String writes an IPv4-mapped address as ::ffff:192.0.2.1, but the
+	// specification allows no dots in an IPv6 address.
 	text := func(a netip.Addr) string {
 		if a.Is4In6() {
 			return a.StringExpanded()
@@ -178,10 +177,9 @@ func AppendV1(b []byte, source, destination netip.AddrPort) []byte {
 	return fmt.Appendf(b, "PROXY %s %s %s %d %d\r\n", kind, text(from), text(to), source.Port(), destination.Port())
 }
 
-// Append appends a version 2 header for a proxied TCP connection. If only one
-// address is IPv4, both are written as IPv6. If an address is missing, the command is
-// LOCAL, which marks a connection of the proxy itself. secure
-// describes the TLS session that the proxy terminates, or is nil.
+// Append appends a version 2 header for a proxied TCP connection. If only one address is IPv4, both are written as
+// IPv6. If an address is missing, the command is LOCAL, which marks a connection that the proxy opened for its own
+// purposes. The last argument describes the TLS session that the proxy terminates, or is nil.
 func Append(b []byte, source, destination netip.AddrPort, secure *TLS) []byte {
 	b = append(b, ProxySignature...)
 	from, to := source.Addr().Unmap(), destination.Addr().Unmap()
@@ -214,15 +212,16 @@ const (
 	proxySSLCN      = 0x22
 )
 
-// proxyTLSClient is the first byte of proxySSL: the client connected over TLS. With a client
-// certificate, proxyTLSCertificate is added, for this connection and for its session.
+// Flags in the first byte of the proxySSL field. proxyTLSClient means that the client connected over TLS.
+// proxyTLSCertificate combines two bits: the client presented a certificate on this connection, and in this TLS
+// session.
 const (
 	proxyTLSClient      = 0x01
 	proxyTLSCertificate = 0x02 | 0x04
 )
 
-// appendProxyTLS appends the fields that describe a TLS session. Dovecot, for example, accepts passwords only from
-// clients that use TLS.
+// appendProxyTLS appends the fields that describe a TLS session. Some backends need them: Dovecot, for example, accepts
+// passwords only from clients that use TLS.
 func appendProxyTLS(b []byte, s *TLS) []byte {
 	b = appendProxyField(b, proxyALPN, s.ALPN)
 	b = appendProxyField(b, proxyAuthority, s.ServerName)

@@ -23,7 +23,7 @@ import (
 // Len is the length of an ID in bytes.
 const Len = 12
 
-// keys is the number of keys. The numbers 6 and 7 are reserved.
+// keys is how many values Key.Number can take. Its 3 bits could also hold 6 and 7, but those are reserved.
 const keys = 6
 
 // NonceLen is the length of the random part of an ID.
@@ -34,7 +34,7 @@ const (
 	nodeBits   = 24
 )
 
-// Key masks the numbers in IDs.
+// Key hides the node and socket numbers in connection IDs from observers.
 type Key struct {
 	Number uint8 // from 0 to 5
 	Hash   siphash.Key
@@ -47,7 +47,7 @@ func NewKey(secret []byte) Key {
 	return Key{Number: b[16] % keys, Hash: siphash.NewKey([16]byte(b[:16]))}
 }
 
-// Node returns the number of a node in IDs.
+// Node returns the number that identifies the named node in connection IDs.
 func Node(secret []byte, name string) uint32 {
 	return binary.LittleEndian.Uint32(derive(secret, "lb node "+name, 4)) & (1<<nodeBits - 1)
 }
@@ -55,7 +55,7 @@ func Node(secret []byte, name string) uint32 {
 func derive(secret []byte, purpose string, length int) []byte {
 	b, err := hkdf.Key(sha256.New, secret, nil, purpose, length)
 	if err != nil {
-		panic("quicid: derive a key: " + err.Error()) // the lengths are constant
+		panic("quicid: derive a key: " + err.Error()) // cannot happen, because the lengths are constant
 	}
 	return b
 }
@@ -73,7 +73,7 @@ func (k Key) New(t Target) [Len]byte {
 	return k.WithNonce(t, nonce)
 }
 
-// WithNonce is New with the given random part. The number of the key replaces its first 3 bits.
+// WithNonce is like New, but the caller supplies the random bytes. Their first 3 bits are replaced with k.Number.
 func (k Key) WithNonce(t Target, nonce [NonceLen]byte) (id [Len]byte) {
 	copy(id[:], nonce[:])
 	id[0] = k.Number<<5 | id[0]&0x1f

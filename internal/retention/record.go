@@ -19,7 +19,8 @@ const (
 	shrinkEvery = 30 * time.Second // minimum interval before publishing a change that only removes flows
 )
 
-// The flows have a topic of their own, because they are large and change less often than the record.
+// A node's record and its pinned flows are gossiped on separate topics, because the list of flows is large and changes
+// less often than the record.
 var (
 	needsTopic = gossip.Topic[record]{Spec: gossip.NeededEpochs}
 	flowsTopic = gossip.Topic[gossip.Hashes]{Spec: gossip.PinnedFlows}
@@ -35,10 +36,11 @@ type record struct {
 	keys []uint64 // sorted keys of the pinned flows
 }
 
-// A manifest identifies the keys of a record, which gossip delivers separately and in any order.
+// A manifest identifies the list of flow keys that belongs to a record. Gossip delivers that list separately, either
+// before or after the record.
 type manifest struct {
 	Digest uint64 `json:"digest"`
-	Excess int    `json:"excess,omitempty"` // connections beyond the limit
+	Excess int    `json:"excess,omitempty"` // number of connections that did not fit in the list
 }
 
 // mark is an epoch's position in the order of epochs.
@@ -51,9 +53,9 @@ func (m mark) compare(e steering.Epoch) int {
 	return steering.Epoch{Counter: m.Counter, Origin: m.Origin}.Compare(e)
 }
 
-// Publish replaces this node's record. pinned lists the node's connections whose rows it no longer owns according to
-// the given epochs. The last argument is the start time of the scan that found these connections. After an error the
-// previous record stays in effect.
+// Publish replaces this node's record. The pinned argument lists the local connections that hash to rows which,
+// according to the given epochs, this node no longer owns. The last argument is the start time of the scan that found
+// these connections. After an error the previous record stays in effect.
 func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []steering.PinnedFlow, began time.Time) error {
 	if len(epochs) == 0 {
 		return nil
@@ -84,7 +86,8 @@ func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []s
 
 // choose returns the sorted keys to publish, and the connections that exceed the limit. Flows that are already
 // published come first, because their epochs may have been forgotten. Next come connections without an epoch, and then
-// connections from the oldest epochs, which the next change is most likely to displace from their rows.
+// connections from the oldest epochs, because their rows are the most likely to forget this node as a previous owner at
+// the next change.
 func (l *Ledger) choose(epochs []steering.Epoch, pinned []steering.PinnedFlow) (keys []uint64, excess []steering.PinnedFlow) {
 	if limit := l.limit(len(epochs[0].Members)); len(pinned) > limit {
 		ranks := map[uint64]int{}
@@ -109,8 +112,8 @@ func (l *Ledger) choose(epochs []steering.Epoch, pinned []steering.PinnedFlow) (
 	return slices.Compact(keys), excess
 }
 
-// limit returns how many flows this node may publish. It adds only its share of the free room,
-// because all members may add theirs at once.
+// limit returns how many flows this node may publish: as many as it has published already, plus an equal share of the
+// unused cluster-wide capacity. It takes only a share because all members may add flows at the same time.
 func (l *Ledger) limit(members int) int {
 	free := steering.MaxPublished
 	for _, r := range l.records {
@@ -142,9 +145,9 @@ func (r record) publish(g gossip.Transport) error {
 	return needs.Publish(g, r)
 }
 
-// Receive reads the records of the other members that the epochs list. A record takes effect once all its flows have
-// arrived. The member's previous record stays in effect until then, and also while its new supervisor has published
-// none.
+// Receive reads the records that the other members have published, ignoring members that are in no epoch. A record
+// takes effect once all its flows have arrived. Until then the member's previous record stays in effect. It also stays
+// if the member's supervisor has restarted and not yet published a record.
 func (l *Ledger) Receive(g gossip.Transport) {
 	listed := membersOf(l.epochs)
 	maps.DeleteFunc(l.records, func(name string, _ record) bool { return name != l.self && !listed[name] })

@@ -2,10 +2,10 @@
 // addresses to a row of the forwarding table, and each version of the member list (an epoch) assigns the rows to nodes.
 // When a row moves, its open connections must still reach the node that holds their sockets.
 //
-// At first, an earlier epoch leads such a connection's packets to its node, the holder. But a row remembers only two
-// previous owners, and a node keeps only 32 epochs. So the holder publishes the connection as a pinned flow, which no
-// later change affects, and the nodes can then forget the epoch. Connections beyond the limit on pinned flows keep
-// their epochs alive instead. Neither pinned flows nor such epochs have a time limit.
+// That node is called the holder. At first, the other nodes find it by looking up the row's owner in earlier epochs.
+// But a row remembers only two previous owners, and a node keeps only 32 epochs. So the holder publishes the connection
+// as a pinned flow, which no later change affects, and the nodes can then forget the epoch. Connections beyond the
+// limit on pinned flows keep their epochs alive instead. Neither pinned flows nor such epochs have a time limit.
 //
 // The package has no clock and no I/O. Start at Ledger.
 //
@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// FreshFor is how long after an epoch is replaced new connections may still be steered by it.
+	// FreshFor is how long a replaced epoch may still be used to steer new connections.
 	FreshFor = 10 * time.Second
 
 	maxForgotten = 256 // forgotten epochs that a node remembers
@@ -65,12 +65,12 @@ func (l *Ledger) Note(epochs []steering.Epoch, now time.Time) (added bool) {
 	return added
 }
 
-// Replaced returns when the node noted that an epoch is no longer the current one. The time is
-// zero for the current epoch, and for one that the ledger does not have.
+// Replaced returns when this node learned that the epoch had been replaced by a newer one. It returns the zero time if
+// the epoch is current or unknown.
 func (l *Ledger) Replaced(digest uint64) time.Time { return l.replaced[digest] }
 
-// Forget returns the digests of all earlier epochs that no connection needs, including those that
-// it has returned before. gone reports whether a member has lost all its connections.
+// Forget returns the digests of all earlier epochs that no connection needs, including those that it has returned
+// before. The callback gone reports whether a member has lost all its connections.
 func (l *Ledger) Forget(gone func(steering.Member) bool, now time.Time) (digests []uint64) {
 	all := slices.Concat(l.epochs, l.forgotten)
 	slices.SortStableFunc(all, func(a, b steering.Epoch) int { return b.Compare(a) })
@@ -94,8 +94,9 @@ func (l *Ledger) isFresh(digest uint64, now time.Time) bool {
 	return since.IsZero() || now.Sub(since) < FreshFor
 }
 
-// isNeeded reports whether a member needs an earlier epoch, or has not yet published that it can do without it. Members
-// with weight 0 are ignored, because the epoch gave them no connections.
+// isNeeded reports whether the earlier epoch e must be kept: one of its members still needs e, or has not yet published
+// a record that says otherwise. Members with weight 0 are ignored, because e gave them no connections, apart from
+// the few of a trial (see steering.Member.Trial).
 func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) bool {
 	digest := e.Digest()
 	return slices.ContainsFunc(e.Members, func(m steering.Member) bool {
@@ -120,8 +121,8 @@ func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[
 	return digests
 }
 
-// Awaits reports whether this node is still waiting for the pinned flows of a member whose rows the current epoch may
-// have moved. It gives up after FreshFor, because a member without a supervisor never publishes them.
+// Awaits reports whether some member has yet to publish its pinned flows for the current epoch, which may have moved
+// that member's rows. The wait ends after FreshFor, because a member whose supervisor is not running never publishes.
 func (l *Ledger) Awaits(now time.Time) bool {
 	if len(l.epochs) == 0 || len(l.epochs[0].Members) < 2 || now.Sub(l.changed) >= FreshFor {
 		return false

@@ -1,6 +1,6 @@
 // Package siphash computes SipHash-1-3 (Aumasson and Bernstein, 2012), the keyed hash for packets, limits and the
-// cache. hash/maphash has no seed that several processes can share. bpf/siphash.h has the same function for the
-// programs in the kernel.
+// cache. The standard hash/maphash is unsuitable, because processes cannot share its seed. bpf/siphash.h has the same
+// function for the programs in the kernel.
 package siphash
 
 import (

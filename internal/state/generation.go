@@ -44,7 +44,8 @@ type Revision struct {
 	// Generation is the name that operators see. It consists of the revision's number and the node on which the edit
 	// was made. Generation is zero until the shared configuration is in a store.
 	Generation Generation `json:"generation,omitzero"`
-	// Incarnation identifies the store that ordered the edit. It is 0 if no store did.
+	// Incarnation identifies the store in which the edit was committed; a recovered store has a higher number. It is 0
+	// for an edit made without a store.
 	Incarnation uint64 `json:"incarnation,omitempty"`
 	// Inherited is the generation of an edit that a node made without a store.
 	Inherited Generation `json:"inherited,omitzero"`

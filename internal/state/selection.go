@@ -12,13 +12,13 @@ import (
 //
 // A backend that an operator has excluded gets no traffic. For the others, the first matching line applies:
 //
-//	condition                           selected backends
-//	balance: first                      one backend, see selectFirst
-//	too few are up, and no backup is    all except the backups, whatever their health
-//	too few are up                      those that are up, and the backups
-//	some are up                         those that are up
-//	a backup is up                      the backups
-//	otherwise                           the busy and the ejected ones, which may still respond
+//	condition                             selected backends
+//	balance: first                        one backend, see selectFirst
+//	too few are up, and no backup is up   all except the backups, whatever their health
+//	too few are up                        those that are up, and the backups
+//	some are up                           those that are up
+//	a backup is up                        the backups
+//	otherwise                             the busy and the ejected ones, which may still respond
 //
 // A backend that has no check result yet counts as up only under two conditions: no other backend is up or busy, and
 // the pool does not depend on backend roles (Policy.AwaitsCheck).
@@ -122,8 +122,8 @@ func (s *Selection) selectBusy(backends []Backend) {
 	s.mark(s.Selected, LastResort)
 }
 
-// selectPrimary selects the primary b, which has index i. If b cannot serve, no backend is selected. Only the
-// supervisor may replace a primary, because all nodes must agree on the primary.
+// selectPrimary selects backend b, which is the pool's primary and has index i. If b cannot serve, no backend is
+// selected. Only the supervisor may replace a primary, because all nodes must agree on the primary.
 func (s *Selection) selectPrimary(p Policy, b Backend, i int) {
 	v := s.Verdicts[i]
 	s.mark(s.Healthy, NotPrimary)
@@ -150,10 +150,10 @@ func (s *Selection) mark(backends []int, v Verdict) {
 // Policy holds what Select needs to know about a pool.
 type Policy struct {
 	Panic         float64 // "too few are up" means fewer than this share of the backends, from 0 to 1
-	OneAtATime    bool    // balance: first
+	OneAtATime    bool    // the pool has `balance: first`
 	KeepsPrimary  bool    // see State.Primaries
 	HasCheck      bool
-	AwaitsCheck   bool // a new backend may have the wrong role, so it has to pass its check first
+	AwaitsCheck   bool // a new backend must pass its check before it serves, as it may be a standby
 	RemovedServes bool // the backend that was getting the traffic has been removed from the pool
 }
 
@@ -187,8 +187,8 @@ type Backend struct {
 	Health  lb.Health
 	Admin   Admin
 	Ejected bool // ejected because its requests are failing
-	// Serves is set if the backend was selected last time. Such a backend keeps serving while a changed check has no
-	// result yet.
+	// Serves is set if the backend was selected last time. If the health check is reconfigured, this backend keeps
+	// serving while the first new result is pending.
 	Serves     bool
 	Primary    bool // see State.Primaries
 	Superseded bool // a newer configuration has a different writer; see State.Writers
@@ -265,8 +265,8 @@ const (
 	Busy
 	Ejected
 	Unchecked       // the backend has to pass its check first
-	BehindUnchecked // balance: first waits for the check of an earlier backend
-	Standby         // balance: first uses another backend
+	BehindUnchecked // a `balance: first` pool awaits an earlier backend's check
+	Standby         // a `balance: first` pool is using another backend
 	NotPrimary      // another backend is the primary, whatever this one claims
 	IdleBackup      // a backup that is not needed, because enough other backends are up
 )

@@ -48,8 +48,8 @@ type State struct {
 	Admin map[lb.BackendID]Admin `json:"admin,omitempty"`
 	// Primaries maps each pool with config.Pool.KeepsPrimary to the address of the only backend that may serve it.
 	Primaries map[string]string `json:"primaries,omitempty"`
-	// Writers maps each pool with balance: first to the addresses that may serve the pool. Only draining workers get
-	// this map, because they may run an older configuration in which a different backend comes first.
+	// Writers maps each pool that has `balance: first` to the addresses that may serve the pool. Only draining workers
+	// get this map, because they may run an older configuration in which a different backend comes first.
 	Writers map[string][]string `json:"writers,omitempty"`
 	// Draining is set while the node drains. Responses then carry Connection: close, and HTTP/2 connections get GOAWAY.
 	Draining bool `json:"draining,omitempty"`
@@ -85,7 +85,7 @@ func (s *State) OutOfService(id lb.BackendID) bool {
 	return s.Health[id] == lb.Down || a.Drain || a.Disable
 }
 
-// MayWrite reports whether Writers permits a backend.
+// MayWrite reports whether s.Writers allows the backend to serve its pool.
 func (s *State) MayWrite(id lb.BackendID) bool {
 	writers, isListed := s.Writers[id.Pool]
 	return !isListed || slices.Contains(writers, id.Address)

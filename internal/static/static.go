@@ -26,7 +26,7 @@ import (
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
-// Filter returns the filter that ends the chain of a route with a folder.
+// Filter returns the filter that serves files from the route's folder. It is the last filter in the route's chain.
 func Filter(r *config.Route, log *slog.Logger) l7.Filter {
 	f := nethttp.Handler(&folder{Folder: r.Files, prefixes: r.FolderPrefixes(), log: log})
 	f.Name = "files"
@@ -40,9 +40,9 @@ func Filter(r *config.Route, log *slog.Logger) l7.Filter {
 	return f
 }
 
-// withSlash appends a final slash to the client's URL. The handler cannot build this URL, because the handler may have
-// seen a rewritten URL. The result is relative, so it stays correct behind any other proxy and cannot name another
-// host.
+// withSlash returns the client's URL with a trailing slash added to the path, for use in a redirect. The file handler
+// cannot build this URL itself, because it may only see a rewritten path. The result is relative, so it stays correct
+// behind any other proxy and cannot name another host.
 func withSlash(r *l7.Request) string {
 	return "./" + path.Base(r.Path()) + "/" + r.Target[len(r.Path()):]
 }
@@ -95,10 +95,13 @@ func (f *folder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer file.Close()
 	h := w.Header()
 	h.Set("Content-Type", cmp.Or(mime.TypeByExtension(path.Ext(file.Name())), "application/octet-stream"))
-	h.Set("X-Content-Type-Options", "nosniff") // an upload without a known extension must not become a page
+	// Stop browsers from guessing the type, or they might render an uploaded file with an unknown extension as HTML.
+	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Etag", fmt.Sprintf(`"%x-%x"`, file.info.ModTime().UnixNano(), file.info.Size()))
 	if file.isFallback {
-		h.Set("Cache-Control", "no-cache") // the page refers to one release's scripts, and the next release may add the missing file
+		// Make caches revalidate the fallback page. It refers to the scripts of the site's current release, and the
+		// next release may also add the file that was missing.
+		h.Set("Cache-Control", "no-cache")
 	}
 	http.ServeContent(w, r, "", file.info.ModTime(), io.NewSectionReader(reader{r.Context(), file.File}, 0, file.info.Size()))
 }
@@ -117,7 +120,8 @@ func (f *folder) nameOf(u *url.URL) (string, bool) {
 		return ".", true
 	}
 	name, err := url.PathUnescape(escaped)
-	hidesSlash := strings.Count(name, "/") != strings.Count(escaped, "/") // routes do not divide a path at %2F
+	// Reject an encoded slash (%2F). Routing does not treat it as a path separator, but the file system would.
+	hidesSlash := strings.Count(name, "/") != strings.Count(escaped, "/")
 	return name, err == nil && !hidesSlash && config.IsServable(name)
 }
 
@@ -154,7 +158,8 @@ func (f *folder) find(name string, endsWithSlash bool) (*file, error) {
 }
 
 func open(root *os.Root, name string) (*file, error) {
-	f, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0) // a FIFO would wait for a writer
+	// Without O_NONBLOCK, opening a FIFO would block until it has a writer.
+	f, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +189,7 @@ func (f *folder) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case r.Context().Err() != nil:
 		respond(w, status)
 		return
-	case errors.Is(err, errNeedsSlash): // the Response phase adds the Location
+	case errors.Is(err, errNeedsSlash): // the Response hook in Filter adds the Location header
 		w.WriteHeader(http.StatusMovedPermanently)
 		return
 	case isMissing(err):
@@ -192,7 +197,9 @@ func (f *folder) fail(w http.ResponseWriter, r *http.Request, err error) {
 		return
 	case errors.Is(err, fs.ErrPermission):
 		status, fix = http.StatusForbidden, "let workers.user read the file and its folders"
-	case !fromKernel && !errors.Is(err, errNoRoot): // package os does not export its error for a link that leaves the root
+	case !fromKernel && !errors.Is(err, errNoRoot):
+		// Assume that a symlink points outside the root. Package os does not export that error, so it can only be
+		// recognised by elimination.
 		status, fix = http.StatusForbidden, "a link must be relative and stay within the folder; "+
 			"copy its target into the folder, or serve the target with its own route"
 	}
@@ -206,7 +213,7 @@ func (f *folder) fail(w http.ResponseWriter, r *http.Request, err error) {
 
 func respond(w http.ResponseWriter, status int) { http.Error(w, http.StatusText(status), status) }
 
-// reader reads a file within the bound of diskCalls.
+// reader reads a file, holding a slot in diskCalls during each read.
 type reader struct {
 	ctx  context.Context
 	file *os.File

@@ -18,7 +18,7 @@ const (
 	MaxSeriesName   = 256 // bytes
 )
 
-// seriesIdle is the time without requests after which a series makes room for another one.
+// seriesIdle is how long a series must go without requests before it may be evicted to make room for another.
 const seriesIdle = 10 * time.Minute
 
 // Breakdown counts requests by route or by host, in a bounded number of series. It is immutable.
@@ -33,7 +33,7 @@ type Series struct {
 	// Began is the value of Breakdown.Total when this series was created. It distinguishes the series from an earlier
 	// one with the same name that was removed.
 	Began   uint64                        `json:"began"`
-	Used    int64                         `json:"used"` // Unix time at which it last grew
+	Used    int64                         `json:"used"` // Unix time of the last increase
 	Classes [len(CodeClasses)]uint64      `json:"classes"`
 	Buckets [len(TimingBounds) + 1]uint64 `json:"buckets"` // as in a Timing
 	Seconds float64                       `json:"seconds"`
@@ -86,9 +86,9 @@ func (b Breakdown) Since(then Breakdown) (more []Series) {
 	return more
 }
 
-// Plus returns b with the given series added, and reorders their slice. limit bounds the number of series besides
-// Other. New names, busiest first, take any free room and then replace idle series. Whatever does not fit is counted as
-// Other, so a name's counter never decreases.
+// Plus returns b with the given series added, and overwrites the slice passed in. The result has at most limit series,
+// not counting Other. New names, busiest first, take any free room and then replace idle series. Whatever does not fit
+// is counted as Other, so a name's counter never decreases.
 func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
 	if len(more) == 0 {
 		return b
@@ -141,7 +141,8 @@ func (b *Breakdown) add(more *Series, now time.Time) bool {
 	return ok
 }
 
-// Samples returns the series as a counter and a histogram, with the series name as the value of label.
+// Samples returns the series as a counter and a histogram, with the given metric names. Each series' name goes in the
+// given label.
 func (b Breakdown) Samples(counter, histogram, label string) (all []Sample) {
 	for _, s := range b.Series {
 		for i, n := range s.Classes {

@@ -13,7 +13,8 @@ type Clients struct {
 	Networks  []ClientLoad `json:"networks"`  // IPv4 /24 and IPv6 /48
 }
 
-// ClientLoad counts the completed requests of a network. A connection of a TCP listener is one request.
+// ClientLoad counts the completed requests from one client network. On a TCP listener, each connection counts as one
+// request.
 type ClientLoad struct {
 	Network  netip.Prefix `json:"network"`
 	Requests uint64       `json:"requests"`
@@ -31,7 +32,8 @@ var ClientOrders = map[string]func(ClientLoad) uint64{
 // TopClients is the length of each ranking.
 const TopClients = 100
 
-// SumClients adds the counts of threads, workers or nodes. It keeps the first TopClients of each ranking, sorted by requests.
+// SumClients adds up the counts from several threads, workers or nodes. It keeps the clients that are among the first
+// TopClients in any ranking, and sorts them by number of requests.
 func SumClients(all ...Clients) Clients {
 	var addresses, networks []ClientLoad
 	for _, c := range all {
@@ -53,7 +55,8 @@ func heaviest(loads []ClientLoad) []ClientLoad {
 	return slices.Compact(RankClients(kept, "requests", len(kept)))
 }
 
-// RankClients returns the first n clients by one of ClientOrders, without those whose value is 0.
+// RankClients returns the top n clients in the given order, which is a key of ClientOrders. Clients whose value is 0
+// are left out.
 func RankClients(all []ClientLoad, order string, n int) []ClientLoad {
 	value := ClientOrders[order]
 	all = slices.DeleteFunc(append([]ClientLoad{}, all...), func(c ClientLoad) bool { return value(c) == 0 })

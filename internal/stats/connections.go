@@ -25,7 +25,7 @@ type ConnectionSelector struct {
 	RequestAge time.Duration `json:"request_age,omitempty"` // minimum age of the request
 }
 
-// CheckClose returns an error unless s can select connections to close.
+// CheckClose returns an error if s is not a valid selector for closing connections.
 func (s ConnectionSelector) CheckClose() error {
 	switch {
 	case s.Age < 0 || s.RequestAge < 0:
@@ -57,10 +57,11 @@ type ConnectionQuery struct {
 
 // Connections is the result of a ConnectionQuery.
 type Connections struct {
-	Matched    int          `json:"matched"`
-	Limit      int          `json:"limit"`
-	List       []Connection `json:"list"`                 // up to Limit, sorted by request age, then by connection age
-	Unanswered []string     `json:"unanswered,omitempty"` // workers whose connections are missing
+	Matched int          `json:"matched"`
+	Limit   int          `json:"limit"`
+	List    []Connection `json:"list"` // up to Limit, sorted by request age, then by connection age
+	// Workers that did not reply, so their connections are missing.
+	Unanswered []string `json:"unanswered,omitempty"`
 }
 
 // Add adds the connections of another thread, worker or node.
@@ -79,7 +80,7 @@ type Connection struct {
 	Worker   string         `json:"worker"`
 	Client   netip.AddrPort `json:"client"`
 	Listener string         `json:"listener"`
-	Protocol string         `json:"protocol"` // http/1, http/2, http/3, tcp; "" before one of them begins
+	Protocol string         `json:"protocol"` // http/1, http/2, http/3 or tcp; "" if not known yet
 	Age      time.Duration  `json:"age"`
 	State    string         `json:"state"`             // the event that Request is waiting for, if there is a request
 	Backend  string         `json:"backend,omitempty"` // POOL/ADDRESS that serves Request or the TCP connection
@@ -94,11 +95,13 @@ func (c Connection) requestAge() time.Duration {
 	return c.Request.Age
 }
 
-// OpenRequest is a request in progress, or the one that has upgraded its connection. Long texts are cut.
+// OpenRequest describes a request in progress. For an upgraded connection, such as a WebSocket, it describes the
+// upgrade request. Long strings are truncated.
 type OpenRequest struct {
-	Age    time.Duration `json:"age"`
-	Route  string        `json:"route,omitempty"`
-	Method string        `json:"method,omitempty"` // Method, Host and Path are "" while a filter may change the request
-	Host   string        `json:"host,omitempty"`
-	Path   string        `json:"path,omitempty"` // without the query
+	Age   time.Duration `json:"age"`
+	Route string        `json:"route,omitempty"`
+	// Method, Host and Path are left empty if a filter could be modifying the request at this moment.
+	Method string `json:"method,omitempty"`
+	Host   string `json:"host,omitempty"`
+	Path   string `json:"path,omitempty"` // without the query
 }

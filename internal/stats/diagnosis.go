@@ -6,10 +6,11 @@ import (
 	"time"
 )
 
-// CertificateRequest is the request of a client for a domain that has no certificate.
+// CertificateRequest reports that a client has asked for a domain that has no certificate yet.
 type CertificateRequest struct {
-	Domain  string     `json:"domain"`
-	Network netip.Addr `json:"network"` // the client's network, whose share of the queues the request uses
+	Domain string `json:"domain"`
+	// Network is the client's network. The request counts against that network's share of the queues.
+	Network netip.Addr `json:"network"`
 }
 
 // Excerpt is a part of a message as a client sent it. Its text form is quoted like a string
@@ -41,7 +42,7 @@ type Crash struct {
 	Recording
 }
 
-// Recording is the content of a worker's flight recorder at its end.
+// Recording is what a worker's flight recorder, a log of its latest requests, held when the worker exited.
 type Recording struct {
 	Begun    uint64            `json:"begun"` // requests since the worker started
 	Ended    uint64            `json:"ended"`

@@ -16,7 +16,8 @@ import (
 // displace the errors.
 const MaxFailures = 1024
 
-// Failure counts the requests that have failed for one cause in a worker, since that cause last began to occur.
+// Failure counts a worker's failed requests that share one cause. If the cause goes away and later returns, the count
+// starts again.
 type Failure struct {
 	Cause
 	Count uint64 `json:"count"`
@@ -105,7 +106,7 @@ type FailedRequest struct {
 	Time     time.Time      `json:"time"`           // when it last happened
 	Count    uint64         `json:"count"`          // lower bound on how often this client got this result for this request
 	Listener string         `json:"listener"`
-	Client   netip.AddrPort `json:"client"` // the port is 0 if a trusted proxy has named the address
+	Client   netip.AddrPort `json:"client"` // port 0 if the address was reported by a trusted proxy
 	Method   string         `json:"method,omitempty"`
 	Host     string         `json:"host,omitempty"` // for a handshake, the server name
 	Path     string         `json:"path,omitempty"` // without the query
@@ -117,7 +118,7 @@ type FailedRequest struct {
 	Handshake string  `json:"handshake,omitempty"` // why a handshake failed, as in lbd_tls_handshake_failures_total
 }
 
-// Sanitize replaces the texts by bounded copies that cannot control a terminal.
+// Sanitize replaces the strings in r with copies that are limited in length and safe to print on a terminal.
 func (r *FailedRequest) Sanitize() {
 	for _, text := range [...]*string{&r.Listener, &r.Method, &r.Host, &r.Path, &r.Route, &r.Pool,
 		&r.Backend, (*string)(&r.Reason), &r.Error, &r.Handshake} {

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Handover counts the client connections of a worker since it began to drain. The keys are short reason codes.
+// Handover counts what has happened to a worker's client connections since it began to drain. The map keys are short
+// reason codes.
 type Handover struct {
 	Moved     int            `json:"moved"`               // handed over to another worker
 	Pending   int            `json:"pending"`             // may still move or close soon
@@ -46,7 +47,7 @@ func (h Handover) Plus(o Handover) Handover {
 	return Handover{h.Moved + o.Moved, h.Pending + o.Pending, sumByReason(h.Lingering, o.Lingering), sumByReason(h.Ended, o.Ended)}
 }
 
-// EndRest returns the counts as they are once all open connections have ended for the given reason.
+// EndRest returns a copy of h in which all connections that were still open count as ended, for the given reason.
 func (h Handover) EndRest(reason string) Handover {
 	return Handover{Moved: h.Moved, Ended: sumByReason(h.Ended, map[string]int{reason: h.Pending + Total(h.Lingering)})}
 }
@@ -80,5 +81,6 @@ func (h Handover) Samples() []Sample {
 	return all
 }
 
-// NoWorker is the reason in Handover.Lingering while no other worker receives connections.
+// NoWorker is the key in Handover.Lingering for connections that cannot move because no other worker is available to
+// take them.
 const NoWorker = "no_worker"

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// CanaryOutcomes counts the requests of the routes that have one canary.
+// CanaryOutcomes holds the request outcomes for one canary and for the stable side that it is compared with, summed
+// over all routes that use the canary.
 type CanaryOutcomes struct {
 	Canary Outcomes `json:"canary"`
 	Stable Outcomes `json:"stable"`
@@ -51,7 +52,7 @@ func (o *Outcomes) Observe(latency time.Duration, failed bool) {
 	}
 }
 
-// Requests returns the number of requests, with the failed ones.
+// Requests returns the number of requests, including the failed ones.
 func (o *Outcomes) Requests() uint64 {
 	total := o.Errors
 	for _, n := range &o.Latencies {

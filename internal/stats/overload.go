@@ -13,5 +13,5 @@ type Overload struct {
 	InBackends bool               `json:"in_backends,omitempty"` // the latencies show a long queue inside the backends
 	Adaptive   bool               `json:"adaptive,omitempty"`    // the pool sets `adaptive` and has no explicit limit
 	Requests   int                `json:"requests"`              // requests that arrived recently
-	Clients    map[netip.Addr]int `json:"clients,omitempty"`     // the networks that have sent the most of them
+	Clients    map[netip.Addr]int `json:"clients,omitempty"`     // request counts of the busiest client networks
 }

@@ -7,7 +7,7 @@ import (
 
 // Limits, per worker, on the custom metrics that a program registers.
 const (
-	MaxOwnSeries = 5000 // each bucket of a histogram counts
+	MaxOwnSeries = 5000 // each histogram bucket counts as one series
 	maxOwnText   = 2048 // bytes in the name, help and labels of a sample
 )
 

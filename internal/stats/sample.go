@@ -31,13 +31,13 @@ func (s *Sample) Label(name string) string {
 	return ""
 }
 
-// Other is the name under which everything is summed that exceeds a limit on the number of names.
+// Other is the catch-all name. Once the limit on distinct names is reached, further names are counted under it.
 const Other = "(other)"
 
 // IsError reports whether a value of the label code_class counts as an error.
 func IsError(codeClass string) bool { return codeClass == "5xx" || codeClass == "none" }
 
-// SavesRequest reports whether a result of the cache caused no request to a backend.
+// SavesRequest reports whether the given cache result means that no request was sent to a backend.
 func SavesRequest(result string) bool {
 	return result == "hit" || result == "stale" || result == "joined"
 }
@@ -57,14 +57,16 @@ type BackendLoad struct {
 	Failures    uint64       `json:"failures"`    // failed attempts and 5xx responses
 	Latency     *Timing      `json:"latency,omitempty"`
 	Ejected     *Ejection    `json:"ejected,omitempty"`
-	Serves      bool         `json:"serves,omitempty"` // see state.Backend; only in pools that await their check
+	// Serves mirrors state.Backend.Serves. It is set only in pools whose new backends must pass a check first.
+	Serves bool `json:"serves,omitempty"`
 
 	Reasons  map[lb.Reason]uint64 `json:"reasons,omitempty"`  // failures by reason; must not be modified
 	Waiting  int                  `json:"waiting,omitempty"`  // queued requests that have selected this backend
 	Slowness int                  `json:"slowness,omitempty"` // the balancer's latency estimate as a multiple of the pool's; 0 if similar
 
-	// Together with the responses in Latency, these show whether the node can reach the backend.
-	Connected   uint64 `json:"connected,omitempty"`   // connections of TCP listeners that it has accepted
+	// These two counters, together with the number of responses in Latency, show whether the node can reach the
+	// backend.
+	Connected   uint64 `json:"connected,omitempty"`   // successful connects on behalf of TCP listeners
 	Unconnected uint64 `json:"unconnected,omitempty"` // attempts that got no connection
 
 	// The following fields are set only in a sum over several workers.
@@ -72,7 +74,7 @@ type BackendLoad struct {
 	Ejecting int `json:"ejecting,omitempty"` // how many of those workers have ejected it
 }
 
-// Add adds the load of another worker, without the fields that count workers.
+// Add adds another worker's load to l. It leaves Workers and Ejecting unchanged.
 func (l *BackendLoad) Add(o BackendLoad) {
 	l.Active, l.Connections, l.Requests, l.Failures = l.Active+o.Active, l.Connections+o.Connections, l.Requests+
 		o.Requests, l.Failures+o.Failures
@@ -162,8 +164,7 @@ func (t *Timing) Sample(name string, labels ...string) Sample {
 	return h
 }
 
-// Ejection excludes a backend that failed too often from the requests of one worker for a
-// while.
+// Ejection records that one worker has temporarily stopped sending requests to a backend that failed too often.
 type Ejection struct {
 	Reason lb.Reason `json:"reason"`
 	Since  time.Time `json:"since"`
@@ -177,20 +178,24 @@ type Stats struct {
 	Backends    []BackendLoad `json:"backends"`
 	Connections int           `json:"connections"` // client connections open now
 	Requests    int           `json:"requests"`    // requests in progress now
-	NATFlows    int           `json:"-"`           // the part of Connections that the fast path translates
+	NATFlows    int           `json:"-"`           // how many of Connections are NAT flows in the fast path
 
 	Routes Breakdown `json:"routes,omitzero"`
 	Hosts  Breakdown `json:"hosts,omitzero"`
 
-	Failures []Failure `json:"failures,omitempty"` // from running workers; a sum may repeat a cause
+	// Failures covers only running workers. In a sum over several workers, a cause may appear more than once.
+	Failures []Failure `json:"failures,omitempty"`
 
-	Overloads []Overload `json:"overloads,omitempty"` // a sum repeats a pool for each running worker
+	// In a sum over several workers, Overloads has a separate entry for each pool and running worker.
+	Overloads []Overload `json:"overloads,omitempty"`
 
 	Canaries map[string]CanaryOutcomes `json:"canaries,omitempty"` // by config.Promote.ID
 
 	Memory      int64 `json:"memory,omitempty"`       // bytes that the worker uses
 	MemoryLimit int64 `json:"memory_limit,omitempty"` // its limits.memory, with auto resolved
 
-	Handover *Handover     `json:"handover,omitempty"` // nil if the worker is not draining
-	Drains   []WorkerDrain `json:"-"`                  // only in a node's sum: its draining workers, and the last that exited
+	Handover *Handover `json:"handover,omitempty"` // nil if the worker is not draining
+	// Drains is set only in the sum for a whole node. It lists the draining workers and those that exited most
+	// recently.
+	Drains []WorkerDrain `json:"-"`
 }

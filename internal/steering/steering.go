@@ -61,7 +61,8 @@ type Member struct {
 	Boot    BootID     `json:"boot"`
 	Address netip.Addr `json:"address"` // receives tunnel packets
 	Weight  int        `json:"weight"`  // node.weight, or the number of slots; 0 means out of service
-	// Trial gives a few new flows to a member that is out of service. It is a weight in units of 1/TrialScale.
+	// Trial is a fractional weight, in units of 1/TrialScale. It gives a few new flows to a member that is out of
+	// service.
 	Trial int `json:"trial,omitempty"`
 }
 
@@ -105,8 +106,8 @@ func (e Epoch) Digest() uint64 {
 	return h.Sum64()
 }
 
-// View is the 16-bit digest of an ordered epoch list (newest first): two nodes
-// with equal views derive equal rows. 0 is never a view of a non-empty list.
+// View returns a 16-bit digest of a list of epochs, newest first. Two nodes with the same digest compute the same
+// forwarding table. The result is never 0 for a non-empty list.
 func View(epochs []Epoch) uint16 {
 	if len(epochs) == 0 {
 		return 0
@@ -124,9 +125,9 @@ func View(epochs []Epoch) uint16 {
 // Heartbeat is what heartbeat replies reveal about a peer.
 type Heartbeat struct {
 	Silent     bool   // its kernel does not reply, so the other fields are zero
-	Serving    bool   // the event loops of its workers run
+	Serving    bool   // its workers' event loops are running
 	Supervised bool   // its supervisor runs
-	View       uint16 // the view that it steers packets with
+	View       uint16 // digest of the epochs that it steers by; see the function View
 }
 
 // Steering is the complete input of a datapath. Applying the same Steering twice writes
@@ -144,15 +145,15 @@ type Steering struct {
 	// recently.
 	Withdrawn, RecentlyWithdrawn []VIP
 	FailoverTo                   []string
-	// Fragments lists the addresses that accept fragments. The rows of their packets ignore
+	// Fragments lists the addresses that accept fragments. Packets to these addresses are hashed to a row without their
 	// ports.
 	Fragments []netip.Addr
 	// QUIC lists the VIPs whose packets go to the node that their connection ID names. QUICSecret is the secret from
 	// which the keys for connection IDs are derived.
 	QUIC       []VIP
 	QUICSecret []byte
-	// ForwardLimit bounds how many segments without a local connection each CPU forwards to previous owners per second.
-	// 0 means no limit.
+	// ForwardLimit is a rate limit, per CPU and second, on TCP segments that match no local connection and are
+	// forwarded to their row's previous owners. 0 means no limit.
 	ForwardLimit int
 	// Gone lists members that are dead, so no packet is forwarded to them.
 	Gone   []string
@@ -182,21 +183,21 @@ type Steering struct {
 	Protected []netip.AddrPort
 }
 
-// MaxPublished bounds the keys of all members in Steering.Published.
+// MaxPublished limits the total number of flow keys in Steering.Published, across all members.
 const MaxPublished = 131072
 
 // PinnedFlow is a connection of this node whose row belongs to another node, or to none.
 type PinnedFlow struct {
 	Key   uint64 // identifies its flow in Steering.Published
 	Epoch uint64 // digest of the newest epoch in which this node owns the row, or 0
-	// Client is the remote end of the socket. It is the zero value for a NAT flow, and whenever a new connection would
-	// not go to the row's owner either.
+	// Client is the remote end of the socket. It is set only if a new connection from the client would go to the row's
+	// current owner, and never for a NAT flow.
 	Client netip.AddrPort
 }
 
 // Handshakes counts the attempts of clients to open TCP connections on this node.
 type Handshakes struct {
-	Flows           uint64 // the hash of each flow with a SYN sets one bit
+	Flows           uint64 // bitmap: each SYN sets the bit selected by its flow's hash
 	SYNs, Completed uint64
 }
 
@@ -215,7 +216,7 @@ type SourceLimits struct {
 type SteeredSource struct {
 	Prefix  netip.Prefix
 	Blocked bool // its packets to VIPs are dropped
-	Exempt  bool // neither limited nor blocked by a wider prefix
+	Exempt  bool // not rate-limited, and not blocked even if a wider prefix is
 	Trusted bool // a backend decapsulates tunnel packets from here
 }
 

@@ -92,7 +92,7 @@ func (s *Sender) Send(lines []byte) (lost int, err error) {
 		reused := s.conn != nil
 		lines, s.failure = s.attempt(lines)
 		if s.failure != nil && reused && !errors.Is(s.failure, os.ErrDeadlineExceeded) {
-			lines, s.failure = s.attempt(lines) // the server may have restarted
+			lines, s.failure = s.attempt(lines) // retry on a new connection, as the server may have restarted
 		}
 		s.failedAt = time.Now()
 	}
@@ -161,7 +161,8 @@ func (s *Sender) connect() (err error) {
 	return err
 }
 
-// isClosedByServer reports whether a stream has ended. The first write after that would succeed, and lose its lines.
+// isClosedByServer reports whether the server has closed the stream. This must be checked before writing, because the
+// first write to a closed stream appears to succeed, and its lines are lost.
 func (s *Sender) isClosedByServer() (closed bool) {
 	raw, err := s.conn.(syscall.Conn).SyscallConn()
 	if err != nil {

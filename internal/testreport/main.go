@@ -1,11 +1,11 @@
-// Command testreport runs `go test -json`, and prints the results as go test does without that flag:
-// a line per package, and the output of failed tests. It adds a line of progress every 15 s, and ends with
-// what the skipped tests lack and the numbers of passed, failed and skipped tests.
+// Command testreport runs `go test -json`, and prints the results as go test does without that flag: a line per
+// package, and the output of failed tests. It adds a line of progress every 15 s, and ends with the reasons why tests
+// were skipped and the numbers of passed, failed and skipped tests.
 //
 //	testreport [-skips FILE] go test -json PACKAGES
 //
 // FILE lists the accepted skips, each by the beginning of its message; # begins a comment line. The
-// exit code is 1 if go test fails, or if FILE lacks a skip.
+// exit code is 1 if go test fails, or if a test is skipped for a reason that FILE does not list.
 package main
 
 import (
@@ -28,7 +28,7 @@ func main() {
 	}
 }
 
-// run executes the command. list names the file of accepted skips. If it is empty, all skips are accepted.
+// run executes the command. The list argument is the path of the file of accepted skips, or "" to accept all skips.
 func run(out io.Writer, list string, command []string) error {
 	if len(command) == 0 {
 		return errors.New("usage: testreport [-skips FILE] go test -json PACKAGES")

@@ -28,7 +28,7 @@ type report struct {
 	passed, failed, skipped int // tests and subtests
 }
 
-// results has the output of a package, without that of passed and skipped tests.
+// results holds a package's output. The output of tests that passed or were skipped is dropped.
 type results struct {
 	tests  []string            // in the order of their start
 	output map[string][]string // by test; "": outside of tests
@@ -134,8 +134,8 @@ func (r *report) finish(p *results, e event) {
 	}
 }
 
-// failures counts the tests of a failed package that failed or ended with their output unfinished. A package
-// without such a test, such as one that does not build, counts once.
+// failures returns how many tests in a failed package either failed or never finished. It returns at least 1, so that a
+// package that does not build, for example, still counts as a failure.
 func (p *results) failures() (n int) {
 	for test := range p.output {
 		if test != "" {
@@ -156,8 +156,8 @@ func cutResult(lines []string) (before []string, result string, after []string) 
 	return lines, "", nil
 }
 
-// print writes the closing line of a package. After a failure, the output of the tests that failed
-// or did not end precedes it.
+// print writes a package's summary line. If the package failed, it first writes the output of the tests that failed or
+// never finished.
 func (p *results) print(out io.Writer, failed bool) {
 	own := p.output[""]
 	if !failed {
@@ -170,7 +170,7 @@ func (p *results) print(out io.Writer, failed bool) {
 			result = "--- UNFINISHED: " + test + "\n"
 		}
 		fmt.Fprint(out, result, strings.Join(before, ""), strings.Join(after, ""))
-		delete(p.output, test) // with -count, a test starts several times
+		delete(p.output, test) // print it only once, although -count lists a test several times
 	}
 	fmt.Fprint(out, strings.Join(own, ""))
 }

@@ -1,5 +1,5 @@
 // Package urlquery splits and decodes the query of a request. Conditions, placeholders, limits, the cache and the log
-// all use it, so that a client cannot show them different values.
+// all use it, so that a client cannot craft a query that they interpret differently.
 //
 // It follows the WHATWG URL standard, section 5.1: "+" is a space, and a "%" that begins no escape stands for itself.
 // Package net/url rejects such a text, but most backends decode the rest of it.
@@ -77,7 +77,8 @@ func DecodeIn(memory []byte, text string) string {
 	return unsafe.String(&b[0], len(b))
 }
 
-// FirstByte returns the first decoded byte of a text, which must not be empty, and the length of its spelling.
+// FirstByte decodes the first byte of text, which must not be empty. It also returns the number of input bytes
+// consumed, such as 3 for "%20".
 func FirstByte(text string) (c byte, size int) {
 	c = text[0]
 	switch {

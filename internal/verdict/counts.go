@@ -17,7 +17,8 @@ const (
 	steps       = 1 + int(time.Hour/Step)
 )
 
-// firstStep holds the newest step of each band, followed by the end of the last band.
+// firstStep[i] is the age, in steps, at which band i begins. The extra final element is the age at which the last band
+// ends.
 var firstStep = func() (first [bands + 1]int) {
 	for band := range bands {
 		width := 5 * time.Minute
@@ -71,7 +72,7 @@ func (c *Counts) newest() (band int) {
 	return band
 }
 
-// oldest returns the last band with requests among the newest n, or -1.
+// oldest returns the index of the oldest non-empty band among the newest n bands, or -1 if they are all empty.
 func (c *Counts) oldest(n int) int {
 	band := min(n, bands) - 1
 	for band >= 0 && c[band] == 0 {

@@ -11,7 +11,8 @@ import (
 // names that their counters use. A route that is only renamed, or gains an extra host, is not included.
 func EditedRoutes(before, after *config.Config) map[string]Edit {
 	listeners := refilteredListeners(before, after)
-	if len(listeners) == 0 && slices.Equal(before.Routes, after.Routes) { // a change of backends keeps the routes
+	if len(listeners) == 0 && slices.Equal(before.Routes, after.Routes) {
+		// Nothing that affects a route has changed. This is the case if only the backends changed, for example.
 		return nil
 	}
 	places := map[selector]int{}
@@ -21,8 +22,9 @@ func EditedRoutes(before, after *config.Config) map[string]Edit {
 		}
 	}
 	edits := map[string]Edit{}
-	// firstOfLater detects routes that another route has overtaken. The loop walks the old routes from last to first.
-	// For each host, the map holds the lowest new position of any route visited so far.
+	// Detect reordering: if a route that used to come after r now comes before it, it may take some of r's requests.
+	// The loop walks the old routes from last to first. For each host, the map holds the lowest new position of any
+	// route visited so far.
 	firstOfLater := map[string]int{}
 	for _, r := range slices.Backward(before.Routes) {
 		var edit Edit

@@ -21,14 +21,14 @@ type History struct {
 	Edits     map[string]*Edit         `json:"edits"`
 
 	last     reading
-	recent   [2]reading // readings at the start of the previous step and of the current step
-	marks    [2]reading // like recent, for periods of markEvery steps
+	recent   [2]reading // counter snapshots from the start of the previous and the current step
+	marks    [2]reading // the same, but taken only every markEvery steps
 	advances int
 }
 
 // Bounds on a History. A series takes up to 3 KiB.
 const (
-	maxNames   = 2 * stats.MaxNodeSeries // routes, and pools with a cache
+	maxNames   = 2 * stats.MaxNodeSeries // limit on routes, and on pools that have a cache
 	maxCauses  = stats.MaxFailures / 2   // applies separately to errors and to rejections
 	maxChanges = 32
 	maxEdits   = 1000
@@ -113,8 +113,8 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		if h.Routes[more.Name] == nil && len(h.Routes) >= maxNames {
 			continue
 		}
-		// The status class alone does not show whether a request was served. A rejected gRPC call has status 200, and a
-		// redirect loop has 301.
+		// Exclude the known failures from the served requests, because the status class alone can mislead. A rejected
+		// gRPC call has status 200, and a redirect loop has 301.
 		requests := more.Requests()
 		served := min(more.Classes[1]+more.Classes[2]+more.Classes[3], requests-min(requests, failed[more.Name]))
 		route := entry(h.Routes, more.Name)
@@ -155,7 +155,7 @@ func (h *History) failure(cause stats.Cause) *series {
 
 // Advance ends the current step with these counters.
 func (h *History) Advance(now time.Time, s stats.Stats) {
-	h.age(h.stepsUntil(now) - 1) // the supervisor has been stalled
+	h.age(h.stepsUntil(now) - 1) // skip any steps that were missed while the supervisor was stalled
 	h.Add(now, s)
 	h.age(1)
 	h.StepBegan, h.recent = now, [2]reading{h.recent[1], h.last}
@@ -188,8 +188,8 @@ func (h *History) age(n int) {
 	maps.DeleteFunc(h.Edits, func(_ string, e *Edit) bool { return e.Step >= steps })
 }
 
-// Changed records a new generation. edits is the result of EditedRoutes. Call Add first, so that earlier requests are
-// not counted as coming after the change.
+// Changed records a configuration change. The edits argument comes from EditedRoutes. Call Add first, so that earlier
+// requests are not counted as coming after the change.
 func (h *History) Changed(text string, edits map[string]Edit) {
 	change := Change{Text: text}
 	h.Changes = slices.Insert(h.Changes[:min(len(h.Changes), maxChanges-1)], 0, change)
@@ -211,7 +211,7 @@ func (h *History) Changed(text string, edits map[string]Edit) {
 
 // Report describes the traffic up to the last reading. The keys of inService are the backends to judge, and each value
 // becomes that backend's Backend.Bound. Backends are left out of inService if they already have a problem, or if an
-// operator has excluded them. pools maps each route to its pool.
+// operator has excluded them. The pools argument maps each route to its pool.
 func (h *History) Report(node string, inService map[lb.BackendID]bool, pools map[string]string) *Report {
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes),
 		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},

@@ -24,7 +24,8 @@ const (
 // of a large cluster would hide one broken node.
 func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	total := sum(reports)
-	problems = append(total.problems(), total.rejectingBackends()...) // a rejecting backend affects all nodes, so only the sum is checked
+	// Look for rejecting backends only in the sum, not node by node, because such a backend affects all nodes.
+	problems = append(total.problems(), total.rejectingBackends()...)
 	if len(reports) == 1 {
 		return problems, total.notes()
 	}
@@ -70,7 +71,8 @@ func (r *Report) problems() []api.Problem {
 		r.overloadedPools(), r.limits())
 }
 
-// failingSubjects returns the subject and kind of each problem that this node's failed requests count towards.
+// failingSubjects returns the {subject, kind} pairs of the problems to which this node's failed requests may
+// contribute.
 func (r *Report) failingSubjects() map[[2]string]bool {
 	failing := map[[2]string]bool{}
 	for i := range r.Failures {
@@ -78,7 +80,7 @@ func (r *Report) failingSubjects() map[[2]string]bool {
 		served := r.Routes[f.Cause.Route].Served
 		kind, within := kindErrors, max(minuteBands, served.newest())
 		if f.Cause.Rejected {
-			kind, within = kindRejects, shortBands // older rejections probably come from a scanner
+			kind, within = kindRejects, shortBands // ignore older rejections, which probably came from a scanner
 		}
 		if f.Counts.newest() < within {
 			failing[[2]string{routeSubject(f.Cause.Route), kind}] = true

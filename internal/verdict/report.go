@@ -58,7 +58,7 @@ type Edit struct {
 	Change
 	Elapsed      time.Duration `json:"elapsed"`            // how far into its step the change took effect
 	Narrowed     bool          `json:"narrowed,omitempty"` // some of the route's requests may now go elsewhere
-	Altered      bool          `json:"altered,omitempty"`  // the route has other filters or another target
+	Altered      bool          `json:"altered,omitempty"`  // the route's filters or target have changed
 	ServedBefore float64       `json:"served_before"`
 	UsualRate    float64       `json:"usual_rate"` // requests served per second before the change
 	ServedSince  float64       `json:"served_since"`
@@ -129,8 +129,9 @@ func sum(reports []*Report) *Report {
 	return total
 }
 
-// add merges another node's edit of the same route, keeping the change from the node that applied the edit first. Edits
-// more than two minutes apart count as different edits, and only the later edit is kept.
+// add merges in another node's record of an edit to the same route. It adds up the counts, and keeps the Change of
+// whichever node applied the edit first. If the two are more than two minutes apart, they are taken to be different
+// edits, and only the later one is kept.
 func (e *Edit) add(more Edit) {
 	const rollout = int(2 * time.Minute / Step)
 	switch {

@@ -15,11 +15,12 @@ import (
 const (
 	minTimed    = 5 // responses needed before their latency counts
 	slowFactor  = 4
-	slowBackend = 0.1 // seconds; a faster backend is never slow, however fast the others are
+	slowBackend = 0.1 // seconds; a backend with a lower latency is never reported as slow
 	slowRoute   = 1.0
 )
 
-// quantile returns the bounds, in seconds, of the bucket that contains the quantile given by share. t may be nil.
+// quantile returns the bounds, in seconds, of the histogram bucket that contains a quantile. For example, a share of
+// 0.5 gives the bucket with the median. t may be nil.
 func quantile(t *stats.Timing, share float64) (low, high float64) {
 	if t == nil {
 		return 0, 0
@@ -46,7 +47,8 @@ func (r *Report) slowRoutes() (all []api.Problem) {
 		if short.Now.Total() >= minTimed {
 			l.Now = short.Now
 		}
-		if l.Usual.Total() < minTimed { // the node has just started
+		if l.Usual.Total() < minTimed {
+			// The node has just started and has little history, so use the short window's baseline.
 			l.Usual = short.Usual
 		}
 		now, _ := quantile(l.Now, 0.25)
@@ -54,7 +56,9 @@ func (r *Report) slowRoutes() (all []api.Problem) {
 		if min(l.Now.Total(), l.Usual.Total()) >= minTimed && now >= max(slowRoute, slowFactor*usual) {
 			p := api.Problem{Subject: routeSubject(route), Kind: kindSlow, Do: "lbctl top shows the latency of each backend",
 				Text: fmt.Sprintf("is slow: most responses begin after more than %s instead of %s", seconds(now), seconds(usual))}
-			p.PartOf = []string{p.Subject} // timeouts are errors too
+			// If the route also has a problem with errors, fold this one into it, because slow requests that time out
+			// count as errors too.
+			p.PartOf = []string{p.Subject}
 			if pool := r.Routes[route].Pool; pool != "" {
 				p.PartOf = append(p.PartOf, "pool "+pool)
 				p.PartOf = append(p.PartOf, r.slowSubjectsIn(pool)...)

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	minFailures    = 5    // so that single errors raise no problem
+	minFailures    = 5    // failures needed to report a problem, so that isolated errors are ignored
 	minFailedShare = 0.05 // as in the alert CirqueErrors
 	fewFailures    = 3    // this many failures suffice if they are a large share of the requests
 )
@@ -33,9 +33,9 @@ func (t tally) isHigh() bool {
 	return t.failed >= minFailures && t.share() >= minFailedShare || t.failed >= fewFailures && t.share() >= 1.0/3
 }
 
-// outlasts reports whether the problem in t still holds, given the newest requests. The problem ends after a run of
-// successes in which the old failure rate would have caused fewFailures failures. For example, if 10 % of the requests
-// failed, it ends after 30 successes in a row.
+// outlasts reports whether the failures counted in t are still a problem, given the newest requests. They stop being
+// one after a long enough run of successes: so long that, at the old failure rate, fewFailures of those requests would
+// have failed. For example, if 10 % of the requests failed, it ends after 30 successes in a row.
 func (t tally) outlasts(newest tally) bool {
 	return newest.failed > 0 || newest.requests*t.share() < fewFailures
 }
@@ -48,14 +48,17 @@ func (r *Report) tally(failed, requests *Counts, n int) tally {
 	return tally{failed.last(n), requests.last(n), max(r.period(requests, n), r.period(failed, n))}
 }
 
-// failingBands returns the number of bands in which a route has too many errors, or 0.
+// failingBands returns how many of the newest time bands make up the period in which a route has had too many errors.
+// It returns 0 if the route is healthy.
 func (r *Report) failingBands(failed, requests, served *Counts) int {
 	short, long := r.tally(failed, requests, shortBands), r.tally(failed, requests, minuteBands)
 	unserved := served.newest()
 	switch streak := r.tally(failed, requests, unserved); {
 	case short.isHigh():
 		return shortBands
-	case streak.failed >= fewFailures && streak.share() >= 0.9 && r.continues(failed, unserved): // a quiet site that is broken
+	case streak.failed >= fewFailures && streak.share() >= 0.9 && r.continues(failed, unserved):
+		// Nearly every request has failed since the last one that was served. This catches a broken site with little
+		// traffic.
 		return unserved
 	case long.isHigh() && long.outlasts(r.tally(failed, requests, max(shortBands, failed.newest()))):
 		return minuteBands
@@ -71,7 +74,8 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	firstWith := map[stats.Cause]string{}
 	for _, name := range sortedKeys(byRoute) {
 		route, isCounted := r.Routes[name]
-		if !isCounted { // the route is beyond the limit stats.MaxNodeSeries
+		if !isCounted {
+			// There are more than stats.MaxNodeSeries routes, and this one was counted under stats.Other.
 			route = r.Routes[stats.Other]
 		}
 		// Rejections by lbd are not counted as requests, so that a scanner cannot dilute the errors. Rejections by a
@@ -150,8 +154,8 @@ func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 	return ""
 }
 
-// follows reports whether the first failure came right after a change. On a quiet site, even a failure minutes later
-// can count.
+// follows reports whether the first failure came right after a configuration change. Both are given as band indexes.
+// "Right after" means within five minutes, with fewer than minFailures requests served in between.
 func (r *Report) follows(failure, change int, served *Counts) bool {
 	return failure >= 0 && served.sum(failure+1, change) < minFailures && r.span(change)-r.span(failure+1) <= 5*time.Minute
 }

@@ -40,7 +40,7 @@ func (r *Report) notes() []string {
 }
 
 const (
-	minMissing = 25 // requests that should have come
+	minMissing = 25 // minimum number of expected requests that did not arrive
 	minSilence = 45 * time.Second
 	maxNoteAge = 30 * time.Minute
 )

@@ -19,7 +19,7 @@ const KindOverload = "overload"
 // Queue describes a pool whose requests have had to wait during a window.
 type Queue struct {
 	Offered  float64 `json:"offered"`  // requests that arrived
-	Served   float64 `json:"served"`   // the responses for which a client was still waiting
+	Served   float64 `json:"served"`   // responses that arrived before the client gave up
 	Rejected float64 `json:"rejected"` // the requests that got a 503 for lack of room
 	Waiting  int     `json:"waiting"`  // requests queued in lbd: the lower of the counts at the window's start and end
 	Active   int     `json:"active"`   // requests at the backends at the end of the window
@@ -85,7 +85,7 @@ func waitingIn(s stats.Stats) map[string]int {
 	return byPool
 }
 
-// overloadedPools reports the pools whose requests find no room, or wait for over a second.
+// overloadedPools reports the pools whose requests are rejected for lack of capacity, or wait for over a second.
 func (r *Report) overloadedPools() (all []api.Problem) {
 	for _, pool := range sortedKeys(r.Short.Queues) {
 		q, seconds := r.Short.Queues[pool], r.Short.Length.Seconds()

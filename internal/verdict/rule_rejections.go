@@ -27,7 +27,7 @@ type outage struct {
 func (r *Report) rejections() (all []api.Problem) {
 	groups, members := map[stats.Cause]*Counts{}, map[stats.Cause][]Failure{}
 	for _, f := range r.Failures {
-		if f.Cause.Rejected && f.Cause.Reason != lb.SourceBlocked { // bans stop served traffic on purpose
+		if f.Cause.Rejected && f.Cause.Reason != lb.SourceBlocked { // ignore bans, which block traffic on purpose
 			cause := f.Cause
 			cause.Backend = ""
 			entry(groups, cause).add(&f.Counts)
@@ -52,7 +52,9 @@ func (r *Report) rejections() (all []api.Problem) {
 		o, f := worst[victim].outage, worst[victim].failure
 		cause, _ := mainCause(members[f.Cause], o.bands)
 		p := r.rejectionProblem(cause, &f.Counts, o)
-		if o.change != "" { // one filter on a listener hits all of the listener's routes
+		if o.change != "" {
+			// Fold routes that began to fail in the same way after the same change into one problem. For example, a new
+			// filter on a listener affects all of that listener's routes.
 			key := o.change + f.Cause.String()
 			firstWith[key] = cmp.Or(firstWith[key], p.Subject)
 			p.PartOf = append(p.PartOf, firstWith[key])
@@ -104,7 +106,7 @@ func (r *Report) outagesBy(f *Failure) (all []outage) {
 		return nil
 	}
 	own := f.Cause.Route
-	isIntended := f.Cause.Reason == "" && f.Cause.Pool == "" // the route has `respond`
+	isIntended := f.Cause.Reason == "" && f.Cause.Pool == "" // the status comes from the route's own `respond` setting
 	if _, isCounted := r.Routes[own]; isCounted && own != stats.NoRoute && !isIntended {
 		if o := cmp.Or(r.afterEdit(f, own), r.displacement(f, own, r.onsets(f, false)), r.unusual(f)); o.bands > 0 {
 			return []outage{o}
@@ -123,17 +125,18 @@ func (r *Report) outagesBy(f *Failure) (all []outage) {
 	return all
 }
 
-// gain returns how many more rejections the newest n bands have than their earlier rate explains.
+// gain returns the number of rejections in the newest n bands, minus the number expected at their earlier rate.
 func (r *Report) gain(rejected *Counts, n int) float64 {
 	return rejected.last(n) - r.expected(rejected, n)
 }
 
-// afterEdit blames an edit of the victim, if the rejections began right after the edit. Such timing is strong evidence,
-// so a few requests suffice.
+// afterEdit returns an outage if the rejections in f began right after the victim route was edited, and the zero value
+// otherwise. Such timing is strong evidence, so a few requests suffice.
 func (r *Report) afterEdit(f *Failure, victim string) outage {
 	edit, isOwn := r.Edits[victim], victim == f.Cause.Route
 	age := time.Duration(edit.Step)*Step + r.Elapsed - edit.Elapsed
-	if isOwn && !edit.Altered || !isOwn && !edit.Narrowed || age < Step { // visitors need a moment to show that the edit is harmless
+	if isOwn && !edit.Altered || !isOwn && !edit.Narrowed || age < Step {
+		// Either the edit cannot have caused these rejections, or it is too recent to judge.
 		return outage{}
 	}
 	route, band := r.Routes[victim], bandOf(edit.Step)
@@ -168,8 +171,8 @@ func (r *Report) stillRejects(f *Failure, victim *Route, t tally, n int) bool {
 // route.
 const minDisplaced = 15
 
-// onsets returns each n for which the rejections rose n bands ago. If needsChange is set, it returns only the onsets
-// that coincide with a configuration change.
+// onsets returns the times at which the rejections rose, each as a number of bands ago. If needsChange is set, it
+// returns only the times that coincide with a configuration change.
 func (r *Report) onsets(f *Failure, needsChange bool) (all []int) {
 	for n := shortBands; n < bands; n++ {
 		if f.Counts[n-1] > 0 && (!needsChange || r.changeAround(n) != "") && r.gain(&f.Counts, n) >= minDisplaced &&
@@ -190,20 +193,21 @@ func (r *Report) changeAround(n int) string {
 	return ""
 }
 
-// displacement looks for a route with steady traffic whose served requests have been replaced by rejections. It finds
-// the moment since which the route has served at most half its usual traffic, while the missing requests are roughly
-// matched by rejections. This can happen without an edit of the route. For example, the backends may have received a
-// bad release, or a JWT issuer may have changed its keys.
+// displacement looks for a route with steady traffic whose served requests have been replaced by rejections. It tries
+// each onset as the start of the outage. Since then, the route must have lost at least half its usual traffic, and the
+// rejections must have risen by roughly as much. This can happen without an edit of the route. For example, the
+// backends may have received a bad release, or a JWT issuer may have changed its keys.
 func (r *Report) displacement(f *Failure, victim string, onsets []int) (best outage) {
 	if len(onsets) == 0 {
 		return best
 	}
-	// Clients retry, so one lost request can cause several rejections. With more than maxRepeats for each, the
-	// rejections must have another source.
+	// Clients retry, so one lost request can cause several rejections. If there are more than maxRepeats rejections per
+	// lost request, they must have another source.
 	const maxRepeats = 5
 	route, highest := r.Routes[victim], 0.0
 	served := &route.Served
-	if victim != f.Cause.Route { // the victim no longer sees the rejected requests at all
+	if victim != f.Cause.Route {
+		// The rejected requests no longer reach the victim route at all, so look for a drop in its total requests.
 		served = &route.Requests
 	}
 	for _, n := range onsets {
@@ -217,7 +221,9 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 		for recent < n && rate*r.span(recent).Seconds() < minDisplaced {
 			recent++
 		}
-		halfway := 1 - lost/expected/2 // between the rates during the outage and before it
+		// The outage is over once the rate has recovered halfway to normal. This is that threshold, as a fraction of
+		// the normal rate.
+		halfway := 1 - lost/expected/2
 		isOver := served.last(recent) >= halfway*rate*r.span(recent).Seconds() ||
 			!r.stillRejects(f, &route, tally{failed: lost, requests: expected}, n)
 		if score := lost * lost / expected; !isOver && score > highest {
@@ -236,7 +242,8 @@ func isUnusual(c stats.Cause) bool {
 // worked.
 func (r *Report) unusual(f *Failure) outage {
 	edit := r.Edits[f.Cause.Route]
-	if !isUnusual(f.Cause) || edit.Altered && bandOf(edit.Step) < f.Counts.newest() { // a later edit may have fixed the cause
+	if !isUnusual(f.Cause) || edit.Altered && bandOf(edit.Step) < f.Counts.newest() {
+		// Either the rejection is an ordinary one, or the route has been edited since, which may have fixed it.
 		return outage{}
 	}
 	route := r.Routes[f.Cause.Route]
@@ -266,7 +273,9 @@ func (r *Report) rejectsAlone(id lb.BackendID) *Window {
 			continue
 		}
 		rest := w.restOfPool(id)
-		share := (rest.Rejected + 1) / (rest.Requests + 2) // Laplace's rule keeps the estimate near 1/2 if there are few requests
+		// Estimate the share of requests that the other backends reject. Adding 1 and 2 (Laplace's rule) keeps the
+		// estimate near 1/2 if there are few requests.
+		share := (rest.Rejected + 1) / (rest.Requests + 2)
 		if rest.Requests-rest.Rejected-rest.Failures < max(minFailures, b.Rejected/4) || share > 0.6 || math.Pow(share, b.Rejected) > 1e-6 {
 			continue
 		}

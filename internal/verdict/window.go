@@ -97,7 +97,8 @@ func isBackendsRejection(c stats.Cause) bool {
 	return c.Rejected && c.Backend != "" && (c.Reason == "" || c.Reason == stats.RedirectLoop)
 }
 
-// failuresSince returns the causes whose counts have risen. A count falls if a worker has ended.
+// failuresSince returns how much each cause's count has risen between two snapshots. It omits counts that are unchanged
+// or have fallen, which happens when a worker exits.
 func failuresSince(now, then stats.Stats) map[stats.Cause]uint64 {
 	counts := map[stats.Cause]uint64{}
 	for _, f := range now.Failures {

@@ -137,7 +137,7 @@ func readFile(name string) ([]byte, error) {
 	return os.ReadFile(name)
 }
 
-// needsSupervisor names a part of the configuration that a proxy alone would ignore, or returns "".
+// needsSupervisor returns the name of a configured feature that works only with a supervisor, or "" if there is none.
 func needsSupervisor(c *parser.Config) string {
 	for _, p := range c.Pools {
 		switch {

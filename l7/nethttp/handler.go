@@ -66,9 +66,9 @@ type handlerCall struct {
 // the server looks up all facts about the client. These facts do not travel in headers, so a client cannot forge them.
 const ticketField = "Lbd-Handler-Ticket"
 
-// tickets maps tickets to the handlerCalls that the server has not received yet. The server removes an entry when the
-// request arrives, and the proxy removes it when it abandons the attempt. The handler runs only if the server removes
-// the entry first.
+// tickets holds the handlerCalls that the server has not received yet, keyed by ticket. The server removes an entry
+// when the request arrives, and the proxy removes it when it abandons the attempt. The handler runs only if the server
+// removes the entry first.
 var tickets sync.Map
 
 func (f *handler) pick(s *l7.Session) (*l7.Backend, error) {
@@ -113,7 +113,9 @@ func (f *handler) retry(s *l7.Session, _ error) bool {
 // the proxy reports as a 502.
 func (f *handler) response(s *l7.Session, res *l7.Response) error {
 	if !s.FromBackend() && res.Status != http.StatusBadGateway {
-		return nil // the proxy has ended the request, which may have caused the panic
+		// The proxy ended the request for a reason of its own, so keep its response. Any panic may be just a
+		// consequence.
+		return nil
 	}
 	if c := *f.calls.Of(s); c != nil && c.panicked.Load() != nil {
 		return c.panicked.Load()
@@ -130,7 +132,9 @@ func (f *handler) log(s *l7.Session, err error) {
 	*place = nil
 	tickets.Delete(c.ticket)
 	sockets.release(c.socket)
-	if err != nil { // without this, net/http notices the closed connection only after the handler has read the body
+	if err != nil {
+		// Cancel the handler's context now. net/http would notice the closed connection only after the handler has read
+		// the body.
 		c.cancel()
 	}
 }
@@ -139,7 +143,7 @@ func (f *handler) log(s *l7.Session, err error) {
 func serveTicket(w http.ResponseWriter, r *http.Request) {
 	ticket := r.Header.Get(ticketField)
 	found, ok := tickets.LoadAndDelete(ticket)
-	if !ok { // usually the client has left meanwhile
+	if !ok { // unknown ticket, usually because the client has disconnected
 		if ticket == "" {
 			slog.Error("a request for a handler lacks the field "+
 				ticketField, "fix", "put nethttp.Handler last among the filters of its route")
@@ -162,7 +166,9 @@ func (c *handlerCall) serve(w http.ResponseWriter, r *http.Request) {
 		}
 	}()
 	if r.ContentLength < 0 && r.Trailer == nil {
-		r.Trailer = http.Header{} // net/http fills the map of the original request, which the copy must share
+		// Create the map now, so that the copy of r made below shares it. net/http stores trailers only in the original
+		// request.
+		r.Trailer = http.Header{}
 	}
 	o := c.origin
 	o.ctx = context.WithValue(o.ctx, http.ServerContextKey, r.Context().Value(http.ServerContextKey))
@@ -183,7 +189,7 @@ func (c *handlerCall) serve(w http.ResponseWriter, r *http.Request) {
 // for copies.
 func removeUploads(r *http.Request) {
 	if r.MultipartForm != nil {
-		_ = r.MultipartForm.RemoveAll() // the handler may have moved the files
+		_ = r.MultipartForm.RemoveAll() // may fail harmlessly if the handler has moved the files
 	}
 }
 

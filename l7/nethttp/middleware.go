@@ -17,16 +17,16 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Middleware returns a filter that runs a net/http middleware. Middleware calls wrap once. The handler that wrap
-// receives, called next below, stands for the later filters and the backend or [Handler]. next writes the backend's
-// response, or the proxy's error, and returns when the response has ended. If the client leaves first, next writes the
-// status 499, and the request's context ends.
+// Middleware returns a filter that runs a net/http middleware. Middleware calls wrap once. The argument is a handler,
+// referred to here as `next`, that stands for the later filters and the backend or [Handler]. Calling it writes the
+// backend's response, or the proxy's error, and returns when the response has ended. If the client leaves first, next
+// writes the status 499, and the request's context ends.
 //
 // A middleware can:
 //
 //   - Block, and respond itself with up to 8 MiB. The client gets that response when the middleware returns.
 //   - Change the header, method, path, query and Host for the backend. The route stays the same, and the proxy still
-//     writes X-Forwarded-For and its relatives. Later middlewares and a Handler also get its context and RemoteAddr.
+//     writes X-Forwarded-For and similar fields. Later middlewares and a Handler also get its context and RemoteAddr.
 //     A deadline of the context replaces the route's timeout.request.
 //   - Read up to 1 MiB of the body before it calls next, as ParseForm does. It gets the bytes that the client sent, and
 //     the backend still gets all of them. Only a request whose body it reads waits for that body.
@@ -58,14 +58,15 @@ func Middleware(wrap func(http.Handler) http.Handler) l7.Filter {
 }
 
 // middleware implements the phases of a Middleware. The Request phase starts the middleware on a goroutine, and waits
-// until the middleware returns or calls next. The function next only hands its arguments to the phases and then sleeps.
-// The later phases read the body and write the response on behalf of next, and the last phase lets next return.
+// until the middleware returns or calls next(). That call only hands its arguments to the phases and then blocks. The
+// later phases read the body and write the response on its behalf, and the last phase lets it return.
 type middleware struct {
 	handler http.Handler
 	calls   l7.Local[*call]
 }
 
-// call is one request in a middleware. The goroutines of the middleware never touch the Session.
+// call holds the state of one request that is passing through a middleware. The goroutines of the middleware never
+// touch the Session.
 type call struct {
 	route  string
 	cancel context.CancelFunc
@@ -74,7 +75,7 @@ type call struct {
 
 	calledNext  atomic.Bool
 	arguments   chan nextCall
-	released    chan struct{} // closed to let next return
+	released    chan struct{} // closed to let next() return
 	releaseOnce sync.Once
 	returned    chan struct{} // closed when the middleware has returned
 	failed      chan struct{} // closed when failure is set
@@ -83,9 +84,9 @@ type call struct {
 
 	// Only the phases use the fields below.
 	target    string   // the URL that the middleware got, as package url formats it
-	next      nextCall // zero until the request has passed the middleware
-	responded bool     // next has written a status
-	flushes   bool     // the response may be a stream
+	next      nextCall // zero until the middleware has called next()
+	responded bool     // a status was written to next.w
+	flushes   bool     // flush as the body is written, because it may be a stream
 	download  outflow
 }
 
@@ -106,7 +107,7 @@ func (m *middleware) request(s *l7.Session) (*l7.Response, error) {
 		*place = m.start(s, r)
 	case c.next.r != nil:
 		return nil, c.fail(errUsedTwice)
-	default: // the phase runs again, after ErrNeedBody
+	default: // second run of this phase: the first returned ErrNeedBody, and the body is now available
 		c.upload.givePrefix(s.Body())
 	}
 	return (*place).awaitDecision(s)
@@ -238,7 +239,7 @@ func (m *middleware) log(s *l7.Session, err error) {
 		return
 	}
 	defer c.cancel()
-	defer c.release() // also if the middleware's writer panics
+	defer c.release() // deferred, so that it runs even if the middleware's writer panics
 	if err != nil {
 		c.cancel()
 	}
@@ -248,14 +249,14 @@ func (m *middleware) log(s *l7.Session, err error) {
 	}
 	// Wait for the middleware here, because its context must last until it returns.
 	if err == nil {
-		_ = c.finish(s) // a failure is logged, and the response has ended
+		_ = c.finish(s) // any failure is already logged, and it is too late to tell the client
 	}
 }
 
-// release lets next return, and ends all reads of the body.
+// release unblocks the middleware's call to next(), and ends all reads of the body.
 func (c *call) release() { c.releaseOnce.Do(func() { close(c.released) }) }
 
-// finish lets next return, and waits until the middleware has returned.
+// finish unblocks the middleware's call to next(), and waits until the middleware has returned.
 func (c *call) finish(s *l7.Session) error {
 	c.release()
 	select {

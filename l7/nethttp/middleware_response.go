@@ -13,11 +13,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// response writes the response head to the writer that next received. The head passes through the middleware's
-// wrappers, and the client gets whatever arrives at the original writer.
+// response writes the response head to the ResponseWriter that the middleware passed to next(). The head passes through
+// the middleware's wrappers, and the client gets whatever arrives at the original writer.
 func (m *middleware) response(s *l7.Session, res *l7.Response) error {
 	c := *m.calls.Of(s)
-	if c == nil || c.next.w == nil || c.responded { // the request failed before it passed the middleware, or after the response began
+	if c == nil || c.next.w == nil || c.responded {
+		// Bypass the middleware. The request failed either before the middleware called next(), or after the response
+		// had begun.
 		s.SkipBody()
 		return nil
 	}
@@ -44,7 +46,7 @@ func (m *middleware) response(s *l7.Session, res *l7.Response) error {
 		s.SkipBody()
 	case isEmpty && !forbidsBody:
 		s.SkipBody()
-		if changed("Content-Encoding") { // an empty body needs no compression, so undo it
+		if changed("Content-Encoding") { // the body is empty, so undo the middleware's compression
 			header["Content-Encoding"] = sent["Content-Encoding"]
 		} else if len(c.writer.take()) > 0 {
 			return c.fail(errAddsBody)
@@ -75,7 +77,7 @@ func (c *call) writeHead(res *l7.Response, length int64) http.Header {
 		sent.Set("Content-Length", strconv.FormatInt(length, 10))
 	}
 	for name, values := range sent {
-		if name == "Content-Type" || name == "Content-Length" { // a message may have each of these fields only once
+		if name == "Content-Type" || name == "Content-Length" { // replace these, as they must not be repeated
 			delete(header, name)
 		}
 		header[name] = append(slices.Clip(header[name]), values...)
@@ -85,7 +87,8 @@ func (c *call) writeHead(res *l7.Response, length int64) http.Header {
 	return sent
 }
 
-// awaitHead returns the response head as the middleware has changed it. The proxy reads no body until then.
+// awaitHead returns the response's status and header after they have passed through the middleware. The proxy does not
+// read the response body until awaitHead has returned.
 func (c *call) awaitHead(s *l7.Session, isEmpty bool) (int, http.Header, error) {
 	if isEmpty {
 		if err := c.finish(s); err != nil {
@@ -102,7 +105,7 @@ func (c *call) awaitHead(s *l7.Session, isEmpty bool) (int, http.Header, error) 
 }
 
 func (c *call) flush() {
-	_ = http.NewResponseController(c.next.w).Flush() // a wrapper without a buffer needs no Flush
+	_ = http.NewResponseController(c.next.w).Flush() // ignore errors: an unbuffered wrapper need not support Flush
 }
 
 func (m *middleware) responseBody(s *l7.Session, p []byte, end bool) ([]byte, error) {
@@ -225,7 +228,7 @@ func (w *writer) trailers() http.Header {
 	return all
 }
 
-// ownResponse returns the response of a middleware that has returned without a call of next.
+// ownResponse returns the response of a middleware that has returned without calling next().
 func (w *writer) ownResponse() *l7.Response {
 	status, header := w.head()
 	res := &l7.Response{Status: status, Body: w.take()}

@@ -26,7 +26,7 @@ type upload struct {
 	unread piece
 
 	// Only the phases use the fields below.
-	hasPrefix bool   // the middleware read from the body before it called next
+	hasPrefix bool   // the middleware read from the body before calling next()
 	prefix    []byte // the part of that early read that the RequestBody phase has not seen yet
 	isWhole   bool   // the early read covered the whole body
 	waits     bool   // a signal on the "wanted" channel has not been answered yet
@@ -85,7 +85,7 @@ func (u *upload) fetch() piece {
 	}
 }
 
-// givePrefix answers a read that precedes the call of next.
+// givePrefix supplies the start of the body to a middleware that reads it before calling next().
 func (u *upload) givePrefix(body []byte, complete bool) {
 	p := newPiece(body, complete)
 	u.hasPrefix, u.prefix, u.isWhole = true, p.data, complete
@@ -141,7 +141,7 @@ func (u *upload) readWrapper(body io.Reader) {
 func (m *middleware) requestBody(s *l7.Session, p []byte, end bool) ([]byte, error) {
 	c := *m.calls.Of(s)
 	if c == nil || c.next.r == nil || c.upload.rejected || isClosed(c.released) && !s.FromBackend() {
-		return nil, nil // the response is decided, and no backend waits for the rest
+		return nil, nil // discard the chunk: the response is already decided, and no backend needs the body
 	}
 	u := &c.upload
 	known := min(len(p), len(u.prefix))
@@ -152,7 +152,9 @@ func (m *middleware) requestBody(s *l7.Session, p []byte, end bool) ([]byte, err
 	if u.output == nil {
 		return p, c.err()
 	}
-	if isClosed(c.released) && !u.ended { // the backend must not mistake a partial body for a complete one
+	if isClosed(c.released) && !u.ended {
+		// next() has returned before the upload ended. Fail the request, so that the backend does not mistake a partial
+		// body for a complete one.
 		return nil, c.fail(errUploadOutlasts)
 	}
 	produced, err := u.transform(s, newPiece(p[known:], end))
@@ -199,7 +201,7 @@ func (u *upload) transform(s *l7.Session, p piece) (produced []byte, err error) 
 	return produced, nil
 }
 
-// rejectedBody returns the response for an error of the wrapper.
+// rejectedBody converts an error from the middleware's body wrapper into the error that the client gets.
 func rejectedBody(err error) error {
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return &l7.Error{Status: 413, Source: l7.FromClient, Reason: lb.BodyTooLarge, Err: err}

@@ -2,7 +2,8 @@ package nethttp
 
 import "log/slog"
 
-// misuse is the error for something that a middleware tried to do and that a filter's phases cannot support.
+// misuse is the error reported when a middleware does something that this adapter cannot support, such as calling
+// next() twice.
 type misuse struct{ problem, fix string }
 
 func (m *misuse) Error() string { return "the middleware " + m.problem + ": " + m.fix }

@@ -5,7 +5,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// maxBuffered bounds the bytes of a body that a middleware has produced and the proxy has not taken yet.
+// maxBuffered limits how many body bytes from a middleware can be waiting for the proxy to send them.
 const maxBuffered = 8 << 20
 
 var keepLength = private.KeepLength.(func(*l7.Session))
@@ -25,8 +25,8 @@ func (o *outflow) keepLength(s *l7.Session, length int64, mismatch *misuse) {
 	o.length, o.mismatch = length, mismatch
 }
 
-// pass returns the bytes to send for one chunk. n is the chunk's size when it entered the middleware, and produced is
-// what came out.
+// pass returns the bytes to send for one chunk. Its arguments are the chunk's size before the middleware, the
+// middleware's output for it, and whether it is the last chunk.
 func (o *outflow) pass(n int, produced []byte, end bool) ([]byte, error) {
 	if o.length <= 0 {
 		return produced, nil

@@ -4,5 +4,5 @@ package nethttp
 
 import "net"
 
-// isFromThisProcess trusts no connection, because the proxy runs only on Linux.
+// isFromThisProcess always returns false. It exists only so that the package compiles, as the proxy runs only on Linux.
 func isFromThisProcess(*net.UnixConn) bool { return false }

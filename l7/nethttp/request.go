@@ -15,10 +15,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// maxRequests limits the concurrent requests in all handlers of a process together, and in each middleware.
+// maxRequests limits concurrent requests. All Handlers in a process share one such limit, and each Middleware has its
+// own.
 const maxRequests = 1 << 16
 
-// origin is the part of an http.Request that no header field carries.
+// origin holds the parts of an http.Request that do not travel in headers, such as the context and the remote address.
 type origin struct {
 	ctx        context.Context
 	remoteAddr string

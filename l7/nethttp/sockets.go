@@ -27,7 +27,7 @@ type socketSet struct {
 	users int // counts requests and running filters; the last to leave closes the sockets
 }
 
-// socket is a private address of the server.
+// socket is one of the private Unix sockets through which the proxy reaches the handlers.
 type socket struct {
 	backend  l7.Backend
 	server   http.Server
@@ -65,13 +65,13 @@ func (set *socketSet) release(s *socket) {
 	set.users--
 	if set.users == 0 {
 		for _, s := range set.open {
-			go s.server.Close() // Close waits for Serve to return, which would block the loop
+			go s.server.Close() // on a goroutine, because Close waits for Serve and would block the event loop
 		}
 		set.open = nil
 	}
 }
 
-// keepOpen is the Run function of a Handler.
+// keepOpen keeps the sockets open between requests, until ctx ends. It is a Handler's Filter.Run function.
 func (set *socketSet) keepOpen(ctx context.Context) error {
 	set.mu.Lock()
 	set.users++

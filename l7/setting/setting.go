@@ -16,7 +16,9 @@ import "strconv"
 type File struct {
 	Name    string
 	Content []byte
-	Read    bool // false while only the text of the configuration is checked; Content is then nil
+	// Read reports whether the file has been loaded. It is false, and Content is nil, when only the configuration's
+	// text is being checked.
+	Read bool
 }
 
 // Pool names a pool, for Session.PoolNamed. A configuration without that pool is rejected.

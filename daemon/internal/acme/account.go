@@ -31,7 +31,7 @@ func accountID(a *config.ACMESettings) string {
 }
 
 // ensureAccount creates the account key if there is none. If several nodes create a key at the same time, the oldest
-// key gets the highest rank, and all nodes end up using that key.
+// key wins when they merge their records, so all nodes end up using that key.
 func (m *Manager) ensureAccount(a *config.ACMESettings) {
 	id := accountKind + accountID(a)
 	if m.storage.read(id, new(account)) > 0 || !m.owns(id) && !m.takesOver(id, m.replicas.rank(id), true, m.now()) {
@@ -45,7 +45,8 @@ func (m *Manager) ensureAccount(a *config.ACMESettings) {
 		saved := account{string(encodeKey(key)), thumbprint, a.URL(), now.UTC()}
 		err = m.storage.save(id, uint64(math.MaxInt64-now.UnixMilli()), now.Add(keepAccount), saved)
 	}
-	if err != nil && m.storage.unwritable() == nil { // exchange already reports disk errors
+	// Do not log disk errors here, because Manager.exchange already reports them.
+	if err != nil && m.storage.unwritable() == nil {
 		m.opts.Log.Error("create the key of the ACME account", "err", err)
 	}
 }

@@ -42,8 +42,8 @@ func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name s
 	at := name
 	for range maxAliases {
 		target := a.targetOf(ctx, at)
-		// Ignore an alias that comes from a wildcard, which gives every nonexistent name the same target. The challenge
-		// record will take precedence over the wildcard once it is created (RFC 4592).
+		// Ignore a CNAME that comes from a DNS wildcard, which gives every nonexistent name the same target. Once the
+		// challenge record exists, it takes precedence over the wildcard (RFC 4592).
 		if _, parent, _ := strings.Cut(at, "."); target == "" || at == name && target == a.targetOf(ctx, "_no-such-name."+parent) {
 			return at, nil
 		}

@@ -25,12 +25,14 @@ const (
 	maxResponse    = 1 << 20 // bytes
 	maxRequests    = 100     // per order, plus perName for each domain
 	perName        = 20
-	pollEvery      = 250 * time.Millisecond // unless the CA sends Retry-After; short, since a handshake may be waiting
-	quickPolls     = 8                      // after this many polls of one URL, each further poll is also delayed by slowPoll
-	slowPoll       = 750 * time.Millisecond
-	pollFor        = 2 * time.Minute
-	firstPollFor   = 2 * time.Second // wait before lbd looks for an error in a challenge that is still pending
-	skewFrom       = 2 * time.Minute // if the clocks differ by at least this, the CA's time is used
+	// pollEvery is the polling interval, unless the CA sends Retry-After. It is short because a client's TLS handshake
+	// may be waiting for the certificate.
+	pollEvery    = 250 * time.Millisecond
+	quickPolls   = 8 // after this many polls of one URL, each further poll is also delayed by slowPoll
+	slowPoll     = 750 * time.Millisecond
+	pollFor      = 2 * time.Minute
+	firstPollFor = 2 * time.Second // how long to poll before checking a still pending challenge for an error
+	skewFrom     = 2 * time.Minute // if the clocks differ by at least this, the CA's time is used
 )
 
 // ca holds what this process knows about the CA, and counts the requests sent to the CA.
@@ -93,7 +95,7 @@ type meter struct {
 // errTooManyRequests ends an order that needs more requests than usual.
 var errTooManyRequests = errors.New("the order has exceeded its limit of requests to the CA")
 
-// client returns a client for the directory of the configuration.
+// client returns a client for the configured ACME directory.
 func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
 	settings := &tls.Config{Time: func() time.Time { return c.opts.Now().Add(c.skew()) }}
 	if a.CA != "" {

@@ -52,7 +52,7 @@ func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
 			return fmt.Errorf("get the challenges: %w", err)
 		}
 		if z.Status != acme.StatusPending {
-			continue // valid from an earlier order
+			continue // an earlier order has already validated this domain
 		}
 		p, err := t.prepare(ctx, z)
 		if err != nil {
@@ -145,7 +145,7 @@ func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, err
 		p.challenge = z.Challenges[i]
 		switch kind {
 		case acme.ChallengeTypeHTTP01:
-			return p, nil // every node can answer this challenge
+			return p, nil // nothing to prepare: every node can already answer HTTP-01
 		case acme.ChallengeTypeTLSALPN01:
 			return p, t.publishTLS(p.challenge)
 		}
@@ -170,7 +170,9 @@ func (t *attempt) challenges(name string) (kinds []string) {
 	case t.a.DNS == nil || isAddress(name):
 	case strings.HasPrefix(name, "*."):
 		return []string{acme.ChallengeTypeDNS01}
-	case t.state.OnDemand: // a client has already reached the cluster by this name, and is waiting
+	case t.state.OnDemand:
+		// Put DNS-01 second. A client has already reached the cluster by this name, so the CA probably can too, and
+		// that client is waiting for the certificate.
 		kinds = slices.Insert(kinds, min(len(kinds), 1), acme.ChallengeTypeDNS01)
 	default:
 		kinds = slices.Insert(kinds, 0, acme.ChallengeTypeDNS01)

@@ -93,7 +93,7 @@ func runProgram(ctx context.Context, path string, args ...string) (output []byte
 	program.WaitDelay = time.Second // in case children keep the output pipe open
 	output, err = program.CombinedOutput()
 	if program.Process != nil {
-		_ = program.Cancel() // the group is usually empty
+		_ = program.Cancel() // kill any leftover children; usually there are none, and the call fails
 	}
 	return output, err
 }

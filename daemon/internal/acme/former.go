@@ -28,7 +28,9 @@ func (m *Manager) former(c *config.Config, domains []string) []certificate {
 		}
 	}
 	if ours == nil {
-		return others // only as a last resort, since clients may not trust them (staging, for example)
+		return others
+		// Use certificates from other CAs only as a last resort. Clients may not trust them, for example if they
+		// come from a staging CA.
 	}
 	return ours
 }

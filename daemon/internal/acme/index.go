@@ -63,7 +63,7 @@ type index struct {
 	versions
 }
 
-// versions count the record changes that invalidate a cached result.
+// versions holds counters that increase when records change, so that callers can tell when a cached result is stale.
 type versions struct {
 	list  uint64 // changes to the set of on-demand certificates
 	files uint64 // changes to anything that Manager.Files reads

@@ -1,6 +1,5 @@
-// Package acme spares operators the renewal of TLS certificates, which expire within weeks. The package obtains
-// certificates by ACME (RFC 8555) from a CA such as Let's Encrypt. The CA limits orders, and may send its challenge to
-// any node, so the nodes must cooperate.
+// Package acme obtains and renews TLS certificates automatically, by ACME (RFC 8555), from a CA such as Let's Encrypt.
+// The CA rate-limits orders, and may send its challenge to any node, so the nodes must cooperate.
 //
 // Manager.Run orders each certificate that the running configuration lists. In a cluster one node orders a certificate,
 // and all nodes use it. Package node passes Manager.Files to the workers, like the other files of a configuration. It
@@ -59,7 +58,7 @@ type Options struct {
 const (
 	tick          = time.Second
 	ordersAtOnce  = 4
-	announceAgain = 30 * time.Second // retry delay if the node has not applied announced files
+	announceAgain = 30 * time.Second // signal Changed again if new files are still not applied after this long
 	considerAgain = time.Minute      // longest time between two scans of all certificates
 )
 
@@ -77,26 +76,28 @@ type Manager struct {
 	considered considered              // the inputs to the last full scan
 	lookedAt   time.Time               // when that scan ran
 	soon       map[string]time.Time    // due times that fall before the next full scan, by ID
-	requests   fairshare.Queue[string] // requested domains that are waiting for admission
-	dueSince   map[string]time.Time    // since when work owned by another node has been due, by record name
+	requests   fairshare.Queue[string] // domains that clients asked for, queued for Manager.admit
+	dueSince   map[string]time.Time    // when each job assigned to another node became due, by record name
 
 	mu      sync.Mutex // guards the fields below
 	config  *config.Config
 	answers string            // digest of the challenge answers that the workers give
 	applied map[string][]byte // the files that the workers have
-	// appliedAs is a result of currentFiles that is known to hold the same files as the field applied, or nil.
+	// appliedAs is the result of currentFiles that matches m.applied, or nil if no match is known.
 	appliedAs *filesOf
 	temporary map[string][]byte // self-signed certificates by file name
 	ordering  map[string]bool   // orders in progress, by ID
 	announced *filesOf          // the files that Changed last signalled
 	announce  time.Time         // when to signal the same files again
-	failure   string            // the last error from exchange, so that it is logged only once
+	failure   string            // the last error in Manager.exchange, kept so that it is logged only once
 	files     *filesOf
 	listed    wantedOf
-	asking    int                  // admissions in progress
+	asking    int                  // requested domains currently being checked by Manager.admit
 	unsaved   map[string]time.Time // when to retry work whose result could not be saved, by ID
 
-	admitting sync.Mutex // serialises admissions, so that each limit check includes the earlier admissions
+	// admitting makes on-demand domains pass the limit checks one at a time, so that each check counts all domains
+	// accepted before it.
+	admitting sync.Mutex
 }
 
 // New opens the saved records. Run does the rest.
@@ -279,7 +280,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 		m.ensureAccount(&c.ACME)
 		m.announceFiles(c)
-		if m.storage.read(accountKind+accountID(&c.ACME), new(account)) > 0 { // otherwise another node is still creating the account key
+		// Order nothing until the account key exists. Another node may still be creating it.
+		if m.storage.read(accountKind+accountID(&c.ACME), new(account)) > 0 {
 			m.considerAll(ctx, c)
 		}
 	}
@@ -327,8 +329,8 @@ func (m *Manager) publish() error {
 	return stateTopic.Publish(m.opts.Cluster, state)
 }
 
-// isPassive returns the value for nodeState.Passive. A node without a configuration is not passive, because it may
-// start serving in a moment.
+// isPassive reports whether the node has no listeners, and so orders no certificates. A node without a configuration is
+// not passive, because it may start serving in a moment.
 func isPassive(c *config.Config) bool { return c != nil && len(c.Listeners) == 0 }
 
 // announceFiles notifies the node if the workers lack current files.
@@ -350,13 +352,17 @@ func (m *Manager) announceFiles(c *config.Config) {
 // certificates that have changed or become due.
 func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 	changed := m.storage.takeChanged()
-	listed, now := m.list(c), m.now() // after takeChanged, so that the next call sees a concurrent admission
+	// List the certificates after takeChanged. In the opposite order, an on-demand domain added between the two calls
+	// would be missed until the next full scan.
+	listed, now := m.list(c), m.now()
 	state := considered{config: c}
 	if m.replicas != nil {
 		state.members = strings.Join(m.replicas.members, " ")
 	}
 	if state.members != m.considered.members {
-		clear(m.dueSince) // give the new owners their full time before taking over
+		clear(m.dueSince)
+		// The jobs may now belong to other nodes. Restart the timers, so that those nodes get the full time before
+		// this node takes over.
 	}
 	if since := now.Sub(m.lookedAt); state != m.considered || since < 0 || since >= considerAgain {
 		m.considered, m.lookedAt, m.soon = state, now, map[string]time.Time{}
@@ -373,7 +379,7 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 		case w == nil:
 			delete(m.soon, id)
 		case m.isBusy():
-			return // Run is woken when some work finishes
+			return // no more jobs can start now; Run is woken when one finishes
 		case !at.After(now):
 			m.plan(ctx, c, *w)
 		}
@@ -386,7 +392,7 @@ type considered struct {
 	members string // live nodes
 }
 
-// plan calls consider for a certificate, and notes when the next call is due.
+// plan calls m.consider for a certificate, and notes when the next call is due.
 func (m *Manager) plan(ctx context.Context, c *config.Config, w wanted) {
 	delete(m.soon, w.id)
 	if at := m.consider(ctx, c, w); at.Before(m.lookedAt.Add(considerAgain)) {
@@ -400,8 +406,8 @@ func (m *Manager) isBusy() bool {
 	return len(m.ordering) >= ordersAtOnce
 }
 
-// consider starts the work for a certificate if the work is due and this node is the one to do it. The result is the
-// time to look again, assuming that the records and the members stay the same.
+// consider starts an order or a renewal check for a certificate, if one is due and this node is responsible for it. It
+// returns when to look again, assuming that the records and the members stay the same.
 func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time.Time {
 	now := m.now()
 	later := now.Add(considerAgain)
@@ -448,8 +454,8 @@ func (m *Manager) start(id string, work func()) {
 	})
 }
 
-// noteUnsaved delays the work for a certificate, because the time of the next attempt could not be
-// saved.
+// noteUnsaved postpones the next attempt for a certificate in memory. It is called when the retry time could not be
+// saved to disk.
 func (m *Manager) noteUnsaved(id string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -477,8 +483,8 @@ func (m *Manager) needs(id string, o *order, directory string, now time.Time) bo
 	return o.Requested || m.storage.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
 }
 
-// If a node dies while working on an order, another node may continue the order at once. inherited limits how many
-// times in a row that happens, because the order itself might be causing the crashes.
+// inherited limits how many times in a row a node may immediately take over an order from a node that has died. The
+// limit exists because the order itself might be causing the crashes.
 const inherited = 2
 
 // inherits reports whether this node may continue an order at once, because the node that was working on the order has

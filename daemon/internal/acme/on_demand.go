@@ -17,11 +17,13 @@ import (
 
 // These limits apply to on-demand certificates.
 const (
-	asksAtOnce      = 8
-	askTimeout      = 5 * time.Second
-	maxAdmissions   = 1000    // domains that can queue for admission
-	maxOnDemand     = 100_000 // certificates
-	attemptsAtFirst = 3       // failed attempts without a valid certificate before lbd waits for the next client
+	asksAtOnce    = 8
+	askTimeout    = 5 * time.Second
+	maxAdmissions = 1000    // most requested domains that can wait for Manager.admit
+	maxOnDemand   = 100_000 // most on-demand certificates in total
+	// attemptsAtFirst is how many failures lbd accepts for a domain that has no valid certificate. It then stops trying
+	// until a client requests the domain again.
+	attemptsAtFirst = 3
 )
 
 // wanted is a certificate that is either listed in the configuration or requested on demand.
@@ -90,7 +92,8 @@ func (m *Manager) onDemand() (all []*order) {
 	return all
 }
 
-// admitRequests starts admitting the domains that clients have requested, with fair queueing between clients.
+// admitRequests starts checking whether the domains that clients have requested may get certificates (see admit). It
+// uses fair queueing between clients.
 func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 	if m.opts.Requests == nil {
 		return
@@ -127,7 +130,7 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	}
 	err := permits(ctx, c.ACME.OnDemand, domain)
 	if errors.Is(err, errNotPermitted) {
-		return // no event, because clients can request any name
+		return // refuse without an event, or clients could flood the log with arbitrary names
 	}
 	m.admitting.Lock()
 	defer m.admitting.Unlock()
@@ -184,7 +187,7 @@ var errNotPermitted = errors.New("acme.on_demand does not permit the domain any 
 var asker = &http.Client{Timeout: askTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 
 // permits returns nil if a domain is allowed an on-demand certificate. Any error other than errNotPermitted begins with
-// the name of the setting, because advise relies on that prefix.
+// "acme.on_demand.ask", because advise() looks for that prefix.
 func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
 	if d.Lists(domain) {
 		return nil
@@ -205,7 +208,8 @@ func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
 	}
 	response, err := asker.Do(request)
 	if err != nil {
-		return fmt.Errorf("acme.on_demand.ask: %v", err) // not wrapped, or advise would take the url.Error for an unreachable CA
+		// Use %v rather than %w. If advise() found the url.Error, it would report that the CA is unreachable.
+		return fmt.Errorf("acme.on_demand.ask: %v", err)
 	}
 	response.Body.Close()
 	switch status := response.StatusCode; {

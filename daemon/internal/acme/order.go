@@ -29,7 +29,7 @@ type certificate struct {
 	// Check is when to ask the CA again for its suggested renewal time (RFC 9773). Check is zero if the CA makes no
 	// suggestions.
 	Check       time.Time `json:"check,omitzero"`
-	Explanation string    `json:"explanation,omitempty"` // URL
+	Explanation string    `json:"explanation,omitempty"` // URL at which the CA explains its suggested renewal time
 	Window      window    `json:"window,omitzero"`
 }
 
@@ -135,7 +135,9 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		return
 	case errors.Is(err, errNotDue):
 		t.state = before
-	case ctx.Err() != nil, errors.Is(err, errOtherAccount): // not a failure; the next attempt, process or node continues at once
+	case ctx.Err() != nil, errors.Is(err, errOtherAccount):
+		// Do not count this as a failure. Make the order due now, so that whichever process or node picks it up next
+		// can continue at once.
 		t.state.Failures, t.state.Next = before.Failures, m.now().UTC()
 	case t.state.Failures == 1 && errors.As(err, new(*proofError)) && !containsAll(nodes, m.challenged()):
 		// A node has joined in the meantime, and may have received the challenge before knowing the answer. Retry at
@@ -172,7 +174,7 @@ func (t *attempt) fail(err error) time.Duration {
 	}
 	t.state.Next = t.m.now().Add(next).UTC()
 	if errors.Is(err, errNotPermitted) || t.state.Failures >= attemptsAtFirst && !t.m.isValid(t.id) {
-		t.state.OnDemand = false // until a client requests the domain again
+		t.state.OnDemand = false // give up until a client requests the domain again
 	}
 	var problem acme.Problem
 	decided := errors.As(err, &problem)
@@ -234,7 +236,8 @@ func (t *attempt) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !t.state.Requested && t.m.isIssued(t.id) { // this node's clock triggered the renewal, so check it against the CA's
+	if !t.state.Requested && t.m.isIssued(t.id) {
+		// Before renewing, check that the renewal is also due by the CA's clock. This node's clock may be wrong.
 		t.client.readClock(ctx)
 		if !t.m.needs(t.id, &t.state, t.a.URL(), t.m.now()) {
 			return errNotDue
@@ -279,7 +282,8 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 	o, err := t.client.NewOrder(ctx, t.account, request)
 	var problem acme.Problem
 	if request.Replaces != "" && errors.As(err, &problem) && problem.Type != acme.ProblemTypeRateLimited {
-		request.Replaces = "" // retry without this field, since another order may have replaced that certificate
+		// Retry without naming the old certificate, because another order may have replaced it already.
+		request.Replaces = ""
 		o, err = t.client.NewOrder(ctx, t.account, request)
 	}
 	if err != nil {
@@ -307,7 +311,7 @@ func isAddress(name string) bool {
 // order's record, so that any node could continue the order. The wait ends after spreadFor.
 func (m *Manager) awaitAnswers(ctx context.Context) { m.await(ctx, m.answered) }
 
-// await triggers an exchange, and waits until met returns true or spreadFor has passed.
+// await makes Run exchange records with the other nodes, and waits until met() returns true or spreadFor has passed.
 func (m *Manager) await(ctx context.Context, met func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, spreadFor)
 	defer cancel()
@@ -351,7 +355,7 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	}
 	leaf, err := t.check(chains[0].ChainPEM)
 	if err != nil {
-		t.state.URL = "" // this order would give the same certificate again
+		t.state.URL = "" // abandon this order, which would only yield the same certificate again
 		return fmt.Errorf("the CA sent an unusable certificate: %w", err)
 	}
 	issued := certificate{
@@ -403,7 +407,8 @@ func (t *attempt) check(chain []byte) (*x509.Certificate, error) {
 	case pair.Leaf.NotBefore.Sub(now) > skewFrom:
 		return nil, fmt.Errorf("it is not valid before %s", pair.Leaf.NotBefore.Format(time.DateTime))
 	}
-	for _, der := range pair.Certificate[1:] { // clients reject a chain that they cannot parse
+	// Check the intermediate certificates too, because clients reject a chain that they cannot parse.
+	for _, der := range pair.Certificate[1:] {
 		if _, err := x509.ParseCertificate(der); err != nil {
 			return nil, err
 		}

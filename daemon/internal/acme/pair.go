@@ -38,7 +38,7 @@ func selfSigned(names []string, now time.Time) []byte {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		panic("acme: " + err.Error()) // the template is valid
+		panic("acme: " + err.Error()) // cannot happen: the template is valid
 	}
 	return append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), encodeKey(key)...)
 }
@@ -46,7 +46,7 @@ func selfSigned(names []string, now time.Time) []byte {
 func newKey() *ecdsa.PrivateKey {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		panic("acme: " + err.Error()) // the curve is valid
+		panic("acme: " + err.Error()) // cannot happen: the curve is valid
 	}
 	return key
 }
@@ -54,7 +54,7 @@ func newKey() *ecdsa.PrivateKey {
 func encodeKey(key *ecdsa.PrivateKey) []byte {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		panic("acme: " + err.Error()) // the key is valid
+		panic("acme: " + err.Error()) // cannot happen: the key is valid
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }

@@ -39,8 +39,8 @@ type nodeState struct {
 	// Answers is the digest of the challenge answers that the node's workers give.
 	Answers string `json:"answers"`
 	digests
-	// Passive is set if the node has no listeners, like a witness. A passive node keeps the records, but orders nothing
-	// and receives no challenges.
+	// Passive is set if the node has no listeners, for example a witness node. A passive node stores the records, but
+	// orders nothing and receives no challenges.
 	Passive bool `json:"passive,omitempty"`
 }
 
@@ -57,16 +57,19 @@ type replicas struct {
 	started time.Time
 	cluster Cluster
 	storage *Storage
-	members []string               // this node, followed by the live peers that are not passive
-	offers  map[string]uint64      // the digest of each live peer that has published its state
-	merged  map[uint64]bool        // peer digests for which this node already has every record, or a newer version
+	members []string          // this node, followed by the live peers that are not passive
+	offers  map[string]uint64 // the digest of each live peer that has published its state
+	// merged holds the digests of the record sets that need no fetch, because this node already has those records or
+	// newer ones.
+	merged  map[uint64]bool
 	failed  map[string]failedFetch // by peer
-	behind  bool                   // some peer's digest was still unmerged after the last exchange
+	behind  bool                   // after the last exchange, records still had to be fetched from some peer
 	passive time.Time              // when this node last had no listeners
 
 }
 
-// failedFetch delays the next fetch from a peer, because each attempt may block the orders of this node.
+// failedFetch is the back-off state after a fetch from a peer has failed. Retries are spaced out because each one may
+// hold up this node's orders.
 type failedFetch struct {
 	err   error
 	at    time.Time
@@ -114,7 +117,8 @@ func (r *replicas) exchange(ctx context.Context) error {
 		merged[digest], merged[r.storage.digests().All], offers[peer] = true, true, digest
 	}
 	r.behind = slices.ContainsFunc(peers, func(peer string) bool { return !merged[offers[peer]] })
-	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] }) // this also forgets dead peers
+	// Forget the failures of peers that have nothing left to fetch. That includes dead peers.
+	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] })
 	if failed := sortedKeys(r.failed); len(failed) > 0 && ctx.Err() == nil {
 		return fmt.Errorf("fetch certificates: %w", r.failed[failed[0]].err)
 	}
@@ -125,8 +129,8 @@ func (r *replicas) exchange(ctx context.Context) error {
 // state.
 const membersTimeout = 30 * time.Second
 
-// activationTime is how long a node that gets its first listeners waits for its passive peers, because those peers may
-// have just got listeners too.
+// activationTime is how long a node waits before it orders certificates, if it has just got its first listeners and
+// some peers still report none. Those peers may have just got listeners too.
 const activationTime = 5 * time.Second
 
 // membersKnown reports whether every live peer has published its state, and this node has fetched the peers' records.
@@ -157,7 +161,7 @@ func (r *replicas) rank(name string) (before int) {
 	return before
 }
 
-// live returns the live nodes that take part, this one included.
+// live returns this node and the live peers that are not passive.
 func (r *replicas) live() []string {
 	members := []string{r.self}
 	for _, m := range stateTopic.Read(r.cluster) {

@@ -52,7 +52,7 @@ func (o *order) waits(now time.Time) bool {
 	return now.Before(o.Next) && o.Next.Sub(now) <= maxPause
 }
 
-// isAtOtherCA reports whether the last attempt used another directory.
+// isAtOtherCA reports whether the last attempt went to a different CA, identified by its directory URL.
 func (o *order) isAtOtherCA(directory string) bool {
 	return o.Directory != "" && o.Directory != directory
 }
@@ -122,7 +122,9 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	before := issued.Window
 	issued.follow(suggestion, m.now())
 	if issued.Window == before {
-		m.storage.delayCheck(certificateKind+id, issued.Check) // not saved, because 100 000 certificates would cause five writes a second
+		// Update the time of the next check in memory only. With 100 000 certificates, saving it would cause five
+		// writes a second.
+		m.storage.delayCheck(certificateKind+id, issued.Check)
 		return
 	}
 	if err := m.storage.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
@@ -155,7 +157,7 @@ func (t *attempt) replaced(thumbprint string) string {
 	if err != nil {
 		return ""
 	}
-	id, _ := acme.ARIUniqueIdentifier(leaf) // on an error, the order replaces nothing
+	id, _ := acme.ARIUniqueIdentifier(leaf) // on an error, id is empty and the order names no old certificate
 	return id
 }
 

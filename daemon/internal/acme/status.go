@@ -60,7 +60,7 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 	var o order
 	m.storage.read(orderKind+id, &o)
 	if !m.needs(id, &o, directory, m.now()) {
-		return r // any recorded errors were caused by a wrong clock
+		return r // no order is due, so hide any recorded errors: a wrong clock caused them
 	}
 	if o.Requested {
 		r.Next, r.Reason = time.Time{}, "an operator requested it"

@@ -41,15 +41,15 @@ type Storage struct {
 
 	mu      sync.Mutex // guards the fields below, and is held while records are written
 	records index
-	swept   time.Time // when maintain last looked for expired records
+	swept   time.Time // when Storage.maintain last looked for expired records
 	secret  []byte    // the secret with which the files are encrypted, or nil
 	// stale lists the records whose files are missing, outdated or encrypted with a different secret.
 	stale   map[string]bool
 	failure error // the error from the last write, or nil
 }
 
-// OpenStore reads the records in a directory. Files that cannot be read are set aside, with a
-// warning for each.
+// OpenStore reads the records in a directory. It renames each unreadable file to *.corrupt, and returns a warning for
+// it.
 func OpenStore(dir string, secrets func() [][]byte) (s *Storage, warnings []string) {
 	s = &Storage{dir: dir, secrets: secrets, stale: map[string]bool{}}
 	keys := secrets()
@@ -58,7 +58,7 @@ func OpenStore(dir string, secrets func() [][]byte) (s *Storage, warnings []stri
 	for _, path := range files {
 		if err := s.load(path, keys); err != nil {
 			warnings = append(warnings, fmt.Sprintf("read %s: %v; lbd gets the record from another node, or a new certificate", path, err))
-			_ = os.Rename(path, path+".corrupt") // if the file stays, the next start warns again
+			_ = os.Rename(path, path+".corrupt") // if this fails, the next start just warns again
 		}
 	}
 	return s, warnings
@@ -158,8 +158,8 @@ func (s *Storage) Put(r Record) (changed bool, err error) {
 	return true, nil
 }
 
-// accept is like Put, for records from another node. It stores the records in memory at once and leaves the saving to
-// maintain, so that the workers get the records even if the disk is slow or full.
+// accept is like Put, for records from another node. It stores the records in memory at once, and Storage.maintain
+// saves them later. That way the workers get the records even if the disk is slow or full.
 func (s *Storage) accept(records []Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,7 +176,7 @@ func (s *Storage) lacks(r Record) bool {
 	return old == nil || r.compare(old.Record) > 0
 }
 
-// unwritable returns an error while the disk accepts no records.
+// unwritable returns an error for as long as records cannot be written to disk.
 func (s *Storage) unwritable() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -214,7 +214,7 @@ func (s *Storage) read(name string, v any) (rank uint64) {
 	o, isOrder := v.(*order)
 	switch {
 	case isCertificate && e.certificate != nil:
-		*issued = *e.certificate // readers share Names and PEM
+		*issued = *e.certificate // a shallow copy: Names and PEM are shared with other readers
 	case isOrder && e.order != nil:
 		*o = e.order.clone()
 	case json.Unmarshal(e.Body, v) != nil:
@@ -250,7 +250,7 @@ func (s *Storage) save(name string, least uint64, expires time.Time, v any) erro
 	return err
 }
 
-// Bounds of maintain.
+// Limits for Storage.maintain.
 const (
 	sweepEvery   = time.Minute
 	writeFor     = 100 * time.Millisecond // time limit per call, since each write waits for the disk and blocks readers
@@ -269,7 +269,7 @@ func (s *Storage) maintain(now time.Time, used func(name string) bool) (more boo
 			if now.After(e.Expires) && !used(e.Name) {
 				s.records.set(e.Name, nil)
 				delete(s.stale, e.Name)
-				os.Remove(s.path(e.Name)) // a file that stays is removed after the next start
+				os.Remove(s.path(e.Name)) // if this fails, it is tried again after the next start
 			}
 		}
 	}
@@ -288,7 +288,7 @@ func (s *Storage) maintain(now time.Time, used func(name string) bool) (more boo
 		}
 	}
 	if probe := filepath.Join(s.dir, "probe"); s.failure != nil && s.note(s.writeFile(probe, make([]byte, probeSize))) == nil {
-		os.Remove(probe) // a file that stays does no harm
+		os.Remove(probe) // ignore errors: a leftover probe file does no harm
 	}
 	return false, s.failure
 }
@@ -417,11 +417,11 @@ func unseal(text []byte, secrets [][]byte) ([]byte, error) {
 func sealer(secret []byte) cipher.AEAD {
 	block, err := aes.NewCipher(secret)
 	if err != nil {
-		panic("acme: " + err.Error()) // the secret has 32 bytes
+		panic("acme: " + err.Error()) // cannot happen: the secret is 32 bytes long
 	}
 	aead, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
-		panic("acme: " + err.Error()) // the cipher is AES
+		panic("acme: " + err.Error()) // cannot happen: the cipher is AES
 	}
 	return aead
 }

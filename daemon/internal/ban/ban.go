@@ -32,10 +32,10 @@ import (
 
 const (
 	savedFile = "bans.json" // in data_dir
-	maxBy     = 64          // bytes
+	maxBy     = 64          // longest user name stored with a ban, in bytes
 )
 
-// Errors of commands.
+// Errors that ban commands return.
 var (
 	ErrFull     = errors.New("the ban table is full; a removed ban still counts until the time when it would have expired")
 	ErrNotFound = errors.New("no such ban")
@@ -51,7 +51,7 @@ type Options struct {
 	Changed func() // called after State or Problems changes; must not block
 }
 
-// Controller connects the bans with the disk and the cluster.
+// Controller manages a node's bans: it saves them to disk and exchanges them with the cluster.
 type Controller struct {
 	opts    Options
 	shares  shares
@@ -61,10 +61,10 @@ type Controller struct {
 
 	exchangeState // owned by CatchUp, and then by Run
 
-	saving sync.Mutex // guards saved
+	saving sync.Mutex // guards the `saved` field
 	saved  *State
 
-	// mu guards the fields below, and is also held while the field current is replaced. It is never held during I/O.
+	// mu guards the fields below, and is also held while Controller.current is replaced. It is never held during I/O.
 	mu     sync.Mutex
 	table  table
 	recent map[key]time.Time // when this process last changed each entry
@@ -100,7 +100,7 @@ func New(o Options) (c *Controller, warning string) {
 // State returns the current state.
 func (c *Controller) State() *State { return c.current.Load() }
 
-// A Change is the result of a command, for Accept on another node.
+// A Change is the encoded result of Add or Remove. Pass it to Accept on another node to apply it there.
 type Change []byte
 
 // Add bans a network. If it is already banned, Add replaces the expiry and the reason. This works even if the disk is
@@ -145,7 +145,7 @@ func (c *Controller) command(decide func(now int64) ([]entry, error)) (Change, e
 	return json.Marshal(entries)
 }
 
-// create calls decide with the lock held, and adds the entries that it returns.
+// create calls decide() with the lock held, and adds the resulting entries to the table.
 func (c *Controller) create(decide func(now int64) ([]entry, error)) ([]entry, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -194,7 +194,8 @@ func (c *Controller) mergeLocked(entries []entry, now int64) {
 	if !c.table.merge(entries, now) && now < old.next {
 		return
 	}
-	// derive trims the table, and may drop the very entries that were just merged. So check for a real change.
+	// Check that the state has really changed. c.derive trims the table, and may drop the entries that were just
+	// merged.
 	if s := c.derive(now); s.next != old.next || !slices.Equal(s.entries, old.entries) {
 		c.current.Store(s)
 		c.opts.Changed()
@@ -202,7 +203,7 @@ func (c *Controller) mergeLocked(entries []entry, now int64) {
 	}
 }
 
-// derive trims the table, and returns its state.
+// derive trims the table, and builds a new State from it.
 func (c *Controller) derive(now int64) *State {
 	c.table.trim(c.shares, now)
 	s := &State{Bans: []api.Ban{}, entries: c.table.sorted(), next: math.MaxInt64}
@@ -224,7 +225,7 @@ func (c *Controller) derive(now int64) *State {
 // Run.
 func (c *Controller) CatchUp() { c.exchange() }
 
-// Wake lets Run read the records of the other nodes. It never blocks.
+// Wake makes Run read the other nodes' gossip records. It never blocks.
 func (c *Controller) Wake() {
 	select {
 	case c.wake <- struct{}{}:
@@ -232,11 +233,11 @@ func (c *Controller) Wake() {
 	}
 }
 
-// Run exchanges, saves and ends bans until ctx ends.
+// Run exchanges bans with other nodes, saves them and expires them, until ctx ends.
 func (c *Controller) Run(ctx context.Context) {
 	var saver sync.WaitGroup
 	defer saver.Wait()
-	saver.Go(func() { c.runSave(ctx) }) // a slow disk must not delay a ban
+	saver.Go(func() { c.runSave(ctx) }) // save in the background, so that a slow disk cannot delay a ban
 	for {
 		var again <-chan time.Time
 		c.exchange()
@@ -286,7 +287,7 @@ func (c *Controller) save() {
 	}
 }
 
-// Problems returns the rules that have stopped, and the error of the last save.
+// Problems reports the ban rules that are suspended, and the error if the last save failed.
 func (c *Controller) Problems() []api.Problem {
 	all := c.stoppedRules()
 	err := c.unsaved.Load()

@@ -11,9 +11,9 @@ import (
 )
 
 // A table can reach a megabyte, so a new ban must not make every node send its whole table. Each node publishes only
-// its recent commands. The two live nodes with the lowest names, called keepers, also publish the whole table for nodes
-// that missed those commands. Any other node publishes its table only while it holds entries that neither source
-// offers, for example after a partition.
+// its recent commands. The two live nodes whose names sort first, called keepers, also publish the whole table for
+// nodes that missed those commands. Any other node publishes its table only if it has entries that are missing from
+// both the recent commands and the keepers' tables, for example after a partition.
 var (
 	recentTopic = gossip.Topic[[]entry]{Spec: gossip.RecentBans}
 	tableTopic  = gossip.Topic[[]entry]{Spec: gossip.Bans}
@@ -23,8 +23,8 @@ const (
 	keepers    = 2
 	tableEvery = 10 * time.Second // minimum interval for saving and for publishing the table
 	recentTime = 3 * tableEvery
-	// patience is how long a node waits for the keepers to publish an entry before it publishes its own table. Topics
-	// arrive in any order.
+	// patience is how long a node waits for a missing entry to appear in the keepers' tables before it publishes its
+	// own table. The wait is needed because gossip records arrive in any order.
 	patience = 5 * time.Second
 )
 
@@ -32,9 +32,9 @@ const (
 type exchangeState struct {
 	recentCache, tableCache gossip.Cache[[]entry]
 
-	sources     []string  // the live members whose records compare last examined
-	compared    *State    // the local state that it compared them with
-	lackedSince time.Time // since when those records have lacked a local entry; zero if they lack none
+	sources     []string  // the live members whose records Controller.compare last examined
+	compared    *State    // the local state at the time of that comparison
+	lackedSince time.Time // when a local entry was first missing from their records; zero if none is
 	published   *State    // nil while this node publishes no table
 	publishedAt time.Time
 

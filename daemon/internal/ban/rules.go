@@ -18,11 +18,12 @@ import (
 // while.
 const (
 	stopTime = sampleMinutes * time.Minute
-	// minCrowd is how many clients must exceed a rule before the rule can stop. At night, a single scanner may be the
-	// only active client.
+	// minCrowd is how many clients must trigger a rule before the rule can be suspended. Without this minimum, a single
+	// scanner could suspend the rule at night, when it may be the only active client.
 	minCrowd = 5
-	// recentMinutes is a second, shorter window over which the share is measured. On a site where visitors come and go,
-	// the clients hit by a new fault would need minutes to outweigh all the clients seen in sampleMinutes.
+	// The share of clients that trigger a rule is measured over recentMinutes as well as over the longer sampleMinutes.
+	// The short window reveals a new fault sooner: on a site where visitors come and go, the long window is still full
+	// of clients that left before the fault began.
 	recentMinutes = 2
 )
 
@@ -38,7 +39,7 @@ type rule struct {
 	reason       string                 // the result of Reason
 	offenders    map[netip.Prefix]int64 // when each sampled client exceeded the rule; cleared when the rule stops
 	stoppedUntil int64                  // Unix milliseconds, or 0 while the rule is in force
-	percent      int                    // the share of the clients that stopped it
+	percent      int                    // percentage of clients that had triggered the rule when it was suspended
 }
 
 func (r *rule) kind() kind {
@@ -86,7 +87,7 @@ func (c *Controller) removals(now int64, selects func(entry) bool) (all []entry)
 	return all
 }
 
-// Judge applies the rules to a worker's report, and returns the new bans. If the table is full, they evict the
+// Judge applies the rules to a worker's report, and returns the new bans. If the table is full, the new bans evict the
 // automatic bans that expire first. Workers are not trusted, so the report determines neither the size of the banned
 // network nor the duration.
 func (c *Controller) Judge(report stats.BanReport, isExempt func(netip.Prefix) bool) (added []api.Ban) {
@@ -129,7 +130,8 @@ func (c *Controller) Judge(report stats.BanReport, isExempt func(netip.Prefix) b
 	return added
 }
 
-// remember records new offenders against the rule, and forgets offenders that are old or in no sample.
+// remember records which sampled clients have just triggered the rule. It forgets earlier offenders after stopTime, or
+// when they are no longer in any sample.
 func (r *rule) remember(offenders []netip.Prefix, samples [][]netip.Prefix, now int64) {
 	kept := map[netip.Prefix]int64{}
 	for _, clients := range samples {
@@ -171,8 +173,8 @@ func (c *Controller) stop(r *rule, share float64, now int64) {
 	r.stoppedUntil, r.offenders = now+stopTime.Milliseconds(), nil
 }
 
-// liftRecent returns entries that remove the bans that a stopped rule has recently created. This includes the bans that
-// the rule created on other nodes, because those nodes may see too few clients to stop the rule themselves.
+// liftRecent returns removal entries for a suspended rule's recent bans. It includes the bans created on other nodes,
+// because those nodes may see too few clients to suspend the rule themselves.
 func (c *Controller) liftRecent(r *rule, now int64) []entry {
 	return c.removals(now, func(e entry) bool {
 		began := e.Until - r.For.Milliseconds()

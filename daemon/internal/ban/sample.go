@@ -12,7 +12,7 @@ const sampleMinutes = 10
 
 // A sample holds up to stats.SampleSize random clients for each recent minute. On a small site these are nearly all
 // clients.
-type sample map[int64]*buckets // by the minute since 1970
+type sample map[int64]*buckets // keyed by Unix time in minutes
 
 type buckets [stats.SampleSize]sampledClient
 

@@ -21,7 +21,7 @@ const (
 	kinds
 )
 
-// shares bounds the entries of each kind.
+// shares holds the maximum number of table entries for each kind.
 type shares [kinds]int
 
 var defaultShares = shares{manual: 5000, automatic: 15_000, dryRun: 1000}
@@ -31,7 +31,7 @@ type key struct {
 	Kind    kind         `json:"k,omitempty"`
 }
 
-// An entry is the last command for a network. Times are Unix milliseconds.
+// An entry records the latest ban or unban of a network. Times are Unix milliseconds.
 type entry struct {
 	key
 	// Kept is when all nodes delete the entry. It also serves as the version: the greater value wins. A command sets it
@@ -45,7 +45,7 @@ type entry struct {
 	Node   string `json:"o,omitempty"`
 }
 
-// compare is a total order, by version first.
+// compare defines a total order on entries. It compares their versions (the Kept field) first.
 func compare(a, b entry) int {
 	if a.Kept != b.Kept {
 		return cmp.Compare(a.Kept, b.Kept)
@@ -93,11 +93,12 @@ func (t table) merge(entries []entry, now int64) (changed bool) {
 	return changed
 }
 
-// has reports whether the table has an entry, or one that replaces it.
+// has reports whether the table contains e, or a newer entry for the same key.
 func (t table) has(e entry) bool { return compare(t[e.key], e) >= 0 }
 
-// trim deletes expired entries. If a kind exceeds its share, trim also deletes its entries that expire first. Those
-// would have been the next to leave the table anyway, so room never opens up for a deleted entry to return.
+// trim deletes expired entries. If there are too many entries of one kind, it also deletes those that expire soonest.
+// Gossip cannot bring such an entry back: by the time another entry expires and makes room, the deleted one has expired
+// too.
 func (t table) trim(most shares, now int64) {
 	maps.DeleteFunc(t, func(_ key, e entry) bool { return e.Kept <= now })
 	for k := range kinds {

@@ -1,10 +1,10 @@
-// Package canary limits the harm of a bad release. A route with `promote` sends a small share of its requests to
-// the new pool, the canary. The share grows in steps while errors and latency match those of the old pool;
-// otherwise the canary is rolled back.
+// Package canary limits the harm of a bad release. A route with `promote` sends a small share of its requests to the
+// new pool, the canary. The share grows in steps while errors and latency match those of the old pool; otherwise the
+// canary is rolled back.
 //
-// Every node publishes its Decision and its Counts for each canary, and merges the decisions of all nodes. Of the
-// live nodes that have a canary, the one with the lowest name adds up the counts and decides. It has no state that
-// the others lack, so the next one continues if it dies.
+// Every node publishes its Decision and its Counts for each canary, and merges the decisions of all nodes. One node
+// adds up the counts and decides: the first by name among the live nodes that have the canary. All nodes have the same
+// state, so if that node dies, the next one takes over.
 //
 // A Set has no I/O and no clock; a Controller connects it with a node. Start at Set.Judge.
 //
@@ -33,19 +33,20 @@ var (
 // maxRemoved limits how many canaries from earlier configurations a Set remembers.
 const maxRemoved = 64
 
-// Set has the canaries of a node. The zero value is empty, and its JSON form preserves it through a
-// restart. Call Configure first. It is not safe for concurrent use.
+// Set holds a node's canaries. The zero value is empty. Save a Set as JSON to preserve it across a restart. Call
+// Configure before any other method. A Set is not safe for concurrent use.
 type Set struct {
 	Current []*progress `json:"current"` // in the order of the routes
-	// Removed remembers canaries that left the configuration, newest last. If one is configured again, it starts with a
-	// higher run number, and so wins over the state of a node that missed both changes.
+	// Removed remembers the canaries that were removed from the configuration, newest last. If such a canary is added
+	// again, it starts with a higher Version.Run. Its new state then wins over the old state on a node that missed both
+	// the removal and the addition.
 	Removed []removed `json:"removed,omitempty"`
 
 	events  []lb.Event
 	changed bool
 }
 
-// progress is a canary on this node.
+// progress is this node's state for one canary.
 type progress struct {
 	ID       string                `json:"id"`
 	Decision Decision              `json:"decision"`
@@ -63,7 +64,7 @@ type removed struct {
 	Retained bool `json:"retained,omitempty"` // see Retain
 }
 
-// Counts are the requests of one node in a period.
+// Counts holds one node's request counters for one comparison period.
 type Counts struct {
 	Period   Version              `json:"period"`
 	Outcomes stats.CanaryOutcomes `json:"outcomes"`
@@ -82,12 +83,12 @@ type Observed struct {
 	Self    string
 	Peers   []Peer
 	Joining bool // the node has just started, so Peers may be incomplete
-	// Backends returns the number of a pool's backends that can get requests, and of those that cannot
-	// because they fail their health check.
+	// Backends returns how many of a pool's backends can take requests, and how many are failing their health check.
 	Backends func(pool string) (usable, down int)
 }
 
-// Judge compares the pools of each canary. If this node decides, it takes a step or rolls back.
+// Judge compares each canary with its stable pool. If this is the deciding node, it also raises the canary's share of
+// the traffic or rolls the canary back, as the result requires.
 func (s *Set) Judge(o Observed) {
 	for _, c := range s.Current {
 		if !c.Decision.isOpen() {
@@ -128,8 +129,8 @@ func (c *progress) collect(o Observed) (lacking string) {
 // judge returns the next decision. If no step is possible yet, it returns the current decision and what it is waiting
 // for.
 //
-// onlyStable means that, since the last call, requests succeeded only in the stable pool. Without this evidence, failed
-// health checks might be caused by this node's own network.
+// onlyStable means that, since the last call, requests succeeded in the stable pool but not in the canary. Failed
+// health checks cause a rollback only in that case, because the fault might otherwise lie in this node's own network.
 func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Decision, waiting string) {
 	p, d := c.config, c.Decision
 	canary, stable := results(&c.total.Canary), results(&c.total.Stable)
@@ -240,7 +241,7 @@ func (s *Set) Merge(decisions map[string]Decision, now time.Time) {
 	}
 }
 
-// Command returns the decision that executes an operator's command, for Merge.
+// Command turns an operator's command into a decision. Pass the result to Merge to apply it.
 func (s *Set) Command(o api.CanaryCommand, by string, now time.Time) (map[string]Decision, error) {
 	for _, c := range s.Current {
 		if c.config.Canary == o.Pool {
@@ -251,7 +252,7 @@ func (s *Set) Command(o api.CanaryCommand, by string, now time.Time) (map[string
 	return nil, fmt.Errorf("%w %q", ErrUnknown, o.Pool)
 }
 
-// Count updates this node's counts from lb.Stats.Canaries. The first call in a period records the counters as a
+// Count updates this node's counts from stats.Stats.Canaries. The first call in a period records the counters as a
 // baseline, so the counts start at zero. The baseline is reset if the counters fall below it, as after a reboot.
 func (s *Set) Count(counters map[string]stats.CanaryOutcomes) {
 	for _, c := range s.Current {
@@ -277,7 +278,7 @@ func (s *Set) Comparing() (some, uncounted bool) {
 	return some, uncounted
 }
 
-// TakeChanges returns the events since the last call, and whether the JSON form has changed.
+// TakeChanges returns the events since the last call, and whether the Set needs to be saved again.
 func (s *Set) TakeChanges() (events []lb.Event, changed bool) {
 	events, changed = s.events, s.changed
 	s.events, s.changed = nil, false
@@ -286,7 +287,7 @@ func (s *Set) TakeChanges() (events []lb.Event, changed bool) {
 
 // Snapshot is a copy of the state of a Set. The keys are values of config.Promote.ID.
 type Snapshot struct {
-	Shares    map[string]float64 // for lb.State
+	Shares    map[string]float64 // each canary's share of the traffic, for the workers
 	Decisions map[string]Decision
 	Counts    map[string]Counts // only for canaries that are still being compared
 	Status    []api.Canary      // in the order of the routes

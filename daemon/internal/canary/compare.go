@@ -19,14 +19,14 @@ const (
 	// minSlower is the smallest latency difference that counts against a canary. A smaller difference may only mean
 	// that the canary runs in another rack.
 	minSlower = time.Millisecond
-	// minTail is how many requests must lie above a quantile before it is trusted in the middle of a step. The first
-	// requests to a new process are slow.
+	// minTail is how many requests must be slower than a latency quantile before that quantile is trusted in the middle
+	// of a step. This keeps the first few slow requests to a new process from causing a rollback.
 	minTail = 50
 )
 
-// compare describes a limit that the canary exceeds, or returns "". certain reports that chance cannot explain the
-// result. During a step, this requires the pools' confidence intervals to be further apart than the limit. Once the
-// step is due, it is enough that they do not overlap.
+// compare describes an error or latency limit that the canary exceeds, or returns "". `certain` is true if the result
+// is statistically significant. During a step, the two pools' confidence intervals must be further apart than the limit
+// for that. At the end of the step (`due`), it is enough that they do not overlap.
 func compare(p *config.Promote, o *stats.CanaryOutcomes, due bool) (excess string, certain bool) {
 	excess, certain = compareErrors(p, o, due)
 	for _, q := range []float64{0.5, 0.95} {
@@ -71,9 +71,9 @@ func compareLatency(p *config.Promote, o *stats.CanaryOutcomes, q float64, due b
 	return excess, float64(low) > limit*float64(high)
 }
 
-// wilson returns a bound of the confidence interval of a share of n > 0 requests: the lower one if z
-// is negative (E. B. Wilson, "Probable inference, the law of succession, and statistical inference",
-// 1927).
+// wilson returns one end of the Wilson score interval for a proportion: the lower end if z is negative, otherwise the
+// upper end. The number of requests must be positive. See E. B. Wilson, "Probable inference, the law of succession, and
+// statistical inference", 1927.
 func wilson(share float64, requests uint64, z float64) float64 {
 	n := float64(requests)
 	return (share + z*z/(2*n) + z*math.Sqrt(share*(1-share)/n+z*z/(4*n*n))) / (1 + z*z/n)

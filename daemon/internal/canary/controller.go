@@ -40,7 +40,7 @@ type Options struct {
 	Now     func() time.Time
 
 	View     func() View
-	Outcomes func() map[string]stats.CanaryOutcomes // totals of all workers; it may wait for them
+	Outcomes func() map[string]stats.CanaryOutcomes // sums the counters of all workers; may block
 	Event    func(lb.Event)
 	// Changed is called when State changes in a way that affects the workers or the status. It must not block.
 	Changed func()
@@ -50,7 +50,7 @@ type Options struct {
 type View struct {
 	Config *config.Config
 	State  state.State
-	Nodes  int  // members of the cluster
+	Nodes  int  // number of members in the cluster
 	Shared bool // all nodes get the same edits of Config
 }
 
@@ -62,7 +62,7 @@ type Controller struct {
 	wake    chan struct{}
 	current atomic.Pointer[State]
 
-	mu  sync.Mutex // guards set, and is locked while current is replaced
+	mu  sync.Mutex // guards Controller.set; also held while Controller.current is replaced
 	set Set
 }
 
@@ -108,8 +108,8 @@ func (c *Controller) Wake() {
 	}
 }
 
-// Run judges the canaries every second, until ctx ends. It follows the configuration and the decisions of
-// other nodes at once.
+// Run evaluates the canaries every second, until ctx ends. It reacts immediately to configuration changes and to other
+// nodes' decisions.
 func (c *Controller) Run(ctx context.Context) {
 	next := pace.After(judgeEvery)
 	c.Update(c.judge)
@@ -132,8 +132,8 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// Update brings the set up to date, calls change, and applies the result. It saves the
-// result last, because a slow or full disk must not delay a rollback.
+// Update brings the Set up to date, passes it to change(), and applies the result. It saves the result last, because a
+// slow or full disk must not delay a rollback.
 func (c *Controller) Update(change func(*Set)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -224,7 +224,7 @@ func (c *Controller) peerDecisions() map[string]map[string]Decision {
 	return all
 }
 
-// publish replaces a gossip record. A node without canaries has none.
+// publish replaces this node's gossip record for a topic, or withdraws the record if byID is empty.
 func publish[T any](c *Controller, topic gossip.Topic[map[string]T], byID map[string]T) {
 	if c.opts.Cluster == nil {
 		return

@@ -29,9 +29,9 @@ type Decision struct {
 // other side makes this many later rollbacks and then restarts the canary.
 const maxRollbacks = 16
 
-// Version identifies a period in which the pools are compared. Each decision begins one.
+// Version identifies a period in which the pools are compared. Each decision starts a new period.
 type Version struct {
-	Run      uint64 `json:"run,omitempty"`      // number of restarts
+	Run      uint64 `json:"run,omitempty"`      // how often the canary has been restarted
 	Commands uint64 `json:"commands,omitempty"` // number of operator commands in this run
 	Periods  uint64 `json:"periods,omitempty"`  // number of completed periods in this run
 }
@@ -43,9 +43,9 @@ func start(run uint64, rollbacks []int64) Decision {
 	return Decision{Version: Version{Run: run}, State: api.CanaryRunning, Event: "canary.start", Rollbacks: rollbacks}
 }
 
-// merge returns the decision that a node holds after it has received both d and o. A rollback wins over every decision
-// that was made without knowing of it, whatever their versions. A restart or promotion that was made after the rollback
-// wins over those decisions too.
+// merge resolves a conflict between decisions d and o, and returns the one to keep. A decision that knows of a rollback
+// wins over one that does not, whatever their versions. For example, a rollback on one side of a partition wins over a
+// promotion on the other side, and so does a restart that followed the rollback.
 func (d Decision) merge(o Decision) Decision {
 	all := lastRollbacks(slices.Concat(d.Rollbacks, o.Rollbacks))
 	dHasAll, oHasAll := slices.Equal(d.Rollbacks, all), slices.Equal(o.Rollbacks, all)
@@ -55,7 +55,7 @@ func (d Decision) merge(o Decision) Decision {
 	case oHasAll:
 		return o
 	}
-	// Each of the two decisions was made without knowing of a rollback that the other one lists.
+	// Each decision has missed a rollback that the other knows of, so the result must be a rollback.
 	if cmp.Or(cmp.Compare(o.rollbacks(), d.rollbacks()), o.Compare(d)) > 0 {
 		d = o
 	}
@@ -85,7 +85,7 @@ func (d Decision) equal(o Decision) bool {
 }
 
 // Compare orders two decisions that know of the same rollbacks. It does not depend on clocks. Within a run, a rollback
-// wins over all other decisions, and an operator wins over a step.
+// wins over all other decisions, and an operator's command wins over an automatic step.
 func (d Decision) Compare(o Decision) int {
 	return cmp.Or(cmp.Compare(d.Run, o.Run), cmp.Compare(d.rollbacks(), o.rollbacks()),
 		cmp.Compare(d.Commands, o.Commands), cmp.Compare(d.Periods, o.Periods), cmp.Compare(o.Step, d.Step),

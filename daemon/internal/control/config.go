@@ -11,16 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PackedConfig is a configuration in a control message. The contents of its files travel alongside it in a sealed
-// memory file. As JSON they would be a third larger, and every worker has to keep a copy for the next supervisor.
+// PackedConfig is a configuration in a control message. The contents of its files are sent alongside the message in a
+// sealed memfd. Embedding them in the JSON would make them a third larger, which matters because every worker keeps a
+// copy for the next supervisor.
 type PackedConfig struct {
 	Generation uint64     `json:"generation"`
 	File       string     `json:"file"`
 	Text       []byte     `json:"text"`
 	Files      []fileSpan `json:"spans,omitempty"` // in the order in which they are stored in memory
 
-	// memory holds the files' contents, and is nil if there are none. The garbage collector closes it, because a
-	// concurrent send may still be using it.
+	// memory is the memfd with the files' contents, or nil if there are none. Closing it is left to the garbage
+	// collector, because a concurrent send may still be using it.
 	memory *os.File
 }
 
@@ -72,14 +73,15 @@ func (d *PackedConfig) Pack(contents map[string][]byte) error {
 	return nil
 }
 
-// ShareFiles reuses the files that other has packed, instead of calling Pack with the same contents.
+// ShareFiles makes d use the same packed files as another PackedConfig. Use it instead of calling Pack again with the
+// same contents.
 func (d *PackedConfig) ShareFiles(other *PackedConfig) { d.Files, d.memory = other.Files, other.memory }
 
 // maxContents limits how many bytes Unpack reads.
 const maxContents = 1 << 30
 
-// Unpack reads the files of a received configuration, and keeps the memory for the next
-// supervisor. It takes ownership of fds.
+// Unpack reads the files of a received configuration. It keeps the memfd open, so that the worker can pass it to the
+// next supervisor. It takes ownership of fds.
 func (d *PackedConfig) Unpack(fds []int) (map[string][]byte, error) {
 	if len(d.Files) == 0 && len(fds) == 0 {
 		return nil, nil

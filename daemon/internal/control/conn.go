@@ -56,7 +56,7 @@ type Message struct {
 	Fds []int `json:"-"` // received descriptors; the receiver of the message owns them
 }
 
-// Fault is an error in a message. Errors in a configuration keep their positions.
+// Fault is an error, encoded for a Message. Configuration errors keep their positions in the file.
 type Fault struct {
 	Text   string        `json:"text"`
 	Errors config.Errors `json:"errors,omitempty"`
@@ -204,8 +204,8 @@ func (c *Conn) Failure() error {
 	return c.err
 }
 
-// RunReplies delivers replies to their callers until the connection ends, and other
-// messages to unsolicited.
+// RunReplies reads messages until the connection ends. It delivers each reply to the waiting Call, and passes any other
+// message to the callback.
 func (c *Conn) RunReplies(unsolicited func(Message)) {
 	defer close(c.Ended)
 	for {
@@ -232,7 +232,7 @@ func (c *Conn) deliver(m Message) {
 		CloseAll(m.Fds)
 		return
 	}
-	answer <- m // the channel has room for one reply
+	answer <- m // never blocks: the channel has room for one reply
 }
 
 // Shutdown prevents both sides from sending further messages. Unlike Close, it keeps those that have already arrived,
@@ -287,7 +287,7 @@ func (c *Conn) Send(m Message, body any, fds []int) error {
 	if err != nil {
 		c.shutdown(err) // after a partial message the stream is unusable
 	}
-	runtime.KeepAlive(body) // keeps the memory of a PackedConfig open until here
+	runtime.KeepAlive(body) // stop the garbage collector from closing a PackedConfig's memfd during the send
 	return err
 }
 
@@ -300,7 +300,9 @@ func encode(m Message, body any, fds int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if body != nil { // splice it in, because json.Marshal would parse a RawMessage again
+	if body != nil {
+		// Splice the encoded body into the JSON by hand. If it were passed as a RawMessage, json.Marshal would parse it
+		// again.
 		raw, err := json.Marshal(body)
 		if err != nil {
 			return nil, err
@@ -316,8 +318,8 @@ func encode(m Message, body any, fds int) ([]byte, error) {
 // errNoRoom means that this process had too many open files to receive a message's descriptors.
 var errNoRoom = errors.New("too many open files: the kernel dropped descriptors of a message")
 
-// Receive reads one message, and nothing beyond it, so that descriptors belong to the right
-// message. A message that lost descriptors has a Fault.
+// Receive reads one message. It never reads ahead, because that could pick up the next message's descriptors. If the
+// kernel dropped some descriptors, the returned message has its Fault set.
 func (c *Conn) Receive() (Message, error) {
 	r := &fdReader{unix: c.Unix}
 	m, err := r.message()
@@ -390,7 +392,7 @@ func (r *fdReader) keep(oob []byte) error {
 	for i := range controls {
 		fds, err := unix.ParseUnixRights(&controls[i])
 		if err != nil {
-			continue // credentials or another kind
+			continue // skip ancillary data other than descriptors, such as credentials
 		}
 		r.fds = append(r.fds, fds...)
 	}

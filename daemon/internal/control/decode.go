@@ -13,10 +13,11 @@ const (
 	maxDepth   = 32       // nesting depth of arrays and objects
 )
 
-// decode is json.Unmarshal for untrusted text from another process. Ten bytes of text can become a 4 KiB element, so it
-// computes the memory needed before allocating any. Every error wraps ErrInvalid.
+// decode is json.Unmarshal for untrusted text from another process. It first computes how much memory the result would
+// need, because ten bytes of JSON can decode to a 4 KiB slice element. Every error wraps ErrInvalid.
 func decode(text []byte, into any) error {
-	if !utf8.Valid(text) { // each invalid byte would expand to a three-byte replacement character
+	// Reject invalid UTF-8, because decoding would expand each invalid byte to a three-byte replacement character.
+	if !utf8.Valid(text) {
 		return fmt.Errorf("%w: it is not UTF-8", ErrInvalid)
 	}
 	var sizes elementSizes
@@ -31,7 +32,7 @@ func decode(text []byte, into any) error {
 }
 
 // elementSizes records, for each nesting depth of a JSON text, the most bytes that one array element or one object
-// member can allocate. It ignores field names, so no alternative spelling can evade the limit.
+// member can allocate. It goes by depth alone, so a sender cannot evade the limit by spelling a field name differently.
 type elementSizes [maxDepth]struct{ array, object int }
 
 // add records the element sizes of the slices and maps in type t, which appears at the given depth. It returns the

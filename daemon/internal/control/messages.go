@@ -25,12 +25,12 @@ const (
 	OpUnlisten   = "unlisten"   // close listening sockets          []SocketName
 	OpHeld       = "held"       // return the stored sockets        HeldRequest -> []SocketName + fds
 	OpPrepare    = "prepare"    // build a configuration            PackedConfig + fd of its files
-	OpCommit     = "commit"     // switch to it                     CommitRequest
-	OpAbort      = "abort"      // discard it
+	OpCommit     = "commit"     // switch to the prepared config    CommitRequest
+	OpAbort      = "abort"      // discard the prepared config
 	OpConfig     = "config"     // return the current configuration -> PackedConfig + fd of its files
 	OpAccept     = "accept"     // accept on exactly these slots    []SlotThread
 	OpDatagrams  = "udp"        // replace the UDP sockets of an address DatagramRequest + fds
-	OpSteering   = "steering"   // return their steering            netip.AddrPort -> + fds
+	OpSteering   = "steering"   // return the UDP steering fds      netip.AddrPort -> + fds
 	OpState      = "state"      // health and operator overrides    state.State
 	OpPing       = "ping"       // liveness of the event loops      -> Pong
 	OpStats      = "stats"      // counters                         -> stats.Stats
@@ -43,11 +43,11 @@ const (
 	OpTickets    = "tickets"    // keys of session tickets          [][]byte of 32 bytes each
 	OpHeartbeat  = "heartbeat"  // record heartbeats in this array  + fd
 	OpLogs       = "logs"       // replace the logs                 LogsRequest + fds
-	OpTake       = "take"       // receive connections by this socket + fd
-	OpGive       = "give"       // hand over connections by this socket + fd
+	OpTake       = "take"       // receive connections on a socket  + fd
+	OpGive       = "give"       // send connections over a socket   + fd
 	OpDrain      = "drain"      // finish and exit                  DrainRequest
 	OpDetach     = "detach"     // the supervisor will disconnect as planned
-	OpDescriptor = "descriptor" // return a descriptor that hello names, or FDBinary   int -> + fd
+	OpDescriptor = "descriptor" // return a descriptor named in HelloReply, or FDBinary   int -> + fd
 	OpProfile    = "profile"    // record a profile                 api.ProfileRequest -> []byte
 	OpBye        = "bye"        // sent by the worker before it exits stats.Stats
 )
@@ -68,20 +68,20 @@ type HelloReply struct {
 	Threads    int               `json:"threads"`
 	PID        int               `json:"pid"`
 	Started    int64             `json:"started"` // Unix time, ms
-	Active     bool              `json:"active"`  // it has accepted connections
+	Active     bool              `json:"active"`  // the worker has accepted connections
 	Draining   bool              `json:"draining"`
 	Drain      int64             `json:"drain,omitempty"`       // remaining drain time, in ms
-	Generation uint64            `json:"generation"`            // 0 if it has no configuration yet
+	Generation uint64            `json:"generation"`            // 0 if the worker has no configuration yet
 	ConfigSize int               `json:"config_size,omitempty"` // see PackedConfig.Size
 	Held       int               `json:"held"`                  // number of listening sockets
 	Datagrams  []DatagramSockets `json:"datagrams,omitempty"`
-	Access     bool              `json:"access"`               // it writes an access log
+	Access     bool              `json:"access"`               // the worker writes an access log
 	Flight     int               `json:"flight,omitempty"`     // descriptor of the flight recorder
 	Crash      int               `json:"crash,omitempty"`      // descriptor of the start log, where crash output goes
 	Cache      int               `json:"cache,omitempty"`      // descriptor of the cache's memory
 	Disks      string            `json:"disks,omitempty"`      // the cache disks' timeouts, as in DisksVariable
-	Limits     int               `json:"limits,omitempty"`     // descriptor of the memory for limits
-	Unconfined string            `json:"unconfined,omitempty"` // why it lacks Landlock or its seccomp filter
+	Limits     int               `json:"limits,omitempty"`     // descriptor of the shared memory for rate limits
+	Unconfined string            `json:"unconfined,omitempty"` // why the worker runs without Landlock or seccomp
 }
 
 // SocketName identifies a listening socket by the configured address and the slot.
@@ -100,7 +100,7 @@ type CommitRequest struct {
 	Generation uint64 `json:"generation"`
 }
 
-// SlotThread is a slot, and the thread that accepts on it.
+// SlotThread assigns a slot, a numbered set of listening sockets, to the thread that accepts its connections.
 type SlotThread struct {
 	Slot   int `json:"slot"`
 	Thread int `json:"thread"`
@@ -115,7 +115,7 @@ type ServedRequest struct {
 // Pong is the reply to OpPing.
 type Pong struct {
 	LoopAges []int64 `json:"loop_ages"` // ms since each event loop last ran
-	// ms since any loop had an event; 0 if some loop is busy
+	// Idle is the time since any event loop handled an event, in ms. It is 0 if a loop is busy.
 	Idle         int64                      `json:"idle,omitempty"`
 	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
 	stats.BanReport
@@ -150,5 +150,6 @@ type DatagramRequest struct {
 
 // PurgeReply is the response of a worker that has executed a purge.
 type PurgeReply struct {
-	Unrecorded bool `json:"unrecorded,omitempty"` // no disk has recorded the purge, because they are out of use
+	// Unrecorded is set if the purge was not written to any cache disk, because the disks are out of use.
+	Unrecorded bool `json:"unrecorded,omitempty"`
 }

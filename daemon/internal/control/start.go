@@ -3,7 +3,7 @@ package control
 // Descriptors that a new worker process has open.
 const (
 	FDControl = 3 // the listening control socket
-	FDBinary  = 4 // its binary, which it keeps for the next supervisor
+	FDBinary  = 4 // the worker's own binary, kept open for the next supervisor
 	FDAccess  = 5 // the access log, if there is one
 	FDCache   = 6 // the memory of the cache, if there is one
 	FDDisks   = 7 // the first disk of the cache, if there is one

@@ -22,11 +22,11 @@ import (
 // ErrInvalid reports a message that no genuine worker of any version would send.
 var ErrInvalid = errors.New("invalid message")
 
-// Bounds of the values in the messages of a worker.
+// Upper limits for the values in a worker's messages.
 const (
 	maxProcesses = 1024
 	maxThreads   = 4096
-	maxDatagrams = 4096 // addresses with HTTP/3
+	maxDatagrams = 4096 // UDP addresses that serve HTTP/3
 	maxName      = 253  // bytes in a version string or a domain
 	maxDrain     = 24 * time.Hour
 	maxReasons   = 32      // entries in each map of stats.Handover
@@ -40,8 +40,8 @@ const (
 const MaxSlots = maxProcesses * maxThreads
 
 // checkReply rejects a worker's decoded message if it would mislead the supervisor. In lists that clients can
-// influence, it only removes the invalid entries. The reply types that it does not check are booleans, texts for the
-// operator, or descriptors that their receivers check.
+// influence, it removes the invalid entries instead of rejecting the message. Some replies are not checked here:
+// booleans, text that is only shown to the operator, and descriptors, which are checked where they are received.
 func checkReply(reply any) error {
 	switch r := reply.(type) {
 	case *HelloReply:
@@ -97,9 +97,10 @@ func (h *HelloReply) check() error {
 	return nil
 }
 
-// BoundFor reports whether binding a configured address can yield the actual one.
+// BoundFor reports whether a socket bound to the configured address `name` could have the local address `actual`. The
+// two differ, for example, if the configured port is 0.
 func BoundFor(name, actual netip.AddrPort) bool {
-	const firstEphemeral = 1024 // the kernel assigns no privileged port
+	const firstEphemeral = 1024 // binding port 0 never yields a privileged port
 	want, have := name.Addr().Unmap().WithZone(""), actual.Addr().Unmap().WithZone("")
 	return name.IsValid() && (have == want || want == netip.IPv6Unspecified() && have == netip.IPv4Unspecified()) &&
 		(actual.Port() == name.Port() || name.Port() == 0 && actual.Port() >= firstEphemeral)
@@ -130,13 +131,14 @@ func correctStats(s *stats.Stats) {
 		return max(len(f.Route), len(f.Pool), len(f.Backend)) > stats.MaxSeriesName || f.Reason != "" && !isCode(string(f.Reason))
 	})
 	s.Overloads = slices.DeleteFunc(s.Overloads[:min(len(s.Overloads), stats.MaxOverloads)], func(o stats.Overload) bool {
-		maps.DeleteFunc(o.Clients, func(a netip.Addr, _ int) bool { return a.Zone() != "" }) // a zone can hold arbitrary text
+		// Drop addresses with an IPv6 zone, because a zone can hold arbitrary text.
+		maps.DeleteFunc(o.Clients, func(a netip.Addr, _ int) bool { return a.Zone() != "" })
 		return len(o.Pool) > stats.MaxSeriesName || len(o.Clients) > stats.MaxHeavyClients
 	})
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		b.Active, b.Connections = max(b.Active, 0), max(b.Connections, 0)
-		b.Workers, b.Ejecting = 0, 0 // the supervisor counts them
+		b.Workers, b.Ejecting = 0, 0 // ignore the worker's values: the supervisor computes these fields
 		maps.DeleteFunc(b.Reasons, func(r lb.Reason, _ uint64) bool { return len(b.Reasons) > maxReasons || !isCode(string(r)) })
 		if b.Latency != nil && math.Abs(b.Latency.Sum) > maxSample {
 			b.Latency = nil

@@ -1,5 +1,5 @@
-// Package datadir lets a node continue after a crash or a reboot with the configuration and the drains that it
-// had. It keeps them in the data directory (node.data_dir), with the history for rollbacks.
+// Package datadir saves a node's configuration and drain state in node.data_dir, so that they survive a crash or a
+// reboot. It also keeps earlier versions of the configuration, called generations, for rollbacks.
 //
 // After a crash at any step of a write, a file has its old or its new content, and a checksum detects other damage
 // (sealed.go). Start at Dir.Commit.
@@ -32,10 +32,10 @@ import (
 
 const overridesFile = "drains.json"
 
-// KeptGenerations bounds the generations in the history.
+// KeptGenerations is how many configuration generations the history keeps.
 const KeptGenerations = 50
 
-// WriteHint is the fix for an unwritable data_dir.
+// WriteHint is the advice shown to the operator when data_dir cannot be written.
 const WriteHint = "free disk space, or give lbd write permission"
 
 // Owner says where the configuration's objects (listeners, routes, pools and services) are defined.
@@ -43,7 +43,7 @@ type Owner string
 
 // The owners.
 const (
-	OwnedFile   Owner = "file"   // the configuration file, which also has the settings
+	OwnedFile   Owner = "file"   // in the configuration file, together with the node's settings
 	OwnedShared Owner = "shared" // data_dir, edited through the admin API
 )
 
@@ -52,14 +52,15 @@ type Record struct {
 	Generation state.Generation `json:"generation"`
 	Time       time.Time        `json:"time"`
 	By         string           `json:"by"`     // the requesting user
-	Action     string           `json:"action"` // reload, apply, adopt, rollback of 41@edge-1…
+	Action     string           `json:"action"` // for example "reload", "apply", "adopt" or "rollback of 41@edge-1"
 	Owner      Owner            `json:"owner"`
-	File       string           `json:"file"`              // path of the configuration file
-	Settings   string           `json:"text"`              // complete text of the configuration file
-	Objects    string           `json:"objects"`           // text of the shared configuration, if it owns the objects
-	Files      string           `json:"files"`             // digest of the files that the configuration refers to
-	Revision   state.Revision   `json:"revision,omitzero"` // revision of the shared configuration
-	// Released is the revision number at which ownership of the objects returned to the configuration file.
+	File       string           `json:"file"` // path of the configuration file
+	Settings   string           `json:"text"` // complete text of the configuration file
+	// Text of the shared configuration, if the owner is OwnedShared.
+	Objects  string         `json:"objects"`
+	Files    string         `json:"files"`             // digest of the files that the configuration refers to
+	Revision state.Revision `json:"revision,omitzero"` // revision of the shared configuration
+	// Released is the revision number at which the owner changed from OwnedShared back to OwnedFile.
 	Released   uint64 `json:"released,omitempty"`
 	Shared     string `json:"shared,omitempty"` // ID of the files of the shared configuration, see ReadShared
 	SharedData []byte `json:"-"`                // content of those files, which Commit saves separately
@@ -67,7 +68,7 @@ type Record struct {
 
 // Overrides are the operator overrides of this node.
 type Overrides struct {
-	// Backends are not in this file: package override saves them.
+	// Backends is not saved with the other fields. The `override` package saves backend overrides separately.
 	Backends map[lb.BackendID]state.Admin `json:"backends,omitempty"`
 	// DrainSince is when this node began to drain, or zero if it is not draining.
 	DrainSince time.Time `json:"drain_since,omitzero"`
@@ -95,8 +96,8 @@ type pointer struct {
 	Trial      *api.Trial       `json:"trial,omitempty"`
 }
 
-// Commit makes r the current generation. It writes the record before the pointer, so that
-// the pointer always names an existing record.
+// Commit makes r the current generation. It writes the record first and current.json second, so that current.json
+// always names an existing record.
 func (s Dir) Commit(r Record, t *api.Trial) error {
 	if err := s.keepShared(r.Shared, r.SharedData); err != nil {
 		return err
@@ -117,14 +118,15 @@ func (s Dir) keep(r Record) error {
 	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.generations(), err)
 	}
-	body, err := json.Marshal(r) // indenting would read the texts twice more
+	body, err := json.Marshal(r) // no indentation, which would take two more passes over the configuration text
 	if err != nil {
 		return fmt.Errorf("encode generation %s: %w", r.Generation, err)
 	}
 	return writeSealedJSON(s.record(r.Generation), body)
 }
 
-// Point makes g the current generation, or changes its trial.
+// Point writes current.json. It names g as the current generation, and stores t, the change that is waiting for an
+// operator's confirmation, if any.
 func (s Dir) Point(g state.Generation, t *api.Trial) error {
 	return writeSealed(s.current(), pointer{g, t})
 }
@@ -193,8 +195,8 @@ func (s Dir) fresh() bool {
 	return len(all) == 0 || len(all) == 1 && all[0].Counter == 1
 }
 
-// forget removes records that this node wrote after its current generation: it crashed
-// before it committed them.
+// forget removes the records that this node wrote after its current generation. They are left over from commits that a
+// crash interrupted.
 func (s Dir) forget(current state.Generation) {
 	for _, g := range s.List() {
 		if g.Node == current.Node && g.Counter > current.Counter {
@@ -239,8 +241,8 @@ func (s Dir) ReadOverrides() (o Overrides, warnings []string, err error) {
 // WriteOverrides replaces the saved operator overrides.
 func (s Dir) WriteOverrides(o Overrides) error { return s.Save(overridesFile, o) }
 
-// ReadFound returns the saved results of discovery. A corrupt file is set aside, because
-// the sources are queried again.
+// ReadFound returns the backends that discovery last saved. A corrupt file is just set aside with a warning, because
+// the sources will be queried again anyway.
 func (s Dir) ReadFound() (found map[string][]config.Backend, warnings []string) {
 	if warning := s.Load(filepath.Base(s.found()), &found); warning != "" {
 		return nil, []string{warning + "; discovered backends are missing until their sources respond"}
@@ -256,8 +258,8 @@ func (s Dir) WriteFound(found []byte) error {
 	return writeSealedJSON(s.found(), found)
 }
 
-// OwnSeed returns the secret seed of the row hash for a standalone node. It is created once
-// and saved, so that a restart moves no flow. If it cannot be saved, there is a warning.
+// OwnSeed returns a standalone node's secret seed for the flow hash. The seed is created once and saved, so that flows
+// hash the same way after a restart. If it cannot be saved, OwnSeed returns a warning.
 func (s Dir) OwnSeed() (seed [16]byte, warnings []string) {
 	var text string
 	err := readSealed(s.seed(), &text)
@@ -282,7 +284,7 @@ func (o Overrides) Drained() (names []string) {
 	return names
 }
 
-// Try writes a test file of 64 KiB into the directory of the state, and removes it.
+// Try checks that the directory is writable, by writing a 64 KiB file and removing it.
 func (s Dir) Try() error {
 	if err := os.MkdirAll(s.generations(), 0o700); err != nil {
 		return err
@@ -298,8 +300,8 @@ func (s Dir) Try() error {
 	return nil
 }
 
-// Load decodes a file that Save wrote into v. A missing file leaves v unchanged. After any other error, Load returns a
-// warning and the caller must discard v. A corrupt file is set aside.
+// Load reads a file written by Save, and decodes it into v. A missing file leaves v unchanged. After any other error,
+// Load returns a warning and the caller must discard v. A corrupt file is set aside.
 func (s Dir) Load(name string, v any) (warning string) {
 	path := filepath.Join(s.Path, name)
 	if err := readSealed(path, v); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -308,7 +310,7 @@ func (s Dir) Load(name string, v any) (warning string) {
 	return ""
 }
 
-// Save replaces a file in data_dir by v as JSON. After an error, the file has its previous content.
+// Save writes v as JSON to a file in data_dir. After an error, the file has its previous content.
 func (s Dir) Save(name string, v any) error {
 	if err := os.MkdirAll(s.Path, 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.Path, err)

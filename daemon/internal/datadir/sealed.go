@@ -23,12 +23,12 @@ const sealPrefix = "cirque-state " + format + " sha256:"
 // build would misread.
 const format = "2"
 
-// CheckFormat returns an error if a build with another format has written the directory. Call it
-// before any read, which would set the files of that build aside as damaged.
+// CheckFormat returns an error if the directory was written by a build that uses a different file format. Call it
+// before reading any file, because a read would mistake such files for damaged ones and set them aside.
 func (s Dir) CheckFormat() error {
 	var other error
 	for _, path := range []string{s.seed(), s.current()} {
-		text, _ := ReadBounded(path, maxSealed) // the read that follows reports errors
+		text, _ := ReadBounded(path, maxSealed) // errors are reported later, when the file is actually loaded
 		var found string
 		if _, err := fmt.Sscanf(string(text), "cirque-state %s sha256:", &found); err != nil {
 			continue
@@ -83,7 +83,7 @@ func writeSealedJSON(path string, body []byte) error {
 	return nil
 }
 
-// putSynced replaces the content of path by a rename after fsync.
+// putSynced replaces a file atomically: it writes a temporary file, syncs it and renames it to path.
 func putSynced(path string, text []byte) error {
 	fresh := path + ".new"
 	err := writeSynced(fresh, text)
@@ -190,7 +190,7 @@ func ReadBounded(path string, limit int64) ([]byte, error) {
 func setAside(path string) string {
 	aside := path + ".corrupt"
 	if err := os.Rename(path, aside); err != nil {
-		return path // it stays, and the next write replaces it
+		return path // the corrupt file stays in place until the next write replaces it
 	}
 	return aside
 }

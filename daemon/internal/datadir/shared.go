@@ -11,12 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// The files of a shared configuration are saved apart from the records, because most generations leave them unchanged.
+// The files that a shared configuration refers to are stored separately from the Records, because most generations
+// leave those files unchanged.
 
 func (s Dir) shared() string { return filepath.Join(s.Path, "files") }
 
-// ReadShared returns the Record.SharedData that was saved for the record whose Shared field is id. The caller verifies
-// the data.
+// ReadShared returns the saved Record.SharedData for an ID from Record.Shared. The caller verifies the data.
 func (s Dir) ReadShared(id string) ([]byte, error) {
 	return ReadBounded(filepath.Join(s.shared(), id), 2*api.MaxSharedBytes)
 }
@@ -48,7 +48,7 @@ func (s Dir) keepShared(id string, data []byte) error {
 	return syncDir(s.shared())
 }
 
-// DiscardShared sets a damaged set aside, so that the next commit writes it again.
+// DiscardShared moves a damaged set of shared files out of the way, so that the next commit writes it again.
 func (s Dir) DiscardShared(id string) { setAside(filepath.Join(s.shared(), id)) }
 
 func (s Dir) lastGood() string { return filepath.Join(s.Path, "last-good-files") }
@@ -56,7 +56,8 @@ func (s Dir) lastGood() string { return filepath.Join(s.Path, "last-good-files")
 // ReadLastGood returns the data that WriteLastGood saved. The caller verifies it.
 func (s Dir) ReadLastGood() ([]byte, error) { return ReadBounded(s.lastGood(), 2*api.MaxSharedBytes) }
 
-// WriteLastGood saves the set of files that the node has read from its own disk. nil removes it.
+// WriteLastGood saves a copy of the files that the node has read from its own disk. If data is nil, it deletes the
+// copy.
 func (s Dir) WriteLastGood(data []byte) error {
 	if data == nil {
 		return os.RemoveAll(s.lastGood())

@@ -82,5 +82,5 @@ func (l *valueLimit) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// maxKept limits how many bytes a source's state may grow through the changes received during one watch.
+// maxKept limits how many bytes of changes one watch may receive, so that a source's state cannot grow without bound.
 const maxKept = 16 << 20

@@ -100,7 +100,8 @@ func (c *consul) query(ctx context.Context, path string) (Answer, error) {
 	if err != nil {
 		return Answer{}, err
 	}
-	// A restored snapshot or a new leader can lower the index. The next query then must not wait.
+	// If the index has gone backwards, as it can after a snapshot restore or a change of leader, reset it to 0 so that
+	// the next query does not block.
 	index, _ := strconv.ParseUint(header.Get("X-Consul-Index"), 10, 64)
 	if index < c.index {
 		index = 0

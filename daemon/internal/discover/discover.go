@@ -50,7 +50,7 @@ type Answer struct {
 	Good     time.Duration // time until the next lookup
 }
 
-// add appends the backend of an entry, or skips the entry if err is set.
+// add appends b to the answer. If err is set, it records the entry as skipped instead.
 func (a *Answer) add(entry string, b config.Backend, err error) {
 	if err != nil {
 		a.skip(entry, err)
@@ -97,9 +97,10 @@ const (
 // These limits apply to DNS sources, because TTLs cannot be relied on. For example, Docker's TTL is 10 minutes, even
 // for a container that is about to go away.
 const (
-	dnsEvery    = 9 * time.Second  // maximum time between lookups
-	refreshRest = time.Second      // minimum time between lookups that Refresh triggers
-	goneAfter   = 30 * time.Second // a name counts as gone after this long without an address, like HAProxy's "hold nx"
+	dnsEvery    = 9 * time.Second // maximum time between lookups
+	refreshRest = time.Second     // minimum time between lookups that Refresh triggers
+	// goneAfter is how long a name must resolve to no address before it counts as gone, like HAProxy's "hold nx".
+	goneAfter = 30 * time.Second
 )
 
 // These limits apply to the connections on which sources push changes.
@@ -119,7 +120,7 @@ type Options struct {
 	// nil.
 	Note func(lb.Event)
 	Open func(config.Discovery) Source // defaults to this package's Open
-	// Funcs maps the names that config.Discovery.Func may use to the program's functions.
+	// Funcs holds the Go program's discovery functions, keyed by the name used in config.Discovery.Func.
 	Funcs map[string]public.DiscoverFunc
 }
 
@@ -421,7 +422,7 @@ func (s *Set) noteSkipped(w *watch, all []error) {
 	for i, err := range all {
 		reasons[i] = fmt.Sprintf("%.500s", api.Public(err))
 	}
-	slices.Sort(reasons) // DNS servers rotate their records
+	slices.Sort(reasons) // sort, so that a DNS server's rotation of its records does not look like a change
 	named := strings.Join(reasons[:min(len(reasons), maxReasons)], "; ")
 	if len(all) == w.skipped && named == w.reasons {
 		return
@@ -455,7 +456,8 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	} else {
 		w.absent = cmp.Or(w.absent, time.Now())
 		if !w.gone {
-			// An answer saved by an earlier process gets no grace period, because its age is unknown.
+			// Wait for goneAfter before marking the name as gone. Skip the wait if the last answer was saved by an
+			// earlier process, because its age is unknown.
 			if left := time.Until(w.absent.Add(goneAfter)); left > 0 && !w.answered.IsZero() {
 				return min(pause, left)
 			}
@@ -481,5 +483,5 @@ func (s *Set) signal() {
 	}
 }
 
-// errNothing reports an empty answer from a kind of source for which an empty answer is probably a mistake.
+// errNothing reports an empty answer. It is used for sources such as DNS, where an empty answer is probably a mistake.
 var errNothing = errors.New("the name has no address")

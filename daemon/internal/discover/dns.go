@@ -62,7 +62,8 @@ type reply struct {
 	extra   []dns.RR
 }
 
-// ask tries each search candidate for name, and returns the first records of the requested type that it finds.
+// ask looks up name with each DNS search domain in turn, and returns the first records of the requested type that it
+// finds.
 func (r *resolver) ask(ctx context.Context, name string, kind uint16) (reply, error) {
 	var missing error
 	for _, full := range r.search(name) {
@@ -202,7 +203,7 @@ type hosts struct {
 }
 
 func newHosts(d config.Discovery) *hosts {
-	name, port, _ := net.SplitHostPort(d.DNS) // validated
+	name, port, _ := net.SplitHostPort(d.DNS) // cannot fail: the configuration has been validated
 	n, _ := strconv.ParseUint(port, 10, 16)
 	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, lookup: hostResolver.LookupNetIP}
 }
@@ -224,7 +225,8 @@ func (h *hosts) askHost(ctx context.Context) ([]netip.Addr, error) {
 	soon, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	all, err := h.lookup(soon, "ip", h.host.name)
-	if err != nil && !isAbsent(err) { // some servers fail or drop only the queries for IPv6
+	if err != nil && !isAbsent(err) {
+		// Retry with IPv4 alone, because some servers fail or drop only the AAAA queries.
 		if all, err = h.lookup(ctx, "ip4", h.host.name); err == nil {
 			all = append(all, h.host.last[1]...)
 		} else if isAbsent(err) {

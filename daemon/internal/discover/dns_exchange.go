@@ -61,7 +61,7 @@ func overUDP(ctx context.Context, server string, question *dns.Msg) (*dns.Msg, i
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
-	conn.UDPSize = dns.DefaultMsgSize // some servers exceed udpSize
+	conn.UDPSize = dns.DefaultMsgSize // use a larger read buffer, because some servers send more than udpSize
 	if err := conn.WriteMsg(question); err != nil {
 		return nil, 0, err
 	}

@@ -31,7 +31,8 @@ func newDocker(d config.Discovery) *docker {
 	return &docker{
 		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker, udp: d.UDP,
 		list: "/containers/json" + filters(map[string][]string{"status": {"running"}, "health": {"healthy", "none"}}),
-		// Filter the events, because health checks also cause exec events, which change nothing.
+		// Subscribe only to the relevant events. Container health checks, for example, cause exec events that change
+		// nothing.
 		events: "/events" +
 			filters(map[string][]string{"type": {"container"}, "event": {"start", "die", "pause", "unpause", "health_status"}}),
 	}
@@ -83,8 +84,8 @@ func (d *docker) backendOf(c container) (config.Backend, error) {
 	return backend(address, port)
 }
 
-// Watch lists the containers twice after each event. The second listing is needed because Docker sends the event for a
-// pause before the list shows the new state.
+// Watch lists the containers twice after each event. When a container is paused, Docker sends the event before the list
+// shows the new state, so the first listing may miss it.
 func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 	res, err := d.api.do(ctx, http.MethodGet, d.events, nil)
 	if err != nil {

@@ -97,7 +97,7 @@ func (e *etcd) Find(ctx context.Context) (Answer, error) {
 	return e.all(), nil
 }
 
-// logIn exchanges the name and the password in the token file for a token.
+// logIn authenticates to etcd and obtains a token. For etcd, the token file holds a user name and a password.
 func (e *etcd) logIn(ctx context.Context) error {
 	if e.api.secret == "" {
 		return nil
@@ -179,7 +179,8 @@ func readValue(key, text string) (found Answer) {
 		found.Skipped = []error{err}
 	}
 	for i, err := range found.Skipped {
-		found.Skipped[i] = fmt.Errorf("key %.400s", api.Public(err)) // copy the text, so that no part of the value stays in memory
+		// Copy the error's text instead of wrapping the error, so that it does not keep the key's value in memory.
+		found.Skipped[i] = fmt.Errorf("key %.400s", api.Public(err))
 	}
 	return found
 }
@@ -191,7 +192,8 @@ func (e *etcd) remove(key string) {
 
 func (e *etcd) all() Answer {
 	all := Answer{Good: pollEvery}
-	for _, key := range slices.Sorted(maps.Keys(e.found)) { // in a stable order, since two keys may list the same address
+	// Sort the keys, so that the same one always wins if two keys list the same address.
+	for _, key := range slices.Sorted(maps.Keys(e.found)) {
 		all.Backends = append(all.Backends, e.found[key].Backends...)
 		all.Skipped = append(all.Skipped, e.found[key].Skipped...)
 	}

@@ -21,8 +21,8 @@ const (
 type file struct {
 	path string
 
-	text    []byte // the content from which answer was parsed
-	pending []byte // the last content read, if it differs from text; otherwise nil
+	text    []byte // the file content that file.answer was parsed from
+	pending []byte // new content that is waiting for a second, identical read; otherwise nil
 	answer  Answer
 	known   bool // text and answer are set
 }

@@ -38,8 +38,8 @@ func (s *Set) runFunc(ctx context.Context, w *watch, find public.DiscoverFunc) {
 	}
 }
 
-// followFunc calls find once, and passes each list from find to learn. followFunc returns when ctx ends, even if find
-// is still running.
+// followFunc calls the discovery function find() once, and passes each list that it reports to learn(). It returns when
+// ctx ends, even if find() is still running.
 func followFunc(ctx context.Context, find public.DiscoverFunc, learn func(Answer, error) time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -18,7 +18,7 @@ const httpEvery = 5 * time.Second
 type list struct {
 	api    *registry
 	url    string
-	tag    string // the ETag of answer, if any
+	tag    string // the ETag of the cached answer, if any
 	answer Answer
 }
 

@@ -158,12 +158,13 @@ func (k *kubernetes) all() Answer {
 			}
 		}
 	}
-	found.Backends = append(found.Backends, spare...) // an address can be in two slices for a moment; its first occurrence counts
+	// Put the backups last. An address can briefly be in two endpoint slices, and its first occurrence wins.
+	found.Backends = append(found.Backends, spare...)
 	return found
 }
 
-// port returns the TCP or UDP port whose name or number is want. If want is empty, the slice's only port for the
-// protocol is returned. The result is 0 if the slice has no ports, which happens when the pods lack the port that the
+// port returns the TCP or UDP port that has the given name or number. If `want` is empty, it returns the slice's only
+// port for the protocol. The result is 0 if the slice has no ports, which happens when the pods lack the port that the
 // service names.
 func (s endpointSlice) port(want string, udp bool) (int, error) {
 	protocol := "TCP"
@@ -179,7 +180,8 @@ func (s endpointSlice) port(want string, udp bool) (int, error) {
 		number, has := strconv.Itoa(p.Port), cmp.Or(p.Protocol, "TCP")
 		all = append(all, fmt.Sprintf("%s (%s)", cmp.Or(p.Name, number), has))
 		matches := want == "" && has == protocol || want != "" && (want == p.Name || want == number) && has != "SCTP"
-		if matches && p.Port != found { // a number can have several names and protocols
+		// Do not count the same port number again if it is listed under another name or protocol.
+		if matches && p.Port != found {
 			found, names = p.Port, append(names, cmp.Or(p.Name, number))
 		}
 	}

@@ -40,7 +40,7 @@ type registry struct {
 
 	secret        string   // the token file's content
 	authorization string   // the Authorization header's value
-	texts         [][]byte // the file contents from which client was created
+	texts         [][]byte // the TLS files' contents when the HTTP client was created
 	client        *http.Client
 }
 

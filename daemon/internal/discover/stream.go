@@ -15,8 +15,9 @@ const reportEvery = time.Second
 // errFindAgain ends a stream and asks for a new lookup. This error does not count as a failure.
 var errFindAgain = errors.New("the source no longer has the changes since the last lookup")
 
-// follow decodes JSON values from a response body until the body ends. It passes each value to apply, and calls report
-// after changes, at most every reportEvery. If report returns true, report is called once more after reportEvery.
+// follow decodes JSON values from a response body until the body ends. It passes each value to apply(), and calls
+// report() after changes, at most once per reportEvery. By returning true, report() asks to be called again after that
+// interval.
 func follow[T any](
 	ctx context.Context, body io.Reader, apply func(T) (changed bool, err error), report func() (again bool, err error),
 ) error {
@@ -77,7 +78,7 @@ func decodeAll[T any](ctx context.Context, body io.Reader, values chan<- T) erro
 			return nil
 		}
 		if d.InputOffset() > maxKept {
-			return nil // the next lookup replaces the state
+			return nil // end the watch, so that a full lookup replaces the accumulated state
 		}
 	}
 }

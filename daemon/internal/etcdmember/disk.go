@@ -29,7 +29,7 @@ type saved struct {
 	Store  identity `json:"store"`
 	Roster roster   `json:"roster"`
 	Member uint64   `json:"member,omitempty"` // ID of the member whose data is in Store's directory, or 0
-	Keys   []string `json:"keys,omitempty"`   // result of fingerprints
+	Keys   []string `json:"keys,omitempty"`   // identifies the cluster; see Manager.fingerprints
 }
 
 // fingerprints identifies the node's cluster. For each cluster key, it returns a digest of that key and the cluster's
@@ -51,7 +51,7 @@ func (m *Manager) noteMove() {
 	}
 }
 
-// save writes m.saved to disk. After an error, each round retries.
+// save writes m.saved to disk. If that fails, every following Manager.round tries again.
 func (m *Manager) save() error {
 	m.saved.Keys = m.fingerprints()
 	err := datadir.Dir{Path: m.opts.DataDir}.Save(savedFile, m.saved)
@@ -62,7 +62,8 @@ func (m *Manager) save() error {
 // dir returns a directory below data_dir/store.
 func (m *Manager) dir(name string) string { return filepath.Join(m.opts.DataDir, "store", name) }
 
-// retire moves a replaced store's data aside for diagnosis. The data is kept until the next store is replaced.
+// retire moves a store's data aside, for diagnosis, after another store has replaced it. The data is kept until the
+// next replacement.
 func (m *Manager) retire(old identity) {
 	if _, err := os.Stat(m.dir(old.name())); err == nil {
 		m.report("keep the data of the replaced store",
@@ -78,7 +79,7 @@ func (m *Manager) retireBackups() {
 	}
 }
 
-// checkSpace returns an error if dir has fewer than least bytes free.
+// checkSpace returns an error if the free space in dir is below the given number of bytes.
 func checkSpace(dir string, least uint64) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {

@@ -13,7 +13,9 @@ import (
 )
 
 const (
-	claimFor     = time.Second // how long a claim is announced; several times what gossip needs to reach all nodes
+	// claimFor is how long a node announces that it is about to create a store before it does so. It is several times
+	// as long as gossip needs to reach all nodes.
+	claimFor     = time.Second
 	foundTimeout = 90 * time.Second
 )
 
@@ -60,7 +62,7 @@ func (m *Manager) Recover(ctx context.Context) (source string, err error) {
 	return source, err
 }
 
-// ports names the TCP ports of this node's member, for messages.
+// ports formats the TCP ports of the local etcd member for use in messages.
 func (m *Manager) ports() string {
 	return fmt.Sprintf("%d and %d", int(m.address.Port())+clientOffset, int(m.address.Port())+peerOffset)
 }

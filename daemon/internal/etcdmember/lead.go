@@ -20,15 +20,20 @@ import (
 const (
 	rosterKey   = "/lbd-store/roster"
 	stepTimeout = 5 * time.Second
-	orphanAfter = 30 * time.Second // how long the leader's lbd may be absent; longer than an upgrade takes
-	barFor      = time.Minute      // how long a learner that failed to catch up is skipped, so that others get a turn
+	// orphanAfter is how long lbd may be down on the leader's node before another voter takes the leadership. It is
+	// longer than an upgrade takes.
+	orphanAfter = 30 * time.Second
+	// barFor is how long a node is not added again after it has failed to catch up as a learner, so that other nodes
+	// get a turn.
+	barFor = time.Minute
 )
 
 // lead performs the next membership change if the local member is the leader. The result says whether the membership is
 // still changing.
 func (m *Manager) lead(ctx context.Context) (changing bool) {
 	if m.saved.Member == 0 || m.noQuorum != nil {
-		m.lastWorked = nil // no voter can work without a quorum, so this time does not count as a voter's downtime
+		// Reset the voters' downtime. No voter can work without a quorum, so this period must not count against them.
+		m.lastWorked = nil
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
@@ -107,7 +112,8 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 // respond. It asks the voters directly instead of relying on gossip, which reports deaths late. A mistake would be
 // serious, because a change that breaks the quorum cannot be undone.
 func (m *Manager) confirm(ctx context.Context, s step) error {
-	// A learner that receives a snapshot may need another 7 s before it serves clients.
+	// Promote a learner only once it responds. After receiving a snapshot, it may need another 7 s before it serves
+	// clients.
 	if s.verb == promote && !m.responds(ctx, s.member) {
 		return rpctypes.ErrMemberLearnerNotReady
 	}
@@ -156,8 +162,8 @@ func (m *Manager) updateRoster(ctx context.Context) error {
 	return nil
 }
 
-// writeRoster stores etcd's current members as the roster that follows old, and returns the new roster. The write fails
-// if another node has written a roster since old.
+// writeRoster stores etcd's current member list as the next version of the roster after `old`, and returns the new
+// roster. It fails if another node has written a newer version in the meantime.
 func (m *Manager) writeRoster(ctx context.Context, c *clientv3.Client, old roster) (roster, error) {
 	list, err := c.MemberList(ctx)
 	if err != nil {
@@ -234,7 +240,7 @@ func (m *Manager) seats() (all []seat) {
 			s.leaving = p.Leaving
 		}
 		if m.serving {
-			s.leader = b.ID == m.leaderID // gossip may still name the previous leader
+			s.leader = b.ID == m.leaderID // trust the local voter, because gossip may still name the previous leader
 		}
 		for _, p := range m.peers {
 			s.lost = s.lost || p.alive && p.Lost == b.ID

@@ -39,7 +39,8 @@ const (
 	restEvery    = time.Second            // pause between rounds
 	hurryEvery   = 100 * time.Millisecond // pause between rounds during a membership change
 	probeTimeout = 2 * time.Second
-	// A node without a member probes less often, because a site can have hundreds of such nodes.
+	// clientProbeEvery is how often a node that runs no etcd member probes the store. Such nodes probe less often,
+	// because a site can have hundreds of them.
 	clientProbeEvery = 5 * time.Second
 	releaseTimeout   = 20 * time.Second
 )
@@ -86,12 +87,12 @@ type Manager struct {
 	connection
 	local
 
-	complete      time.Time // when there were last enough voters for the live nodes
+	complete      time.Time // when the store last had enough voters for the number of live nodes
 	runningVoters int
 	started       time.Time // when runningVoters last rose, or the clients were created
 
 	lastWorked map[member]time.Time // when each member last worked as a voter, or got its current role
-	barred     map[string]time.Time // for each node name, the time before which that node must not be added
+	barred     map[string]time.Time // by node name: the earliest time to add that node again
 }
 
 // connection holds the etcd clients, and the result of the last probe.
@@ -105,14 +106,14 @@ type connection struct {
 	probing, probed time.Time // when the last probe started and ended
 	noQuorum        error     // nil if the last probe succeeded
 	serving, leader bool      // the local member's state
-	leaderID        uint64    // according to the local voter
+	leaderID        uint64    // the leader's member ID, according to the local voter
 }
 
 // A view is an immutable snapshot of the Manager's state, for other goroutines to read.
 type view struct {
 	shared, own     *clientv3.Client
 	voter           bool  // the local member is a voter and reaches a quorum
-	err             error // why shared is nil
+	err             error // why there is no client in view.shared
 	status          api.StoreStatus
 	opened, started time.Time // see Manager
 }
@@ -137,9 +138,9 @@ func Open(o Options) *Manager {
 	return m
 }
 
-// Client returns a client for the store, and the store's incarnation, without waiting for a quorum. The caller must not
-// close the client, and should call Client again when Changed signals. The error is api.ErrNoStore if the node knows of
-// no store.
+// Client returns a client for the store, without waiting for a quorum. It also returns the incarnation, a number that
+// changes when the store is replaced. The caller must not close the client, and should call Client again when Changed
+// signals. The error is api.ErrNoStore if the node knows of no store.
 func (m *Manager) Client() (c *clientv3.Client, incarnation uint64, err error) {
 	v := m.view.Load()
 	return v.shared, v.status.Incarnation, v.err
@@ -176,7 +177,7 @@ func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
 			started = peers[i].Since
 		}
 	}
-	if now.Sub(v.opened) < listenFor { // gossip has not met the peers yet
+	if now.Sub(v.opened) < listenFor { // too early to tell: gossip may not have found the peers yet
 		return false
 	}
 	return margin <= 0 || now.Sub(started) > deferFor
@@ -210,7 +211,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
-// round reconciles once, and reports whether a change is in progress.
+// round runs one pass of the reconciliation loop, and reports whether a change is in progress.
 func (m *Manager) round(ctx context.Context) (hurry bool) {
 	m.learn()
 	m.connect()
@@ -457,7 +458,9 @@ func (m *Manager) released() bool {
 		return true
 	}
 	voters := m.saved.Roster.voters()
-	if m.noQuorum != nil { // an election may be in progress, and a busy node may look dead
+	if m.noQuorum != nil {
+		// Stop waiting only if the quorum has been gone for a while and no majority of the voters is running. A short
+		// loss may just be an election, or a busy node that looks dead.
 		return time.Since(m.hadQuorum) > suspectAfter &&
 			len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
 	}

@@ -21,8 +21,8 @@ const (
 	lastRestart  = 10 * time.Second
 	firstRejoin  = time.Second // delay before rejoining after a replacement; quadruples each time
 	lastRejoin   = 10 * time.Minute
-	listenFor    = 2 * time.Second  // wait for the peers' records before a member resumes
-	deferFor     = 10 * time.Second // wait for other voters to elect a leader or restart
+	listenFor    = 2 * time.Second  // how long to wait for the peers' gossip before resuming the member
+	deferFor     = 10 * time.Second // how long to wait for other voters to elect a leader or restart
 )
 
 // local is the state of this node's member.
@@ -49,15 +49,16 @@ func (m *Manager) accept(r roster) {
 	m.saved.Roster = r
 	if id := m.saved.Member; id != 0 {
 		_, listed := r.find(id)
-		// Detect a disk that was restored from an old image. A sole voter writes and saves every roster itself, so it
-		// cannot otherwise miss a version. Such a voter must not run, because it would elect itself and fork the store.
+		// Discard the data if the disk was restored from an old image. The sign is that this node believes it is the
+		// only voter, but has missed a roster version, although a sole voter writes every version itself. If such a
+		// voter ran, it would elect itself and fork the store.
 		if restored := len(old.voters()) == 1 && old.votes(id) && r.Version > old.Version+1; restored {
 			m.discard("its data is older than the store, as after the restore of a disk image")
 		} else if !listed {
 			m.discard("the store has removed it")
 		}
 	}
-	_ = m.save() // learn retries after a failure
+	_ = m.save() // if this fails, Manager.learn tries again
 }
 
 func (m *Manager) discard(why string) {
@@ -146,9 +147,9 @@ func (m *Manager) failed(err error, crashed bool) {
 	}
 }
 
-// mayResume reports whether the member may start now. Only the member's first start after the supervisor's start is
-// delayed. The node first waits for its peers' rosters, and if the other voters form a majority, it lets them elect a
-// leader.
+// mayResume reports whether the member may start now. After the supervisor has started, the member's first start is
+// delayed: the node waits for its peers' rosters and, if the other voters form a majority, lets them elect a leader.
+// Later restarts do not wait.
 //
 // The delay guards against a disk that was restored from an old image. The member would then have forgotten entries
 // that it had acknowledged, and its vote could elect a leader that lacks those entries.
@@ -170,8 +171,8 @@ func (m *Manager) resume() {
 	args := []string{"-mode", "resume"}
 	if self, _ := m.saved.Roster.find(m.saved.Member); self.Learner && !self.Started {
 		if m.noQuorum != nil {
-			// Without a quorum, the roster cannot be refreshed. It may still list the member as a new learner when the
-			// member is already a voter, so wait.
+			// Wait for a quorum, so that the roster can be refreshed. The saved roster may list the member as a new
+			// learner although it has since become a voter.
 			return
 		}
 		var all []string

@@ -32,7 +32,7 @@ type process struct {
 	tag     string // see Manager.tag
 	since   time.Time
 	life    context.Context // cancelled when the process exits
-	crashed bool            // the process exited by itself; valid once the context life has ended
+	crashed bool            // the process exited by itself; valid only after process.life is cancelled
 }
 
 // A launch holds what is needed to start a process.
@@ -98,7 +98,7 @@ func (l launch) start() (*process, error) {
 	if err := privilege.Start(cmd, trusted != nil, as, nil); err != nil {
 		return nil, fmt.Errorf("start %s: %w", l.program, err)
 	}
-	_ = cmd.Process.Release() // watch waits for the process
+	_ = cmd.Process.Release() // watch() reaps the process instead of cmd.Wait
 	return watch(pidfd, l.tag), nil
 }
 
@@ -107,7 +107,8 @@ func (l launch) start() (*process, error) {
 // part in that decision, because an earlier store process controlled them and is not trusted.
 func (l launch) assignData() (*privilege.User, error) {
 	as := account()
-	if as == nil || errors.Is(os.Chown(l.dataDir, int(as.UID), int(as.GID)), unix.EPERM) { // as in some containers
+	// Chown fails with EPERM in some containers.
+	if as == nil || errors.Is(os.Chown(l.dataDir, int(as.UID), int(as.GID)), unix.EPERM) {
 		return nil, nil
 	}
 	if err := chownAll(l.dataDir, int(as.UID), int(as.GID)); err != nil {
@@ -175,7 +176,7 @@ func adopt(runDir string) *process {
 		unix.Close(pidfd)
 		return nil
 	}
-	tag, _ := io.ReadAll(io.LimitReader(f, 1024)) // a process with a wrong tag is restarted
+	tag, _ := io.ReadAll(io.LimitReader(f, 1024)) // a read error yields a wrong tag, which only causes a restart
 	return watch(pidfd, string(tag))
 }
 
@@ -188,8 +189,8 @@ func holder(f *os.File) int {
 	return int(lock.Pid)
 }
 
-// watch returns a process whose exit is awaited in the background. watch also reaps the process, because after an lbd
-// upgrade even an adopted process is still lbd's child.
+// watch wraps a pidfd in a process, and starts a goroutine that waits for its exit. The goroutine also reaps it,
+// because after an lbd upgrade even an adopted process is still lbd's child.
 func watch(pidfd int, tag string) *process {
 	_ = unix.SetNonblock(pidfd, true) // so that the Go runtime's poller can wait on the pidfd
 	life, end := context.WithCancel(context.Background())

@@ -32,7 +32,7 @@ type identity struct {
 	ID          int64  `json:"id"`                   // when the store was created, in Unix nanoseconds
 	Recoveries  uint64 `json:"recoveries,omitempty"` // the number of recoveries that led to this store
 	Incarnation uint64 `json:"incarnation"`
-	Origin      int64  `json:"origin,omitempty"` // the ID of the original store from which this store descends through recoveries
+	Origin      int64  `json:"origin,omitempty"` // for a recovered store, the ID of the original store
 	Since       int64  `json:"since,omitempty"`  // when the original store was created, or when a node brought the store to this cluster
 }
 
@@ -56,8 +56,8 @@ func merge(a, b identity) identity {
 	return supersede(a, b)
 }
 
-// supersede returns store a with its incarnation raised above that of store b, so that no node sees two stores with the
-// same incarnation.
+// supersede returns store a with an Incarnation higher than b's, so that no node sees two stores with the same
+// incarnation number.
 func supersede(a, b identity) identity {
 	if b.exists() && a.ID != b.ID {
 		b.Incarnation++
@@ -80,9 +80,9 @@ func rivals(a, b identity) bool {
 	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
 }
 
-// choose returns the store that this node should follow. If the two stores are rivals and the older store is in use,
-// the older store wins. For other rivals, the node leaves its own store only if the other store still has most of its
-// voters, and has at least as many live nodes as this node's store.
+// choose decides whether this node stays with its own store or switches to another. If the two were created
+// independently (see rivals), the older store wins if it is in use. If it is not, the node switches only if the other
+// store still has most of its voters, and at least as many live nodes as the node's own store.
 func (m *Manager) choose(own, other identity) identity {
 	if !rivals(own, other) {
 		return merge(own, other)

@@ -52,7 +52,8 @@ func deriveCertificate(name string, secret []byte) (certificate, key []byte, err
 	private := ed25519.NewKeyFromSeed(seed)
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name},
-		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // RFC 5280, 4.1.2.5
+		// This NotAfter date means "never expires" (RFC 5280, section 4.1.2.5).
+		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	if certificate, err = x509.CreateCertificate(nil, template, template, private.Public(), private); err != nil {
@@ -73,7 +74,7 @@ func (c credentials) dial(endpoints ...string) (*clientv3.Client, error) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.trusted)
-	// By default, gRPC waits up to two minutes before it finds that a member is back.
+	// Shorten the reconnect back-off. By default, gRPC can take up to two minutes to notice that a member is back.
 	redial := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
 	return clientv3.New(clientv3.Config{
 		Endpoints: endpoints, Logger: zap.NewNop(),

@@ -90,7 +90,7 @@ func (m *Manager) backUp(ctx context.Context, c *clientv3.Client, u *upkeep) err
 		}
 	}
 	if checkSpace(m.opts.DataDir, joinSpace) != nil {
-		return nil // the member needs the remaining space
+		return nil // skip the backup, and leave the remaining disk space to etcd
 	}
 	path := filepath.Join(m.dir("backups"), time.Now().UTC().Format("20060102T150405Z")+".json.gz")
 	if err := writeBackup(ctx, c, path); err != nil {

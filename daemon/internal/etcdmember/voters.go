@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// Bounds of the choice of voters.
+// Thresholds for choosing and replacing voters.
 const (
 	largeSite    = 7                // with this many nodes or more, there are five voters instead of three
-	suspectAfter = 5 * time.Second  // a voter that is down for less time may just be awaiting an election
+	suspectAfter = 5 * time.Second  // downtime before a voter is suspect; a shorter gap may just be an election
 	replaceAfter = time.Minute      // downtime before a spare replaces a voter; also a learner's time to catch up
 	forgetAfter  = 30 * time.Minute // downtime before a voter is removed even without a replacement
 )
@@ -43,10 +43,10 @@ type verb string
 const (
 	rest    verb = ""
 	wait    verb = "wait" // a change is in progress
-	add     verb = "add"  // as a learner
+	add     verb = "add"  // add the node as a learner
 	promote verb = "promote"
 	remove  verb = "remove"
-	move    verb = "move" // to another address
+	move    verb = "move" // change the member's address
 	lead    verb = "lead" // make the member the leader, so that it can remove the current leader
 )
 
@@ -75,7 +75,9 @@ func next(seats []seat, spares []spare) step {
 	switch {
 	case learner >= 0 && seats[learner].Started && seats[learner].working:
 		if len(voters) >= want && first.replaceable() && !first.working {
-			return dismiss(first, voters) // remove the broken voter first, because an extra voter would raise the majority
+			// Remove the broken voter before promoting the learner, because an extra voter would raise the number of
+			// votes needed for a quorum.
+			return dismiss(first, voters)
 		}
 		return step{promote, seats[learner].member}
 	case learner < 0 && lasting < want && len(spares) > 0:

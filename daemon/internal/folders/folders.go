@@ -1,10 +1,10 @@
-// Package folders decides which directories a worker may read, so that it can serve the folders of routes but no
-// secret of the node.
+// Package folders decides which directories a worker may read, so that it can serve the routes' static files but cannot
+// read the node's secrets.
 //
-// Landlock ties a permission to the inode of a directory, and a process can never gain one. A deploy usually replaces
-// that inode: it renames a new folder into place, or points a link such as /srv/app/current at another release. So a
-// worker also gets the directory in which that happens, unless it holds a secret. After any other change, the
-// supervisor starts new workers.
+// Landlock ties a permission to a directory's inode, and a running process cannot gain new permissions. A deploy
+// usually replaces that inode: it renames a new folder into place, or points a link such as /srv/app/current at another
+// release. So a worker may also read the enclosing directory, here /srv/app, unless that contains a secret. If a folder
+// changes in a way that these permissions do not cover, the supervisor starts new workers.
 package folders
 
 import (
@@ -23,7 +23,7 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// Grant is a directory that a worker may read, with all below it.
+// Grant is a directory that a worker may read, including everything below it.
 type Grant struct {
 	Path   string `json:"path"` // with symbolic links resolved
 	Device uint64 `json:"device"`
@@ -63,7 +63,8 @@ func NewPolicy(c *config.Config, file string) *Policy {
 	secrets := append(c.SecretFiles(), "/proc", "/sys", "/dev", "/etc/shadow", "/etc/ssl/private")
 	if info, err := os.Stat(file); err == nil && !info.IsDir() {
 		secrets = append(secrets, filepath.Base(file))
-	} else if program, err := os.Executable(); err == nil { // the binary holds the configuration
+	} else if program, err := os.Executable(); err == nil {
+		// Without a file, the configuration is compiled into the binary, so treat the binary as a secret.
 		secrets = append(secrets, program)
 	}
 	for _, name := range secrets {
@@ -99,7 +100,8 @@ func resolve(path string) string {
 	return path
 }
 
-// exposes returns a secret that lies in a directory or contains it, or "".
+// exposes returns a secret path that access to dir would expose, or "". Either the secret is inside dir, or dir is
+// inside a secret directory.
 func (p *Policy) exposes(dir string) string {
 	for above := range upwards(dir) {
 		if p.secret[above] {
@@ -126,8 +128,8 @@ type Problem struct {
 	IsSecret  bool
 }
 
-// Survey inspects the folders with the permissions of as, the user that workers run as. If as is nil, it uses the user
-// of this process.
+// Survey inspects the folders with the permissions of the given user, the one that workers run as. If that user is nil,
+// it uses this process's permissions.
 func (p *Policy) Survey(as *privilege.User) Survey {
 	s := Survey{policy: p}
 	if p == nil {

@@ -31,7 +31,9 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			id := b.ID(p.Name)
 			override := s.Overrides.Backends[id]
 			override.KeepSessions = s.State.Admin[id].KeepSessions
-			health := s.State.HealthOf(id) // omits backends that were only just started and are already up
+			// HealthOf may return Unknown for a new backend that has already passed its check, so look at the probe
+			// results too.
+			health := s.State.HealthOf(id)
 			if health == lb.Unknown && (p.Check == nil || probed[id].Health == lb.Up) {
 				health = lb.Up
 			}
@@ -197,7 +199,8 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			byRole[p.Name] = true
 		}
 	}
-	picking := sync.OnceValue(c.PickingPools) // lazy, because PickingPools reads all routes and only an empty pool needs the result
+	// Call PickingPools only on demand. It reads all routes, and is needed only if a pool is empty.
+	picking := sync.OnceValue(c.PickingPools)
 	for _, p := range pools {
 		switch {
 		case p.Backends == 0 && picking()[p.Name]:
@@ -279,8 +282,8 @@ func relateProblems(s *admin.Status) {
 // kindUnusable is the problem kind for a pool that cannot serve.
 const kindUnusable = "unusable"
 
-// returnTime is how long an undrained backend may stay down before a problem is reported. The time that the backend's
-// checks need is added to returnTime.
+// returnTime is how long a backend may stay down after an undrain before a problem is reported. awaitChecks adds the
+// time that the backend needs to pass its health checks (rise times interval).
 const returnTime = 10 * time.Second
 
 // awaitChecks turns the problems of freshly undrained backends into notes. A deploy typically drains a server, restarts

@@ -15,7 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// backupPart is one kind of state in a backup. If DryRun is set, the restore function only checks the state.
+// backupPart saves and restores one section of a backup, such as the configuration. With ChangeOptions.DryRun, restore
+// validates the section but changes nothing.
 type backupPart struct {
 	name    string
 	save    func() any
@@ -48,7 +49,7 @@ func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 	}
 }
 
-// restorePart decodes the state of a part.
+// restorePart builds a backupPart.restore function, which decodes the part's JSON into a State and calls do with it.
 func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (api.ChangeResult, error)) func(
 	context.Context, json.RawMessage, api.ChangeOptions,
 ) (api.ChangeResult, error) {
@@ -100,8 +101,8 @@ func (c adminHandler) Restore(ctx context.Context, b admin.Backup, a api.ChangeO
 			}
 			if p.name == "config" {
 				done = result
-				// The restore has just replaced the generation that Match names, so the remaining parts must not check
-				// it.
+				// how.Match is the generation that the client expects to be running. Restoring the configuration
+				// replaces that generation, so do not check it for the remaining parts.
 				how.Match = ""
 			}
 		}

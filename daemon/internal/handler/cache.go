@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Cache returns the memory and the hit ratios of the HTTP cache.
+// Cache returns the HTTP cache's memory usage and hit ratios.
 func (c adminHandler) Cache(context.Context) (admin.Cache, error) {
 	return cacheOf(c.parts.Node.Stats().Samples), nil
 }

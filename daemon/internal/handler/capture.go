@@ -17,7 +17,7 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// Capturer captures packets, like l4.Datapath.
+// Capturer captures packets. l4.Datapath implements it.
 type Capturer interface {
 	Capture(context.Context, l4.Capture, func(l4.PacketSample) error) (l4.Captured, error)
 }
@@ -52,7 +52,7 @@ func (c adminHandler) Capture(ctx context.Context, o admin.CaptureRequest, to io
 		return file.Write(s)
 	})
 	if err == nil {
-		err = begin() // a capture without packets also needs the file header
+		err = begin() // write the file header even if no packet was captured
 	}
 	return admin.CaptureResult{Packets: done.Packets, Lost: done.Lost}, noCapture(err)
 }

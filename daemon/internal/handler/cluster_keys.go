@@ -52,7 +52,7 @@ func (r *Keyring) list() ([]admin.KeyRing, error) {
 	return all, nil
 }
 
-// change adds, uses or removes a key.
+// change adds a key, makes a key the signing key (action "use"), or removes a key.
 func (r *Keyring) change(o admin.KeyChange, by string) error {
 	if err := r.ready(); err != nil {
 		return err
@@ -76,8 +76,8 @@ func (r *Keyring) change(o admin.KeyChange, by string) error {
 	return nil
 }
 
-// next returns the keys after a change. Unless the change is forced, a key is used only
-// after every node has it, and removed only after no node signs with it.
+// next returns the keys that result from change o. Unless the change is forced, a key can become the signing key only
+// once every node has it, and can be removed only once no node signs with it.
 func (r *Keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, error) {
 	if o.Action == "add" {
 		parsed, err := cluster.ParseKeys([]byte(o.Key))

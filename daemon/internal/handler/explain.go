@@ -62,7 +62,8 @@ func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) 
 	return e.out, err
 }
 
-// droppedPackets replaces the verdict if the packets reach no listener or backend.
+// droppedPackets changes the verdict to "dropped" if the packets would be discarded before they reach a listener or
+// backend.
 func (e *explanation) droppedPackets() {
 	p := e.out.Packet
 	if p == nil || p.Reason == lb.XDPNoBackend {
@@ -84,7 +85,8 @@ type explanation struct {
 	out  admin.Explanation
 }
 
-// flow explains a packet: listener, row, owners and slot.
+// flow explains where a packet goes: its listener, its row in the steering table, the nodes that own the row, and the
+// listening socket (slot).
 func (e *explanation) flow(q admin.ExplainRequest) error {
 	t, err := parseTuple(q.Tuple)
 	if err != nil {
@@ -155,7 +157,7 @@ func badRequest(format string, args ...any) error {
 	return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: fmt.Sprintf(format, args...)}
 }
 
-// packet adds the explanation of the datapath.
+// packet adds to the explanation what the datapath would do with a packet of flow t.
 func (e *explanation) packet(t steering.Tuple) error {
 	if t.Src.Addr().Is4() != t.Dst.Addr().Is4() {
 		return badRequest("the client %s cannot reach %s, which has another IP version", t.Src, t.Dst)
@@ -204,7 +206,7 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The service wins even if a listener has the same port on all addresses.
+	// A service on this address and port takes precedence over a listener on the wildcard address with the same port.
 	if v := e.serviceAt(u.Hostname(), portOf(u)); v != nil && q.Listener == "" {
 		e.out.Verdict = fmt.Sprintf("service %s sends the connections of other hosts to pool %s; %s", v.Name, v.Pool, localClients)
 		return nil, e.from(q.From, u, netip.AddrPortFrom(netip.IPv6Unspecified(), portOf(u)))
@@ -224,7 +226,7 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	if u.Scheme == "tls" {
 		u.Scheme = "https"
 	}
-	defer e.dropped(q) // appends to the verdict
+	defer e.dropped(q) // deferred, because it appends to the verdict that is set below
 	r := e.request(u, q, l)
 	found, err := proxy.Explain(e.s.Config, e.s.Files(), r)
 	if err != nil {
@@ -298,7 +300,7 @@ func (e *explanation) listenerNames() string {
 	return strings.Join(all, ", ")
 }
 
-// from also explains the packets of the request, if the client's address is known.
+// from adds what the datapath would do with the request's packets. It does nothing if no client address is given.
 func (e *explanation) from(client string, u *url.URL, dst netip.AddrPort) error {
 	if client == "" {
 		return nil
@@ -392,7 +394,7 @@ func mismatch(what string, r *l7.Request) string {
 	return "the " + strings.Replace(what, "query ", "query parameter ", 1) + " does not match"
 }
 
-// target describes the result of a route.
+// target adds to the explanation what the matched route does with the request, and sets the verdict.
 func (e *explanation) target(r *config.Route) {
 	e.out.Target = targetText(r, e.s.State.Canaries)
 	at := fmt.Sprintf("route %d (line %s)", e.out.Route, config.LineIn(r.File, r.Line))

@@ -30,7 +30,7 @@ func (c adminHandler) ExplainBackend(ctx context.Context, id string) (admin.Back
 	return out, nil
 }
 
-// maxEvents bounds the events of an explanation.
+// maxEvents is the maximum number of events that an explanation lists.
 const maxEvents = 20
 
 func explainBackend(

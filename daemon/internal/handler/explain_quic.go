@@ -50,7 +50,8 @@ func (e *explanation) quicID(q admin.ExplainRequest) error {
 	return nil
 }
 
-// quicWorkers adds the threads that read a socket. Each listener numbers its own sockets.
+// quicWorkers adds to the explanation the worker threads that read the QUIC socket with the given number. Sockets are
+// numbered per listener, so several may match. If `only` is not empty, just that listener is searched.
 func (e *explanation) quicWorkers(socket uint16, only string) {
 	e.out.Verdict = "the connection belongs to this node, but no worker has its socket: the client gets a stateless reset"
 	for _, w := range e.s.Workers {

@@ -36,14 +36,15 @@ type Parts struct {
 	Lookups       *l4.NeighbourCheck     // nil if netlink is not available
 	Voters        Voters                 // nil on a standalone node or with an external store
 	Store         func() api.StoreStatus // nil on a standalone node
-	Problems      []api.Problem          // fixed for the life of this supervisor
-	UpgradeAwaits func() string          // see admin.Status; it may be nil
+	Problems      []api.Problem          // do not change while this supervisor runs
+	UpgradeAwaits func() string          // says what an upgrade is still waiting for; may be nil
 
 	// Reload reads the configuration file again, and performs an upgrade if the change needs one.
 	Reload      func(context.Context, api.ChangeOptions) (api.ChangeResult, error)
 	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
 	RequestExit func()                                                              // drains the node and ends lbd
-	Now         func() time.Time                                                    // the displayed time
+	// Now is the clock for the times that operators see.
+	Now func() time.Time
 }
 
 // Workers queries the worker processes. supervisor.Supervisor implements it.
@@ -316,7 +317,7 @@ func (c adminHandler) Upgrade(ctx context.Context, o admin.UpgradeRequest, a api
 	return apiError(c.parts.Upgrade(ctx, o.Binary, a))
 }
 
-// errorKinds maps the kinds of node errors to a status and a code.
+// errorKinds maps each kind of node error to an HTTP status and an admin API error code.
 var errorKinds = map[node.Kind]struct {
 	status int
 	code   string

@@ -70,8 +70,8 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 	}
 }
 
-// watchedProblems returns the problems for which this node emits events and metrics. verdict.Fold has not been applied
-// to them.
+// watchedProblems returns the problems for which this node emits events and metrics. Related problems are still listed
+// separately, because verdict.Fold has not merged them.
 func (c adminHandler) watchedProblems(s admin.Status) []api.Problem {
 	own, _ := verdict.Judge(s.Recent)
 	if inSum := c.parts.Timeline.clusterProblems.Load(); inSum != nil {
@@ -83,7 +83,7 @@ func (c adminHandler) watchedProblems(s admin.Status) []api.Problem {
 // maxProblemSamples limits the number of series in the metric lbd_problem.
 const maxProblemSamples = 50
 
-// problemSamples lets an alert fire for each problem of the status.
+// problemSamples converts the problems to metrics, so that operators can alert on them.
 func problemSamples(problems []api.Problem) []stats.Sample {
 	all, seen := []stats.Sample{{Name: "lbd_node_problems", Gauge: true, Value: float64(len(problems))}}, map[string]bool{}
 	for _, p := range problems {

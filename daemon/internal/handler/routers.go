@@ -8,7 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// unselectedVIPs reports the VIPs that are in no router's vips list, unless a node answers ARP for them.
+// unselectedVIPs reports VIPs that are announced to no BGP router, because no router's `vips` setting includes them. It
+// skips VIPs for which a node answers ARP.
 func unselectedVIPs(c *config.BGPSettings, all []steering.Reach) (problems []api.Problem) {
 	if c == nil {
 		return nil

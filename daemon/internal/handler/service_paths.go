@@ -29,7 +29,7 @@ func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]ap
 	for i := range all {
 		b := &all[i]
 		if b.Health == lb.Down.String() {
-			continue // the pool's health check gives the better reason
+			continue // already down; keep the more useful reason from the pool's health check
 		}
 		var first api.HealthReport
 		for _, v := range services[b.Pool] {
@@ -107,12 +107,12 @@ const localClients = "programs on a node cannot reach its services: the VIP is a
 
 // fromThisNode reports whether a program on this node may send packets with the source address.
 func (e *explanation) fromThisNode(source netip.Addr) bool {
-	local, _ := l4.Local(source) // without the list of addresses, the source counts as remote
+	local, _ := l4.Local(source) // if the host's addresses cannot be read, local is false
 	return local || source == e.s.Config.Node.Address ||
 		slices.ContainsFunc(e.s.Config.Services, func(v *config.Service) bool { return v.Bind.Addr() == source })
 }
 
-// serviceAt returns the TCP service at the address of a URL, or nil.
+// serviceAt returns the TCP service that is bound to host and port, or nil.
 func (e *explanation) serviceAt(host string, port uint16) (found *config.Service) {
 	// If host is a name instead of an IP address, the result is the zero Addr, which matches no service.
 	address, _ := netip.ParseAddr(host)

@@ -16,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// statusOf converts the state of a node to the admin API.
+// statusOf converts a node's state to the status that the admin API returns.
 func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample) admin.Status {
 	backends := backendsOf(s, stats, reports)
 	out := admin.Status{
@@ -140,7 +140,8 @@ func filterNames(filters []config.FilterSpec) []string {
 	return names
 }
 
-// targetText describes the action of a route. canaries is state.State.Canaries.
+// targetText describes a route's action, such as "pool web" or "redirect 301". canaries holds each canary's current
+// share of the requests, by Promote.ID.
 func targetText(r *config.Route, canaries map[string]float64) string {
 	if p := r.Promote; p != nil {
 		if share, ok := canaries[p.ID]; ok {
@@ -281,8 +282,8 @@ func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 	return all
 }
 
-// differs returns the part of a peer's state that differs from this node: the current epoch or the objects. A
-// difference in the earlier epochs does not count, because each node decides for itself when to remove them.
+// differs returns "epoch" if a peer's current steering epoch differs from this node's, "objects" if its configuration
+// differs, and "" otherwise. Earlier epochs are not compared, because each node decides for itself when to remove them.
 func differs(theirs, own node.ConfigStatus, views bool) string {
 	epochs := views
 	if theirs.Epoch != 0 && own.Epoch != 0 { // a starting node has no epoch yet

@@ -38,7 +38,7 @@ const (
 	span      = time.Hour
 	maxPoints = int(span / step)
 	saveEvery = 12              // points between saves; a supervisor crash loses at most this many
-	minWindow = 2 * time.Second // shortest interval for a dashboard page's first rates
+	minWindow = 2 * time.Second // Earlier skips a reading that is more recent than this
 )
 
 // TimelineOptions configures where a Timeline reads its data and saves its points.
@@ -47,14 +47,14 @@ type TimelineOptions struct {
 	Packets     func() []stats.Sample // lbd_xdp_packets_total
 	File        string                // the file in which the points are saved
 	HistoryFile string
-	Now         func() time.Time // the displayed time
+	Now         func() time.Time // the clock that timestamps the readings
 	Log         *slog.Logger
 }
 
 // TimelineWorkers supplies the counters of all workers. supervisor.Supervisor implements it.
 type TimelineWorkers interface {
 	Stats() stats.Stats     // requests fresh counters from the workers
-	LastStats() stats.Stats // wakes no worker
+	LastStats() stats.Stats // returns cached counters, without waking any worker
 }
 
 // Reading holds a node's counters at one moment. Do not modify them.
@@ -67,7 +67,7 @@ type Reading struct {
 // Timeline computes a point from each pair of consecutive readings.
 type Timeline struct {
 	options TimelineOptions
-	// stepped holds the counters of the last step until RecordProblems takes them.
+	// stepped passes the latest counters from Run to RecordProblems.
 	stepped chan stats.Stats
 	// clusterProblems is what RecordProblems last found in the combined traffic of all nodes.
 	clusterProblems atomic.Pointer[[]api.Problem]
@@ -78,7 +78,7 @@ type Timeline struct {
 	last, before Reading       // zero until Run begins
 	history      verdict.History
 	pools        map[string]string // pool name by route label
-	change       string            // describes a change, for the next point
+	change       string            // description of a recent change, to be attached to the next point
 }
 
 // NewTimeline returns a Timeline that starts with the previous supervisor's points.
@@ -183,8 +183,8 @@ func (r *Timeline) save() {
 	}
 }
 
-// Points returns the points after a position, oldest first, and the position of the last point. Position 0 comes before
-// all points.
+// Points returns the points added since position `after`, oldest first, and the position to pass to the next call. Pass
+// 0 to get all points.
 func (r *Timeline) Points(after int) (points []admin.Point, last int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -248,16 +248,17 @@ func (r *Timeline) report(node string, inService map[lb.BackendID]bool) *verdict
 	return r.history.Report(node, inService, r.pools)
 }
 
-// maxLines bounds the names in one graph of a point.
+// maxLines is the maximum number of lines that one graph shows at any point in time.
 const maxLines = 8
 
 // totals holds the cumulative counters that a point needs.
 type totals struct {
-	time              time.Time
-	classes           map[string]float64                   // requests by code_class
-	requests, errors  map[string]float64                   // by listener
-	packets           map[string]float64                   // by verdict
-	latency           [len(stats.TimingBounds) + 1]float64 // cumulative requests up to each bound; the last entry is the total
+	time             time.Time
+	classes          map[string]float64 // requests by code_class
+	requests, errors map[string]float64 // by listener
+	packets          map[string]float64 // by verdict
+	// latency[i] counts the requests that took at most stats.TimingBounds[i]. The last entry counts all requests.
+	latency           [len(stats.TimingBounds) + 1]float64
 	cacheable, cached float64
 }
 
@@ -289,7 +290,7 @@ func totalsOf(r Reading) totals {
 			}
 		case "lbd_request_duration_seconds":
 			if len(x.Buckets) != len(stats.TimingBounds) {
-				continue // a worker of another version has other bounds
+				continue // skip a histogram with different buckets, from another lbd version
 			}
 			for i, b := range x.Buckets {
 				t.latency[i] += float64(b.N)
@@ -302,7 +303,7 @@ func totalsOf(r Reading) totals {
 
 func (t totals) responses() float64 { return t.latency[len(t.latency)-1] }
 
-// since returns the point for the time between earlier totals and t.
+// since returns the point for the interval between the earlier totals `then` and t.
 func (t totals) since(then totals) admin.Point {
 	seconds := max(t.time.Sub(then.time), time.Millisecond).Seconds()
 	p := admin.Point{Time: t.time.UnixMilli(), Requests: rates(t.requests, then.requests, seconds),
@@ -317,8 +318,8 @@ func (t totals) since(then totals) admin.Point {
 	return p
 }
 
-// rates returns the increase per second of the counters that have risen. If more than maxLines counters have risen, the
-// smallest rates are combined into one sum.
+// rates returns the increase per second of the counters that have risen. The maxLines-1 largest rates keep their
+// names, and the others are added up as stats.Other.
 func rates(now, then map[string]float64, seconds float64) (out map[string]float32) {
 	rise := func(name string) float64 { return now[name] - then[name] }
 	names := slices.SortedFunc(maps.Keys(now), func(a, b string) int { return cmp.Or(cmp.Compare(rise(b), rise(a)), cmp.Compare(a, b)) })

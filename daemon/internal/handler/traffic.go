@@ -20,7 +20,7 @@ func (c adminHandler) Traffic(context.Context) (admin.Traffic, error) {
 // Points returns the rates of the last hour.
 func (c adminHandler) Points(after int) ([]admin.Point, int) { return c.parts.Timeline.Points(after) }
 
-// Earlier returns the counters of some seconds ago.
+// Earlier returns the counters as they were a few seconds ago, so that the caller can compute rates.
 func (c adminHandler) Earlier() (admin.Counters, bool) {
 	r, ok := c.parts.Timeline.Earlier()
 	return admin.Counters{Traffic: trafficOf(c.parts.Node.Snapshot(), r.stats, nil, r.packets, r.time), Cache: cacheOf(r.stats.Samples)}, ok
@@ -87,7 +87,7 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 	return all
 }
 
-// countersOf converts the series of routes or hosts.
+// countersOf converts per-route or per-host statistics to the admin API's format.
 func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
 	for _, s := range b.Series {
 		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests()), Classes: classesOf(s)}

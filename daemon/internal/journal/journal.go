@@ -35,7 +35,7 @@ func New(w *os.File, level slog.Leveler) *slog.Logger {
 // that corresponds to level.
 func Print(w *os.File, level slog.Level, text string) {
 	for line := range strings.Lines(strings.TrimRight(text, "\n") + "\n") {
-		_, _ = io.WriteString(&writer{w, level}, line) // a log that cannot be written has no place to report it
+		_, _ = io.WriteString(&writer{w, level}, line) // there is nowhere to report a failure to write the log
 	}
 }
 
@@ -53,8 +53,8 @@ var levels = [...]slog.Level{slog.LevelError, slog.LevelWarn, slog.LevelInfo, sl
 // priorities maps log levels to the syslog(3) priorities err, warning, info and debug.
 var priorities = map[slog.Level]int{slog.LevelError: 3, slog.LevelWarn: 4, slog.LevelInfo: 6, slog.LevelDebug: 7}
 
-// handler has one text handler per level, because a writer does not learn the level of
-// what it writes.
+// handler holds one text handler per level, each with its own writer. A single writer could not add the priority,
+// because slog passes it only the text and not the level.
 type handler [len(levels)]slog.Handler
 
 func (h handler) of(l slog.Level) slog.Handler {

@@ -62,7 +62,7 @@ func (q *queue) flush() {
 		q.lines, q.dropped = nil, 0
 		q.mu.Unlock()
 		for _, l := range lines {
-			_, _ = l.to.Write(l.text) // a log that cannot be written has no place to report it
+			_, _ = l.to.Write(l.text) // there is nowhere to report a failure to write the log
 		}
 		if dropped > 0 {
 			slog.New(slog.NewTextHandler(lines[0].to, nil)).Warn("dropped log lines, because nothing was reading the log", "lines", dropped)

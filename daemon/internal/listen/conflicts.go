@@ -18,7 +18,7 @@ type listening struct {
 	inode uint64
 }
 
-// States of sockets in these tables.
+// These are socket states as /proc/net/tcp and /proc/net/udp show them.
 const (
 	stateListen      = "0A" // TCP
 	stateUnconnected = "07" // UDP
@@ -41,7 +41,8 @@ func conflicts(name Endpoint) []listening {
 	return out
 }
 
-// Overlap reports whether two bound addresses match a common packet. [::] includes IPv4.
+// Overlap reports whether a socket bound to a and a socket bound to b could both match the same packet. [::] also
+// matches IPv4.
 func Overlap(a, b netip.Addr) bool {
 	a, b = a.Unmap(), b.Unmap()
 	switch {
@@ -55,7 +56,7 @@ func Overlap(a, b netip.Addr) bool {
 	return false
 }
 
-// onlyOurs reports whether only sockets of this node prevent a bind.
+// onlyOurs reports whether all the sockets that conflict with the endpoint belong to this node.
 func onlyOurs(name Endpoint, ours map[uint64]bool) bool {
 	found := conflicts(name)
 	for _, l := range found {
@@ -102,7 +103,7 @@ func nameOf(pid string) string {
 	return strings.TrimSpace(string(comm)) + " (pid " + pid + ")"
 }
 
-// listeners reads the sockets in a state from one of the kernel's tables.
+// listeners reads a table such as /proc/net/tcp, and returns the sockets that are in the given state.
 func listeners(table, state string) []listening {
 	f, err := os.Open(table)
 	if err != nil {

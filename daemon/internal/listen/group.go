@@ -26,7 +26,7 @@ import (
 // net.core.somaxconn.
 const Backlog = 16384
 
-// Endpoint is an address of one transport protocol.
+// Endpoint is a TCP or UDP address.
 type Endpoint struct {
 	Bind      netip.AddrPort
 	Datagrams bool // UDP, else TCP
@@ -74,7 +74,7 @@ func Open(name netip.AddrPort, slots int, ours map[uint64]bool) (*Group, error) 
 	return g, nil
 }
 
-// Grow adds bound sockets up to a number of slots.
+// Grow binds more sockets until the group has the given number of slots.
 func (g *Group) Grow(slots int) error {
 	for len(g.FDs) < slots {
 		fd, err := BindSocket(Endpoint{Bind: g.Actual}, true)
@@ -83,7 +83,7 @@ func (g *Group) Grow(slots int) error {
 		}
 		g.FDs = append(g.FDs, fd)
 		if g.Congestion != "" {
-			_ = setCongestion(fd, g.Congestion) // it has worked for the other sockets
+			_ = setCongestion(fd, g.Congestion) // ignore errors: the same call succeeded on the other sockets
 		}
 	}
 	return nil
@@ -136,7 +136,8 @@ func (g *Group) Repair(slots int) (stopped bool, err error) {
 // later would inherit that flag, and could read nothing.
 func disconnect(fd int) {
 	to := unix.RawSockaddr{Family: unix.AF_UNSPEC}
-	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&to)), unsafe.Sizeof(to)) // listen(2) reports a failure
+	// Ignore the error. If the socket is left in the wrong state, the caller's listen(2) fails.
+	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&to)), unsafe.Sizeof(to))
 }
 
 // Shrink closes sockets, last first, until only the given number of slots remains.
@@ -172,7 +173,8 @@ func bindFirst(name Endpoint, ours map[uint64]bool) (int, error) {
 	return fd, nil
 }
 
-// BindSocket opens a TCP or UDP socket. MPTCP sockets do not work in a sockmap.
+// BindSocket opens and binds a TCP or UDP socket. It uses plain TCP rather than MPTCP, because MPTCP sockets do not
+// work in a BPF sockmap.
 func BindSocket(name Endpoint, reuse bool) (int, error) {
 	family, address := sockaddr(name.Bind)
 	kind, protocol := unix.SOCK_STREAM, unix.IPPROTO_TCP
@@ -195,10 +197,12 @@ func BindSocket(name Endpoint, reuse bool) (int, error) {
 
 func prepareSocket(fd, family int, name Endpoint, reuse bool) error {
 	set := func(level, option, value int) error { return unix.SetsockoptInt(fd, level, option, value) }
-	errs := []error{set(unix.SOL_IP, unix.IP_FREEBIND, 1)} // allows a VIP, which no interface has
+	errs := []error{set(unix.SOL_IP, unix.IP_FREEBIND, 1)} // allows binding a VIP that is not on any interface
 	if name.Datagrams {
 		enlargeBuffers(fd)
-	} else { // SO_REUSEADDR ignores TIME_WAIT connections; with UDP it would share the port with other programs
+	} else {
+		// SO_REUSEADDR lets the bind succeed despite connections in TIME_WAIT. Set it only for TCP, because for UDP it
+		// would let other programs share the port.
 		errs = append(errs, set(unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
 	}
 	if reuse {
@@ -222,7 +226,8 @@ const datagramBuffer = 7 << 20
 func enlargeBuffers(fd int) {
 	for _, options := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
 		if unix.SetsockoptInt(fd, unix.SOL_SOCKET, options[0], datagramBuffer) != nil {
-			_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, options[1], datagramBuffer) // it never fails, but may set less
+			// This call never fails. The kernel silently caps the size instead.
+			_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, options[1], datagramBuffer)
 		}
 	}
 }
@@ -284,8 +289,8 @@ func Inode(fd int) uint64 {
 	return st.Ino
 }
 
-// ExplainBind adds the cause to the error of a bind, and the fix: the process that uses the
-// port, or the missing privilege.
+// ExplainBind adds the cause and a suggested fix to a bind error. It names the process that uses the port, or the
+// missing privilege.
 func ExplainBind(at Endpoint, err error) error {
 	name, flag := at.Bind.String(), "t"
 	if at.Datagrams {

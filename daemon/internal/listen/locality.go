@@ -14,15 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A connection costs less if its packets and its thread stay on one CPU. So slots and worker processes follow the
-// receive queues and NUMA nodes of the host.
+// A connection costs less if its packets and its thread stay on one CPU. So slots are matched with the host's receive
+// queues, and worker processes are pinned to NUMA nodes.
 //
-// Every slot gets the same share of the connections, and every process the same number of CPUs. Where the host
-// does not permit that, the result is empty, and the kernel decides. Start at ReadHost.
+// Every slot gets the same share of the connections, and every process the same number of CPUs. If the host's
+// layout does not allow that, nothing is matched or pinned, and the kernel decides. Start at ReadHost.
 
 // Host describes the CPUs and network interfaces that this process may use.
 type Host struct {
-	Nodes      [][]int // the permitted CPUs of each NUMA node that has some
+	Nodes      [][]int // the CPUs that this process may use, grouped by NUMA node; no group is empty
 	Interfaces []Interface
 }
 
@@ -50,8 +50,8 @@ func ReadHost() Host {
 	return read(os.DirFS("/sys"), set.IsSet, hashTable)
 }
 
-// read implements ReadHost on the given sysfs. table returns an interface's table from hashes to receive queues, or
-// nil.
+// read implements ReadHost on the given sysfs. The function `table` returns an interface's RSS table, which maps packet
+// hashes to receive queues, or nil if there is none.
 func read(sys fs.FS, permitted func(cpu int) bool, table func(name string) []uint32) (h Host) {
 	for _, node := range parseList(text(sys, "devices/system/node/online")) {
 		cpus := parseList(text(sys, fmt.Sprintf("devices/system/node/node%d/cpulist", node)))
@@ -188,11 +188,12 @@ const (
 	hashesPorts = 1<<6 | 1<<7 // RXH_L4_B_0_1 and RXH_L4_B_2_3
 )
 
-// maxTable is the largest table of hashes that is read, in entries.
+// maxTable is the maximum number of RSS table entries that hashTable reads.
 const maxTable = 4096
 
-// hashTable returns the receive queue for each hash of an interface, as ethtool -x shows it. It returns nil if the
-// driver has no such table, or if its hash omits the ports, so that all connections of a client reach one queue.
+// hashTable returns an interface's RSS table, which maps packet hashes to receive queues (see ethtool -x). It returns
+// nil if the driver has no such table. It also returns nil if the hash ignores the ports, because then all of a
+// client's connections arrive on one queue.
 func hashTable(name string) []uint32 {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -219,7 +220,7 @@ func hashTable(name string) []uint32 {
 	return table.queues[:table.size]
 }
 
-// ethtool reports whether a request succeeded.
+// ethtool runs an ethtool ioctl on the named interface, and reports whether it succeeded.
 func ethtool(fd int, name string, request unsafe.Pointer) bool {
 	ifreq := struct {
 		name [unix.IFNAMSIZ]byte

@@ -10,8 +10,9 @@ import (
 // arrived. Each thread then gets its clients' packets from only a few CPUs. The result is nil if no interface is
 // suitable.
 //
-// Of q queues, the one at position p selects slot (p*slots + random%slots) / q. So each queue has a range of slots, and
-// all slots get the same share, whatever the two numbers are. The kernel's hash decides for other interfaces and queues.
+// With q queues, a SYN on the queue at position p goes to slot (p*slots + random%slots) / q. For example, with 2 queues
+// and 4 slots, the first queue feeds slots 0 and 1, and the second feeds slots 2 and 3. All slots get the same share,
+// even if the numbers do not divide evenly. The kernel's hash decides for other interfaces and queues.
 func queueProgram(interfaces []Interface, slots int) (program []unix.SockFilter) {
 	useHash := unix.SockFilter{Code: ret, K: math.MaxUint32}
 	for _, in := range interfaces {
@@ -41,5 +42,5 @@ func queueProgram(interfaces []Interface, slots int) (program []unix.SockFilter)
 	return append(program, useHash)
 }
 
-// maxQueueProgram is the kernel's limit of instructions.
+// maxQueueProgram is the maximum number of instructions that the kernel accepts in a program.
 const maxQueueProgram = unix.BPF_MAXINSNS

@@ -39,7 +39,8 @@ func (g *Group) Steer(live []bool, interfaces []Interface) error {
 	return nil
 }
 
-// Instructions of classic BPF, and the offsets from SKF_AD_OFF on that load facts about the packet.
+// These are classic BPF opcodes, followed by the special offsets (SKF_AD_OFF + n) from which a program loads the
+// interface index, the receive queue and a random number.
 const (
 	load         = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
 	loadConstant = unix.BPF_LD | unix.BPF_IMM
@@ -57,12 +58,12 @@ const (
 	random  = 0xfffff000 + 56
 )
 
-// maxSteered bounds the program to the kernel's limit of 4096 instructions.
+// maxSteered limits the number of slots in a selectionProgram, to stay within the kernel's 4096 instructions.
 const maxSteered = 2000
 
-// selectionProgram returns a classic BPF program that selects a random live slot. The kernel runs
-// it for SYNs, and for the ACKs of SYN cookies, which every slot of the group accepts, so a
-// flow need not reach the same slot twice.
+// selectionProgram returns a classic BPF program that selects a random live slot. A random choice is safe, because a
+// flow never needs to get the same slot twice. The kernel runs the program only for a SYN and for an ACK that carries a
+// SYN cookie, and any slot can accept such an ACK.
 func selectionProgram(live []bool) []unix.SockFilter {
 	var slots []uint32
 	for i, ok := range live {

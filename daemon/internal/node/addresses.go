@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// addressWatch tracks the host's own addresses. The node needs them to recognise VIPs: a listener that binds one of the
-// host's own addresses has no VIP.
+// addressWatch tracks the host's own addresses. The node needs them to recognise VIPs: a listener's address is not a
+// VIP if it is one of the host's own.
 type addressWatch struct {
 	list   []netip.Addr // from the last successful read
 	readAt time.Time

@@ -15,7 +15,7 @@ import (
 // name itself, and applies the override to the resulting addresses. For example, a drain of app.example.com:80 stays in
 // force when the name moves to a new address.
 
-// overridesInForce returns the overrides of backends by address. Called by run.
+// overridesInForce returns the overrides of backends by address. Called by the loop in Node.Run.
 func (n *Node) overridesInForce() map[lb.BackendID]state.Admin {
 	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
 }
@@ -80,7 +80,7 @@ func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done fun
 	}
 	n.doUnlessStopped(func() { n.upcoming = c })
 	if n.Turn() == nil {
-		_ = n.awaitOverrides(ctx) // ignore a timeout; the update that follows waits for a late worker too
+		_ = n.awaitOverrides(ctx) // ignore a timeout, because the coming update also waits for slow workers
 	}
 	return func() { n.doUnlessStopped(func() { n.upcoming = nil }) }
 }

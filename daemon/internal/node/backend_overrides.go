@@ -124,7 +124,8 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 	n.await(ctx, func() ([]api.NodeResult, bool) {
 		var unreachable []string
 		pending, unreachable = n.backends.Confirmations(r)
-		if only != "" { // the override affects only that node; the other nodes just store a copy
+		if only != "" {
+			// Wait only for the named node. The other nodes just store a copy of the override.
 			pending = slices.DeleteFunc(append(pending, unreachable...), func(name string) bool { return name != only })
 		}
 		return nil, len(pending) > 0
@@ -155,9 +156,11 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 }
 
 // followBackendOverrides passes the running configuration to the override controller, and reads back the overrides in
-// force. Called by run.
+// force. Called by the loop in Node.Run.
 func (n *Node) followBackendOverrides() {
-	if n.running.trial == nil { // wait for the confirmation: a backend that was removed on trial may come back, and needs its override
+	// Do not pass on a configuration that still awaits confirmation. If the change is reverted, the backends that it
+	// removed come back, and must still have their overrides.
+	if n.running.trial == nil {
 		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedShared)
 	}
 	n.overrides.Backends = n.overridesInForce()

@@ -52,7 +52,9 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 		return api.BanResult{}, err
 	}
 	result.Nodes = n.confirmBan(ctx, banRequest{network, c.Remove, change})
-	if !c.Remove && errors.Is(ctx.Err(), context.Canceled) { // errStopping makes the client retry, which is safe only for adding a ban
+	// If the wait was cancelled, return errStopping, which makes the client retry. Do that only when adding a ban,
+	// because a removal is not safe to repeat.
+	if !c.Remove && errors.Is(ctx.Err(), context.Canceled) {
 		return api.BanResult{}, errStopping
 	}
 	if why := n.Snapshot().WhyBlocked(network.Addr()); c.Remove && why != "" {

@@ -75,7 +75,7 @@ type banView struct {
 	active     []netip.Prefix
 }
 
-// followBans updates n.banned. Called by run.
+// followBans updates n.banned. Called by the loop in Node.Run.
 func (n *Node) followBans() {
 	nodes := append(slices.Clone(n.addresses.list), n.booted.Node.Address)
 	if n.opts.Cluster != nil {

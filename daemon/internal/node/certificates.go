@@ -113,7 +113,7 @@ func keyText(key any) string {
 // Certificates returns this node's certificates in configuration order. Do not modify them.
 func (s *Snapshot) Certificates() []api.Certificate { return s.running.certs }
 
-// expiring is how long before its expiry a certificate gets a note in the status.
+// expiring is the remaining lifetime below which the status notes that a certificate expires soon.
 const expiring = 7 * 24 * time.Hour
 
 // checkCertificatesEvery is the interval between checks of expiry dates.
@@ -143,7 +143,8 @@ func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []s
 	}
 	for _, c := range r.certs {
 		switch left := c.NotAfter.Sub(now); {
-		case c.Renewal != nil: // ACME certificates may last only days, so a near expiry is normal
+		case c.Renewal != nil:
+			// Report an ACME certificate only if it is invalid now. It may last just days, so a near expiry is normal.
 			if (left < 0 || c.NotBefore.Sub(now) > clockSkew) && len(problems) < most {
 				problems = append(problems,
 					api.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " +

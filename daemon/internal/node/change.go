@@ -26,14 +26,14 @@ type edit struct {
 	api.ChangeOptions
 	action       string // shown in the history, such as "reload" or "apply"
 	confirmable  bool   // supports --confirm
-	endsTrial    bool   // ends a pending confirmation
+	endsTrial    bool   // ends the wait for confirmation of an earlier change
 	mustMatch    bool   // reject the edit if it changes what the node serves
 	entire       bool   // reject the edit unless the whole file takes effect
 	follows      bool   // applies a revision that the cluster has committed
 	alone        bool   // changes the objects without a store
 	adopts       bool   // moves the objects from the file to the shared configuration
 	replaces     bool   // does not depend on the previous shared configuration
-	decided      bool   // carries out an earlier decision, such as a revert, so needs no review
+	decided      bool   // skip the review, because this carries out an earlier decision, such as a revert
 	onlyBackends bool   // can change only backends, so a short review is enough
 	command      string // identifies the edit when a request is retried; defaults to action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
@@ -231,7 +231,7 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 	}
 	then.generation = lc.next(now.generation)
 	if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner || then.shared.ID() != now.shared.ID()) {
-		// Record the generation in case the node later shares this configuration as revision 1.
+		// Save the generation in Inherited, in case this configuration later becomes the cluster's revision 1.
 		then.revision = state.Revision{Inherited: then.generation, Adoption: min(now.revision.Adoption, 1)}
 		if e.adopts && lc.replica != nil {
 			then.revision.Adoption = 1
@@ -303,7 +303,9 @@ func differs(now running, changes []api.Difference) error {
 
 // build parses and validates the configuration that an edit produces, and reads the files that the configuration names.
 func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then running, err error) {
-	inUse := lc.host.Snapshot().Generation // older than the configuration `now` if this node lags behind the cluster
+	// Error messages name the generation that this node serves. If the node lags behind the cluster, that generation is
+	// older than the one in `now`.
+	inUse := lc.host.Snapshot().Generation
 	then = running{since: lc.now()}
 	then.source, err = e.next(now)
 	if err != nil {
@@ -320,7 +322,8 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	if err := then.checkComplete(now); err != nil {
 		return then, err
 	}
-	if e.action == reloadAction && lc.origin.CheckKeys != nil { // a bad key file would make the next start fail
+	// Check the key file on a reload, because a bad one would make the next start fail.
+	if e.action == reloadAction && lc.origin.CheckKeys != nil {
 		if err := then.listed.CheckKeyFile(Reader(then.file), lc.origin.CheckKeys); err != nil {
 			return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 		}
@@ -335,13 +338,15 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 			return then, err
 		}
 	}
-	last := lc.current() // the configuration `now` may name files that this node has not read
+	// Reuse files from the configuration that this node runs. `now` may name files that this node has not read yet.
+	last := lc.current()
 	sameSet := then.shared == last.shared && len(then.sent) == 0
-	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile // a diff of the file previews a reload
+	// A reload reads the files again. So does a diff against the configuration file, because it previews a reload.
+	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile
 	switch {
 	case !rereads && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed):
 		then = lc.withFilesOf(then, last)
-	// Read the files without holding back harmful ones, because the review will check all of them.
+	// Take the new content of every file, even if it looks harmful. The review of the edit checks all files later.
 	case rereads && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner:
 		then = lc.readFiles(then, last, nil)
 	default:
@@ -366,7 +371,7 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 	now := lc.current()
 	var unsaved error
 	release := func() {}
-	defer lc.host.Wake() // steering may have waited for the lock
+	defer lc.host.Wake() // retry any steering update that the lock below has held up
 	defer func() { release() }()
 	built, err := lc.apply(ctx, then, func() error {
 		if e.commit != nil {
@@ -382,8 +387,8 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		}
 		// Take the steering lock as late as possible, because a failover needs that lock and must not wait for a build,
 		// the store or the disk. It is safe to take the lock only now, because the supervisor has not changed its
-		// sockets yet. Keep the lock until run uses the new configuration. Otherwise run could steer the new sockets
-		// with the old configuration's VIPs.
+		// sockets yet. Keep the lock until the loop in Node.Run uses the new configuration. Otherwise the loop could
+		// steer the new sockets with the old configuration's VIPs.
 		release = lc.host.holdSteering()
 		return nil
 	})
@@ -398,7 +403,8 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		return built, unbuilt(err, now, built)
 	}
 	lc.reportApplied(then)
-	lc.host.doUnlessStopped(func() { // the change is saved and in use, even if lbd stops now
+	// If lbd is stopping, skip this step without an error, because the change is already saved and in use.
+	lc.host.doUnlessStopped(func() {
 		release()
 		lc.host.use(then)
 		lc.follow(then.listed)

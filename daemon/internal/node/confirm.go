@@ -29,7 +29,8 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	switch {
 	case now.trial == nil && e.Confirm == 0, e.endsTrial:
 		return nil, nil
-	case e.action == reloadAction && e.Confirm == 0: // a reload changes settings only, and the objects stay on trial
+	case e.action == reloadAction && e.Confirm == 0:
+		// Keep the current trial. A reload changes only settings, so the objects still need confirmation.
 		return now.trial, nil
 	case now.trial != nil:
 		return nil, fail(Conflict,
@@ -45,7 +46,7 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// Confirm keeps a change that waits for confirmation.
+// Confirm makes a change that was applied with --confirm permanent.
 func (lc *Lifecycle) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := lc.host.AwaitServing(ctx); err != nil {
 		return api.ChangeResult{}, err

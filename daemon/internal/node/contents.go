@@ -22,7 +22,7 @@ type knownFile struct {
 	content     []byte
 	digest      [sha256.Size]byte // covers the name and the content
 	leaf        *api.Certificate  // the file's first certificate, or nil
-	serverNames []string          // the names for which workers select leaf
+	serverNames []string          // the SNI names for which workers serve this certificate
 }
 
 // stableAfter is how old a file must be before lbd trusts that an unchanged stamp (see the type stamp) means unchanged
@@ -39,7 +39,8 @@ func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 		return then, false
 	}
 	if harmful := harmfulFiles(last, then, lc.now()); len(harmful) > 0 {
-		maps.DeleteFunc(harmful, func(name, _ string) bool { return last.contents[name] == nil }) // there is no previous content to keep
+		// Accept a harmful file if there is no previous content to fall back on.
+		maps.DeleteFunc(harmful, func(name, _ string) bool { return last.contents[name] == nil })
 		if kept := lc.readFiles(r, last, harmful); kept.listed.HasFiles(kept.contents) {
 			return kept, len(harmful) > 0
 		}
@@ -73,8 +74,9 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 				return nil, errNotSent
 			}
 			s := stampOf(PathOf(r.file, name))
-			// Stamps cannot be trusted in two cases. Files in /proc report size 0, and directory listings also depend
-			// on subdirectories.
+			// Skip the read if the file's stamp is unchanged. Always read files of size 0, because files in /proc
+			// report that size, and files that changed very recently (see stableAfter). Always read certificate
+			// directories too, because their listing also depends on subdirectories.
 			if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
 				r.stamps[name] = s
 				if s == last.stamps[name] {

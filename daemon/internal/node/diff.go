@@ -11,14 +11,16 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// differences returns the changes, and checks which of the affected objects are in use.
+// differences lists the changes between two configurations, and says for each how it would disrupt clients.
 func (lc *Lifecycle) differences(old, then running) []api.Difference {
 	changes := config.Diff(old.withNames(), then.withNames())
 	if len(changes) == 0 {
 		return nil
 	}
 	loads := map[lb.BackendID]stats.BackendLoad{}
-	if slices.ContainsFunc(changes, removesBackend) { // reading 10 000 backends' counters costs as much as the change itself
+	// Fetch the backends' load only if a backend is removed. With 10 000 backends, fetching it costs as much as the
+	// change itself.
+	if slices.ContainsFunc(changes, removesBackend) {
 		for _, l := range lc.host.Stats().Backends {
 			loads[l.ID] = l
 		}

@@ -20,8 +20,9 @@ import (
 // between nodes appears in the status at once, as a note. The note becomes a problem only when no digest has changed
 // for deployTime, so a rolling deploy raises no problem.
 const (
-	deployTime    = 2 * time.Minute
-	maxNamedParts = 16 // most objects of one kind, such as pools, with separate digests; more objects share one digest
+	deployTime = 2 * time.Minute
+	// If there are more than maxNamedParts objects of one kind, such as pools, they all share a single digest.
+	maxNamedParts = 16
 )
 
 // These are special keys of ConfigStatus.Parts. An object's key is its configuration path.
@@ -30,10 +31,10 @@ const (
 	filePart   = "files"  // files.NAME
 )
 
-// disagreement tracks how this node's configuration differs from its peers'. Owned by run.
+// disagreement tracks how this node's configuration differs from its peers'. Owned by the loop in Node.Run.
 type disagreement struct {
 	lines []string
-	// digests concatenates the digests of this node and of the nodes named in lines.
+	// digests concatenates the digests of this node and of every peer that differs from it.
 	digests string
 	since   time.Time // when digests last changed
 	lasting bool      // digests has not changed for deployTime
@@ -60,7 +61,8 @@ func (r *running) ownParts(last running) map[string]string {
 		}
 	}
 	for _, p := range r.listed.Pools {
-		if p.TLS != nil { // each node may present its own client certificate to backends
+		if p.TLS != nil {
+			// Leave out the client certificate and key, because each node may present its own to backends.
 			delete(all, filePart+"."+p.TLS.Cert)
 			delete(all, filePart+"."+p.TLS.Key)
 		}
@@ -104,7 +106,8 @@ func (s ConfigStatus) DiffersFrom(o ConfigStatus) (paths []string) {
 	case s.Owner != o.Owner:
 		return []string{sourcePart}
 	}
-	// Equal texts count as equal, although two versions of lbd may apply different defaults.
+	// If both nodes have the same configuration text, compare only the files that it refers to. The other digests could
+	// differ merely because two versions of lbd apply different defaults.
 	sameText := s.Owner == datadir.OwnedFile && s.Objects == o.Objects
 	for _, parts := range []map[string]string{s.Parts, o.Parts} {
 		for path := range parts {

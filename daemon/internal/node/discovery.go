@@ -23,7 +23,7 @@ const (
 	discoveryRetryDelay  = 5 * time.Second // retry delay after the workers rejected an update
 )
 
-// discoveryState tracks the updates that send newly discovered backends to the workers. Owned by run.
+// discoveryState tracks the updates that send newly discovered backends to the workers. Owned by the loop in Node.Run.
 type discoveryState struct {
 	due   bool // a source may have new results
 	busy  bool // an update is in progress
@@ -73,11 +73,13 @@ func (lc *Lifecycle) find(ctx context.Context, r *running) {
 // merge adds the last good results of the sources to the configuration.
 func (lc *Lifecycle) merge(r *running) {
 	found := map[string][]config.Backend{}
-	sources := lc.finder.Sources() // read before the results, so that a name resolved in between is not missed
+	// Read the lookup status before the results. In the opposite order, a name that resolved in between would count as
+	// answered, but its addresses would be missing.
+	sources := lc.finder.Sources()
 	for _, p := range r.listed.Pools {
 		backends := withoutGoneNames(p, discovered.Collect(p, lc.finder.Found), sources)
 		for _, name := range unansweredNames(p, sources) {
-			// A result saved by an earlier process may already cover this name.
+			// Add a placeholder for the name, unless an earlier process has saved addresses for it.
 			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) {
 				backends = append(backends, discovered.Unanswered(name))
 			}

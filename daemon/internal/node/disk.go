@@ -15,11 +15,11 @@ import (
 // diskRetryEvery is the interval between test writes after a write has failed.
 const diskRetryEvery = 5 * time.Second
 
-// diskState tracks whether data_dir accepts writes. Owned by run.
+// diskState tracks whether data_dir accepts writes. Owned by the loop in Node.Run.
 type diskState struct {
 	err    error // nil if the last write succeeded
 	trying bool
-	after  time.Time // time of the next test
+	after  time.Time // when to try the next test write
 }
 
 // minFree is the minimum free space that a configuration change needs, in bytes.

@@ -196,7 +196,9 @@ func (lc *Lifecycle) EditBackend(ctx context.Context, b api.BackendEdit, a api.C
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
 			}
-			if !lc.isAlone() && inEffect(now, b) { // lets a client repeat a command whose result it never saw
+			if !lc.isAlone() && inEffect(now, b) {
+				// Succeed without a change, so that a client can safely repeat a command whose response it never
+				// received.
 				return now.source, nil
 			}
 			text, err := editedDocument(now, b)

@@ -10,14 +10,14 @@ import (
 )
 
 // drain tracks the drain of this node, of a listener or of a backend. docs/internals/upgrade.md has a diagram of a
-// drain's states. Owned by run.
+// drain's states. Owned by the loop in Node.Run.
 type drain struct {
-	object  string // "node", "listener" or "backend"; the prefix of the drain's event kinds
+	object  string // "node", "listener" or "backend"; also the prefix of event kinds
 	subject string // name of the object in events
 
 	started time.Time // as saved in the override; a different start means a new drain
-	since   time.Time // the field started, converted to this process's monotonic clock
-	overdue bool      // drain.timeout has passed, so the workers end what is left
+	since   time.Time // the same moment as `started`, on this process's monotonic clock
+	overdue bool      // drain.timeout has passed, so the workers close the remaining connections
 	empty   bool      // no connections or requests remain
 
 	keepsSessions bool          // the backend still gets the requests of its sticky sessions
@@ -78,7 +78,7 @@ func updateDrains[K comparable, D interface{ state() *drain }](
 	return ended
 }
 
-// newDrain returns a drain that may have started before a restart.
+// newDrain returns a drain with the given start time, which may be from before lbd last restarted.
 func (n *Node) newDrain(object, subject string, started time.Time) drain {
 	return drain{object: object, subject: subject, started: started, since: monotonicStart(started, n.opts.Now())}
 }
@@ -123,7 +123,9 @@ func (n *Node) countDrains() {
 		n.doUnlessStopped(func() {
 			n.counting = false
 			n.countNodeConnections(stats)
-			if complete { // a worker that does not know of the drains yet may still take new traffic
+			// Trust these counts only if every worker knows about the drains. A worker that does not may still take new
+			// traffic.
+			if complete {
 				n.countListenerConnections(listeners, stats)
 				n.countBackendRequests(backends, stats)
 			}

@@ -86,7 +86,8 @@ func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stat
 		left[b.ID] += b.Active
 	}
 	for id, d := range drains {
-		if n.backendDrains[id] == d && !d.keepsSessions { // skip a drain that has ended in the meantime
+		// Skip a drain that was ended while we were counting, and a backend that still serves its sticky sessions.
+		if n.backendDrains[id] == d && !d.keepsSessions {
 			n.setEmpty(d, left[id] == 0 && (d.overdue || !hasUncountedFlows(n.running.config, id)))
 		}
 	}

@@ -35,7 +35,9 @@ func (d *listenerDrain) isClosed() bool { return d.closed }
 // DrainListener starts or ends the drain of a listener. To end a drain, it first reopens the sockets. If they cannot be
 // opened, the listener stays drained.
 func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
-	if !drain { // block configuration changes, because they would still treat the listener as drained
+	if !drain {
+		// Block configuration changes while the drain is being ended. A concurrent change would still treat the
+		// listener as drained.
 		if err := n.AwaitServing(ctx); err != nil {
 			return err
 		}
@@ -77,7 +79,9 @@ func (n *Node) openListener(ctx context.Context, name string) error {
 	return n.do(func() {
 		n.datapath.force = true
 		if d := n.listenerDrains[name]; d != nil {
-			d.closed = false // if the override cannot be saved, the listener is closed again
+			// Record that the sockets are open. If the end of the drain cannot be saved, the drain continues, and a
+			// later tick closes them again.
+			d.closed = false
 		}
 	})
 }
@@ -116,7 +120,9 @@ func (n *Node) tickListenerDrains() bool {
 		if !d.withdrawing && (d.empty || d.overdue) && !d.closed && !d.closing {
 			n.closeListener(name, d)
 		}
-		changed = n.expire(&d.drain) || changed // last, so the workers get a tick to close connections before the sockets close
+		// Check the timeout last. The workers then have one tick to close their connections before the code above
+		// closes the sockets.
+		changed = n.expire(&d.drain) || changed
 	}
 	return changed
 }

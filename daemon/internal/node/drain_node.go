@@ -78,7 +78,7 @@ func (n *Node) tickNodeDrain() bool {
 	if !n.expire(&d.drain) {
 		return false
 	}
-	// The drain is overdue, so the next call of examine will end the remaining NAT flows.
+	// The drain has just become overdue. Schedule a call of Node.examine, which ends the remaining NAT flows.
 	n.pinned.examineSoon()
 	return true
 }
@@ -86,7 +86,9 @@ func (n *Node) tickNodeDrain() bool {
 func (n *Node) countNodeConnections(s stats.Stats) {
 	d := &n.nodeDrain
 	if d.leaving && n.opts.Cluster == nil {
-		s.Connections -= s.NATFlows // do not wait for NAT flows: they outlive lbd, and new ones keep arriving on a standalone node
+		// Do not wait for NAT flows when a standalone node shuts down. They keep working after lbd exits, and new ones
+		// keep arriving.
+		s.Connections -= s.NATFlows
 	}
 	if d.done != nil && n.setEmpty(&d.drain, d.isQuiet(s, n.opts.Now())) {
 		d.finish()

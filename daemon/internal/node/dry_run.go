@@ -27,7 +27,7 @@ const (
 	pieceTopic    = "config-piece"
 )
 
-// Bounds of dry runs.
+// These are the limits and intervals for dry runs.
 const (
 	maxRehearsals = 16 // proposals queued from other nodes
 	rehearsalKept = 2 * time.Minute
@@ -35,7 +35,7 @@ const (
 	pieceBytes    = 512 << 10
 )
 
-// Calls sends requests to single nodes. cluster.Cluster implements it.
+// Calls sends a request to one particular node. cluster.Cluster implements it.
 type Calls interface {
 	Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error)
 	Handle(topic string, reply func(request []byte) ([]byte, error))
@@ -46,7 +46,7 @@ type Calls interface {
 type proposal struct {
 	ID         string `json:"id"`
 	From       string `json:"from"`
-	Name       string `json:"name"`     // what error messages call the text
+	Name       string `json:"name"`     // the name used for the configuration in error messages
 	Adoption   uint64 `json:"adoption"` // Revision.Adoption that the edit would get
 	Files      string `json:"files"`    // ID of the shared file set
 	TextBytes  int    `json:"text_bytes"`
@@ -158,7 +158,7 @@ func (d *dryRuns) replyResult(request []byte) ([]byte, error) {
 		select {
 		case d.queue <- p:
 		default:
-			d.results.Delete(p.ID) // the next poll tries again
+			d.results.Delete(p.ID) // the queue is full; forget the proposal, so that the next poll queues it
 		}
 	}
 	return json.Marshal(result)

@@ -14,9 +14,9 @@ type Kind int
 // The kinds of errors.
 const (
 	Internal    Kind = iota // a fault of lbd
-	OwnedByFile             // the file owns the objects
+	OwnedByFile             // the objects can be changed only by editing the configuration file
 	NotFound                // no such backend, pool, node or generation
-	Conflict                // the request was made for another generation
+	Conflict                // for example, the request expected a different generation to be running
 	OtherNode               // only the named node can execute the command
 	Busy                    // too many changes are waiting
 	Unwritable              // state could not be saved
@@ -25,7 +25,7 @@ const (
 	NotReady                // the new workers did not become ready
 	Invalid                 // the request is malformed
 	Late                    // the change is saved, but some workers have not applied it
-	NoQuorum                // the store of the cluster cannot order the change
+	NoQuorum                // the cluster's store has no quorum, so it cannot commit the change
 	Unknown                 // the change may or may not take effect
 	Restart                 // lbd is stopping or upgrading, so the client retries; see errStopping
 )

@@ -135,7 +135,7 @@ func (r *ring) rewrite() error {
 func line(e lb.Event) []byte {
 	text, err := json.Marshal(e)
 	if err != nil {
-		return nil // JSON has no times beyond the year 9999
+		return nil // skip the event; Marshal fails for a time after the year 9999
 	}
 	return append(text, '\n')
 }
@@ -145,7 +145,9 @@ func (r *ring) write(e lb.Event) {
 		return
 	}
 	if r.lines >= 2*ringSize {
-		_ = r.rewrite() // either the new file includes e, or saving has stopped
+		// Rewrite the file instead of appending; the ring already contains e. If the rewrite fails, events are no
+		// longer saved.
+		_ = r.rewrite()
 		return
 	}
 	text := line(e)
@@ -197,7 +199,7 @@ func (n *Node) runCopyEvents(ctx context.Context) {
 			ended = true
 		}
 		all, more := n.events.after(0)
-		_ = n.dataDir.Save(eventsCopy, all) // the status reports a full disk
+		_ = n.dataDir.Save(eventsCopy, all) // ignore the error; the status reports a full disk separately
 		select {
 		case <-more:
 		case <-ctx.Done():

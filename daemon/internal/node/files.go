@@ -182,7 +182,8 @@ func (lc *Lifecycle) reportApplied(r running) {
 // fileReloads counts the results of file reloads.
 type fileReloads struct{ applied, rejected atomic.Uint64 }
 
-// noteFiles records file errors for the status, and emits an event when the errors change. Called by run.
+// noteFiles records file errors for the status, and emits an event when the errors change. Called by the loop in
+// Node.Run.
 func (lc *Lifecycle) noteFiles(err error) {
 	lines := fileTroubles(err)
 	if slices.Equal(lines, lc.badFiles) {
@@ -215,7 +216,8 @@ func fileTroubles(err error) []string {
 		}
 		text := firstLine(e.Error()) // includes the file name and the cause
 		if strings.HasPrefix(e.Message, "filter ") {
-			text = e.Public() // a filter may quote the file, which may contain passwords
+			// Use the redacted message, because a filter's error may quote a file that contains passwords.
+			text = e.Public()
 		}
 		lines = append(lines, text+"; lbd keeps using the previous content")
 	}
@@ -264,7 +266,8 @@ func (lc *Lifecycle) namedPaths() []string {
 			paths = append(paths, PathOf(now.file, sub))
 		}
 		for cert, key := range certfile.Pairs(name, content) {
-			if now.contents[cert] == nil || now.contents[key] == nil { // watch an invalid pair too, since someone may correct it
+			// Also watch a certificate and key that failed to load, so that lbd notices when they are fixed.
+			if now.contents[cert] == nil || now.contents[key] == nil {
 				paths = append(paths, PathOf(now.file, cert), PathOf(now.file, key))
 			}
 		}

@@ -11,7 +11,7 @@ import (
 const firstChecksTime = 10 * time.Second
 
 // firstChecks tracks a starting node's wait for its first health check results. The wait ends permanently once the node
-// is ready, so a reload never takes a node out of service. Owned by run.
+// is ready, so a reload never takes a node out of service. Owned by the loop in Node.Run.
 type firstChecks struct {
 	pending bool
 	until   time.Time // zero while the node is not waiting

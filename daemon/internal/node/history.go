@@ -14,7 +14,7 @@ import (
 
 const historyHint = "`lbctl config history` lists the generations"
 
-// Text is the text that contains the objects of a generation.
+// Text is the configuration text that defines one generation's listeners, routes, pools and services.
 type Text struct {
 	Generation Generation
 	Text       string
@@ -137,7 +137,7 @@ func (lc *Lifecycle) sharedHistory(ctx context.Context) []sharedconfig.Entry {
 	if !lc.isShared() {
 		return nil
 	}
-	all, _ := lc.replica.History(ctx) // the status reports the error
+	all, _ := lc.replica.History(ctx) // ignore the error; the status reports it separately
 	return all
 }
 

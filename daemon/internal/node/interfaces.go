@@ -23,7 +23,7 @@ type Supervisor interface {
 	// Apply opens missing sockets, has every worker build the update, calls Persist, and then switches to the update.
 	// Either all workers switch or none does.
 	Apply(context.Context, Update) error
-	Adopted() map[string][]byte // the configuration files that adopted workers serve, by name
+	Adopted() map[string][]byte // contents of the files that adopted workers use, by name
 	SetState(state.State)       // does not wait for the workers
 	// Hold(true) stops the workers from accepting connections, and Hold(false) lets them accept again. Hold does not
 	// wait for the workers.
@@ -34,7 +34,7 @@ type Supervisor interface {
 	// Upgrade replaces the workers with new workers that run binary, and waits until the new workers serve. If binary
 	// is "", the path from which lbd was started is used.
 	Upgrade(ctx context.Context, binary string) error
-	Unapplied(*config.Config) []string // keys that the running workers cannot apply
+	Unapplied(*config.Config) []string // the configuration keys that the running workers cannot apply
 	// DrainWorker starts or ends the drain of a worker. Possible errors include ErrNoWorker and ErrLastWorker.
 	DrainWorker(ctx context.Context, name string, drain bool) error
 	// CloseListener closes a listener's listening sockets, but keeps its connections. It reports whether there were any
@@ -192,8 +192,8 @@ type Speaker interface {
 // Cluster is this node's membership in a cluster. Whoever creates the Cluster passes its events to Node.Note.
 type Cluster interface {
 	SetReady(bool)            // whether this node can serve
-	SetTrial(int)             // see steering.Member.Trial
-	SetWeight(int)            // weight in the next epoch; 0 drains
+	SetTrial(int)             // sets the small weight with which a withdrawn node tests its recovery
+	SetWeight(int)            // sets the node's weight in the next epoch; 0 drains the node
 	Epochs() []steering.Epoch // newest first; do not modify them
 	Peers() []api.Peer        // sorted by name, including this node
 	Roster() []api.Peer       // Peers, plus members known only from before the last restart
@@ -201,10 +201,10 @@ type Cluster interface {
 	Forget([]uint64)          // removes exactly these earlier epochs, by digest
 	// Changed signals a change of Epochs or Peers. Several changes may share one signal.
 	Changed() <-chan struct{}
-	Seed() [16]byte          // key of the row hash
-	Tags() []uint32          // authenticate tunnel packets
-	CacheSecrets() [][]byte  // authenticate the nodes of a shared HTTP cache
-	FileSecrets() [][]byte   // protect the files of the shared configuration
+	Seed() [16]byte          // secret key for hashing flows to rows
+	Tags() []uint32          // tags that authenticate tunnel packets
+	CacheSecrets() [][]byte  // secrets that authenticate the nodes of a shared HTTP cache
+	FileSecrets() [][]byte   // secrets that protect the shared configuration's files
 	Samples() []stats.Sample // gossip metrics
 
 	// Transport carries the gossip records that members publish about themselves.

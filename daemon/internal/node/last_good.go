@@ -29,9 +29,11 @@ func (lc *Lifecycle) lastGoodFiles() map[string][]byte {
 	}
 	lc.savedFiles = set.Files()
 	all := map[string][]byte{}
-	if lc.state.current.File == lc.origin.File { // under another configuration file, the same names may mean other files
+	// Use the saved files only if lbd still runs with the same configuration file. With a different one, the same names
+	// may refer to other files.
+	if lc.state.current.File == lc.origin.File {
 		for name, f := range lc.savedFiles {
-			all[name] = append([]byte{}, f.Content...) // not nil, which would mark an empty file as missing
+			all[name] = append([]byte{}, f.Content...) // keep an empty file non-nil, because nil means missing
 		}
 	}
 	maps.Copy(all, lc.workers.Adopted())
@@ -63,13 +65,16 @@ func (lc *Lifecycle) saveFiles(r running) error {
 			total += len(name) + len(content)
 		}
 	}
-	if total > api.MaxSharedBytes { // keep only the network lists, which break most often because they are downloaded
+	if total > api.MaxSharedBytes {
+		// The files are too large to save them all. Keep only the network lists, which break most often because they
+		// are downloaded.
 		lists := r.listed.Lists()
 		maps.DeleteFunc(files, func(name string, _ api.File) bool { return !slices.Contains(lists, name) })
 	}
 	if !sameFiles(files, lc.savedFiles) {
 		set, err := sharedfiles.New(files)
-		if err := errors.Join(err, lc.dataDir.WriteLastGood(set.Bytes())); err != nil { // a nil set removes the outdated copy
+		// Write even if New failed. The set is then nil, and writing it removes the outdated copy.
+		if err := errors.Join(err, lc.dataDir.WriteLastGood(set.Bytes())); err != nil {
 			return err
 		}
 	}

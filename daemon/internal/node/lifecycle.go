@@ -60,7 +60,7 @@ type Lifecycle struct {
 	reload                Reload
 	reversion             reversion
 	discovery             discoveryState
-	diskCopies            diskCopies // may also be read while holding changes
+	diskCopies            diskCopies // may also be read while holding the `changes` semaphore
 	badFiles              []string   // says which files are not in force, and why
 	saveErr               error      // why the first generation could not be saved
 	certificatesCheckedAt time.Time
@@ -112,8 +112,8 @@ func newLifecycle(h host, o Options) *Lifecycle {
 // current returns the configuration that the workers serve.
 func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
 
-// start launches the goroutines that follow the files, the store and other nodes' dry runs until ctx ends. The method
-// wait blocks until these goroutines have exited.
+// start launches goroutines that watch the files and the store, and run other nodes' dry runs, until ctx ends.
+// Lifecycle.wait blocks until they have exited.
 func (lc *Lifecycle) start(ctx context.Context) {
 	lc.group.Go(func() { lc.runFiles(ctx) })
 	lc.group.Go(func() { lc.runSaveFiles(ctx) })

@@ -32,13 +32,17 @@ func (n *Node) use(r running) {
 	n.running = r
 	n.datapath.force = true
 	if r.filesDigest != before.filesDigest {
-		n.probing = nil // the health checks' TLS settings may have changed
+		// Make the loop send the monitor its targets again, because a file with TLS settings for health checks may have
+		// changed.
+		n.probing = nil
 	}
 	switch {
-	case n.applied == nil: // the first workers take their bans from the snapshot
+	case n.applied == nil:
+		// The node is booting. Publish a snapshot now, because the first workers take their bans from it.
 		n.followBans()
 		n.publish(plan.Desired{})
-	case r.generation != before.generation: // the new generation was saved, so the disk accepts writes again
+	case r.generation != before.generation:
+		// A new generation has just been saved, so the disk works. Clear the earlier disk errors.
 		n.loadWarnings, n.disk.err = nil, nil
 	}
 }

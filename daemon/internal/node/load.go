@@ -29,20 +29,21 @@ type State struct {
 	source    source
 	config    *config.Config
 	current   datadir.Record   // the newest generation; its Counter is 0 at the first start
-	shared    *sharedfiles.Set // the shared files of current
-	trial     *api.Trial       // set if current still awaits confirmation
+	shared    *sharedfiles.Set // the shared files that belong to State.current
+	trial     *api.Trial       // set if State.current still awaits confirmation
 	overrides datadir.Overrides
 	found     map[string][]config.Backend // the last discovery results, by source
 	seed      [16]byte
 	// reverted is the generation that Load restored because a change was not confirmed in time, or nil.
 	reverted   *Generation
-	reloadedBy string   // see ReloadedBy
-	forced     bool     // the reload that started this process used --force
-	rejected   error    // why the file was rejected; current runs instead
-	refused    []byte   // the file's text, if current runs only because a reload has rejected that text
-	isRetry    bool     // the start has already failed once
-	warnings   []string // problems found in data_dir
-	lockErr    error    // why data_dir could not be locked; nothing can be saved while this error is set
+	reloadedBy string // the user whose reload started this process, if any
+	forced     bool   // the reload that started this process used --force
+	rejected   error  // why the file was rejected; the node then runs State.current instead
+	// refused is the file's text, if the only reason for not running it is that an earlier reload rejected it.
+	refused  []byte
+	isRetry  bool     // the start has already failed once
+	warnings []string // problems found in data_dir
+	lockErr  error    // why data_dir could not be locked; nothing can be saved while this error is set
 }
 
 // Config returns the first configuration. The caller uses this configuration to open the supervisor, the datapath and
@@ -221,18 +222,18 @@ func (s *State) checkEdit() error {
 // hasRun reports whether the newest generation in data_dir came from this configuration file.
 func (s *State) hasRun() bool { return s.origin.Compiled == nil && s.current.File == s.source.file }
 
-// isEdited reports whether the file is valid, and has changed since the last generation came from it.
+// isEdited reports whether the file is valid and has been edited since the last generation was created from it.
 func (s *State) isEdited() bool {
 	return s.rejected == nil && s.hasRun() && s.current.Settings != string(s.source.settings)
 }
 
-// CanFallBack reports whether FallBack has another text to offer.
+// CanFallBack reports whether there is another configuration text for FallBack to try.
 func (s *State) CanFallBack() bool { return !s.isRetry && (s.isEdited() || s.refused != nil) }
 
-// FallBack selects another configuration text after the first choice has failed to start. why is that failure. Usually
-// the first choice was the file, and FallBack selects the text that ran last. But if a reload had rejected the file,
-// the first choice was already the text that ran last. FallBack then selects the rejected file, because running it is
-// better than not starting.
+// FallBack selects another configuration text after the first choice has failed to start. The argument `why` is the
+// error from that attempt. Usually the first choice was the file, and FallBack selects the text that ran last. But if a
+// reload had rejected the file, the first choice was already the text that ran last. FallBack then selects the rejected
+// file, because running it is better than not starting.
 func (s *State) FallBack(why error) (err error) {
 	s.isRetry = true
 	if s.refused == nil {
@@ -246,7 +247,8 @@ func (s *State) FallBack(why error) (err error) {
 	return nil
 }
 
-// useLast selects the file's text from the last generation. why is the reason for not using the file.
+// useLast selects the text that the file had in the last generation. The argument `why` says why the file's present
+// text is not used.
 func (s *State) useLast(why error) (err error) {
 	s.source.settings, s.rejected = []byte(s.current.Settings), why
 	s.config, err = s.source.parse(s.origin.Filters, nil)

@@ -84,9 +84,9 @@ const (
 	tick           = time.Second
 	addressesEvery = 5 * time.Second
 	retryEvery     = 5 * time.Second // retry delay after a datapath error
-	slotsGoneAfter = 3 * time.Second // time without a live slot before the node's weight drops to 0
-	catchUpTime    = 2 * time.Second // wait for other nodes' records before the first workers start
-	purgesTime     = 5 * time.Second // wait for missed purges before the first workers accept connections
+	slotsGoneAfter = 3 * time.Second // the node's weight drops to 0 after this long without a live slot
+	catchUpTime    = 2 * time.Second // how long the first workers' start waits for other nodes' gossip records
+	purgesTime     = 5 * time.Second // how long the first workers wait for missed purges before accepting
 	maxWaiting     = 16              // changes that may queue behind the current one
 )
 
@@ -100,16 +100,16 @@ type Node struct {
 
 	started time.Time
 
-	requests        chan request  // received by run
-	noted           chan struct{} // signals run to reconcile
+	requests        chan request  // functions for the loop to execute
+	noted           chan struct{} // tells the loop to reconcile
 	serving         chan struct{} // closed once the first configuration serves
-	stopped         chan struct{} // closed when run has ended
+	stopped         chan struct{} // closed when Run has ended
 	overrideChanges semaphore     // one change of the overrides at a time
 	overrideWriter  datadir.Writer
 	events          ring
 	stats           statsCache
-	snapshot        atomic.Pointer[Snapshot] // written by run, read by all; immutable
-	group           sync.WaitGroup           // goroutines that run started
+	snapshot        atomic.Pointer[Snapshot] // written by the loop, read by anyone; immutable
+	group           sync.WaitGroup           // goroutines that the loop started
 
 	// sockets is locked while the datapath uses the supervisor's socket descriptors, and also while the supervisor may
 	// close descriptors. So the supervisor never closes a descriptor that the datapath is using.
@@ -121,9 +121,9 @@ type Node struct {
 	canaries  *canary.Controller
 	backends  *override.Controller
 	bans      *ban.Controller
-	replica   *sharedconfig.Replica // owned by config and only read here; nil on a standalone node
+	replica   *sharedconfig.Replica // belongs to Node.config, and is only read here; nil on a standalone node
 
-	// Owned by run.
+	// Owned by the loop in Node.Run.
 	running        running
 	overrides      datadir.Overrides
 	banned         banView
@@ -140,7 +140,7 @@ type Node struct {
 	datapath       datapathState
 	live           liveness
 	firstChecks    firstChecks
-	newChecks      expiringSet[string] // pool names; see firstProbesTime
+	newChecks      expiringSet[string] // pools with a new health check that await its first results
 	primaries      primaries
 	addresses      addressWatch
 	spread         vipSpread
@@ -295,7 +295,7 @@ func (n *Node) Run(ctx context.Context) error {
 	for _, line := range n.loadWarnings {
 		n.log.Error(line)
 	}
-	n.updateNodeDrain() // drains may have started before this process
+	n.updateNodeDrain() // resume a drain that began before this process started
 	n.holdVIPs()
 	n.reconcile()
 	close(n.serving)
@@ -382,7 +382,7 @@ func (n *Node) wakeParts() {
 	}
 }
 
-// request is a function that run executes.
+// request asks the loop in Node.Run to execute a function.
 type request struct {
 	do   func()
 	done chan<- struct{} // closed once the function has run and the snapshot shows the effect
@@ -407,7 +407,8 @@ func (n *Node) tick() bool {
 	changed = n.tickLinks() || changed
 	changed = n.tickRoutes() || changed
 	changed = !reflect.DeepEqual(disputes(n.opts, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
-	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
+	// Detect whether a BPF program has been attached or detached.
+	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed
 	changed = n.spread.added.expire(n.opts.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickPinnedFlows() || changed

@@ -20,7 +20,7 @@ type Origin struct {
 	// their text could refer to functions from another build.
 	Compiled []byte
 
-	// Each check may be nil.
+	// The following functions validate the configuration. Each field may be nil.
 	Filters   map[string]func(config.Node) error
 	CheckKeys func([]byte) error // checks the content of cluster.key_file
 	// Probe sends synthetic requests through the routes, and returns notes about any requests that end up in the wrong
@@ -66,8 +66,8 @@ func (o Origin) Parse() (c *config.Config, text []byte, err error) {
 	return c, text, err
 }
 
-// displayName returns what the status and events call the configuration. For a compiled configuration it omits the
-// directory, so that operators do not look for a file there.
+// displayName returns the configuration's name as shown in the status and in events. For a compiled configuration it
+// omits the directory, so that operators do not look for a file there.
 func (o Origin) displayName() string {
 	if o.Compiled != nil {
 		return filepath.Base(o.File)

@@ -17,10 +17,12 @@ import (
 const (
 	holdTime  = 3 * time.Second // how long a starting node waits to learn whether it is outdated
 	storeTime = 7 * time.Second // extra wait for the store, if the node's peers can read the store
-	lagTime   = 5 * time.Second // how long a serving node may lag without an error, as after an adoption
+	// lagTime is how long a serving node may be outdated, for example after an adoption, before it is withdrawn. A node
+	// that has failed to apply the shared configuration does not get this grace period.
+	lagTime = 5 * time.Second
 )
 
-// configFreshness records whether this node's configuration lags behind its cluster's. Owned by run.
+// configFreshness records whether this node's configuration lags behind its cluster's. Owned by the loop in Node.Run.
 type configFreshness struct {
 	outdated  string    // why the node is outdated; empty if the node seems up to date
 	since     time.Time // when the node became outdated
@@ -117,7 +119,7 @@ func (n *Node) outdatedFor() string {
 	return ""
 }
 
-// outdatedProblems explains why a node that has started is not ready.
+// outdatedProblems reports a problem if a starting node takes no traffic because its configuration is outdated.
 func outdatedProblems(s *Snapshot) []api.Problem {
 	if !s.AwaitsSharedConfig || s.Outdated == "" {
 		return nil

@@ -42,7 +42,7 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	if err != nil || a.DryRun {
 		return err
 	}
-	overrides.Backends = nil // package override saves the backend overrides
+	overrides.Backends = nil // not saved here, because package override saves them
 	saveErr := n.overrideWriter.Do(datadir.OverrideTimeout, func() error { return n.dataDir.WriteOverrides(overrides) })
 	if saveErr != nil && !errors.Is(saveErr, datadir.ErrHanging) {
 		return n.unsavedOverride(saveErr)
@@ -50,7 +50,9 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	err = n.do(func() {
 		n.overrides = overrides
 		n.updateNodeDrain()
-		n.updateListenerDrains() // do not wait for the next tick, or a new drain could inherit an earlier drain's state
+		// Update the drains now instead of at the next tick. Otherwise a drain that is ended and at once started again
+		// could inherit the old drain's state.
+		n.updateListenerDrains()
 		n.event(e)
 	})
 	if err == nil && saveErr != nil {

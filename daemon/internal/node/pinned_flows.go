@@ -21,12 +21,13 @@ import (
 // follows the rows.
 
 const (
-	examineEvery   = 5 * time.Second
-	rebalanceAfter = 7500 * time.Millisecond // delay, so that no client has to reconnect if its row soon moves back
-	movedAtOnce    = 8192                    // most connections that start draining after one examination
+	examineEvery = 5 * time.Second
+	// Clients are asked to reconnect only this long after their row has moved, in case the row soon moves back.
+	rebalanceAfter = 7500 * time.Millisecond
+	movedAtOnce    = 8192 // maximum number of connections that one examination starts to drain
 )
 
-// pinnedFlows tracks this node's connections whose rows belong to other nodes. Owned by run.
+// pinnedFlows tracks this node's connections whose rows belong to other nodes. Owned by the loop in Node.Run.
 type pinnedFlows struct {
 	ledger    *retention.Ledger
 	examining bool             // connections are being examined, outside the loop
@@ -55,8 +56,8 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 // deliberately advertises a membership view that differs from all others. A view mismatch stops all nodes from
 // resetting connections that they do not know.
 //
-// The result is also true while a peer is cut off. The beacons that show that the peer is alive may reach only this
-// node, so the other nodes might otherwise reset the peer's connections.
+// The result is also true while a peer is cut off. This node may be the only one that receives the peer's beacons, and
+// so the only one that knows the peer is alive. The other nodes might otherwise reset the peer's connections.
 func (n *Node) awaitsFlows(now time.Time) bool {
 	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
 }

@@ -14,7 +14,7 @@ const primariesFile = "primaries.json" // in data_dir
 var primariesTopic = gossip.Topic[plan.Primaries]{Spec: gossip.Primaries}
 
 // primaries holds the result of plan.NextPrimaries, which is gossiped to the other nodes and saved for the next
-// process. Owned by run.
+// process. Owned by the loop in Node.Run.
 type primaries struct {
 	current   plan.Primaries
 	published plan.Primaries

@@ -18,7 +18,7 @@ import (
 )
 
 // reconcile compares the desired state with the applied state, applies the differences, and publishes a snapshot.
-// Called by run after every request and event.
+// Called by the loop in Node.Run after every request and event.
 func (n *Node) reconcile() {
 	f := n.observeAll()
 	d := plan.Derive(f)
@@ -180,7 +180,8 @@ func (n *Node) applyDesired(d plan.Desired) {
 	}
 	attracts := d.AttractsMoreThan(n.applied)
 	if !attracts {
-		n.announceRoutes(d) // first, so that routers remove their routes before connections drain
+		// Update BGP first, so that routers stop sending traffic before connections start to drain.
+		n.announceRoutes(d)
 	}
 	if first || !sameState(d.State, n.applied.State) {
 		n.opts.Supervisor.SetState(d.State)
@@ -194,7 +195,8 @@ func (n *Node) applyDesired(d plan.Desired) {
 		n.steer(d.Steering)
 	}
 	if n.datapath.err != nil || n.datapath.force {
-		d.Steering = n.applied.Steering // the datapath still has the previous state
+		// The datapath has not taken the new steering, so keep the old steering on record as applied.
+		d.Steering = n.applied.Steering
 	}
 	n.applied = &d
 }
@@ -244,7 +246,8 @@ func (n *Node) steer(s steering.Steering) {
 	defer n.sockets.Unlock()
 	before := n.datapath.err
 	err := n.opts.Datapath.Apply(s)
-	if err != nil && hasClosedSocket(s.Binds, n.opts.Supervisor.Sockets()) { // an upgrade has removed slots since s was derived
+	if err != nil && hasClosedSocket(s.Binds, n.opts.Supervisor.Sockets()) {
+		// An upgrade has closed sockets since s was computed. Reconcile again instead of reporting the error.
 		n.datapath.force = true
 		n.Wake()
 		return

@@ -19,7 +19,7 @@ func editID(from, to []byte) []byte {
 	return fmt.Appendf(nil, "%x %x\n", sha256.Sum256(from), sha256.Sum256(to))
 }
 
-// saveVerdict records the harm for which a reload was rejected. If there is no harm, the record is cleared.
+// saveVerdict saves the errors for which the review rejected a reload. If there are none, it clears the record.
 func (lc *Lifecycle) saveVerdict(now, then running, harm config.Errors) {
 	var record []byte
 	if len(harm) > 0 && !bytes.Equal(now.settings, then.settings) {
@@ -32,7 +32,7 @@ func (lc *Lifecycle) saveVerdict(now, then running, harm config.Errors) {
 
 // checkRefused returns an error if the last reload rejected exactly this edit of the file.
 func checkRefused(dir datadir.Dir, from, to []byte) error {
-	record, _ := dir.ReadRefused() // an unreadable record must not prevent a start
+	record, _ := dir.ReadRefused() // ignore the error: an unreadable record must not stop lbd from starting
 	harm, found := bytes.CutPrefix(record, editID(from, to))
 	if !found {
 		return nil

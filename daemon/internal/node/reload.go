@@ -23,7 +23,8 @@ import (
 func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
 		next = now.source
-		next.settings, err = lc.readSettings(now, datadir.OwnedFile) // checkEntire needs the included files
+		// Read as if the file owned the objects, even if it does not, because checkEntire needs the included files.
+		next.settings, err = lc.readSettings(now, datadir.OwnedFile)
 		return next, err
 	}})
 }
@@ -73,8 +74,8 @@ func (r running) notInForce() []string {
 	return lines
 }
 
-// ignoredChanges returns the configuration paths at which the objects left in the file differ from the shared
-// configuration. The values are omitted, because `lbd reload` writes to a log.
+// ignoredChanges compares the objects that are still in the configuration file with the shared configuration, and
+// returns the paths that differ. It omits the values, because `lbd reload` writes to a log.
 func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all []string, err error) {
 	if !r.fileHasObjects && !r.fileProtects {
 		return nil, nil
@@ -119,7 +120,7 @@ func restartKeys(booted, c *config.Config) []string {
 // upgradeKeys returns the changed keys that only new processes can apply.
 func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
 	b, node := lc.booted, c.Node
-	node.Weight = b.Node.Weight // a new weight needs only a new epoch
+	node.Weight = b.Node.Weight // ignore node.weight, which can change without new processes
 	return append(changedKeys(
 		setting{"node", b.Node, node},
 		setting{"fastpath", b.Fastpath, c.Fastpath},
@@ -175,7 +176,9 @@ func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 	case !settled:
 		return nil
 	}
-	if keys := lc.upgradeKeys(now.listed); keys != nil { // lbd read the file without a reload, for example after a crash
+	if keys := lc.upgradeKeys(now.listed); keys != nil {
+		// Some settings need new processes. This happens if lbd read an edited file outside a reload, for example after
+		// a crash.
 		return []api.Problem{{Subject: "config",
 			Text: fmt.Sprintf("the running processes do not apply %s of %s", strings.Join(keys, ", "), file),
 			Do:   "run `lbctl config reload`"}}

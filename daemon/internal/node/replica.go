@@ -25,8 +25,8 @@ const verdictTime = 5 * time.Second
 var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 
 // ConfigStatus is what a node publishes about its configuration, for the other nodes to show in their status. The
-// fields Runs, Document, Revision and Objects change with every edit. To spare the gossip that each edit would cause, a
-// node leaves them zero as long as it can report its revision through the store.
+// fields Runs, Document, Revision and Objects change with every edit. So that edits cause no gossip traffic, a node
+// leaves them zero as long as it can report its revision through the store.
 type ConfigStatus struct {
 	Runs             Generation     `json:"runs,omitzero"`
 	Owner            datadir.Owner  `json:"owner"`
@@ -34,20 +34,21 @@ type ConfigStatus struct {
 	Revision         state.Revision `json:"revision,omitzero"`
 	Objects          string         `json:"objects,omitempty"` // digest of the objects' text
 	Drift            *api.Drift     `json:"drift,omitempty"`
-	Epoch            uint64         `json:"epoch,omitempty"`   // digest of the current epoch
-	Listens          bool           `json:"listens,omitempty"` // the node's file owns listeners or services
-	Witness          bool           `json:"witness,omitempty"`
-	Store            string         `json:"store,omitempty"`    // result of storeKind; empty if the file owns the objects
-	Adoption         uint64         `json:"adoption,omitempty"` // Revision.Adoption of the running revision
-	// Newest is the node's revision. The field is set only while a peer that cannot read the store runs an older
-	// revision.
+	Epoch            uint64         `json:"epoch,omitempty"` // digest of the current epoch
+	// Listens is set if the node runs listeners or services from its own configuration file.
+	Listens  bool   `json:"listens,omitempty"`
+	Witness  bool   `json:"witness,omitempty"`
+	Store    string `json:"store,omitempty"`    // result of storeKind; empty if the file owns the objects
+	Adoption uint64 `json:"adoption,omitempty"` // Revision.Adoption of the running revision
+	// Newest is the revision that this node runs. It is set only while a peer gossips an older revision, so that a peer
+	// without access to the store can learn that it is outdated.
 	Newest state.Revision    `json:"newest,omitzero"`
-	Parts  map[string]string `json:"parts,omitempty"` // see DiffersFrom
+	Parts  map[string]string `json:"parts,omitempty"` // digests of what the node read from its disk
 
 	Alive bool `json:"-"`
 }
 
-// sharing is the state of the cluster's shared configuration on this node. Owned by run.
+// sharing is the state of the cluster's shared configuration on this node. Owned by the loop in Node.Run.
 type sharing struct {
 	sharedconfig.State
 	published ConfigStatus
@@ -59,7 +60,9 @@ func (r running) local() sharedconfig.Local {
 	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
 	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
 	if r.isWitness() {
-		l.Released = math.MaxUint64 // a witness keeps its own file, even when another node adopts a shared configuration
+		// Pretend that the witness has released every revision. It then keeps using its own file, even when another
+		// node adopts a shared configuration.
+		l.Released = math.MaxUint64
 	}
 	return l
 }
@@ -70,7 +73,8 @@ func (r running) isWitness() bool {
 	return r.owner == datadir.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
 }
 
-// share reads the replica's state, and publishes any change in this node's ConfigStatus. Called by run.
+// share reads the replica's state, and publishes any change in this node's ConfigStatus. Called by the loop in
+// Node.Run.
 func (n *Node) share() {
 	if n.opts.Cluster == nil {
 		return

@@ -77,7 +77,8 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 		return nil
 	}
 	hint := forceHint
-	if e.action == reloadAction { // SIGHUP cannot carry --force, so name the command that accepts the flag
+	// Name the full command in the hint. The reload may have come from SIGHUP, which cannot pass --force.
+	if e.action == reloadAction {
 		hint = "run `lbctl config reload --force` if that is intended"
 		if names := lc.heldBackFiles(then); names != nil {
 			hint += ", which also applies the rejected content of " + someFiles(names)
@@ -134,8 +135,8 @@ func (r running) blankLists() (all config.Errors) {
 	return all
 }
 
-// emptiedLists returns a fatal note for each network list that has become empty. A list at a new path is compared with
-// the lists that the edit removes.
+// emptiedLists returns a fatal note for each network list that has become empty. A list at a new path may just have
+// been renamed, so it is compared with the lists that the edit removes.
 func emptiedLists(now, then running) (all config.Errors) {
 	var removed []string
 	if now.listed != nil {
@@ -223,7 +224,8 @@ func newPoolView(c *config.Config, s state.State) poolView {
 
 // serves reports whether a pool or one of its fallback pools has a backend that is neither down nor excluded.
 func (v poolView) serves(name string) bool {
-	for p := v.pools[name]; p != nil; p = v.pools[p.Fallback] { // the parser rejects a cycle
+	// This loop ends, because the parser rejects cycles of fallback pools.
+	for p := v.pools[name]; p != nil; p = v.pools[p.Fallback] {
 		for _, b := range p.Backends {
 			if verdict := v.state.Backend(b.ID(p.Name), b.Weight, b.Backup).Verdict(); verdict != state.Down && !verdict.IsExcluded() {
 				return true

@@ -107,7 +107,7 @@ func (c coverage) serves(r *config.Route) bool {
 // serverNames returns the host names and wildcards that a route matches, leaving out regular expressions.
 func serverNames(r *config.Route) (all []string) {
 	if r.Respond != nil && r.Respond.Status >= 400 {
-		return nil // the route rejects its clients anyway
+		return nil // the route only returns an error, so its hosts need no certificate
 	}
 	names := r.Match.SNI
 	if len(names) == 0 {
@@ -210,8 +210,8 @@ func lostNames(now, then running, validAt time.Time, among func(coverage, *confi
 	return lost
 }
 
-// impliedNames returns the previously certified names that the listener serves only through a catch-all route or its
-// default pool.
+// impliedNames returns the host names that had a certificate before the change, and that the listener serves only
+// through a catch-all route or its default pool.
 func (c coverage) impliedNames(in *config.Config, before coverage) map[string]bool {
 	forAllHosts := func(r *config.Route) bool {
 		return c.serves(r) && len(r.Match.Host)+len(r.Match.SNI) == 0 && (r.Respond == nil || r.Respond.Status < 400)
@@ -228,8 +228,9 @@ func (c coverage) impliedNames(in *config.Config, before coverage) map[string]bo
 	return all
 }
 
-// routedNames returns the names for which a listener has routes or pools. A wildcard route also counts as a route for
-// each previously certified name that the wildcard matches. For example, *.shop.example includes www.shop.example.
+// routedNames returns the names for which a listener has routes or pools. A wildcard route also adds the matching names
+// from the previous certificates. For example, a route for *.shop.example adds www.shop.example if that name had a
+// certificate.
 func (c coverage) routedNames(in *config.Config, before coverage) map[string]bool {
 	all := map[string]bool{}
 	for name := range c.listener.ServerNames {

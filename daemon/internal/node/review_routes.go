@@ -55,7 +55,8 @@ type sender struct{ kind, name string }
 // its name and its match conditions, because an edit may change either.
 func poolsBySender(c *config.Config) map[sender][]string {
 	all := map[sender][]string{}
-	for _, r := range slices.Backward(c.Routes) { // the first of two equal routes gets the requests
+	// Go backwards, so that the first of two equal routes overwrites the second. The first one gets the requests.
+	for _, r := range slices.Backward(c.Routes) {
 		var pools []string
 		if r.Pool != "" {
 			pools = append(pools, r.Pool)

@@ -130,7 +130,8 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 		return api.ChangeResult{}, fail(NotFound, historyHint+"; use a full name, such as 42@edge-1",
 			"there is no generation %q in the history", to)
 	case to == "":
-		a.Match = cmp.Or(a.Match, all[0].Generation.String()) // otherwise a concurrent edit would be undone too
+		// Fail if another edit commits in the meantime. Otherwise the rollback would undo that edit too.
+		a.Match = cmp.Or(a.Match, all[0].Generation.String())
 	}
 	text, err := lc.replica.Text(ctx, all[i])
 	if err != nil {

@@ -21,13 +21,13 @@ type running struct {
 	blocked     netlist.Union                // the networks in the files of protect.block
 	known       map[string]*knownFile        // data derived from each file, by name
 	stamps      map[string]stamp             // each file's stamp at the time the file was read
-	onDisk      []string                     // result of filesOnDisk
-	parts       map[string]string            // result of ownParts
+	onDisk      []string                     // files that the shared configuration names but does not include
+	parts       map[string]string            // digests for comparison with peers; see ownParts
 	digests     map[string][sha256.Size]byte // listed.Digests(), cached for ownParts
 	filesRead   bool                         // false if the change reused earlier contents without checking the files
 	filesDigest string                       // digest of the files
 	certs       []api.Certificate            // certificates in the files
-	uncertified []routedHost                 // result of uncertifiedHosts
+	uncertified []routedHost                 // hosts that have a route but no certificate
 	badFiles    error                        // why some files keep their previous contents; set together with filesRead
 	since       time.Time
 	trial       *api.Trial // nil unless a confirmation is pending
@@ -48,8 +48,8 @@ func (r running) name() Generation {
 	}
 }
 
-// shownTrial returns the trial as operators see it. In the result, Back holds the name that operators know for that
-// generation; see running.name.
+// shownTrial returns the pending confirmation for display. Back, the generation to revert to, is converted to the name
+// that operators see; see running.name.
 func (r running) shownTrial() *api.Trial {
 	if r.trial == nil || r.revision.Generation.IsZero() {
 		return r.trial

@@ -24,7 +24,7 @@ func (g semaphore) acquire(ctx context.Context) error {
 		if ctx.Err() == nil {
 			return nil
 		}
-		g.release() // the waiter gave up at the same moment
+		g.release() // ctx ended just as we got the semaphore, so give it back
 	case <-ctx.Done():
 	}
 	return gaveUp(ctx, "another change is in progress")

@@ -29,7 +29,8 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	if e.Match != "" {
 		q.Outdated = func(head sharedconfig.Entry) bool { return e.Match != head.Generation.String() }
 	}
-	var askPeers func() []api.NodeResult // called after Edit returns, so that other edits need not wait
+	// In a dry run, ask the peers only after Edit has returned, so that other edits need not wait for their answers.
+	var askPeers func() []api.NodeResult
 	e.rehearsed = func(then running, adoption uint64) {
 		askPeers = func() []api.NodeResult { return lc.askPeers(ctx, then, adoption, took) }
 	}
@@ -39,7 +40,7 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 		// the head and so includes it. An edit with --confirm is an exception: without a confirmation, the node has to
 		// revert to the head.
 		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
-			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may fix its cause
+			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may repair the head revision
 		}
 		done, err = lc.attempt(ctx, e, a)
 		took = time.Since(began)
@@ -51,7 +52,9 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	if err != nil {
 		return api.ChangeResult{}, lc.storeError(err)
 	}
-	if result.Committed { // true even if the store's response was lost, or this node could not save the revision
+	// Report a committed edit as a change, even if the attempt saw an error. The store's response may have been lost,
+	// or this node may have failed to save the revision.
+	if result.Committed {
 		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
 	}
 	if !e.DryRun && done.Trial == nil {
@@ -164,8 +167,8 @@ func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconf
 	}
 	reports, err := lc.replica.Reports(ctx) // includes stopped nodes
 	for name, r := range reports {
-		// Ignore a node that was removed from the cluster, unless the shared configuration was edited after this node
-		// released it.
+		// Ignore a peer that was removed from the cluster, provided that the shared configuration has not been edited
+		// since this node went back to its own file.
 		gone := r.Removed && now.released == head.Generation.Counter
 		if name != lc.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false

@@ -80,7 +80,7 @@ type DrainStatus struct {
 // Snapshot returns the newest state.
 func (n *Node) Snapshot() *Snapshot { return n.snapshot.Load() }
 
-// publish stores a snapshot. Called by run, and once by New.
+// publish stores a snapshot. Called by the loop in Node.Run, and once by New.
 func (n *Node) publish(d plan.Desired) {
 	c := n.running.config
 	s := &Snapshot{
@@ -186,7 +186,7 @@ func clusterProblems(s *Snapshot) []api.Problem {
 		return nil
 	}
 	var all []api.Problem
-	met := false // another member was seen
+	met := false // whether there is another member that is not dead
 	for _, p := range s.Peers {
 		if !p.Self {
 			met = met || p.State != api.PeerDead

@@ -19,7 +19,7 @@ const (
 	maxFile     = 32 << 20 // fits a list of a million networks; package config limits the total
 )
 
-// sharedConfigName is what error messages call the saved shared configuration.
+// sharedConfigName stands in for a file name in error messages about the saved shared configuration.
 const sharedConfigName = "the shared configuration"
 
 // source is the text of a configuration. The settings always come from the configuration file. The objects (listeners,
@@ -29,7 +29,7 @@ type source struct {
 	file     string         // path of the configuration file
 	settings []byte         // the file's complete text
 	objects  []byte         // text of the shared configuration; nil if the file owns the objects
-	edited   string         // what error messages call the shared configuration's text
+	edited   string         // the name used for the shared configuration in error messages
 	revision state.Revision // the shared configuration's revision
 	// released is the shared configuration's revision number at the time of `lbctl config release`. That command makes
 	// the node take its objects from its own configuration file again.
@@ -41,7 +41,7 @@ type source struct {
 	// asWritten is the whole file from which the objects were extracted, so that notes can cite the file's line
 	// numbers. asWritten is usually nil.
 	asWritten *config.Config
-	onlySent  bool // the text may not name new files on the node's disk
+	onlySent  bool // a newly named file must be sent with the edit, not read from disk
 }
 
 // summary caches the properties that can only be found by parsing a source's text. They are cached because the node

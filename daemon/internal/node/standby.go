@@ -10,8 +10,8 @@ import (
 
 // Standbys returns the backends that are down by design, and so should not be reported as failed:
 //   - databases whose role is not the one that the pool asks for
-//   - in a pool with balance: first, the backends that decline the check while exactly one, the writer, passes it
-//   - that writer, in other pools whose check asks the same agent
+//   - in a pool with balance: first, the backends that decline the check, if exactly one backend (the writer) passes
+//   - the writer itself, if it is down in another pool whose check uses the same port, such as a pool of readers
 //
 // A node that does not probe a backend itself cannot see why the backend is down. Such a node reports no failure, and
 // leaves that to the nodes that probe the backend.
@@ -56,12 +56,12 @@ func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]boo
 	return standbys
 }
 
-// maxFailover is how long an old and a new writer may both claim their role.
+// maxFailover is how long both the old and the new writer may claim to be the writer during a failover.
 const maxFailover = time.Minute
 
-// passedTogether reports whether a backend that is now down passed check c at the same time as the writer, for longer
-// than a failover could explain. If so, the check does not distinguish roles, so the backend's failure is a real
-// outage.
+// passedTogether reports whether the backend `down` and the writer both used to pass check c at the same time, for
+// longer than a failover could explain. If so, the check does not tell writers from standbys, so the backend's failure
+// is a real outage.
 func passedTogether(down, writer api.HealthReport, c *config.Check) bool {
 	both := min(down.Since.Sub(down.UpSince), down.Since.Sub(writer.Since))
 	return !down.UpSince.IsZero() && both > maxFailover+time.Duration(c.Fall)*c.Interval

@@ -24,7 +24,7 @@ import (
 const markFor = 30 * time.Second
 
 // vipHistory holds the marked VIPs. A VIP is marked if it is, or recently was, partially deployed (localOnly) or
-// withdrawn. Owned by run.
+// withdrawn. Owned by the loop in Node.Run.
 type vipHistory struct {
 	localOnly, withdrawn expiringSet[steering.VIP]
 }

@@ -33,7 +33,8 @@ func (n *Node) publishVIPs(d plan.Desired) {
 			}
 		}
 	} else {
-		vips = append(vips, plan.NATVIPs(d.Steering.Services)...) // NAT services need no worker
+		// The node is not ready, but still publish the NAT services, which work without workers.
+		vips = append(vips, plan.NATVIPs(d.Steering.Services)...)
 	}
 	var err error
 	if d.Ready || isMember(d.Steering) {

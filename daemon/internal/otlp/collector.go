@@ -23,7 +23,7 @@ const (
 	maxResponse    = 64 << 10         // bytes
 )
 
-// Collector is the receiver of spans in one configuration.
+// Collector is the OpenTelemetry collector that a configuration names as the destination for spans.
 type Collector struct {
 	settings  *config.TraceSettings
 	cas       []byte
@@ -70,7 +70,7 @@ type result struct {
 	retryAfter time.Duration
 }
 
-// post sends a batch once. It follows no redirect, because the headers may contain a key.
+// post makes one attempt to send a batch. It does not follow redirects, because the headers may contain an API key.
 func (c *Collector) post(ctx context.Context, b batch) result {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -37,7 +37,7 @@ type Exporter struct {
 	mu    sync.Mutex
 	queue []batch // all but the last one are full
 
-	sent, dropped, failed atomic.Uint64 // spans
+	sent, dropped, failed atomic.Uint64 // numbers of spans
 }
 
 // batch holds the spans for one request to the collector.

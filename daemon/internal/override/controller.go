@@ -71,7 +71,7 @@ type Controller struct {
 
 	mu      sync.Mutex // guards the fields below, and writes to current; never held during I/O
 	config  *config.Config
-	shared  bool // see Configure
+	shared  bool // the node runs the cluster's shared configuration
 	serving bool
 
 	exchanging sync.Mutex // guards the fields below; locked before mu
@@ -173,7 +173,7 @@ func (c *Controller) write(r replica) error {
 	if err == nil {
 		c.saved = &r
 	} else if errors.Is(err, datadir.ErrHanging) {
-		c.saved = nil // the write may or may not succeed
+		c.saved = nil // the hanging write may still complete, so the file's content is unknown
 	}
 	return err
 }
@@ -190,7 +190,8 @@ func (c *Controller) Configure(now *config.Config, shared bool) {
 	}
 }
 
-// finder returns a function that looks up a backend's presence in c. If c is nil, finder returns nil.
+// finder returns a function that says whether a backend is listed in c, was discovered, or is absent. If c is nil,
+// finder returns nil.
 func finder(c *config.Config) func(lb.BackendID) presence {
 	if c == nil {
 		return nil
@@ -275,7 +276,8 @@ func (c *Controller) Run(ctx context.Context) {
 	c.mu.Unlock()
 	var running sync.WaitGroup
 	defer running.Wait()
-	running.Go(func() { c.runReport(ctx) }) // a slow disk or worker must not delay a drain
+	// Save and report in a separate goroutine, so that a slow disk or worker does not delay a drain.
+	running.Go(func() { c.runReport(ctx) })
 	for {
 		c.exchange()
 		select {

@@ -10,10 +10,9 @@ import (
 
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
-// publishers is how many nodes publish each table. With a single publisher, a reinstallation of that node could leave
-// the table out of its reach. The reinstalled node cannot read the record that it published under its earlier identity.
-// And no peer would publish the table instead, because the peers may still count the earlier identity as a live
-// publisher.
+// publishers is how many nodes publish each table. One is not enough, because if that node were reinstalled, it might
+// not get the table back. It cannot read the record that it published under its old identity. And its peers would not
+// step in as long as they count the old identity as a live publisher.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.

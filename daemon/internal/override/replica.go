@@ -15,7 +15,7 @@ import (
 // replica is a snapshot.
 type replica struct {
 	Table    table                      `json:"table"`
-	Backends map[lb.BackendID]backend   `json:"backends,omitempty"` // the backends that have marks
+	Backends map[lb.BackendID]backend   `json:"backends,omitempty"` // the backends that have overrides
 	Since    map[lb.BackendID]time.Time `json:"since,omitempty"`    // start of each drain on this node
 }
 
@@ -30,15 +30,17 @@ const (
 )
 
 type backend struct {
-	Presence presence `json:"presence,omitempty"` // the backend's presence when this node last had it
+	// Presence says whether the backend was listed or discovered when it was last in this node's configuration.
+	Presence presence `json:"presence,omitempty"`
 	Absent   bool     `json:"absent,omitempty"`
-	Ending   []dot    `json:"ending,omitempty"` // the backend's marks at the time when this node removed the backend
+	// Ending identifies the marks (overrides) that the backend had when it left this node's configuration.
+	Ending []dot `json:"ending,omitempty"`
 	// Retained is set while a live node still lists the backend in that node's configuration file. The backend's marks
 	// then survive if the backend is added to this node again.
 	Retained bool `json:"retained,omitempty"`
 }
 
-// commanded returns the table after applying a command, and the dot that identifies the command. Repeating a command
+// commanded returns the table after applying a command, and the command's unique ID (a dot). Repeating a command
 // creates a new mark. If another node has cancelled the old mark and that cancellation is still on its way, the new
 // mark keeps the override in force.
 func (t table) commanded(o api.BackendOverride, writer string, origin mark) (table, dot) {
@@ -106,7 +108,7 @@ func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 			if a.Weight == nil || m.Weight < *a.Weight {
 				a.Weight = &m.Weight
 			}
-		default: // a kind from a newer version
+		default: // ignore a kind of override that only a newer lbd knows
 			continue
 		}
 		all[m.ID] = a
@@ -164,7 +166,8 @@ func (r *replica) collect(peers []peer) {
 	r.Table = r.Table.without(func(m mark) bool { return ended[m.dot] })
 }
 
-// retain updates backend.Retained.
+// retain sets Retained on each backend that this node has removed but a live peer still has. With a shared
+// configuration, Retained is never set.
 func (r *replica) retain(peers []peer, shared bool) {
 	r.Backends = maps.Clone(r.Backends)
 	for id, b := range r.Backends {

@@ -17,8 +17,8 @@ var reportTopic = gossip.Topic[report]{Spec: gossip.OverridesApplied}
 
 // report is the record in which a node publishes the overrides that its workers and fast path have applied.
 type report struct {
-	Applied map[string]uint64    `json:"applied"`          // for each writer, its writer.Last
-	Busy    map[lb.BackendID]int `json:"busy,omitempty"`   // see Options.Count
+	Applied map[string]uint64    `json:"applied"`          // number of the last applied change, by writer
+	Busy    map[lb.BackendID]int `json:"busy,omitempty"`   // requests left on each drained backend
 	More    bool                 `json:"more,omitempty"`   // Busy is incomplete
 	Absent  []lb.BackendID       `json:"absent,omitempty"` // backends that have marks but are not in the node's configuration
 }
@@ -127,7 +127,9 @@ func (c *Controller) Progress(ctx context.Context, id lb.BackendID) []api.DrainP
 func (t table) progress(p peer, id lb.BackendID) api.DrainProgress {
 	marks := t.on(p.name)
 	confirmed := slices.ContainsFunc(marks, func(m mark) bool { return p.report.has(m.dot) })
-	for name, last := range p.report.Applied { // a command that has not arrived here yet may have cancelled the drain
+	// Do not count the drain as confirmed if the peer has applied a command that this node has not received yet. That
+	// command may have cancelled the drain.
+	for name, last := range p.report.Applied {
 		confirmed = confirmed && t.received(dot{name, last})
 	}
 	active, busy := p.report.Busy[id]

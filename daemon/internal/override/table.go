@@ -29,7 +29,8 @@ type dot struct {
 	Number uint64 `json:"n"`
 }
 
-// writer records two readings of the table's logical clock for one writer.
+// writer is what a table remembers about one lbd process that has executed commands. Both fields are values of the
+// table's logical clock.
 type writer struct {
 	Last uint64 `json:"last"` // the table has seen all of the writer's marks up to this number
 	Used uint64 `json:"used"` // when one of the writer's marks was last created or removed
@@ -50,8 +51,8 @@ type mark struct {
 	Kind   kind         `json:"kind"`
 	Node   string       `json:"node,omitempty"` // empty for all nodes
 	Weight int          `json:"weight,omitempty"`
-	// Lifts, if set, makes this mark an exception for Node: the cluster-wide mark that Lifts names has no effect on
-	// that node.
+	// Lifts, if set, identifies a cluster-wide mark that this mark cancels on Node only. For example, a backend can be
+	// drained on all nodes and then undrained on one.
 	Lifts dot    `json:"lifts,omitzero"`
 	Time  int64  `json:"time,omitempty"` // when the command was issued, in Unix seconds
 	By    string `json:"by,omitempty"`

@@ -17,7 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// timeout bounds the wait for collectors, because the worker answers no ping of its supervisor meanwhile.
+// timeout limits the wait for collectors, because the worker cannot answer its supervisor's pings while it waits.
 const timeout = 250 * time.Millisecond
 
 // Reader reads a registry. Its methods may be called concurrently.
@@ -31,7 +31,7 @@ type Reader struct {
 	warned    time.Time
 }
 
-// Samples returns the current values, or the last ones while a collector is slow.
+// Samples returns the current metric values. If a collector is too slow, it returns the previous values.
 func (r *Reader) Samples() []stats.Sample {
 	r.mu.Lock()
 	busy := r.gathering
@@ -77,7 +77,7 @@ func (r *Reader) gather(done chan<- struct{}) {
 	r.last, r.gathering = kept, false
 }
 
-// warn logs at most one line in a minute.
+// warn logs a warning, at most once per minute.
 func (r *Reader) warn(message string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -118,7 +118,8 @@ func samplesOf(f *dto.MetricFamily, m *dto.Metric) []stats.Sample {
 				s.Buckets = append(s.Buckets, stats.Bucket{Le: le, N: b.GetCumulativeCount()})
 			}
 		}
-		if s.Buckets == nil { // a native histogram
+		if s.Buckets == nil {
+			// A native histogram has no classic buckets, so report only its sum and count.
 			return []stats.Sample{sample("_sum", s.Value), sample("_count", float64(s.Count))}
 		}
 		return []stats.Sample{s}

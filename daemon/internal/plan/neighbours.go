@@ -27,7 +27,8 @@ type Neighbour struct {
 	Unlinked bool `json:"unlinked,omitempty"`
 }
 
-// failedLinks returns the number of failed links. A node with fewer failed links is preferred for replying for a VIP.
+// failedLinks returns the number of failed links. When a node is chosen to answer for a VIP, nodes with fewer failed
+// links are preferred.
 func (n Neighbour) failedLinks() int {
 	if n.Unlinked {
 		return max(n.Down, 1)
@@ -122,8 +123,8 @@ func replyingNode(f Observed, vip netip.Addr) string {
 	}).Name
 }
 
-// isLost reports whether a peer must not attract a VIP's packets. That is the case if the peer is dead but perhaps
-// still listed in the epoch, or if the peer would forward the packets by outdated rows.
+// isLost reports whether a peer is unfit to answer for a VIP. Either the peer is dead, although the epoch may still
+// list it, or it would forward packets using an outdated table.
 func isLost(f Observed, name string) bool {
 	return slices.Contains(f.Stale, name) ||
 		slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && !p.State.Serves() })

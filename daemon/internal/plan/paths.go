@@ -11,13 +11,13 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A path is the way from a service without NAT to one of its backends. Packets on a path are addressed to the VIP,
-// whereas the pool's health check connects to the backend's own address. The backend may accept packets for one of
-// these addresses and not for the other. Each path therefore has its own health, which does not affect the pool's other
-// users.
+// A path is the route that packets take from a non-NAT service to one of its backends. Packets on a path are addressed
+// to the VIP, whereas the pool's health check connects to the backend's own address. The backend may accept packets for
+// one of these addresses and not for the other. Each path therefore has its own health, which does not affect the
+// pool's other users.
 
 // PathTargets returns a probe target for each path of each service without NAT. Paths are probed with the timing of the
-// pool's check, or with defaults if the pool has no check. The argument own lists this node's addresses.
+// pool's check, or with defaults if the pool has no check. The argument `own` lists this node's addresses.
 func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 	for _, s := range c.Services {
 		p := c.Pool(s.Pool)
@@ -57,7 +57,7 @@ func CheckPath(c *config.Config, pool string, at netip.AddrPort) (path steering.
 	return path, false
 }
 
-// checksOn reports whether the udp or dns check of a backend goes to the VIP and port of a path.
+// checksOn reports whether backend b's udp or dns health check is sent to the given path's VIP and port.
 func checksOn(c *config.Config, p *config.Pool, b *config.Backend, path steering.BackendPath) bool {
 	k := p.Check.For(b)
 	checked, _ := CheckPath(c, p.Name, netip.AddrPortFrom(path.Backend.Addr(), cmp.Or(uint16(k.Port), path.Backend.Port())))

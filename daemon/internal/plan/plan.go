@@ -29,9 +29,9 @@ import (
 type Observed struct {
 	Config    *config.Config
 	Overrides datadir.Overrides
-	Canaries  map[string]float64 // see state.State
-	Banned    []netip.Prefix     // see state.State
-	Listed    []netip.Prefix     // see steering.Steering
+	Canaries  map[string]float64 // each canary's share of the requests
+	Banned    []netip.Prefix     // networks with an active ban
+	Listed    []netip.Prefix     // networks from the files in protect.block
 	Leaving   bool               // draining after SIGTERM; this drain does not survive a restart
 	Overdue   bool               // the drain has exceeded drain.timeout
 
@@ -75,7 +75,7 @@ type Observed struct {
 	CacheSecrets   [][]byte
 
 	Moved       []netip.AddrPort    // clients whose connections drain, because their rows have moved
-	Published   map[string][]uint64 // see steering.Steering
+	Published   map[string][]uint64 // the keys of each member's pinned flows
 	AwaitsFlows bool
 }
 
@@ -83,7 +83,7 @@ type Observed struct {
 type Withdrawal struct {
 	Withdrawn bool
 	Trial     int
-	Kept      []netip.Addr // sorted
+	Kept      []netip.Addr // VIPs that the node announces even while withdrawn, sorted
 	LocalOnly bool
 }
 
@@ -94,7 +94,7 @@ type Desired struct {
 	Ready        bool           // the node can serve
 	AwaitsChecks bool           // not ready only because the first health check results are missing
 	Stalled      bool           // the workers have stopped accepting, but peers still see the node as ready
-	Trial        int            // see steering.Member
+	Trial        int            // small weight with which a withdrawn node tests its recovery
 	Weight       int            // the node's weight in the next epoch
 	Withdrawn    []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
 	Notes        []string
@@ -115,8 +115,8 @@ func Derive(f Observed) Desired {
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
-	// When this node's workers stop accepting, the other nodes' workers may have stopped too. In that case the node had
-	// better keep its rows and routes, because connections wait in the accept queues and services need no worker. A
+	// When this node's workers stop accepting, the other nodes' workers may have stopped too. In that case the node
+	// should keep its rows and routes, because connections wait in the accept queues and services need no worker. A
 	// cluster member therefore stays ready, and leaves the decision to package readiness, which asks the peers.
 	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
 	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsSharedConfig
@@ -213,7 +213,7 @@ func quicSecret(f Observed) []byte {
 func secretFrom(f Observed, purpose string) []byte {
 	key, err := hkdf.Key(sha256.New, f.Seed[:], nil, purpose, 32)
 	if err != nil {
-		panic("plan: derive a secret from the seed: " + err.Error()) // the lengths are constant
+		panic("plan: derive a secret from the seed: " + err.Error()) // cannot happen with these fixed lengths
 	}
 	return key
 }
@@ -387,7 +387,7 @@ type Target struct {
 	ID    lb.BackendID
 	Check config.Check
 	Name  string               // the host name and port that resolved to the address, if any
-	IPv6  netip.Addr           // see config.Backend
+	IPv6  netip.Addr           // fallback address; see config.Backend.IPv6
 	Path  steering.BackendPath // zero, except in PathTargets
 }
 

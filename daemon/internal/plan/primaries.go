@@ -19,9 +19,9 @@ type Primary struct {
 	Name    string `json:"name,omitempty"`   // host name, so that the backend stays the primary if its address changes
 	Term    uint64 `json:"term"`             // grows with each replacement
 	Passes  bool   `json:"passes,omitempty"` // the node sees the backend as up, and the backend is not drained
-	// Contested is set if another backend was also passing the check when this backend last passed. In that case the
-	// other backend cannot be a successor that was elected after this backend failed. So the other backend does not
-	// take over if this backend is merely busy.
+	// Contested is set if a second backend was also passing the check when the primary last passed. That backend is
+	// then not a newly elected successor, because it claimed the role before the primary failed. So it does not take
+	// over if the primary is merely busy.
 	Contested bool `json:"contested,omitempty"`
 }
 
@@ -29,7 +29,8 @@ type Primary struct {
 // had a primary.
 type Primaries map[string]Primary
 
-// NextPrimaries computes the primaries that follow f.Primaries. peers holds the primaries of the other live nodes.
+// NextPrimaries selects each pool's primary, starting from this node's previous choices in f.Primaries. peers holds the
+// choices of the other live nodes.
 func NextPrimaries(f Observed, peers []Primaries) Primaries {
 	next, s := Primaries{}, &state.State{Health: f.Health, Up: f.Up, Admin: f.Overrides.Backends}
 	for _, p := range f.Config.Pools {
@@ -53,7 +54,9 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	best := strongest(p, claims)
 	i, term := best.indexIn(p), best.Term
 	contested := own.Contested && i == own.indexIn(p)
-	// A primary without a check result yet counts as Usable, and the pool waits for that result.
+	// Keep the primary if it passes the check on any node, is usable here, or is merely busy while contested. Otherwise
+	// switch to the pool's first choice, if that backend passes the check. A primary without a check result yet counts
+	// as usable, so the pool waits for that result.
 	if stays := best.Passes || i >= 0 && (facts[i].Verdict() == state.Usable || contested && facts[i].Verdict() == state.Busy); !stays {
 		if first := state.Select(state.PolicyOf(p), facts).Selected; len(first) > 0 && passes(first[0]) {
 			i, term = first[0], max(term, own.Term)+1
@@ -72,8 +75,9 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	return Primary{Address: p.Backends[i].Address, Name: p.Backends[i].Name, Term: term, Passes: passes(i), Contested: contested}
 }
 
-// strongest returns the claim whose backend passes on the most nodes, and breaks ties by the highest term. It ignores
-// backends that are not in the pool, and returns the zero value if no claim remains.
+// strongest picks one of the primaries that the nodes have chosen (their claims). It prefers the backend that passes
+// the check on the most nodes, and then the highest term. It ignores backends that are not in the pool, and returns the
+// zero value if none is left.
 func strongest(p *config.Pool, claims []Primary) Primary {
 	claims = slices.DeleteFunc(claims, func(c Primary) bool { return c.indexIn(p) < 0 })
 	if len(claims) == 0 {
@@ -101,7 +105,7 @@ func (c Primary) indexIn(p *config.Pool) int {
 	return i
 }
 
-// addresses returns the value for state.State.Primaries.
+// addresses returns the address of each pool's primary, by pool name.
 func (all Primaries) addresses() map[string]string {
 	if len(all) == 0 {
 		return nil

@@ -40,7 +40,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 	for i, b := range p.Backends {
 		at, err := netip.ParseAddrPort(b.Address)
 		if err != nil {
-			continue // a Unix socket from discovery
+			continue // skip a discovered Unix socket, which a service cannot use
 		}
 		if s.IsNAT() && untranslatable(f, s, at.Addr()) != "" {
 			continue
@@ -51,7 +51,9 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		yields := verdict == state.Unchecked || verdict == state.Busy && !replies
 		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || replies
 		keeps := up && reachable(b)
-		if s.Transport() == lb.TCP { // a server that fails its check or refuses new connections may still serve open ones
+		// Keep open TCP flows unless the check is configured to close them. A server that fails its check or refuses
+		// new connections may still serve the open ones.
+		if s.Transport() == lb.TCP {
 			// A disputed backend keeps its flows. It is up for all other nodes, so the fault must lie with this node.
 			keeps = up || !p.Check.ClosesDown() || f.Disputes.Backends[id]
 		}
@@ -98,7 +100,8 @@ func backupsJoin(f Observed, p *config.Pool, policy state.Policy, facts []state.
 			facts[i].Health = lb.Up
 		}
 	}
-	selected := state.Select(policy, facts).Selected // backups come last
+	// Select lists backups last, so both groups serve if the first entry is a main backend and the last is a backup.
+	selected := state.Select(policy, facts).Selected
 	return len(selected) > 1 && !facts[selected[0]].Backup && facts[selected[len(selected)-1]].Backup
 }
 

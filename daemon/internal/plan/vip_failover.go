@@ -8,10 +8,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A VIP is withdrawn per port, but routes have no ports, so the router keeps sending the VIP's packets to this node.
-// The node keeps its established connections, and forwards new connections to members that serve the VIP, using a
-// separate set of rows. After the withdrawal ends, segments that match no local connection still go to those members,
-// until the members have published their connections.
+// Draining a listener withdraws only one port of a VIP. IP routes apply to the whole address, so the router keeps
+// sending that port's packets to this node. The node keeps its established connections, and forwards new connections to
+// members that serve the VIP, using a separate set of rows. After the withdrawal ends, segments that match no local
+// connection still go to those members, until the members have published their connections.
 
 // planFailover selects the VIPs whose new connections go to other members, and the members that receive those
 // connections. Each of these members must serve all of the selected VIPs.

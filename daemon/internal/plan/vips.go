@@ -22,8 +22,8 @@ func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes
 	lack := missingAt(f, s.VIPs)
 	for _, v := range s.VIPs {
 		switch {
-		case slices.Contains(withdrawn, v): // no connection begins on this node
-		case f.Withdrawal.LocalOnly: // the status already reports this
+		case slices.Contains(withdrawn, v): // no mark is needed, because this node takes no new connections
+		case f.Withdrawal.LocalOnly: // add no note, because the status already reports this
 			s.LocalOnly = append(s.LocalOnly, v)
 		case lack[v] != nil && !slices.Contains(f.AddedVIPs, v):
 			s.LocalOnly = append(s.LocalOnly, v)
@@ -68,7 +68,8 @@ func announced(f Observed, d Desired) []netip.Addr {
 }
 
 // servable returns the sorted VIP addresses at which at least one listener or service can serve. A single listener or
-// service is enough, because routes have no ports. Services count only if the XDP program is attached.
+// service is enough, because an IP route covers all ports of the address. Services count only if the XDP program is
+// attached.
 func servable(f Observed) (all []netip.Addr) {
 	for _, l := range f.Config.Listeners {
 		if _, drains := f.Overrides.Listeners[l.Name]; !drains && !IsLocal(l.Bind.Addr(), f.Addresses) {
@@ -84,7 +85,8 @@ func servable(f Observed) (all []netip.Addr) {
 	return slices.Compact(all)
 }
 
-// DeadPeers returns the members that answer neither gossip nor heartbeats, so that no connection can be left on them.
+// DeadPeers returns the members that answer neither gossip nor heartbeats. Such members are assumed to have no
+// connections left.
 func DeadPeers(f Observed) (names, notes []string) {
 	for _, p := range f.Peers {
 		if p.Self || p.State.Serves() {

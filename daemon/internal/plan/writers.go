@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// writers returns the value for state.State.Writers.
+// writers maps each pool with balance: first to the addresses of the backends that may serve it; see writersOf.
 func writers(c *config.Config, s *state.State) (all map[string][]string) {
 	for _, p := range c.Pools {
 		if !p.OneAtATime() {

@@ -24,7 +24,7 @@ func (h history) done(id string) uint64 {
 	return l.last()
 }
 
-// record notes that the purges of a log are executed up to a number.
+// record notes that this node has executed the purges in l, up to and including the given number.
 func (h history) record(l purgeLog, number uint64) {
 	l.Purges = slices.Clone(l.Purges[:number-l.Dropped])
 	h[l.ID] = l
@@ -59,9 +59,10 @@ func (h history) forgot(l purgeLog) bool {
 	return byAge(l, h.newestFirst()[maxLogs-1]) > 0
 }
 
-// relay returns the logs that this node must publish on behalf of their authors. A log qualifies if a live node lacks
-// it, no live author publishes it, and no node with a lower name holds it. If not all fit, the newest go first, and the
-// rest follow once those are executed.
+// relay returns the logs that this node must publish on behalf of their authors. It relays a log if some live node is
+// missing it and its author no longer publishes it. If several nodes have the log, only the one whose name sorts first
+// relays it. If the logs do not all fit in one record, the newest go first, and the rest follow once those have been
+// executed.
 func (h history) relay(self string, live map[string]purgeReport, offered map[string]bool) (logs []purgeLog) {
 	size := 0
 	for _, l := range h.newestFirst() {
@@ -91,5 +92,5 @@ func (l *purgeLog) encodedSize() int {
 	return len(text)
 }
 
-// emptied returns the log with its numbers, but without its purges.
+// emptied returns a copy of the log in which all purges are dropped. The copy keeps the number of the last purge.
 func (l *purgeLog) emptied() purgeLog { return purgeLog{ID: l.ID, Time: l.Time, Dropped: l.last()} }

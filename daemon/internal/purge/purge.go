@@ -40,8 +40,8 @@ const (
 	catchUpEvery  = 20 * time.Millisecond
 )
 
-// purgeLog holds the latest purges that were requested in one process, numbered consecutively. A later process starts a
-// new log, because it may have started from an old disk image.
+// purgeLog holds the latest purges that were requested in one process, numbered consecutively. Each process starts a
+// new log. Otherwise a node restored from an old disk image would reuse numbers.
 type purgeLog struct {
 	ID      string           `json:"id"`
 	Time    int64            `json:"time,omitempty"` // time of the last purge, in Unix seconds
@@ -70,7 +70,8 @@ type Options struct {
 	DataDir datadir.Dir
 	Log     *slog.Logger
 
-	// Await calls results repeatedly until waits is false or a timeout passes, and returns the last results.
+	// Await polls the function `results` until it returns waits == false or a timeout passes. Await returns the last
+	// results.
 	Await func(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult
 }
 
@@ -184,9 +185,9 @@ func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult,
 	return append([]api.NodeResult{own}, others...), nil
 }
 
-// purgeHere removes stored responses of this node, and counts the purge. It ignores that ctx is
-// canceled, because an upgrade cancels the requests of the admin API and waits for their
-// responses. The supervisor has its own time limit.
+// purgeHere removes responses from this node's cache, and counts the purge in the metrics. It carries on if ctx is
+// cancelled, so that an upgrade does not abort the purge. (An upgrade cancels all admin API requests, and then waits
+// for their responses.) The supervisor applies its own timeout.
 func (p *Purger) purgeHere(ctx context.Context, c api.CachePurge) error {
 	began := time.Now()
 	err := p.opts.Workers.PurgeCache(context.WithoutCancel(ctx), c)
@@ -220,8 +221,8 @@ func (p *Purger) Samples() []stats.Sample {
 	return all
 }
 
-// publishPurge sends a purge to the other nodes. It is saved first, for nodes that are not
-// reachable now.
+// publishPurge sends a purge to the other nodes. It saves the purge first, so that nodes that are unreachable now can
+// get it later.
 func (p *Purger) publishPurge(c api.CachePurge) (purgeMark, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -390,7 +391,7 @@ func (p *Purger) report(authors []gossip.Message[purgeLog]) purgeReport {
 	return r
 }
 
-// fromPeers returns the values of the other nodes, sorted by name.
+// fromPeers returns the records that the other nodes have published on a topic, sorted by node name.
 func fromPeers[T any](o Options, topic gossip.Topic[T], cache *gossip.Cache[T]) []gossip.Message[T] {
 	return slices.DeleteFunc(topic.ReadCached(o.Cluster, cache), func(m gossip.Message[T]) bool { return m.Member == o.Node })
 }

@@ -41,7 +41,8 @@ type Options struct {
 	Down    func() []netip.Addr // peers that do not reply to heartbeats; none if this node has no XDP program
 	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
 	Changed func()              // called after each change of State
-	Marker  string              // file that exists while the node is withdrawn, so that the next process knows
+	// Marker is a file that exists while the node is withdrawn, so that the withdrawal survives a restart.
+	Marker string
 	// Suspect is set if the node joins with a known fault. The node then starts out withdrawn, so that it gets no rows
 	// while it waits for a peer to confirm the fault.
 	Suspect bool
@@ -131,7 +132,7 @@ type Controller struct {
 	tracker    *tracker
 	measurer   measurer
 	reports    gossip.Cache[report]
-	marked     Check  // the content of Options.Marker, which is the node's saved suspicion
+	marked     Check  // the value of tracker.suspicion that was last saved in Options.Marker
 	publishErr string // the last error from publishing, so that it is logged only once
 }
 

@@ -46,10 +46,11 @@ const (
 	connectCheck   Check = "traffic " // real client traffic reaches a backend of the pool
 	nameCheck      Check = "name "    // a host name in a pool with balance: first has an address
 	handshakeCheck Check = "tcp "     // a listener, or the NAT services of a VIP, complete handshakes
-	tunnelCheck    Check = "tunnel"   // only in report.Confirms: acknowledges being reported as unreachable
+	// tunnelCheck is not a measurement. In report.Confirms it means "I have read your report that you cannot reach me".
+	tunnelCheck Check = "tunnel"
 )
 
-// pool returns the pool name in c, if c is of the given kind.
+// pool returns the pool name in c, if c begins with the prefix `kind`. For example, "pool api" gives "api".
 func (c Check) pool(kind Check) (name string, is bool) {
 	rest, is := strings.CutPrefix(string(c), string(kind))
 	name, _, _ = strings.Cut(rest, " ")
@@ -89,7 +90,7 @@ func (c Check) severity() severity {
 	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(nameCheck)), c.needsTraffic():
 		return lostPool
 	}
-	return healthy // an unknown check, from a newer version
+	return healthy // ignore a check that only a newer lbd knows
 }
 
 // report is the gossip record that each node publishes. A node without a report counts as healthy, and confirms
@@ -238,7 +239,7 @@ func toleratedSeverity(sorted []severity) severity {
 	return tolerated
 }
 
-// tunnel is the direction from one member to another.
+// tunnel identifies one direction of the tunnel between two members.
 type tunnel struct{ from, to string }
 
 // isolated returns a small set of members whose removal leaves only working tunnels. The set is a greedy vertex cover

@@ -13,8 +13,8 @@ import (
 
 // Bounds of a measurement.
 const (
-	poolsAtOnce     = 32              // pools whose routes are looked up per measurement, in rotation
-	backendsPerPool = 16              // most backends per pool that are tried in search of a route
+	poolsAtOnce     = 32              // how many pools get a route lookup per measurement; pools take turns
+	backendsPerPool = 16              // how many of a pool's backends are tried to find one with a route
 	linkSettle      = 3 * time.Second // see result.settle
 	pathSettle      = 4 * time.Second // covers the default interval and timeout of path probes
 	workersSettle   = 5 * time.Second
@@ -43,7 +43,7 @@ type measurer struct {
 
 	results      map[Check]result
 	probeTargets []netip.Addr
-	repeatSoon   bool              // see UplinkStatus.repeat
+	repeatSoon   bool              // a probe is overdue, so measure again soon
 	routes       map[string]result // for each pool, whether some backend has a route
 	next         int               // index of the pool whose routes are looked up next
 }
@@ -70,7 +70,9 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.probeTargets, m.repeatSoon = s.probeTargets, s.repeat
 	m.results[workersCheck] = result{failed: v.Stalled, doubtful: !v.Accepting, passed: now, settle: workersSettle}
 	m.results[linkCheck] = s.result()
-	for name, r := range s.paths { // separate results, so that a path broken on all nodes cannot hide another fault
+	// Also record a result for each path. With only the combined result, a path that is broken on all nodes would hide
+	// a second fault that only this node has.
+	for name, r := range s.paths {
 		m.results[pathCheck+Check(name)] = r.result()
 	}
 	for vip, routed := range s.routed {
@@ -174,8 +176,9 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]t
 	m.routes, m.next = routes, (m.next+poolsAtOnce)%max(1, len(pools))
 }
 
-// measurePaths treats the paths from a service to its backends like a pool. A single node can lose these paths while
-// its peers keep them, for example if the backends' agents reject that node's tunnel packets.
+// measurePaths checks, for each non-NAT service, whether this node's packets reach any backend, and records the result
+// as a poolCheck. This can fail on a single node, for example if the backends' agents reject that node's tunnel
+// packets.
 func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]time.Time) {
 	for _, s := range v.Config.Services {
 		p, paths := v.Config.Pool(s.Pool), steering.PathPool(s.Name)
@@ -193,7 +196,7 @@ func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]t
 	}
 }
 
-// settleOf returns result.settle for a check.
+// settleOf returns how long another node may take to notice that health check c passes again; see result.settle.
 func settleOf(c *config.Check) time.Duration { return c.Interval + c.Timeout + time.Second }
 
 // routable reports whether any backend has a route. It tries up to backendsPerPool backends, evenly spaced in the
@@ -201,7 +204,8 @@ func settleOf(c *config.Check) time.Duration { return c.Interval + c.Timeout + t
 func (m *measurer) routable(p *config.Pool) bool {
 	for i := 0; i < len(p.Backends); i += (len(p.Backends) + backendsPerPool - 1) / backendsPerPool {
 		at, err := netip.ParseAddrPort(p.Backends[i].Address)
-		if err != nil || m.network.Routable(at.Addr(), p.Bind) { // a Unix socket needs no route
+		// An address that does not parse is a Unix socket, which needs no route.
+		if err != nil || m.network.Routable(at.Addr(), p.Bind) {
 			return true
 		}
 	}

@@ -13,7 +13,9 @@ import (
 
 // Times and bounds of the tracker.
 const (
-	firstHoldDown = 5 * time.Second // fault-free time before a withdrawn node returns; doubles if a cause recurs
+	// firstHoldDown is how long a withdrawn node must be free of faults before it returns to service. This time, the
+	// hold-down, doubles if the same fault recurs.
+	firstHoldDown = 5 * time.Second
 	maxHoldDown   = 80 * time.Second
 	forgetFlaps   = 10 * time.Minute // time in service after which the hold-down resets to firstHoldDown
 
@@ -24,8 +26,9 @@ const (
 	trialStep, trialGrowth = 4 * time.Second, 4
 	trialFailures          = 2
 
-	joinTime    = 2 * time.Second        // grace period in which a new member need not answer heartbeats
-	reportAfter = 400 * time.Millisecond // how long a peer must stay down before it is reported; one more heartbeat
+	joinTime = 2 * time.Second // grace period in which a new member need not answer heartbeats
+	// reportAfter is how long a peer must stay down before it is reported. That allows for one more heartbeat.
+	reportAfter = 400 * time.Millisecond
 
 	maxFaults   = 256 // per report
 	maxConfirms = 4   // per member in a report
@@ -52,7 +55,7 @@ type State struct {
 
 // input is what a node observes at one time.
 type input struct {
-	excluded     bool // see View
+	excluded     bool // the other members have formed an epoch without this node
 	standby      bool
 	vips         []netip.Addr
 	probeTargets []netip.Addr
@@ -73,14 +76,14 @@ type peer struct {
 type result struct {
 	failed   bool
 	indirect bool   // a failure means only that something did not reply
-	doubtful bool   // not failed, but doing too badly to confirm a peer's fault
+	doubtful bool   // the check has not failed, but is too unreliable here to confirm a peer's fault
 	detail   string // what a failed check has found
 	// stale is when the last failed probe started, or zero if the result is current. The fault may have ended since
 	// that probe.
 	stale  time.Time
 	passed time.Time // when the last measurement started, if it passed
-	// settle is the longest time by which another node may lag behind this node in noticing that a shared fault has
-	// ended. The check must have passed for this long before this node confirms a peer's fault.
+	// settle is how long the check must have been passing before this node confirms a peer's fault. After the end of a
+	// fault that affected both nodes, the peer may take up to this much longer to notice.
 	settle time.Duration
 
 	// The remaining fields apply only to checks that need client traffic.
@@ -107,8 +110,8 @@ type tracker struct {
 	down      map[string]time.Time    // when each peer stopped answering heartbeats
 
 	withdrawn              bool
-	suspicion              Check // see report
-	trial                  int   // see State
+	suspicion              Check // the check that withdrew the node, if the evidence was indirect
+	trial                  int   // the node's share of its weight during a trial; see State.Trial
 	trialBegan, trialGrown time.Time
 	trialFailed            bool           // an attempt has failed in the current trial
 	lastCause              time.Time      // when there was last a reason to be withdrawn
@@ -117,7 +120,7 @@ type tracker struct {
 	causes                 map[Check]bool // causes of withdrawals since holdDown was last reset; at most maxFaults
 }
 
-// newTracker returns a tracker. The argument withdrawn says whether the previous process was withdrawn. Such a
+// newTracker returns a tracker. The argument `withdrawn` says whether the previous process was withdrawn. Such a
 // withdrawal continues for the hold-down time, so that the new process has time to measure.
 func newTracker(self string, withdrawn bool, now time.Time) *tracker {
 	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown, causes: map[Check]bool{}}
@@ -135,7 +138,8 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	}
 	own.Confirms, fresh = t.confirmations(in, now)
 
-	candidates := reports{t.self: own} // included even on standby, so that a broken node starts out withdrawn
+	// Include this node even if it is on standby, so that a node that starts with a fault is withdrawn from the outset.
+	candidates := reports{t.self: own}
 	for name, p := range in.peers {
 		if !p.report.Standby {
 			candidates[name] = p.report
@@ -158,7 +162,8 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	// This node withdraws only while some peer is in service and owns rows. If no such peer is left, or if too many
 	// nodes are under suspicion, this node goes back into service at once.
 	switch {
-	case serving != nil && in.excluded: // no peer could confirm an exclusion, so this case needs no confirmation
+	case serving != nil && in.excluded:
+		// The other members have excluded this node. Withdraw without a confirmation, which no peer could give.
 		t.withdraw(configCheck, false, now)
 	case serving == nil, t.suspicion != "" && out[t.self] == nil:
 		t.restore(now)
@@ -233,15 +238,16 @@ func (t *tracker) restore(now time.Time) {
 	}
 }
 
-// advanceTrial runs the trial of a node whose fault only client traffic can reveal. The node withdrew because no
-// attempt succeeded, so a single success puts the node back into service. The node also goes back into service if its
-// share reaches the full weight without any client arriving.
+// advanceTrial tests a withdrawn node with a small share of the traffic, when only real clients can show whether its
+// fault has ended. The node withdrew because no attempt succeeded, so a single success puts the node back into service.
+// The node also goes back into service if its share reaches the full weight without any client arriving.
 //
 // The trial fails after trialFailures failed attempts. The trial also fails if a single failed attempt expires from the
 // traffic history with no success since.
 func (t *tracker) advanceTrial(r result, now time.Time) {
 	switch {
-	case t.trial == 0 && r.unanswered > 0: // earlier failures must not count against the trial
+	case t.trial == 0 && r.unanswered > 0:
+		// Postpone the trial until the earlier failures have expired, so that they do not count against it.
 		t.lastCause = now
 	case t.trial == 0:
 		if now.Sub(t.lastCause) >= t.holdDown {
@@ -323,7 +329,9 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 			f := peerFault{name, c}
 			r, measured := in.results[c]
 			if !measured {
-				continue // leave the fault unrecorded, so that it triggers a probe once this node has the check
+				// This node has no result for the check yet. Do not mark the fault as received. Once there is a result,
+				// the fault then still counts as new, and triggers a probe.
+				continue
 			}
 			received[f] = cmp.Or(t.received[f], now)
 			if r.failed {

@@ -27,13 +27,15 @@ import (
 //   - A flood with only a few flows may miss that peer, so a fault requires several flows.
 //   - All handshakes of one flow reach the same peer, so the handshakes that confirm a fault must come from different
 //     flows.
-//   - An attacker could still imitate all this at a listener without clients, so a node that completes a handshake at
-//     any VIP has no fault.
+//   - An attacker could still imitate all this at a listener without clients, so a node reports no fault while it
+//     completes handshakes at any of its VIPs.
 const (
-	stallMemory   = 10 * time.Second // how long an attempt counts
-	stallAfter    = 2 * time.Second  // how long after the first SYN a missing handshake counts as a fault
-	faultFlows    = 8
-	faultConnects = 3 // lower than faultFlows, since no attacker can make backend connections fail
+	stallMemory = 10 * time.Second // how long an unsuccessful attempt counts towards a fault
+	stallAfter  = 2 * time.Second  // how long after the first SYN a missing handshake counts as a fault
+	faultFlows  = 8
+	// faultConnects is how many backend connections must fail for a fault. It is lower than faultFlows, because an
+	// attacker cannot make these connections fail.
+	faultConnects = 3
 	manyConnects  = 8 // with this many failures, wait only measureEvery instead of stallAfter
 	// successMemory is how long one success of real traffic outweighs a pool's failed health checks.
 	successMemory = 3 * time.Second
@@ -52,10 +54,11 @@ const (
 
 	// Reading the counts may take at most 1/loadShare of the time, which matters in large configurations.
 	loadShare = 20
-	maxPause  = 2 * time.Second // so that one slow reading does not blind the node
+	maxPause  = 2 * time.Second // longest time between readings, even after a very slow one
 
-	// A withdrawal takes three consecutive readings: the fault, a peer's success, and the fault again. Clients fail in
-	// the meantime, so after a new suspicion the next few readings follow sooner.
+	// A withdrawal takes three readings in a row: this node sees the fault, a peer sees success, and this node still
+	// sees the fault. Clients fail in the meantime. So when a fault is first suspected, the next 16 readings are taken
+	// at this shorter interval.
 	hurriedEvery, hurriedReadings = 125 * time.Millisecond, 16
 )
 
@@ -99,9 +102,9 @@ type trafficResults struct {
 	stalled []string // sorted
 }
 
-// NewTraffic returns a Traffic. The function take must return the counts since its previous call. When called with
-// pending set to false, take may omit handshakes as long as no SYN arrives. The function changed is called after each
-// change of State.
+// NewTraffic returns a Traffic. The callback `take` must return the counts since its previous call. If its argument is
+// false, no earlier attempt is still pending, so it may omit the handshakes unless a new SYN has arrived. The callback
+// `changed` is called after each change of State.
 func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
 	t := &Traffic{
 		take: take, changed: changed, hurries: make(chan struct{}, 1), hurriedReading: make(chan struct{}, 1),
@@ -207,8 +210,8 @@ func (t *Traffic) lastHandshake() (last time.Time) {
 	return last
 }
 
-// judgeHandshakes evaluates a listener. Only SYNs that arrived after the time given in succeeded count against the
-// listener.
+// judgeHandshakes evaluates a listener. The argument `succeeded` is the time of the last completed handshake. Only SYNs
+// that arrived later count against the listener.
 func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 	failing := all.after(succeeded).after(now.Add(-stallMemory))
 	r := failing.judge(bits.OnesCount64(failing.sum().Flows) >= faultFlows, stallAfter, now)
@@ -239,8 +242,8 @@ func (all intervals) judgePool(now time.Time) result {
 	return r
 }
 
-// judge evaluates intervals that contain no success. The check fails if enough is true and the duration wait has passed
-// since the first interval ended.
+// judge evaluates intervals that contain no success. The check fails if the caller has seen enough failed attempts
+// (`enough`), and the first interval ended at least `wait` ago.
 func (all intervals) judge(enough bool, wait time.Duration, now time.Time) result {
 	r := result{settle: trafficSettle}
 	if enough && now.Sub(all[0].ended) >= wait {
@@ -310,8 +313,9 @@ func targetName(at netip.AddrPort) string {
 	return at.String()
 }
 
-// measure copies the latest results into the map results. It also adds an empty result for each wanted check that has
-// no traffic yet, so that traffic arriving after the peer's report can confirm the peer's fault.
+// measure copies the latest results into `results`. The map `wanted` holds the checks that peers report as failing. If
+// one of them has seen no traffic here yet, measure adds an empty result for it, so that traffic arriving after the
+// peer's report can confirm the peer's fault.
 func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
 	for c := range wanted {
 		if c.needsTraffic() {

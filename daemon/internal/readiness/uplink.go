@@ -23,7 +23,7 @@ import (
 //
 // Start at Prober.Probe. uplink_neighbours.go has the probes.
 
-const maxVIPs = 8 // most VIPs per IP version whose routes are looked up
+const maxVIPs = 8 // routes are looked up for at most this many VIPs per IP version
 
 // resolved is the mask of kernel neighbour states in which the neighbour has replied.
 const resolved = unix.NUD_REACHABLE | unix.NUD_STALE | unix.NUD_DELAY | unix.NUD_PROBE
@@ -49,7 +49,7 @@ type UplinkTargets struct {
 type ProbeResult struct {
 	fault  string    // a clause such as "eth0 has no link", or empty
 	silent bool      // the only evidence for the fault is unanswered probes
-	passed time.Time // everything has worked at or after this time; zero if unknown
+	passed time.Time // every link and gateway was seen working at this time or later; zero if unknown
 	stale  time.Time // if silent, when the last unanswered probe was sent
 }
 
@@ -121,7 +121,7 @@ func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
 	return p.status
 }
 
-// path returns a function that merges the result of a check into a path and into the status.
+// path returns a function that records a check's result, both under the named path and in the overall status.
 func (p *Prober) path(name string) func(passed time.Time, fault error) {
 	return func(passed time.Time, fault error) {
 		r, has := p.status.paths[name]
@@ -171,7 +171,7 @@ type hop struct {
 	path    string // for a default route, the route's key in UplinkStatus.paths
 }
 
-// route returns the hop of a connection that this process opens.
+// route returns the next hop that the kernel would use for a connection from this process.
 func (p *Prober) route(to, from netip.Addr) (hop, error) { return p.routeIn(p.vrf, to, from) }
 
 // replyVRF returns the index of the VRF that routes replies to clients. The clients' packets arrive in the same VRF.
@@ -269,7 +269,8 @@ func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
 		return p.probes.now, nil
 	case !hasLink(h.link):
 		return passed, fmt.Errorf("%s has no link", name)
-	case h.address == internet4 || h.address == internet6: // a default route without a gateway
+	case h.address == internet4 || h.address == internet6:
+		// The default route has no gateway, so there is nothing to probe.
 		return p.probes.now, nil
 	}
 	g := p.probes.probe(h.link, h.address, func() ([]netip.Addr, []netip.Prefix) {
@@ -409,7 +410,8 @@ func (p *Prober) prefixes(link netlink.Link) (all []netip.Prefix) {
 	return all
 }
 
-// neighbours returns the neighbours on an interface whose state is in the mask states, or nil after an error.
+// neighbours returns the neighbours on an interface whose state matches the NUD_* bit mask `states`, or nil after an
+// error.
 func (p *Prober) neighbours(link netlink.Link, states int) (all []netip.Addr) {
 	list, _ := p.kernel.NeighList(link.Attrs().Index, netlink.FAMILY_ALL)
 	for _, n := range list {

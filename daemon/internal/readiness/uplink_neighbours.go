@@ -15,8 +15,9 @@ import (
 
 // Times and bounds of probes.
 const (
-	silentAfter  = 1400 * time.Millisecond
-	silentProbes = 12                     // consecutive unanswered probes, over at least silentAfter, that mean silence
+	silentAfter = 1400 * time.Millisecond
+	// A neighbour counts as silent after silentProbes unanswered probes in a row, spanning at least silentAfter.
+	silentProbes = 12
 	lostAfter    = 400 * time.Millisecond // after this long without a reply, probes are repeated quickly
 
 	// An interface counts as working if it receives this many unicast packets per second, whatever happens to the
@@ -31,8 +32,8 @@ const (
 	slowAfter = 10 * time.Second // after this much silence, probe only every slowEvery, since probes are broadcasts
 	slowEvery = 2 * time.Second
 
-	maxHosts   = 8   // most hosts that a group probes at once
-	maxReplies = 256 // most replies read per socket and measurement
+	maxHosts   = 8   // maximum number of hosts that a group probes at once
+	maxReplies = 256 // maximum number of replies read from each socket in one measurement
 )
 
 // Types of ICMPv6 messages (RFC 4861 section 4), and the size of an ARP message for IPv4 over Ethernet (RFC 826).
@@ -50,8 +51,10 @@ type probes struct {
 	arp, icmp int // socket descriptors, or -1 if unavailable
 	groups    map[groupKey]*group
 
-	now     time.Time
-	replies map[probedHost][6]byte // hosts that replied since the last measurement, with their MAC address if by ARP
+	now time.Time
+	// replies holds the hosts that have replied since the last measurement. For an ARP reply, the value is the host's
+	// MAC address.
+	replies map[probedHost][6]byte
 }
 
 // probedHost is a neighbour.
@@ -86,7 +89,8 @@ type group struct {
 func openProbes() *probes {
 	p := &probes{groups: map[groupKey]*group{}}
 	p.arp = openSocket(unix.AF_PACKET, unix.SOCK_DGRAM, int(netdev.NetworkOrder(unix.ETH_P_ARP)), func(fd int) error {
-		onlyReplies := []unix.SockFilter{ // the requests of a large LAN would fill the socket
+		// Accept only ARP replies. On a large LAN, other hosts' requests would fill the socket's buffer.
+		onlyReplies := []unix.SockFilter{
 			{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 6},
 			{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: 2, Jf: 1},
 			{Code: unix.BPF_RET | unix.BPF_K, K: arpSize},
@@ -96,8 +100,10 @@ func openProbes() *probes {
 			&unix.SockFprog{Len: uint16(len(onlyReplies)), Filter: &onlyReplies[0]})
 	})
 	p.icmp = openSocket(unix.AF_INET6, unix.SOCK_RAW, unix.IPPROTO_ICMPV6, func(fd int) error {
-		// ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at the VRF's member interfaces.
-		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "") // needs only the capability that opened the socket
+		// Remove any device binding. ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at the
+		// VRF's member interfaces. Ignore the error, because the call needs only the capability that was required to
+		// open the socket.
+		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "")
 		return errors.Join(netdev.PassICMPv6(fd, advertisement),
 			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)) // RFC 4861 section 7.1.1
 	})
@@ -152,7 +158,7 @@ func (p *probes) begin(now time.Time) {
 }
 
 // hostOn returns the key under which a reply is recorded. The key includes the link only for IPv6 link-local addresses,
-// because other replies may be reported on a lower device.
+// because the kernel may attribute other replies to an underlying device instead of the probed interface.
 func hostOn(link int, address netip.Addr) probedHost {
 	if address.Is4() || !address.IsLinkLocalUnicast() {
 		link = 0
@@ -160,9 +166,9 @@ func hostOn(link int, address netip.Addr) probedHost {
 	return probedHost{link, address}
 }
 
-// probe evaluates a group's last probes, and sends the next probes. Only if no host has replied does it call find,
-// which returns the candidate hosts (the preferred host first) and the link's own addresses. A group that cannot be
-// probed passes.
+// probe evaluates a group's last probes, and sends the next ones. If a host has replied, only that host is probed
+// again. Otherwise probe calls `find`, which returns the hosts to try (best first) and the link's own addresses. If no
+// host can be probed, the group counts as passing.
 func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]netip.Addr, []netip.Prefix)) *group {
 	key := groupKey{link.Attrs().Index, gateway}
 	if p.groups[key] == nil {
@@ -210,7 +216,7 @@ func (g *group) count(received uint64, now time.Time) {
 	g.received, g.countedAt = received, now
 }
 
-// isOverdue returns the value for UplinkStatus.repeat.
+// isOverdue reports whether the reply to a probe is overdue, in which case the next measurement should follow soon.
 func (p *probes) isOverdue() bool {
 	for _, g := range p.groups {
 		if g.unanswered > 1 && g.unanswered <= silentProbes && p.now.Sub(g.first) >= lostAfter {
@@ -286,13 +292,13 @@ func (p *probes) send(link netlink.Link, to netip.Addr, mac [6]byte, own []netip
 		return false
 	}
 	if to.Is6() {
-		const sourceLinkAddress = 1 // option of 8 bytes
+		const sourceLinkAddress = 1 // the option's type; its length below is 1, in units of 8 bytes
 		message := slices.Concat([]byte{solicitation, 7: 0}, to.AsSlice(), []byte{sourceLinkAddress, 1}, l.HardwareAddr)
 		_, _ = unix.SendmsgN(p.icmp, message, unix.PktInfo6(&unix.Inet6Pktinfo{Ifindex: uint32(l.Index)}),
 			&unix.SockaddrInet6{Addr: to.As16(), ZoneId: uint32(l.Index)}, 0)
 		return p.icmp >= 0
 	}
-	request := []byte{0, 1, 8, 0, 6, 4, 0, 1} // Ethernet, IPv4, their sizes, operation
+	request := []byte{0, 1, 8, 0, 6, 4, 0, 1} // ARP header: Ethernet, IPv4, address lengths 6 and 4, request
 	receiver := &unix.SockaddrLinklayer{Ifindex: l.Index, Protocol: netdev.NetworkOrder(unix.ETH_P_ARP), Halen: uint8(len(mac))}
 	copy(receiver.Addr[:], mac[:])
 	_ = unix.Sendto(p.arp,

@@ -4,11 +4,10 @@
 //	number, err := group.Add(fd) // the worker puts this number into its connection IDs
 //	err = group.SetLive(numbers) // these sockets get new connections
 //
-// The sockets of one UDP address form a group, as SO_REUSEPORT defines it. A program in the
-// kernel (bpf/reuseport.c) reads the connection ID of each packet, and selects the socket that
-// it names. Packets that begin a connection go to the live sockets only, so old workers keep
-// their connections while new workers get the new ones. The program and its maps exist as long
-// as one of the sockets, without a process that manages them.
+// The sockets of one UDP address form a group, as SO_REUSEPORT defines it. A program in the kernel (bpf/reuseport.c)
+// reads the connection ID of each packet, and selects the socket that it names. Packets that begin a connection go to
+// the live sockets only, so old workers keep their connections while new workers get the new ones. The program and its
+// maps exist as long as any of the sockets is open, even if no process manages them.
 package reuseport
 
 import (
@@ -30,8 +29,8 @@ type Group struct {
 	bind    bpf.QUICBind
 }
 
-// Open loads the program for an address. descriptors are the map descriptors of the group that an earlier process
-// opened for this address, and are empty if the address has no sockets yet. Open takes ownership of them.
+// Open loads the BPF program for an address. To take over an earlier process's group, pass the file descriptors of its
+// maps (see Descriptors); Open takes ownership of them. Pass none if the address has no sockets yet.
 func Open(descriptors []int) (*Group, error) {
 	spec, err := bpf.ReuseportSpec()
 	if err != nil {
@@ -75,7 +74,7 @@ func adopt(descriptors []int) (map[string]*ebpf.Map, error) {
 			unix.Close(fd)
 			continue
 		}
-		m, err := ebpf.NewMapFromFD(fd) // it owns the descriptor, also after an error
+		m, err := ebpf.NewMapFromFD(fd) // takes ownership of fd, even if it fails
 		if err != nil {
 			errs = append(errs, fmt.Errorf("open a map of QUIC sockets: %w", err))
 			continue
@@ -102,8 +101,8 @@ func (g *Group) SetKey(key quicid.Key, node uint32) error {
 	return g.write()
 }
 
-// Add adds a bound socket to the group, and returns its number for connection IDs. It gets no
-// packets of new connections before SetLive. The kernel removes the socket when its last
+// Add adds a bound socket to the group, and returns the number that identifies the socket in connection IDs. The socket
+// gets no new connections until that number is passed to SetLive. The kernel removes the socket when its last
 // descriptor is closed; only then is its number used again.
 func (g *Group) Add(fd int) (uint16, error) {
 	// Attach the program every time. The kernel drops it when the last socket of a group closes, and an adopted group

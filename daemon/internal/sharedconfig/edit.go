@@ -18,9 +18,9 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// Bounds of an edit.
+// These are the timeouts and limits for an edit.
 const (
-	waitTime    = time.Minute           // longest wait for any one edit that is ahead
+	waitTime    = time.Minute           // how long to wait for each edit that is ahead in the queue
 	checkEvery  = 20 * time.Millisecond // polling interval for local conditions
 	meetTime    = 10 * time.Second      // wait after startup for the peers' first records
 	lockLease   = time.Minute           // how long a dead node with an unconfirmed change blocks edits
@@ -91,8 +91,8 @@ func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error)
 	return done, err
 }
 
-// awaitOwnEdits acquires r.editing, waiting for earlier edits on this node. It keeps waiting as long as the node gets
-// new revisions.
+// awaitOwnEdits acquires r.editing, waiting for earlier edits on this node. It gives up if waitTime passes without the
+// node getting a new revision.
 func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 	r.waiting.Add(1)
 	defer r.waiting.Add(-1)
@@ -162,7 +162,8 @@ func (r *Replica) hasStore() bool {
 	return !errors.Is(err, api.ErrNoStore)
 }
 
-// within polls met, and reports whether met returned true before limit passed or ctx ended.
+// within polls the condition `met` until it is true, the time limit passes or ctx ends. It reports whether the
+// condition became true.
 func within(ctx context.Context, limit time.Duration, met func() bool) bool {
 	for began := time.Now(); !met(); {
 		if time.Since(began) > limit || sleep(ctx, checkEvery) != nil {
@@ -173,7 +174,7 @@ func within(ctx context.Context, limit time.Duration, met func() bool) bool {
 }
 
 // createForAdoption creates the store, unless another node does so first. A node that has just started first waits a
-// moment to meet the others.
+// moment for gossip to find its peers.
 func (r *Replica) createForAdoption(ctx context.Context) error {
 	if !within(ctx, createAfter, func() bool { return r.hasStore() || seesMajority(r.opts.Peers(), r.opts.Seeds) }) {
 		return ErrMinority
@@ -195,11 +196,11 @@ type editor struct {
 	failures, queueFailures int
 	rejected                error // the error from the last commit
 	unanswered              error // the error from a commit that may still take effect
-	sentAfter               view  // the view on which that commit was conditional
+	sentAfter               view  // the state of the store on which the unanswered commit was based
 
 	session *session // nil before the first read
 	ticket  string   // this edit's key in the queue, or empty
-	entered int      // times the edit has entered the queue, since a ticket can expire
+	entered int      // how often the edit has joined the queue; it rejoins if its ticket expires
 	first   string   // the ticket at the front of the queue, at the last read
 }
 
@@ -236,7 +237,9 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 // awaitTurn waits until nothing blocks an attempt, and returns a view of the store without the head's text.
 func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 	for {
-		own := e.r.opts.Local() // taken before the read: if the head is then older, the store has lost data
+		// Get this node's revision before reading the store. With this order, a head that is older than the node's
+		// revision proves that the store has lost data.
+		own := e.r.opts.Local()
 		v, err := e.r.readKeys(ctx)
 		if err != nil {
 			return v, err
@@ -313,7 +316,7 @@ func (e *editor) queue(ctx context.Context, v view) (err error) {
 			if e.queueFailures >= maxFailures {
 				return noQuorum(err)
 			}
-			return nil // the next read waits for an election
+			return nil // let the caller retry; its next read waits until the store has elected a leader
 		}
 	}
 	if len(v.queue) > 0 && v.queue[0] != e.first && v.queue[0] != e.ticket && e.entered <= maxFailures {
@@ -347,7 +350,7 @@ func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 		}
 	}
 	if v.incarnation == e.sentAfter.incarnation && v.headRev != e.sentAfter.headRev {
-		e.unanswered = nil // the head has moved, so that commit can no longer succeed
+		e.unanswered = nil // the store has a newer head, so the unanswered commit can no longer succeed
 	}
 	switch {
 	case e.failures >= maxFailures && !isRejection(e.rejected):
@@ -422,7 +425,8 @@ func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	return a.err
 }
 
-// Lock blocks edits from other nodes. Run keeps the lock for as long as Local has a trial.
+// Lock blocks edits from other nodes. Replica.Run keeps the lock as long as this node has a change that awaits
+// confirmation (Local.Trial).
 func (a *Attempt) Lock(ctx context.Context, period time.Duration) error {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), requestTime)
 	defer cancel()

@@ -17,7 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// External is the Store of cluster.store: an etcd that the operator runs.
+// External is a Store backed by an etcd cluster that the operator runs. The cluster.store setting configures it.
 type External struct{ client *clientv3.Client }
 
 // OpenExternal reads the TLS files, and connects in the background.
@@ -26,7 +26,7 @@ func OpenExternal(s *config.StoreSettings) (*External, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster.store: %w", err)
 	}
-	// By default, gRPC waits for up to two minutes between connection attempts.
+	// Shorten gRPC's delay between connection attempts, which by default grows to two minutes.
 	redial := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: requestTime}
 	redial.Backoff.BaseDelay, redial.Backoff.MaxDelay = retryEvery/2, 2*retryEvery
 	c, err := clientv3.New(clientv3.Config{
@@ -73,7 +73,7 @@ func (e *External) Create(context.Context) error { return nil }
 // Changed implements Store; the client never changes.
 func (e *External) Changed() <-chan struct{} { return nil }
 
-// Status implements Store. Replica.Status adds the quorum.
+// Status implements Store. It leaves the quorum fields unset; Replica.Status fills them in.
 func (e *External) Status() api.StoreStatus { return api.StoreStatus{External: true, Incarnation: 1} }
 
 // Close ends all requests.

@@ -56,8 +56,8 @@ func (r *Replica) Files(ctx context.Context, e Entry) (*sharedfiles.Set, error) 
 	return set, nil
 }
 
-// writeFiles stores the files for the revision that follows v, unless the head already has the same set. It returns
-// operations that delete old sets, to be included in the commit.
+// writeFiles stores the files for the next revision, unless the current revision (v.head) already has the same set. It
+// returns operations that delete old sets, which the caller must include in its commit.
 func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) (prune []clientv3.Op, err error) {
 	id := set.ID()
 	if id == "" || id == v.head.Files {
@@ -72,10 +72,13 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 	for _, kv := range found[0] {
 		switch old := strings.TrimPrefix(string(kv.Key), r.keys.fileKey("")); {
 		case old == id, old == v.head.Files:
-		// Keep this old set. The last of the `earlier` places is reserved for the head's set.
+		// Keep the newest old sets. Stop counting at 1, because the head's set, which is always kept, also counts
+		// towards the limit.
 		case earlier > 1:
 			earlier--
-		case len(prune) < keptTexts: // etcd permits 128 operations; the next commit deletes the rest
+		case len(prune) < keptTexts:
+			// Delete only so many sets at once, because etcd allows 128 operations per transaction. Later commits
+			// delete the rest.
 			prune = append(prune, clientv3.OpDelete(string(kv.Key)), clientv3.OpDelete(r.keys.files(old), clientv3.WithPrefix()))
 		}
 	}
@@ -103,8 +106,8 @@ func (r *Replica) KeysChanged(ctx context.Context) {
 	}
 }
 
-// tendFileKeys periodically repairs what KeysChanged has missed, for example after an operator has replaced
-// cluster.key_file.
+// tendFileKeys periodically rewraps any file key that some current cluster key cannot decrypt. This covers changes that
+// KeysChanged missed, for example when an operator has replaced cluster.key_file.
 func (r *Replica) tendFileKeys(ctx context.Context, v view) {
 	if last := r.rewrapped.Load(); v.head.Files == "" || last != nil && time.Since(*last) < wrapEvery {
 		return
@@ -116,9 +119,9 @@ func (r *Replica) tendFileKeys(ctx context.Context, v view) {
 	}
 }
 
-// rewrap encrypts the file sets' keys with this node's secrets. If all is false, a key is rewrapped only if some
-// current secret cannot decrypt it. The node already knows the key of its running file set, so that key can be
-// rewrapped without an old secret.
+// rewrap re-encrypts each file set's key with the current cluster keys. Unless `all` is set, it skips file keys that
+// every cluster key can already decrypt. The key of the set that this node uses is in memory, so it can be rewrapped
+// even if the old cluster key is gone.
 func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	to, found, err := r.get(ctx, clientv3.OpGet(r.keys.fileKey(""), clientv3.WithPrefix()))
 	if err != nil {
@@ -128,7 +131,8 @@ func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	var puts []clientv3.Op
 	for _, kv := range found[0] {
 		name := string(kv.Key)
-		key, _ := sharedfiles.Unwrap(kv.Value, secrets) // if this fails, another node may still be able to unwrap the key
+		// Skip a key that this node cannot decrypt. Another node may still be able to rewrap it.
+		key, _ := sharedfiles.Unwrap(kv.Value, secrets)
 		if own != nil && name == r.keys.fileKey(own.ID()) {
 			key = own.Key()
 		}

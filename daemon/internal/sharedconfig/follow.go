@@ -34,10 +34,10 @@ const (
 type follower struct {
 	*Replica
 	drift     *api.Drift
-	rejected  Entry // the revision that caused drift
+	rejected  Entry // the revision that this node failed to apply
 	retryAt   time.Time
 	delay     time.Duration // the current retry delay
-	creatable time.Time     // since when this node has qualified to create the store; zero if it does not
+	creatable time.Time     // when this node became eligible to create the store; zero if it is not eligible
 }
 
 // Run keeps the node on the newest revision, until ctx ends.
@@ -70,8 +70,8 @@ func (r *Replica) Run(ctx context.Context) {
 	stop()
 }
 
-// Wake makes Run compare the node with the store. Call it after Local changes, or after Peers changes while there is no
-// store. It never blocks.
+// Wake makes Run compare the node with the store. Call it when the result of Options.Local changes. While there is no
+// store, also call it when the result of Options.Peers changes. It never blocks.
 func (r *Replica) Wake() {
 	select {
 	case r.wake <- struct{}{}:
@@ -141,7 +141,9 @@ func (f *follower) pause(err error) time.Duration {
 
 // compare brings the node or the store up to date, and reports the result.
 func (f *follower) compare(ctx context.Context) error {
-	own := f.opts.Local() // taken before the read: if the head is then older, the store has lost data
+	// Get the local revision before reading the store. In this order, the store's head can be older than the local
+	// revision only if the store has lost data.
+	own := f.opts.Local()
 	v, err := f.read(ctx)
 	if errors.Is(err, api.ErrNoStore) {
 		return errors.Join(err, f.create(ctx, own))
@@ -149,7 +151,9 @@ func (f *follower) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if own.Revision.Unrelated(v.head.Revision) { // either revision may be the only copy of a configuration, so the operator must decide
+	if own.Revision.Unrelated(v.head.Revision) {
+		// The node and the store have unrelated histories, and each may hold the only copy of its configuration.
+		// Overwrite neither, and report the conflict to the operator.
 		f.drift = &api.Drift{SharedGeneration: v.head.Generation, Text: ErrUnrelated.Error()}
 		f.rejected, f.retryAt = Entry{}, time.Now().Add(compareEvery)
 		return f.report(ctx, v)
@@ -190,7 +194,8 @@ func (f *follower) apply(ctx context.Context, head Document) {
 	}
 }
 
-// tendLock renews this node's lock while the node has a trial, and releases the lock afterwards.
+// tendLock renews this node's lock in the store while a change on this node awaits confirmation, and releases the lock
+// afterwards.
 func (f *follower) tendLock(ctx context.Context, v view) {
 	if v.lock == nil || v.lock.Node != f.opts.Node {
 		return
@@ -206,14 +211,15 @@ func (f *follower) tendLock(ctx context.Context, v view) {
 		}
 	}
 	if f.opts.Local().Trial {
-		_, _ = v.client.KeepAliveOnce(ctx, v.lease) // if the lock expires, the confirmation still checks that the head is unchanged
+		// A failed renewal is safe. Even without the lock, confirming the change checks that the head has not moved.
+		_, _ = v.client.KeepAliveOnce(ctx, v.lease)
 	} else {
 		revoke(v.client, v.lease)
 	}
 }
 
 // offer writes this node's shared configuration to a store that lacks it, such as a new store or a store restored from
-// a backup. The revision keeps its name, so that revision numbers never go backwards.
+// a backup. The revision is not renumbered from 1, so that revision numbers never go backwards.
 func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
 		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")

@@ -53,7 +53,7 @@ func (k keys) getQueue() clientv3.Op {
 
 func ticketsOf(queue []*mvccpb.KeyValue) (all []string) {
 	for _, kv := range queue {
-		if kv.Lease != 0 { // skip keys that a backup restored without their leases
+		if kv.Lease != 0 { // a ticket without a lease was restored from a backup; skip it
 			all = append(all, string(kv.Key))
 		}
 	}
@@ -72,7 +72,7 @@ const (
 	keptEntries = 1000
 	keptTexts   = 50
 	keptBytes   = 64 << 20 // total for compressed texts; with large texts, fewer than keptTexts are kept
-	maxDeparted = 32       // reports from former nodes that are tolerated before a cleanup
+	maxDeparted = 32       // reports of former nodes are deleted once there are this many
 	maxText     = 256 << 20
 
 	quickTry    = 200 * time.Millisecond // timeout for a read that is expected to fail
@@ -178,8 +178,8 @@ func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection
 	return to, nil, noQuorum(err)
 }
 
-// checkQuorum fails quickly if the store is known to lack a quorum. Even then, checkQuorum sends one request to be
-// sure, because the last check of the quorum may be a few seconds old.
+// checkQuorum lets a caller fail quickly if the store is known to lack a quorum. That knowledge may be a few seconds
+// old, so checkQuorum tries one short read before it returns an error.
 func (r *Replica) checkQuorum(ctx context.Context) error {
 	if !r.quorumLost() {
 		return nil

@@ -107,8 +107,8 @@ func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	return all, nil
 }
 
-// unheard returns the name of a live node that may have a newer shared configuration than the head, or "". Such a node
-// can exist only before the first edit in a new store.
+// unheard returns the name of a live node that has not yet reported seeing the head, and so may hold a newer shared
+// configuration. It returns "" if there is no such node, which is always the case after the store's first edit.
 func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	if v.head.Exists() && !v.head.Offered && v.head.Incarnation >= v.incarnation {
 		return "", nil
@@ -148,8 +148,7 @@ func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.Node
 	return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.opts.Node && v.State == api.EditApplied })
 }
 
-// watchReports waits for up to pollEvery, and adds each arriving report to the map reports. It returns true as soon as
-// the function complete returns true.
+// watchReports adds arriving reports to the given map for up to pollEvery. It returns true as soon as complete() does.
 func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, complete func() bool) bool {
 	c, _, err := r.opts.Store.Client()
 	if err != nil {

@@ -17,7 +17,7 @@ const (
 	sessionIdle = 2 * time.Second        // how long a session stays open after the last edit
 	pollEvery   = 250 * time.Millisecond // polling backs up the watch, which misses events while it connects
 	turnLease   = 2 * time.Second        // how long a dead node can delay the edits queued behind it
-	maxLeft     = 1000                   // most removed tickets remembered; an edit further back relies on polling
+	maxLeft     = 1000                   // size limit of session.left; edits with more tickets ahead rely on polling
 )
 
 // A session watches the queue and the reports on behalf of this node's edits, and holds the lease for those edits'
@@ -32,7 +32,7 @@ type session struct {
 	ctx    context.Context
 	end    func()
 
-	// Owned by the edit that holds Replica.editing.
+	// Only the edit that holds the Replica.editing semaphore may use these fields.
 	lease   clientv3.LeaseID // 0 if none has been granted
 	expire  func()           // stops renewing the lease
 	tickets int
@@ -99,8 +99,8 @@ func (s *session) receive(events []*clientv3.Event) {
 	s.changed = make(chan struct{})
 }
 
-// await waits until met returns true, for at most pollEvery or until ctx ends, and reports whether met returned true.
-// met is called with s.mu held.
+// await waits until met() returns true, and reports whether that happened. It gives up after pollEvery, or when ctx
+// ends. It calls met() with s.mu held.
 func (s *session) await(ctx context.Context, met func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, pollEvery)
 	defer cancel()
@@ -125,8 +125,7 @@ func (s *session) awaitTurn(ctx context.Context, queue []string, ticket string) 
 	s.await(ctx, func() bool { return !slices.ContainsFunc(ahead, func(t string) bool { return !s.left[t] }) })
 }
 
-// awaitReports adds arriving reports to the map all until the function complete returns true. It waits for at most
-// pollEvery.
+// awaitReports adds arriving reports to the given map until complete() returns true. It waits for at most pollEvery.
 func (s *session) awaitReports(ctx context.Context, all map[string]Report, complete func() bool) bool {
 	return s.await(ctx, func() bool {
 		for name, r := range s.reports {

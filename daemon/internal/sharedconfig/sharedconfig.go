@@ -56,17 +56,18 @@ type Document struct {
 	Text []byte
 }
 
-// Exists reports whether d is a real revision. No revision exists before the first adoption.
+// Exists reports whether d is a real revision. No revision exists until a node's configuration is first adopted as the
+// shared one.
 func (d Document) Exists() bool { return !d.Generation.IsZero() }
 
 // Local is the configuration that this node runs.
 type Local struct {
-	Revision state.Revision // zero if the file owns the objects
+	Revision state.Revision // zero if the node runs its own file rather than the shared configuration
 	Text     []byte
 	Files    *sharedfiles.Set
 	Trial    bool // Text is an unconfirmed change on top of Revision
-	// Independent is set if the node's own file defines objects. Those objects stay in use until the cluster makes an
-	// adoption with a revision number above Released.
+	// Independent is set if the node's own file defines listeners, routes, pools or services. The node keeps using
+	// those until the cluster adopts a configuration in a revision numbered higher than the Released field.
 	Independent bool
 	Released    uint64
 }
@@ -93,9 +94,9 @@ type Peer struct {
 	Name           string
 	Alive          bool
 	Starting       bool           // the peer has not published the fields below yet
-	Holds          bool           // the peer's objects come from a shared configuration
+	Holds          bool           // the peer runs a shared configuration rather than its own file
 	UsesOtherStore bool           // the peer's store is external and this node's is embedded, or vice versa
-	Runs           state.Revision // zero while the peer is connected to the store
+	Runs           state.Revision // the revision that the peer runs; zero while it is connected to the store
 }
 
 // Options connect a Replica to its node.
@@ -125,7 +126,7 @@ type Replica struct {
 	began     time.Time
 	wake      chan struct{}
 	editing   chan struct{}             // semaphore held during an edit on this node
-	waiting   atomic.Int32              // number of edits waiting for editing
+	waiting   atomic.Int32              // number of edits waiting for the semaphore above
 	failing   atomic.Bool               // reads have failed for longer than an election
 	removed   atomic.Bool               // see Remove
 	reached   atomic.Pointer[time.Time] // when the last linearizable read succeeded
@@ -166,8 +167,8 @@ func (r *Replica) Status() api.StoreStatus {
 			status.Error = s.Err.Error()
 		}
 	} else if at := r.reached.Load(); at != nil && !status.Probed.IsZero() && at.After(status.Probed) {
-		// A read has succeeded since the last quorum probe. A failing probe takes seconds, so the probe's result may be
-		// stale.
+		// Report a quorum, because a read has succeeded since the last quorum probe. A failing probe takes seconds, so
+		// its result may be stale.
 		status.Quorum, status.Lost, status.Error = true, false, ""
 	}
 	return status

@@ -32,7 +32,7 @@ const (
 	wrappedBytes = 12 + keyBytes + 16 // with nonce and tag
 )
 
-// Errors of New and Unwrap.
+// Errors returned by New and Unwrap.
 var (
 	ErrTooLarge = fmt.Errorf("the files total more than %d MiB", api.MaxSharedBytes>>20)
 	ErrKey      = errors.New("the files are encrypted with a different cluster key")
@@ -116,10 +116,10 @@ func (s *Set) Bytes() []byte {
 	return s.data
 }
 
-// Key returns the key of a set that is not empty.
+// Key returns the set's encryption key. The set must not be empty.
 func (s *Set) Key() []byte { return s.data[:keyBytes] }
 
-// Sealed returns the encrypted files of a set that is not empty.
+// Sealed returns the encrypted files. The set must not be empty.
 func (s *Set) Sealed() []byte { return s.data[keyBytes:] }
 
 // Wrap encrypts the key of a set with each secret. A secret has 32 bytes.

@@ -60,7 +60,7 @@ func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error
 	}
 	u, err := sv.recoverConfig(ctx, current)
 	sv.update, sv.adopted = u, u // nil after an error
-	sv.dropOthers(all, current)  // needs the drain timeout of the configuration
+	sv.dropOthers(all, current)  // must come after sv.update is set, which supplies the drain timeout
 	if err == nil {
 		err = sv.recoverSockets(ctx, current)
 	}
@@ -126,7 +126,9 @@ func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 				out = append(out, w)
 			case errors.Is(err, errGone):
 				removeSocket(path)
-			default: // the worker may be serving, and a second worker beside it would conflict
+			default:
+				// Fail rather than ignore the worker. It may still be serving, and would conflict with a newly started
+				// one.
 				errs = append(errs, fmt.Errorf("take over the worker at %s: %w", path, err))
 			}
 		})
@@ -270,7 +272,8 @@ func kill(path string) (pid int, err error) {
 		return 0, fmt.Errorf("watch pid %d: %w", pid, err)
 	}
 	defer unix.Close(fd)
-	if !isWorker() || exitsWithin(fd, 0) { // checked after the open, so that the pidfd refers to the checked process
+	// Check the process only after opening the pidfd. In the other order, the pid could be reused in between.
+	if !isWorker() || exitsWithin(fd, 0) {
 		return 0, nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && err != unix.ESRCH {
@@ -283,8 +286,8 @@ func kill(path string) (pid int, err error) {
 }
 
 // processOf returns the pid of the worker behind a control socket, or 0. The returned function isWorker checks that the
-// pid has not been reused by a later process, preferably by the start time in the worker's record. Only if no start
-// time is recorded does isWorker rely on the socket and the command line, both of which a worker can tamper with.
+// pid has not been reused, by comparing the process's start time with the recorded one. If none is recorded, it falls
+// back on the socket and the command line, both of which a worker can tamper with.
 func processOf(path string) (pid int, isWorker func() bool, err error) {
 	r, err := recordOf(path)
 	if err != nil {
@@ -352,7 +355,8 @@ func (sv *Supervisor) identify(ctx context.Context, w *worker, c *control.Conn, 
 // supervisor must not signal another user's process that has reused the pid.
 func runsAs(peer *unix.Ucred) bool {
 	var st unix.Stat_t
-	return unix.Stat("/proc/"+strconv.Itoa(int(peer.Pid)), &st) != nil || st.Uid == peer.Uid // without root, hidepid may hide the worker
+	// Accept the pid if Stat fails, because /proc mounted with hidepid may hide the worker from a non-root supervisor.
+	return unix.Stat("/proc/"+strconv.Itoa(int(peer.Pid)), &st) != nil || st.Uid == peer.Uid
 }
 
 // currentSet returns the workers of the newest worker set that has accepted connections. The new set of an interrupted
@@ -369,8 +373,8 @@ func currentSet(all []foundWorker) []foundWorker {
 	})
 }
 
-// dropOthers ends the workers that are not in current. It drains the workers that have served, and kills the rest. A
-// worker that is already draining keeps its deadline, whatever the configuration says now.
+// dropOthers stops the workers that are not in the current set. It drains the workers that have served, and kills the
+// rest. A worker that is already draining keeps its deadline, whatever the configuration says now.
 func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 	var leaving []*worker
 	for _, w := range all {
@@ -379,12 +383,14 @@ func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 		}
 		if !w.hello.Active {
 			w.worker.signal(unix.SIGKILL)
-			<-w.worker.exited // only then are its sockets closed
+			<-w.worker.exited // wait, because its sockets stay open until it has exited
 			continue
 		}
 		sv.mu.Lock()
 		w.worker.phase = draining
-		if w.hello.Draining && w.worker.drain.End.IsZero() { // a signal started the drain, or the record is missing
+		if w.hello.Draining && w.worker.drain.End.IsZero() {
+			// No deadline is recorded, because a signal started the drain or the record is missing. Use the time that
+			// the worker reports.
 			w.worker.drain.End = time.Now().Add(time.Duration(w.hello.Drain) * time.Millisecond)
 		}
 		sv.mu.Unlock()
@@ -417,7 +423,7 @@ func workersIn(all []foundWorker) (out []*worker) {
 	return out
 }
 
-// restoreSet assigns the adopted workers to their positions.
+// restoreSet rebuilds the current worker set from the adopted workers, putting each at its original index.
 func (sv *Supervisor) restoreSet(ctx context.Context, current []foundWorker) error {
 	if len(current) == 0 {
 		return nil

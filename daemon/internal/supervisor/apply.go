@@ -85,7 +85,8 @@ func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
 
 // applyFirst starts the first worker set.
 func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
-	_ = os.Remove(sv.drainsPath()) // left by an earlier worker set with the same number
+	// Forget which workers were drained. The file may be left over from an earlier worker set with the same number.
+	_ = os.Remove(sv.drainsPath())
 	sv.mu.Lock()
 	if sv.state.version == 0 {
 		sv.state.set(u.State)
@@ -213,7 +214,8 @@ func (sv *Supervisor) open(listeners []*config.Listener, slots int) ([]*listen.G
 	return opened, nil
 }
 
-// setCongestionControl only logs an error, because open has already checked the algorithm.
+// setCongestionControl sets the listener's congestion control algorithm on the group's sockets. A failure is only
+// logged, because sv.open has already checked the algorithm.
 func (sv *Supervisor) setCongestionControl(g *listen.Group, l *config.Listener) {
 	if err := g.SetCongestionControl(l.CongestionControl); err != nil {
 		sv.options.Log.Warn("set the congestion control", "listener", l.Name, "err", err)
@@ -255,8 +257,9 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 	}
 }
 
-// killDissenters kills the adopted workers that reject this supervisor's first configuration although another worker
-// has built it. If the dissenters stayed, lbd could not start. The result is true if any worker was killed.
+// killDissenters kills the adopted workers that rejected this supervisor's first configuration, because they would
+// prevent lbd from starting. It does so only if another worker has built that configuration, which shows that it is
+// valid. It reports whether it killed any worker.
 func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
 	sv.mu.Lock()
 	first := sv.update == sv.adopted
@@ -314,7 +317,7 @@ func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*
 	return err
 }
 
-// each calls do for all workers concurrently, and returns the most informative error.
+// each calls do(w) for all workers concurrently, and returns the most informative error.
 func each(workers []*worker, do func(*worker) error) error {
 	var all sync.WaitGroup
 	errs := make([]error, len(workers))
@@ -342,7 +345,8 @@ func (sv *Supervisor) persist(opened []*listen.Group, u Update) error {
 func (sv *Supervisor) abort(set *workerSet, opened []*listen.Group) {
 	names, _ := sockets(opened)
 	_ = each(sv.workers(set), func(w *worker) error {
-		_, _ = w.conn.Quick(sv.ctx, control.OpAbort, nil, nil, nil) // the next prepare also discards the configuration
+		// Ignore errors, because the next prepare request also discards the built configuration.
+		_, _ = w.conn.Quick(sv.ctx, control.OpAbort, nil, nil, nil)
 		if len(names) > 0 {
 			_ = closeSockets(sv.ctx, w.conn, names)
 		}
@@ -360,7 +364,9 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	closed := sv.setUpdate(&u, opened)
 	sv.mu.Unlock()
 
-	if u.BeforeAccept != nil { // switch now; the second commit below handles errors and lets the workers accept
+	if u.BeforeAccept != nil {
+		// Switch the workers before calling BeforeAccept. Errors can be ignored here: the loop below repeats the
+		// commit, handles its errors, and lets the workers accept connections.
 		_ = each(sv.workers(set), func(w *worker) error { return commitConfig(sv.ctx, w.conn, u.Generation) })
 		u.BeforeAccept()
 	}
@@ -484,8 +490,8 @@ func binds(c *config.Config) []netip.AddrPort {
 	return out
 }
 
-// pack encodes the update for control messages, and computes the update's digest. If the files are the same as in last,
-// pack reuses their encoding. last may be nil.
+// pack encodes the update for control messages, and computes the update's digest. If the files are the same as in the
+// previous update (last, which may be nil), pack reuses their encoding.
 func (u *Update) pack(last *Update) error {
 	u.packed = control.PackedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
 	if last != nil && maps.EqualFunc(last.Files, u.Files, bytes.Equal) {

@@ -53,7 +53,7 @@ func assign(slots, threads int, set []readiness) assignment {
 	return d
 }
 
-// threadLoad is a serving thread, and the number of its extra slots.
+// threadLoad counts the slots that a serving thread has taken over from other threads.
 type threadLoad struct{ worker, thread, adopted int }
 
 func servingThreads(threads int, set []readiness) []*threadLoad {

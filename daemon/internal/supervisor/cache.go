@@ -141,7 +141,7 @@ func writeSynced(file, text string) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// purgeTimeout is longer than the time for which the cache storage waits for readers and for a disk.
+// purgeTimeout limits the wait for a worker's purge. It exceeds the cache's own timeouts for readers and disks.
 const purgeTimeout = 10 * time.Second
 
 // PurgeCache removes stored responses. The workers share the cache, so a reply from one worker is enough. All workers
@@ -168,10 +168,12 @@ func (sv *Supervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	return fmt.Errorf("purge the cache: %w", err)
 }
 
-// unrecordedFile exists if no disk has recorded the last purge. The disks are then emptied before they are used again.
+// unrecordedFile is a marker file. It exists if the last purge could not be written to any cache disk. The disks may
+// then still hold purged responses, so they are emptied before they are used again.
 const unrecordedFile = "cache-disks-unrecorded"
 
-// notePurge creates or removes unrecordedFile. A disk that records a purge also records all earlier ones.
+// notePurge creates unrecordedFile if no disk recorded a purge, and removes it otherwise. Removing it is safe, because
+// a disk that records a purge also records all earlier ones.
 func (sv *Supervisor) notePurge(recorded bool) error {
 	if sv.options.DataDir == "" {
 		return nil

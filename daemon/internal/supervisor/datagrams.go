@@ -141,8 +141,8 @@ func (sv *Supervisor) datagramBind(name netip.AddrPort) *datagramBind {
 	return sv.datagrams[at]
 }
 
-// newDatagramBind loads the BPF program that steers packets to an address's sockets. descriptors, if not nil, come from
-// an earlier supervisor's steering program.
+// newDatagramBind loads the BPF program that steers packets to an address's sockets. If descriptors are given, they
+// come from an earlier supervisor's steering program.
 func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors []int) *datagramBind {
 	b := &datagramBind{name: name, actual: actual}
 	var err error

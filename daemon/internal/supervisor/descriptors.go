@@ -64,8 +64,8 @@ func memoryName(name string) func(*os.File) bool {
 	}
 }
 
-// openFile reopens the file behind one of the worker's descriptors. The result is nil if the file is unavailable or the
-// function accept rejects the file.
+// openFile reopens the file behind one of the worker's descriptors. The result is nil if the file is unavailable or
+// accept(file) returns false.
 func (w *worker) openFile(ctx context.Context, fd, flag int, accept func(*os.File) bool) *os.File {
 	offered := w.requestDescriptor(ctx, fd)
 	if offered == nil {
@@ -75,7 +75,8 @@ func (w *worker) openFile(ctx context.Context, fd, flag int, accept func(*os.Fil
 	if info, err := offered.Stat(); err != nil || !info.Mode().IsRegular() || !accept(offered) {
 		return nil
 	}
-	f, _ := os.OpenFile(ownPath(offered), flag, 0) // reopen, since the worker chose its own descriptor's flags
+	// Reopen the file with our own flags, because the duplicate has whatever flags the worker chose.
+	f, _ := os.OpenFile(ownPath(offered), flag, 0)
 	return f
 }
 

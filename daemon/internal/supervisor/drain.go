@@ -19,7 +19,7 @@ import (
 // The worker then finishes the remaining connections and exits. Its position stays empty until the operator ends the
 // drain or an upgrade replaces the worker set. The drain survives a supervisor restart.
 
-// Errors of DrainWorker.
+// Errors returned by DrainWorker.
 var (
 	ErrNoWorker   = errors.New("no such worker")
 	ErrLastWorker = errors.New("no other worker is serving")

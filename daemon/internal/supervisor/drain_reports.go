@@ -24,12 +24,13 @@ func (sv *Supervisor) drainReports() []stats.WorkerDrain {
 
 // drainReport returns the last counts of a draining worker. The caller holds Supervisor.mu.
 func (w *worker) drainReport() (report stats.WorkerDrain, drains bool) {
-	if w.phase != draining && w.drain.End.IsZero() { // an adopted worker may exit before its phase is set
+	// Check the deadline as well as the phase, because an adopted worker may exit before its phase is set.
+	if w.phase != draining && w.drain.End.IsZero() {
 		return report, false
 	}
 	report = stats.WorkerDrain{Worker: w.name(), PID: w.pid, Until: w.drain.End.Round(time.Second)}
 	if h := w.stats.Handover; h != nil {
-		report.Connections = new(h.Plus(stats.Handover{})) // a copy
+		report.Connections = new(h.Plus(stats.Handover{})) // adding zero makes a copy that is safe to modify
 		if ended := report.Connections.Ended; w.drain.Evicted && ended[stats.EndedDeadline] > 0 {
 			ended[stats.EndedEvicted] = ended[stats.EndedDeadline]
 			delete(ended, stats.EndedDeadline)

@@ -20,13 +20,15 @@ import (
 
 const (
 	surveyEvery = 2 * time.Second
-	surveyShare = 50               // surveys take at most 1/surveyShare of the time
-	renewEvery  = 30 * time.Second // minimum interval for deploys, since old workers may still be draining
+	surveyShare = 50 // runFolders pauses for this many times as long as its last check took
+	// renewEvery is the minimum time between worker replacements caused by a moved folder. It gives the workers from
+	// the previous replacement time to drain.
+	renewEvery = 30 * time.Second
 )
 
 // folderState is guarded by Supervisor.mu.
 type folderState struct {
-	grants   []folders.Grant // for workers that start from now on
+	grants   []folders.Grant // the folders that workers started from now on may read
 	problems []api.Problem
 }
 
@@ -63,7 +65,9 @@ func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
 	getsNewWorkers := sv.mustReplace(u)
 	sv.mu.Unlock()
 	fit := getsNewWorkers || sv.workersFit(s)
-	if !fit && last != nil && last.Config != nil { // the new workers serve the previous update until u is committed
+	if !fit && last != nil && last.Config != nil {
+		// Let the new workers read the previous configuration's folders too, because they serve that configuration
+		// until u is committed.
 		before := SurveyFolders(folders.NewPolicy(last.Config, last.File), u.Config.Workers.User)
 		s.Grants = append(s.Grants, s.Safe(before.Grants)...)
 	}

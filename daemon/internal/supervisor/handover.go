@@ -40,9 +40,9 @@ func (sv *Supervisor) repeatHandover() {
 	sv.startHandover(leaving, sv.workers(current))
 }
 
-// pairIfAlone finds a draining worker another worker to hand its connections to, if the draining worker reports that it
-// has no such receiver. This happens, for example, when the previous receiver was too slow to reply. Without a new
-// receiver, the connections would be closed after drain.linger.
+// pairIfAlone picks a new receiver for a draining worker's connections, if the worker reports that it has none. This
+// happens, for example, when the previous receiver was too slow to reply. Without a new receiver, the connections would
+// be closed after drain.linger.
 func (sv *Supervisor) pairIfAlone(w *worker) {
 	sv.mu.Lock()
 	h, current := w.stats.Handover, sv.current
@@ -52,7 +52,8 @@ func (sv *Supervisor) pairIfAlone(w *worker) {
 		return
 	}
 	if fresh := sv.workers(current); len(fresh) > 0 {
-		sv.startHandover([]*worker{w}, fresh[rand.N(len(fresh)):]) // random, so that a stalled receiver is eventually avoided
+		// Pick the receiver at random, so that retries do not keep choosing the same stalled worker.
+		sv.startHandover([]*worker{w}, fresh[rand.N(len(fresh)):])
 	}
 }
 

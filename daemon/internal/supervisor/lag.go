@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// A worker that gets too little CPU time still answers its pings, so it never counts as stuck, but all its clients wait.
+// These constants detect a worker that gets too little CPU time. Such a worker delays all its clients, but is never
+// reported as stuck, because it still answers pings.
 const (
 	lateAfter = 100 * time.Millisecond
 	// A worker starts to count as lagging when lagBegins of its last 16 pings were late. The worker stops counting as

@@ -21,7 +21,7 @@ import (
 const (
 	maxLingeringSets = 3
 	maxDrainingSets  = 16              // includes sets that are still handing over connections
-	maxQUICSockets   = 1024            // per address; each of the two steering methods has a limit, and this is the lower
+	maxQUICSockets   = 1024            // per address; the lower of the limits of the two ways to steer QUIC packets
 	evictionTime     = 3 * time.Second // time for an evicted worker to hand over what it can
 	endGrace         = 3 * time.Second // how long a worker may overrun its drain deadline
 )
@@ -73,8 +73,8 @@ func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 		if c != nil {
 			_, err = c.Quick(sv.ctx, control.OpDrain, request, nil, nil)
 		}
-		// Fall back on SIGTERM. The signal makes a worker drain without lingering, so do not signal a lingering worker
-		// that was merely slow to reply.
+		// If the request failed, send SIGTERM instead. SIGTERM makes a worker drain without lingering, so skip it if
+		// the worker is meant to linger and was merely slow to reply.
 		if err != nil && sv.ctx.Err() == nil && (c == nil || c.Failure() != nil || linger <= timeout) {
 			w.signal(unix.SIGTERM)
 		}
@@ -99,7 +99,7 @@ func (sv *Supervisor) limitDrain(w *worker, timeout, linger time.Duration) {
 	sv.run(func() { sv.runEnd(w, end.Add(endGrace)) })
 }
 
-// runEnd kills a worker that is still running at end.
+// runEnd kills the worker if it is still running at the given time.
 func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 	select {
 	case <-w.exited:
@@ -117,7 +117,8 @@ func (sv *Supervisor) runFollow(w *worker, has *Update) {
 	for {
 		sv.mu.Lock()
 		u, follows := sv.update, w.conn != nil
-		if sv.options.Compiled && w.set != sv.current { // the worker may run a different build
+		if sv.options.Compiled && w.set != sv.current {
+			// Send nothing to a worker of an older set, because it may run a different build.
 			follows = false
 		}
 		sv.mu.Unlock()

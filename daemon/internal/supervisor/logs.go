@@ -22,7 +22,9 @@ func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
 	unopened := err
 	if err != nil && was == "" {
 		sv.options.Log.Error("lbd starts without its access log", "err", err)
-		file, err = sv.accessFile(os.DevNull) // a worker that starts without a log descriptor cannot be given one later
+		// Use /dev/null as a placeholder, because a worker that starts without a log descriptor cannot be given one
+		// later.
+		file, err = sv.accessFile(os.DevNull)
 	}
 	if err != nil {
 		return nil, err

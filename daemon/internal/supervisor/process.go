@@ -28,7 +28,7 @@ const (
 	draining phase = "draining" // finishes its connections
 )
 
-// prepareTimeout bounds how long a worker may build a small configuration.
+// prepareTimeout limits how long a worker may take to build a small configuration.
 const prepareTimeout = 20 * time.Second
 
 // worker is a worker process from the supervisor's point of view.
@@ -182,7 +182,8 @@ func (w *worker) gone() bool {
 // failedStart explains why a new worker did not become ready. The explanation prefers the worker's exit status and
 // output, which are more useful than the connection error.
 func (w *worker) failedStart(err error) error {
-	if errors.Is(err, errForeign) { // the worker exits only because the supervisor disconnects
+	if errors.Is(err, errForeign) {
+		// Report the version mismatch, not the exit status. The worker exits only because the supervisor disconnects.
 		return fmt.Errorf("worker %s: %w", w.name(), err)
 	}
 	select {

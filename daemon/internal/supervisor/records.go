@@ -18,8 +18,8 @@ import (
 )
 
 // Workers parse all traffic, so the supervisor treats them as untrusted. Everything that the supervisor gave the
-// workers is recorded in run_dir, where workers cannot write. The next supervisor accepts from a worker only the
-// binary, descriptors and configuration that these records identify.
+// workers is recorded in run_dir, where workers cannot write. When the next supervisor recovers the binary, descriptors
+// and configuration from a worker, it accepts them only if they match these records.
 
 // workerRecord describes a worker process. The record is saved in a file next to the worker's control socket.
 type workerRecord struct {
@@ -128,7 +128,7 @@ func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerR
 	timeouts := strings.Fields(h.Disks)
 	for i, path := range sv.listedDisks() {
 		if i < len(timeouts) {
-			timeout, _ := time.ParseDuration(timeouts[i]) // already validated with the message
+			timeout, _ := time.ParseDuration(timeouts[i]) // cannot fail: checked when h was validated
 			r.Disks = append(r.Disks, diskRecord{idOfPath(path), timeout})
 		}
 	}
@@ -157,7 +157,8 @@ func (sv *Supervisor) recordDrain(w *worker) {
 	r.drainRecord = w.drain
 	sv.mu.Unlock()
 	sv.saveRecord(recordPath(w.socket), r)
-	if w.gone() { // handleExit may have removed the file already
+	if w.gone() {
+		// The worker has exited, and the save above may have recreated a file that handleExit had already removed.
 		_ = os.Remove(recordPath(w.socket))
 	}
 }

@@ -18,7 +18,7 @@ import (
 // A new supervisor gets the configuration and the listening sockets back from the workers that it adopts. Every worker
 // has both, so one reply is enough.
 
-// errNoState means that every worker in the set has exited or fails to return what the adoption needs.
+// errNoState means that no worker returned the configuration or the sockets: each has exited or failed the request.
 var errNoState = errors.New("no worker returns its state")
 
 // recoverConfig fetches the configuration from the worker with the highest generation. That choice is safe, because a
@@ -104,7 +104,9 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	for _, w := range current {
 		sockets, err := fetchSockets(ctx, w.worker.conn)
 		for tries := 0; errors.Is(err, context.DeadlineExceeded) && len(errs) == len(current)-1 && tries < requestTries; tries++ {
-			sockets, err = fetchSockets(ctx, w.worker.conn) // retry, since giving up would kill the last worker and its connections
+			// This is the last worker left to ask, so retry after a timeout. Giving up would mean killing the worker
+			// and losing its connections.
+			sockets, err = fetchSockets(ctx, w.worker.conn)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("worker pid %d: %w", w.worker.pid, err))
@@ -139,9 +141,9 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	return nil
 }
 
-// countSlots returns the number of slots that the recovered sockets need, but at least `least`. The result exceeds
-// `least` if an earlier, larger worker set has left slots that are not closed yet. These slots must be counted, because
-// workers still hold their sockets open, and so the kernel still assigns connections to them.
+// countSlots returns the number of slots that the recovered sockets need, or the given minimum if that is greater. The
+// result exceeds the minimum if an earlier, larger worker set has left slots that are not closed yet. These slots must
+// be counted, because workers still hold their sockets open, and so the kernel still assigns connections to them.
 func countSlots(have map[netip.AddrPort]map[int]int, least int) int {
 	slots := least
 	for _, fds := range have {

@@ -37,7 +37,7 @@ func (sv *Supervisor) mustReplace(u *Update) bool {
 func (sv *Supervisor) newOwnSet(c *config.Config) (*workerSet, error) {
 	binary := sv.options.Binary
 	if sv.options.Compiled {
-		binary = "/proc/self/exe" // another build may be at the path by now
+		binary = "/proc/self/exe" // use the running binary, since the file on disk may have been replaced
 	}
 	set, err := sv.newSet(binary, c.Workers, c)
 	if err == nil {

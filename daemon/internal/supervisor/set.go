@@ -118,7 +118,8 @@ func (sv *Supervisor) start(ctx context.Context, set *workerSet, prepare func(*w
 	return nil
 }
 
-// firstOf returns the first error in errs, but prefers a configuration error. All workers report such an error alike.
+// firstOf returns the first configuration error in errs, or else the first error of any kind. One configuration error
+// is enough, because all workers report the same one.
 func firstOf(errs []error) error {
 	for _, err := range errs {
 		if isConfigError(err) {
@@ -151,7 +152,9 @@ func (sv *Supervisor) launch(ctx context.Context, set *workerSet, index int) (*w
 		return nil, err
 	}
 	sv.mu.Lock()
-	if !w.gone() { // do not store a dead worker: handleExit, which vacates the position, may have run already
+	// Store the worker only if it is still alive. Otherwise handleExit may already have run, and nothing would remove
+	// the dead worker from its position.
+	if !w.gone() {
 		set.positions[index].worker = w
 	}
 	sv.mu.Unlock()
@@ -184,7 +187,7 @@ func (sv *Supervisor) attach(ctx context.Context, w *worker) error {
 }
 
 // configure sends the sockets and the configuration to a worker. A new worker accepts no connections until it has also
-// received the state from register and its slots from assignSlots.
+// received the state (see sv.register) and its slots (see sv.assignSlots).
 func (sv *Supervisor) configure(ctx context.Context, w *worker, groups []*listen.Group, u *Update) error {
 	if err := sendSockets(ctx, w.conn, groups); err != nil {
 		return err
@@ -198,7 +201,8 @@ func (sv *Supervisor) configure(ctx context.Context, w *worker, groups []*listen
 // register sends the state to a configured worker, and marks it as ready to accept.
 func (sv *Supervisor) register(ctx context.Context, w *worker, generation uint64) {
 	if err := sv.sendState(ctx, w); err != nil {
-		sv.startCatchUp(w, err) // without the state, the worker would send requests to drained backends
+		// Do not mark the worker as ready. Without the state, it would send requests to drained backends.
+		sv.startCatchUp(w, err)
 		return
 	}
 	sv.mu.Lock()

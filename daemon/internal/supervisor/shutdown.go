@@ -60,7 +60,7 @@ func (sv *Supervisor) await(ctx context.Context, workers []*worker, timeout time
 		break
 	}
 	for _, w := range workers {
-		<-w.handled // a killed process ends soon, even a stopped one
+		<-w.handled // does not block for long: SIGKILL ends even a suspended process
 	}
 }
 
@@ -84,7 +84,7 @@ func (sv *Supervisor) Close() error {
 	sv.changing <- struct{}{}
 	defer sv.endChange()
 	sv.announceDetach() // from now on, a worker keeps its final counters for the next supervisor
-	sv.Stats()          // collect the counters now, in case a worker crashes before then
+	sv.Stats()          // collect the counters now, in case a worker crashes before it is adopted
 	sv.saveStats()
 	sv.releaseAll()
 	sv.closeSockets()

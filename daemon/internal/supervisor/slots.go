@@ -67,12 +67,16 @@ type slotChange struct {
 func (sv *Supervisor) assignSlots() {
 	changes, live := sv.slotChanges()
 	if !sv.applySlots(changes, func(o slotChange) []control.SlotThread { return union(o.had, o.want) }) {
-		defer wake(sv.reassign) // a worker failed; its pings decide what happens to it
+		// A worker did not respond, so assign the slots again afterwards. The ping loop decides whether to replace that
+		// worker.
+		defer wake(sv.reassign)
 	}
 	sv.steer(live)
 	sv.applySlots(changes, func(o slotChange) []control.SlotThread { return o.want })
 	sv.assignDatagrams()
-	wake(sv.changed) // notify even if no slot moved, as when the last thread stops or the first recovers
+	// Signal a change even if no slot moved. For example, none moves when the last working thread gets stuck, or when
+	// the first one recovers.
+	wake(sv.changed)
 }
 
 // slotChanges compares the slots of the workers with the result of assign.
@@ -109,8 +113,8 @@ func (set *workerSet) readiness() []readiness {
 	return all
 }
 
-// applySlots sends each worker the slots that pick selects, unless the worker already has those slots. The result is
-// true if all workers succeeded.
+// applySlots sends each worker the slots that pick(change) returns, unless the worker already has them. It returns
+// false if any worker failed to respond.
 func (sv *Supervisor) applySlots(changes []slotChange, pick func(slotChange) []control.SlotThread) bool {
 	var workers []*worker
 	sets := map[*worker][]control.SlotThread{}
@@ -129,7 +133,8 @@ func (sv *Supervisor) applySlots(changes []slotChange, pick func(slotChange) []c
 		_, err := w.conn.Call(ctx, control.OpAccept, sets[w], nil, nil)
 		var no control.Refusal
 		switch {
-		case errors.As(err, &no): // another attempt would fail as well
+		case errors.As(err, &no):
+			// The worker refused. Only log this, because a retry would be refused too.
 			sv.options.Log.Error("a worker does not accept connections on all of its slots", "worker", w.name(), "err", no)
 		case err != nil:
 			if !w.gone() {
@@ -192,8 +197,8 @@ func sameSlots(a, b []control.SlotThread) bool {
 	return true
 }
 
-// union returns the slots in want, plus the slots that are only in had, so that a slot keeps its current thread until
-// the change is complete.
+// union returns the slots that a worker should have (want), plus any others that it has now (had). This lets a slot
+// keep its current thread until the change is complete.
 func union(had, want []control.SlotThread) []control.SlotThread {
 	out := slices.Clone(want)
 	for _, g := range had {

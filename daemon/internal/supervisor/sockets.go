@@ -44,7 +44,7 @@ func sockets(groups []*listen.Group) (names []control.SocketName, fds []int) {
 // fetchSockets returns duplicates of all of a worker's listening sockets. It drops any descriptor that is not a
 // listening socket, and any socket that the worker has already sent.
 func fetchSockets(ctx context.Context, c *control.Conn) (map[control.SocketName]int, error) {
-	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // bounds a worker that sends an endless list
+	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // stops a malicious worker from sending an endless list
 	defer cancel()
 	out, seen := map[control.SocketName]int{}, map[uint64]bool{}
 	for from := 0; ; {

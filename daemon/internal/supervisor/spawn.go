@@ -25,12 +25,12 @@ import (
 // fallbackUID is the uid and gid of workers if the user lbd does not exist.
 const fallbackUID = 65534
 
-// defaultUser runs the workers if the configuration names no user.
+// defaultUser is the user that workers run as if the configuration names none.
 const defaultUser = "lbd"
 
-// workerUser returns the user that workers run as, or nil for the supervisor's own user. note is a status line if the
-// result may be unexpected. If root cannot change users, as in some containers, workers stay root unless the
-// configuration names a user.
+// workerUser returns the user that workers run as, or nil for the supervisor's own user. If the choice may surprise the
+// operator, it also returns a note for the status output. If root cannot change users, as in some containers, workers
+// stay root unless the configuration names a user.
 func workerUser(name string, store privilege.User) (as *privilege.User, note string, err error) {
 	if uid := os.Geteuid(); uid != 0 {
 		return nil, fmt.Sprintf("workers run as uid %d, like lbd: without root, lbd cannot isolate them", uid), nil

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// versionedState is the state that all workers must receive. The version shows which workers are behind, so that a
-// drain is confirmed only once it is in force. Supervisor.mu guards all fields.
+// versionedState is the state that all workers must receive. The version shows which workers are behind, so that, for
+// example, a backend drain is confirmed only once every worker has applied it. Supervisor.mu guards all fields.
 type versionedState struct {
 	value    state.State
 	version  uint64        // 0 until the first state is set
@@ -101,7 +101,9 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
 	state, version, has := sv.state.value, sv.state.version, w.stateVersion
 	if w.phase != draining {
-		state.Writers = nil // only draining workers get Writers; the list may not match this worker's configuration
+		// Send Writers only to draining workers, which may run an older configuration. For other workers, the list
+		// might contradict the configuration that they run.
+		state.Writers = nil
 	}
 	sv.mu.Unlock()
 	if has == version {

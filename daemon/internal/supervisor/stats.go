@@ -104,7 +104,8 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 		// Keep the previous counts. This report is older, and was overtaken by a concurrent reply.
 		s.Handover = h
 	} else if h == nil && s.Handover != nil {
-		wake(w.updated) // runFollow may have skipped a configuration
+		// The worker has begun its handover. Wake runFollow, in case it has skipped a configuration.
+		wake(w.updated)
 	}
 	w.stats = s
 }
@@ -113,7 +114,7 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 // report. The totals are not simply the sum of the workers' latest reports, for two reasons. Such a sum would decrease
 // whenever a worker drops a series, and it could contain an unbounded number of names.
 func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown {
-	if report.Total <= last.Total { // concurrent replies can overtake each other
+	if report.Total <= last.Total { // ignore a report with nothing new; replies can arrive out of order
 		return last
 	}
 	*node = node.Plus(report.Since(last), stats.MaxNodeSeries, time.Now())
@@ -123,7 +124,7 @@ func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown
 // FailedRequests returns the last failed requests of all workers, newest first. Workers that do
 // not respond are skipped.
 func (sv *Supervisor) FailedRequests() []stats.FailedRequest {
-	var mu sync.Mutex // guards all
+	var mu sync.Mutex // guards the combined result
 	all := []stats.FailedRequest{}
 	_ = each(sv.connected(), func(w *worker) error {
 		var some []stats.FailedRequest
@@ -144,7 +145,7 @@ func (sv *Supervisor) FailedRequests() []stats.FailedRequest {
 // Connections lists or closes the client connections of all workers. It starts with the draining workers, so a
 // connection that is being handed over is missed only if it is in transit at that moment.
 func (sv *Supervisor) Connections(q stats.ConnectionQuery) stats.Connections {
-	var mu sync.Mutex // guards all
+	var mu sync.Mutex // guards the combined result
 	all := stats.Connections{Limit: q.Limit, List: []stats.Connection{}}
 	for _, workers := range sv.drainingFirst() {
 		_ = each(workers, func(w *worker) error {
@@ -179,7 +180,7 @@ func (sv *Supervisor) drainingFirst() [][]*worker {
 
 // Clients returns the heaviest clients of all workers. Workers that do not respond are skipped.
 func (sv *Supervisor) Clients() stats.Clients {
-	var mu sync.Mutex // guards all
+	var mu sync.Mutex // guards the combined result
 	var all []stats.Clients
 	_ = each(sv.connected(), func(w *worker) error {
 		var some stats.Clients
@@ -269,7 +270,7 @@ func (sv *Supervisor) saveStats() {
 func (sv *Supervisor) restoreStats(all []foundWorker) {
 	text, err := os.ReadFile(sv.totalsPath())
 	if err != nil {
-		return // the first start
+		return // there is no file at the first start
 	}
 	var t totals
 	if err := json.Unmarshal(text, &t); err != nil {

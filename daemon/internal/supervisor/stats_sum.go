@@ -47,7 +47,9 @@ func (s *statsSum) sample(x stats.Sample) {
 	}
 	have := &s.stats.Samples[i]
 	if x.Shared {
-		have.Value = max(have.Value, x.Value) // workers report the same shared value, but one report may be older
+		// All workers report the same shared value, so do not add it up. Take the larger one, because the other report
+		// may be older.
+		have.Value = max(have.Value, x.Value)
 		return
 	}
 	sameBound := func(a, b stats.Bucket) bool { return a.Le == b.Le }
@@ -83,7 +85,7 @@ func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 func (s *statsSum) backend(b stats.BackendLoad) {
 	i, ok := s.backends[b.ID]
 	if !ok {
-		b.Serves = false // countWorker sets Serves, so that exited workers do not count
+		b.Serves = false // only countWorker sets Serves, so that it reflects running workers alone
 		s.backends[b.ID] = len(s.stats.Backends)
 		s.stats.Backends = append(s.stats.Backends, b)
 		return

@@ -78,8 +78,8 @@ type Options struct {
 // Update is a configuration for all workers.
 type Update struct {
 	Generation uint64
-	File       string            // what error messages call Document
-	Document   []byte            // every worker parses it with its own filters
+	File       string            // the configuration's file name, used in error messages
+	Document   []byte            // the configuration text, which each worker parses itself
 	Files      map[string][]byte // contents of the files that the document names
 	Config     *config.Config    // the parsed document
 	Drained    []string          // listeners whose sockets Apply must not open; Apply does not close them
@@ -96,8 +96,7 @@ type Update struct {
 	// BeforeAccept, if set, is called after the first workers have switched to the configuration and before they accept
 	// connections. BeforeAccept is not called for adopted workers, which are already accepting.
 	BeforeAccept func()
-	// FullState, if set, supplies the state in place of State for workers that take over from adopted workers.
-	// FullState is called after Persist.
+	// FullState, if set, overrides the State field when new workers replace adopted ones. It is called after Persist.
 	FullState func() state.State
 
 	folders *folders.Policy
@@ -148,14 +147,14 @@ type Supervisor struct {
 	notes        map[string]string
 	access       *os.File // nil without an access log
 	accessName   string
-	accessErr    error    // why access is /dev/null instead of accessName
+	accessErr    error    // error from opening accessName; if set, the log goes to /dev/null
 	cache        *os.File // shared cache memory for new workers; nil until created
 	limits       *os.File // shared rate limit memory for new workers; nil until created
 	folders      folderState
 	lastSet      int
 	dropped      uint64 // events dropped because the queue was full
 	user         string
-	locality     bool                    // workers.locality
+	locality     bool                    // the workers.locality setting
 	certificates fairshare.Queue[string] // see CertificateRequests
 }
 
@@ -377,7 +376,8 @@ func eventOf(kind, subject, detail string) lb.Event {
 func (sv *Supervisor) sendEvent(e lb.Event) {
 	select {
 	case sv.events <- e:
-	default: // readers learn the current state from Changed
+	default:
+		// The queue is full, so drop the event. The Changed channel still tells readers to fetch the current state.
 		sv.mu.Lock()
 		sv.dropped++
 		sv.mu.Unlock()
@@ -392,8 +392,8 @@ func (sv *Supervisor) userName() string {
 
 func (sv *Supervisor) drainTimeout() time.Duration { return sv.drainSettings().Timeout }
 
-// drainSettings returns the running configuration's drain settings. If the configuration is unknown, the result is a 30
-// s timeout without lingering.
+// drainSettings returns the running configuration's drain settings. If the configuration is unknown, the result is a
+// 30-second timeout without lingering.
 func (sv *Supervisor) drainSettings() config.DrainSettings {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

@@ -34,8 +34,7 @@ func (sv *Supervisor) Upgrade(ctx context.Context, binary string) error {
 	return nil
 }
 
-// binaryName returns the path of a binary, even if binary names a descriptor of this
-// process.
+// binaryName resolves a path of the form /proc/self/fd/N to the file's real path. It returns other paths unchanged.
 func binaryName(binary string) string {
 	if strings.HasPrefix(binary, "/proc/self/fd/") {
 		if path, err := os.Readlink(binary); err == nil {
@@ -90,8 +89,8 @@ func (sv *Supervisor) nextSetNumber() int {
 }
 
 // handOver switches from the old worker set to the new worker set. The new workers start accepting before the old
-// workers stop and drain, so every slot always has a thread. The function switched is called with mu held, at the
-// moment when the new set becomes current.
+// workers stop and drain, so every slot always has a thread. The switched() callback runs with mu held, at the moment
+// when the new set becomes current.
 func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Update, switched func()) error {
 	sv.mu.Lock()
 	slots := sv.slots
@@ -209,7 +208,7 @@ func (sv *Supervisor) runRemoveSlots(set *workerSet) {
 	wake(sv.changed)
 }
 
-// queuesEmpty reports whether the accept queues are empty for all slots whose number is at least from.
+// queuesEmpty reports whether the accept queues of the given slot and all higher slots are empty.
 func (sv *Supervisor) queuesEmpty(from int) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

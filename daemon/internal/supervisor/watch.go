@@ -69,7 +69,8 @@ func (sv *Supervisor) handleExit(w *worker) {
 		vacant = s
 	}
 	wanted := vacant != nil && sv.current == w.set && !sv.closed
-	served := w.phase != starting // if the worker was still starting, the code that started it reports the failure
+	// A worker that exits while starting is reported by the code that started it, not here.
+	served := w.phase != starting
 	sv.mu.Unlock()
 
 	if w.startLog != nil {
@@ -133,8 +134,8 @@ func (sv *Supervisor) receiveFinalStats(w *worker, msg control.Message) {
 	w.finalStats = true
 }
 
-// ensureRestart starts restarting a position, unless that is already in progress. lived is how long the previous worker
-// ran.
+// ensureRestart starts restarting a position, unless that is already in progress. The `lived` argument is how long the
+// previous worker ran.
 func (sv *Supervisor) ensureRestart(set *workerSet, index int, lived time.Duration) {
 	sv.mu.Lock()
 	s := set.positions[index]
@@ -249,9 +250,9 @@ func (sv *Supervisor) runPing(w *worker) {
 	}
 }
 
-// pullPause returns the pause before the next pull of a worker's counters. took is how long the last pull took. The
-// counters for 10 000 backends run to megabytes, so the pause grows with took. Pulls use about 1 % of the time, or 10 %
-// while the worker drains, because its counters then show the progress.
+// pullPause returns the pause before the next pull of a worker's counters. The longer the last pull took, the longer
+// the pause, because the counters for 10 000 backends run to megabytes. Pulls use about 1 % of the time, or 10 % while
+// the worker drains, because its counters then show the progress.
 func pullPause(took time.Duration, drains bool) time.Duration {
 	if drains {
 		return min(10*took, statsInterval)
@@ -301,7 +302,8 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	if len(p.Offenders)+len(p.Active) > 0 {
 		select {
 		case sv.banReports <- p.BanReport:
-		default: // the worker reports these clients again after their next offence
+		default:
+			// The queue is full, so drop the report. The worker reports these clients again after their next offence.
 		}
 	}
 	sv.mu.Lock()
@@ -328,8 +330,8 @@ const maxCertificateRequests = 1000
 // CertificateRequested signals that CertificateRequests has new domains.
 func (sv *Supervisor) CertificateRequested() <-chan struct{} { return sv.requested }
 
-// CertificateRequests returns the domains that have no certificate and that some client has requested since the last
-// call, on any worker.
+// CertificateRequests returns the domains that clients have asked for since the last call but that have no certificate.
+// It covers all workers.
 func (sv *Supervisor) CertificateRequests() (all []stats.CertificateRequest) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -355,9 +357,9 @@ func (w *worker) exitsSoon() bool {
 	}
 }
 
-// stuckThreads reports which threads are stuck, given the time in ms since each event loop last ran. hangs is true if a
-// thread seems stuck for good, so that only ending the process would close its connections. That verdict needs two
-// pings in a row, because a single ping cannot tell a hung thread from a pause of the whole machine.
+// stuckThreads reports which threads are stuck, given the time in ms since each event loop last ran. The second result
+// is true if a thread seems stuck for good, so that only ending the process would close its connections. That verdict
+// needs two pings in a row, because a single ping cannot tell a hung thread from a pause of the whole machine.
 func stuckThreads(ages []int64, before []bool) (stuck []bool, hangs bool) {
 	stuck = make([]bool, len(ages))
 	for i, ms := range ages {
@@ -464,7 +466,7 @@ func (sv *Supervisor) pull(w *worker) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if !w.finalStats { // the final counters can overtake this earlier reply
+	if !w.finalStats { // never overwrite the final counters with this older reply
 		sv.setStats(w, s)
 	}
 }

@@ -24,7 +24,7 @@ const garbageH3 = 32 << 20
 // HTTP/3.
 const collectorInterval = 250 * time.Millisecond
 
-// memoryUser is a Server whose needs set the pace of the garbage collector; see proxy.Proxy.
+// memoryUser is the part of proxy.Proxy that paceCollector consults to tune the garbage collector.
 type memoryUser interface {
 	MemoryLimit() int64
 	ServesHTTP3() bool

@@ -16,7 +16,9 @@ import (
 // confine restricts this process's file access (Landlock) and system calls (seccomp), before the process reads any
 // traffic. If the host lacks one of the two mechanisms, the other still applies.
 func confine(g Grants) error {
-	if len(g.Exec) > 0 { // lbd's own descriptors are close-on-exec, but descriptors inherited from a shell may not be
+	if len(g.Exec) > 0 {
+		// Mark all descriptors above stderr close-on-exec, so that child programs do not inherit them. lbd's own
+		// already are, but those inherited from a shell may not be.
 		_ = unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)
 	}
 	resolver := saveResolver(hostsFile, resolverFile)
@@ -27,7 +29,8 @@ func confine(g Grants) error {
 	if err != nil {
 		err = fmt.Errorf("landlock: %w", err)
 	} else if r := net.DefaultResolver; r.Dial == nil {
-		r.PreferGo, r.Dial = true, resolver.dial // the C library's resolver would be unable to load its modules
+		// Force Go's own resolver, because Landlock would stop the C library's resolver from loading its modules.
+		r.PreferGo, r.Dial = true, resolver.dial
 	}
 	return errors.Join(err, restrictCalls(g))
 }
@@ -78,7 +81,9 @@ func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 	on := func(call uint32, then ...unix.SockFilter) {
 		p = append(append(p, jump(unix.BPF_JEQ, call, 0, len(then))), then...)
 	}
-	if len(g.Exec) > 0 { // child programs inherit the filter, and no allow list suits them all
+	if len(g.Exec) > 0 {
+		// The worker may start other programs, so allow every system call and restrict only setsockopt. Child programs
+		// inherit the filter, and no allow list would suit them all.
 		on(unix.SYS_SETSOCKOPT, socketOptions()...)
 		return append(p, result(allowCall))
 	}
@@ -86,7 +91,9 @@ func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 		on(call, result(allowCall))
 	}
 	on(unix.SYS_CLONE, load(seccompArg0), jump(unix.BPF_JSET, unix.CLONE_THREAD, 0, 1), result(allowCall), result(rejectCall))
-	on(unix.SYS_CLONE3, result(hideCall)) // the filter cannot read clone3's flags; C libraries fall back on clone
+	// Pretend that clone3 does not exist, because the filter cannot read its flags. C libraries then fall back on
+	// clone.
+	on(unix.SYS_CLONE3, result(hideCall))
 	only := func(values ...uint32) []unix.SockFilter {
 		return byArgument(seccompArg0, values, allowCall, rejectCall)
 	}

@@ -21,8 +21,8 @@ func openCrashLog() int {
 		unix.Close(fd)
 		return 0
 	}
-	debug.SetTraceback("all") // include the stacks of the other loops; this writes no core file
-	return fd                 // an os.File would close the descriptor at garbage collection
+	debug.SetTraceback("all") // print every goroutine's stack; this level writes no core file
+	return fd                 // not an os.File, which would be closed when garbage collected
 }
 
 // newFlightRecorder creates the flight recorder's memory, which exists as long as any process has it open. Supervisors

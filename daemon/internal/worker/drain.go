@@ -69,8 +69,8 @@ func (p *process) runDrain(overdue <-chan time.Time) {
 // sendBye sends the final counters, and returns nil. If no supervisor can receive the counters now, sendBye instead
 // returns a channel that is closed once a supervisor can.
 func (p *process) sendBye() <-chan struct{} {
-	// Keep OpDetach from being answered while the counters are sent. The supervisor saves its counters after that
-	// reply, so they have to arrive first.
+	// Hold p.executing, so that no reply to OpDetach goes out while the counters are being sent. The supervisor saves
+	// its totals when it gets that reply, so the counters must arrive first.
 	p.executing.Lock()
 	defer p.executing.Unlock()
 	p.mu.Lock()

@@ -40,8 +40,9 @@ type handoverServer interface {
 
 // These are the operations that the sender uses.
 const (
-	opBatch   = "connections"
-	opSockets = "sockets" // carries the next batch's descriptors that do not fit into the batch message; gets no reply
+	opBatch = "connections"
+	// opSockets precedes a batch, and carries the descriptors that do not fit into the batch message. It gets no reply.
+	opSockets = "sockets"
 )
 
 // batch carries groups of connections, each encoded by proxy.Handover.Encode. The message carries the descriptors of
@@ -137,7 +138,9 @@ func (p *process) runReceive(c pair, server handoverServer) {
 		for _, h := range taken {
 			if err == nil || isClosedByPeer(err) {
 				server.Import(h)
-			} else { // the sender will treat the closed pair as a rejection
+			} else {
+				// The reply could not be sent, so do not serve these connections. The sender takes them back when it
+				// sees the socket pair close.
 				h.Close()
 				server.Cancel(h)
 			}

@@ -51,7 +51,9 @@ func (p *process) sendTo(server handoverServer, c *control.Conn) {
 	defer p.mu.Unlock()
 	if p.sender == nil {
 		p.sender = &connSender{process: p, server: server, wake: make(chan struct{}, 1), peers: make(chan *control.Conn, 1)}
-		server.Export(0, p.sender.enqueue) // before the drain begins
+		// With no formats (0), nothing is exported yet. The call makes the coming drain keep the connections open for
+		// the handover.
+		server.Export(0, p.sender.enqueue)
 		go p.sender.run()
 	}
 	select {
@@ -160,7 +162,8 @@ func (g *connSender) nextBatch(reads proxy.Formats) (all []*proxy.Handover, b ba
 	for size := 0; len(waiting) > 0 && size < maxBatchBytes; waiting = waiting[1:] {
 		h := waiting[0]
 		text, err := h.Encode(reads)
-		if err != nil { // the group is too large, or was detached for the previous receiver
+		if err != nil {
+			// The group is too large, or was prepared for the previous receiver. Give it back to the server.
 			g.process.log.Warn("cannot encode a group of connections, which stays in the old worker", "clients", len(h.Clients), "err", err)
 			g.server.Reclaim(h, true)
 			continue

@@ -51,9 +51,11 @@ func landlockABI() (int, error) {
 // restrictFiles confines this process to reading systemPaths and to the paths in g. Descriptors that are already open
 // and memory files are not affected. Landlock also denies access to the memory and descriptors of all other processes.
 func restrictFiles(abi int, g Grants) error {
-	_, _ = time.Now().Zone() // load the local time zone now, since TZ may name any path
+	// Load the local time zone before Landlock applies, because TZ may name a file that will then be unreadable.
+	_, _ = time.Now().Zone()
 	rights := unix.LandlockRulesetAttr{Handled_access_fs: firstRights}
-	if abi >= referABI { // otherwise no file can move to another directory
+	if abi >= referABI {
+		// Unless the ruleset handles this right, Landlock forbids every move of a file to another directory.
 		rights.Handled_access_fs |= unix.LANDLOCK_ACCESS_FS_REFER
 	}
 	if abi >= truncateABI {
@@ -97,7 +99,9 @@ func permit(rules uintptr, path string, rights uint64) error {
 	if err != nil {
 		return nil
 	}
-	if !strings.HasPrefix(path, "/proc/") { // keep procfs paths open, or their inodes would be replaced and lose the rule
+	// Leave paths under /proc open on purpose. The rule is tied to the inode, and procfs may replace an inode that
+	// nobody holds open.
+	if !strings.HasPrefix(path, "/proc/") {
 		defer unix.Close(fd)
 	}
 	var st unix.Stat_t

@@ -183,7 +183,7 @@ func (p *process) connections(m control.Message) (found stats.Connections, err e
 	return found, err
 }
 
-// decodeAndRun decodes a request's body, and passes it to do.
+// decodeAndRun decodes a request's body, and calls the given function with it.
 func decodeAndRun[T any](m control.Message, do func(T) error) error {
 	var body T
 	if err := json.Unmarshal(m.Body, &body); err != nil {
@@ -381,7 +381,8 @@ func (p *process) logs(r control.LogsRequest, fds []int) error {
 	if err := unix.Dup3(fds[0], int(os.Stderr.Fd()), 0); err != nil {
 		return fmt.Errorf("move stderr: %w", err)
 	}
-	if err := unix.Dup3(fds[0], unix.Stdout, 0); err != nil { // for fmt.Println in a filter
+	// Redirect stdout too, so that a filter's fmt.Println ends up in the log.
+	if err := unix.Dup3(fds[0], unix.Stdout, 0); err != nil {
 		return fmt.Errorf("move stdout: %w", err)
 	}
 	if !r.Access || !p.args.access {

@@ -57,7 +57,9 @@ func (r *savedResolver) dial(ctx context.Context, network, server string) (net.C
 		return new(net.Dialer).DialContext(ctx, network, server)
 	}
 	client, own := net.Pipe()
-	go func() { // package net sends one query, and closes the connection by the deadline of ctx
+	// Answer a single query, which is all that package net sends. The goroutine cannot leak, because package net closes
+	// the connection by ctx's deadline.
+	go func() {
 		defer own.Close()
 		c := dns.Conn{Conn: own}
 		if query, err := c.ReadMsg(); err == nil && len(query.Question) == 1 {

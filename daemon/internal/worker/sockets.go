@@ -88,7 +88,8 @@ func (s *socketStore) wanted(threads map[int]int) map[control.SocketName]accepti
 	return out
 }
 
-// acceptOn starts accepting on the new sockets in want, and then stops accepting on the sockets that are not in want.
+// acceptOn makes the server accept on exactly the given sockets. It starts accepting on the new ones before it stops
+// accepting on the old ones.
 func (s *socketStore) acceptOn(server Server, want map[control.SocketName]accepting) error {
 	var errs []error
 	var stop []accepting

@@ -119,7 +119,7 @@ type process struct {
 	args    arguments
 	server  Server
 	log     *slog.Logger
-	level   *slog.LevelVar // log's level, set from the configuration
+	level   *slog.LevelVar // the log level, set from the configuration
 	started time.Time
 	exit    chan int // receives exit codes; the first one wins
 
@@ -145,7 +145,7 @@ type process struct {
 	assigned      []control.SlotThread
 	datagrams     map[netip.AddrPort]datagramGroup // keyed by configured address
 	serving       *control.PackedConfig
-	config        *config.Config // the parsed form of the field serving
+	config        *config.Config // the running configuration, parsed
 	built         *built
 }
 
@@ -169,8 +169,8 @@ func (pr Program) Main(args []string) int {
 	term := make(chan os.Signal, 2)
 	signal.Notify(term, unix.SIGTERM)
 	unix.CloseOnExec(control.FDBinary)
-	// The process was executed by descriptor, so the kernel calls it "4". Give ps and top a
-	// better name.
+	// The binary was executed through descriptor 4, so the kernel names the process "4". Set a better name for ps and
+	// top.
 	_ = os.WriteFile("/proc/self/comm", []byte("lbd-worker"), 0)
 	if err := privilege.Drop(id.user); err != nil {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
@@ -180,7 +180,8 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
-	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders) // added after Check, since a missing folder must not prevent the start
+	// Add the served folders only after Grants.Check, so that a missing folder does not stop the worker from starting.
+	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders)
 	// The kernel or an old systemd unit file may not allow Landlock or seccomp. The worker runs anyway, and the status
 	// shows the error.
 	if err := confine(pr.Grants); err != nil {

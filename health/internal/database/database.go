@@ -1,9 +1,9 @@
 // Package database checks MySQL, PostgreSQL and Redis in their own protocols. An open port does not show that a
-// database accepts queries, or whether it is the primary, which alone may get writes.
+// database accepts queries, or whether it is the primary and so may receive writes.
 //
 // Each check authenticates on an open connection, queries the role of the server if necessary, and ends the
 // session as a client would. The caller sets the deadline. A check reads at most maxInput bytes. Its results
-// contain error codes but no text of the server, which may repeat a password.
+// contain error codes, but never the server's error text, which might echo a password.
 //
 // Package health dials the backend and calls the check of its kind (probeDatabase).
 package database
@@ -22,7 +22,7 @@ import (
 // StartTLS performs the TLS handshake on a check's connection. It is nil if the check does not use TLS.
 type StartTLS func() (net.Conn, error)
 
-// ErrRole reports a server that works, but has another role than the check requires.
+// ErrRole reports a working server in the wrong role, such as a replica when the check requires a primary.
 var ErrRole = errors.New("wrong role")
 
 // FullError reports a server that works, but is at a limit and rejects further clients.
@@ -30,7 +30,7 @@ type FullError struct{ error }
 
 var errNoTLS = errors.New("the server does not support TLS")
 
-// maxInput bounds the input of a check before and after the TLS handshake, in bytes.
+// maxInput is the most bytes that a check reads. The count starts again after the TLS handshake.
 const maxInput = 64 << 10
 
 // session is the connection of a check.
@@ -70,7 +70,8 @@ func (s *session) read(n int) ([]byte, error) {
 	return p, err
 }
 
-// compareRole returns the result of a check that has authenticated. It calls isPrimary only if the role matters.
+// compareRole is the last step of a check, after the login. It verifies that the server has the wanted role, and calls
+// isPrimary only if a particular role is required.
 func compareRole(want config.DatabaseRole, isPrimary func() (bool, error)) (detail string, err error) {
 	if want != config.Primary && want != config.Replica {
 		return "accepts clients", nil

@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// MySQL checks a server of MySQL or MariaDB.
+// MySQL checks a MySQL or MariaDB server.
 //
 // These servers block a host after max_connect_errors incomplete handshakes. So the check completes the handshake even
 // when it cannot succeed, because a rejected password does not count towards that limit.
@@ -44,7 +44,7 @@ const (
 	capabilities = 1 | protocol41 | 1<<15 | 1<<19 // with LONG_PASSWORD, SECURE_CONNECTION and PLUGIN_AUTH
 )
 
-// The first bytes of packets.
+// Packet types, given by a packet's first byte.
 const (
 	packetOK       = 0x00
 	packetMoreData = 0x01
@@ -110,7 +110,8 @@ func (m *mysql) greeting() (offered uint16, ch challenge, err error) {
 	return binary.LittleEndian.Uint16(rest[13:]), ch, nil
 }
 
-// responseHead returns the first 32 bytes of a HandshakeResponse41 packet, which alone are an SSLRequest.
+// responseHead returns the first 32 bytes of a HandshakeResponse41 packet. Sent on their own, these bytes form an
+// SSLRequest packet.
 func (m *mysql) responseHead() []byte {
 	const utf8mb4 = 45
 	head, flags := make([]byte, 32), uint32(capabilities)
@@ -188,10 +189,10 @@ func xor(p, mask []byte) []byte {
 	return out
 }
 
-// maxKeyBits bounds the CPU time of sendEncrypted.
+// maxKeyBits limits the size of the server's public key, and so the CPU time that sendEncrypted can take.
 const maxKeyBits = 8192
 
-// sendEncrypted sends the password under the public key of the server.
+// sendEncrypted sends the password, encrypted with the server's public key.
 func (m *mysql) sendEncrypted(password string, nonce, keyPEM []byte) error {
 	block, _ := pem.Decode(keyPEM)
 	if block == nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Postgres checks a server of PostgreSQL, in version 3.0 of its protocol.
+// Postgres checks a PostgreSQL server, using protocol version 3.0.
 //
 // A server that is starting, stopping or full sends an error before it asks for a password. So a check that has neither
 // a password nor a role passes as soon as the server asks for one.
@@ -38,7 +38,8 @@ func Postgres(conn net.Conn, c *config.PostgresCheck, startTLS StartTLS) (detail
 	}
 	defer p.terminate()
 	if c.Role != config.Primary && c.Role != config.Replica {
-		// A pooler such as PgBouncer completes the login by itself, so only a query reaches the database.
+		// Run a query even though the role does not matter. A pooler such as PgBouncer completes the login by itself,
+		// so only a query shows that the database works.
 		if _, err := p.query("SELECT 1"); err != nil {
 			return "", err
 		}
@@ -235,7 +236,8 @@ func (p *postgres) receive() (kind byte, body []byte, err error) {
 	if err != nil || head[0] != 'E' {
 		return head[0], body, err
 	}
-	if bytes.Contains(body, []byte("\x00Mno more connections allowed")) { // PgBouncer gives all its errors the same code
+	// Match the text, because PgBouncer gives all its errors the same code.
+	if bytes.Contains(body, []byte("\x00Mno more connections allowed")) {
 		return 0, nil, FullError{errors.New("too many connections to PgBouncer")}
 	}
 	for field := range bytes.SplitSeq(body, []byte{0}) {

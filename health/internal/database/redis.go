@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Redis checks a server of Redis or Valkey, in the protocol RESP2.
+// Redis checks a Redis or Valkey server, using the RESP2 protocol.
 func Redis(conn net.Conn, c *config.RedisCheck) (detail string, err error) {
 	r := redis{newSession(conn, "Redis")}
 	if c.Password != "" {

@@ -1,5 +1,5 @@
-// Package admintest finds JSON that differs from its published schema, on which the scripts of operators rely. A
-// test passes it the output of an endpoint or a command, together with the schema.
+// Package admintest checks that JSON output matches its published schema, because operators' scripts rely on that
+// schema. A test passes it the output of an endpoint or a command, together with the schema.
 package admintest
 
 import (

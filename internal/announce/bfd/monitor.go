@@ -36,7 +36,7 @@ type Options struct {
 	Peer     netip.Addr
 	Timers   Timers
 	Source   netip.Addr // the local address; if it is zero, the route to the peer decides
-	Multihop bool       // the peer is not in a network of this node
+	Multihop bool       // the peer is not on a directly connected network
 	Changed  func()     // called after each change of the status; it must not block
 	Previous *Handover  // the session to continue, or nil to begin a new one
 }
@@ -80,8 +80,8 @@ func (m *Monitor) Start(o Options) *Link {
 	return l
 }
 
-// State returns the state of the session, and the reason if no packets can be sent or
-// received. It is AdminDown if an operator of the peer disabled the session.
+// State returns the session's state, which is AdminDown if the peer's operator has disabled the session. If packets
+// cannot be sent or received, the error says why.
 func (l *Link) State() (State, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,8 +91,8 @@ func (l *Link) State() (State, error) {
 	return l.session.State, l.err
 }
 
-// Pause prepares a handover: the peer then tolerates a silence of several seconds. IsPaused
-// reports whether the peer has confirmed that.
+// Pause prepares for a handover by asking the peer to tolerate several seconds without packets. IsPaused reports
+// whether the peer has agreed.
 func (l *Link) Pause() {
 	l.mu.Lock()
 	l.session.Pause(time.Now())
@@ -103,7 +103,7 @@ func (l *Link) Pause() {
 	}
 }
 
-// IsPaused reports whether the peer tolerates a silence.
+// IsPaused reports whether this node can stop sending for several seconds without bringing the session down.
 func (l *Link) IsPaused() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

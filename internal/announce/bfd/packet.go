@@ -20,7 +20,7 @@ const (
 
 func (s State) String() string { return [...]string{"admin down", "down", "init", "up"}[s&3] }
 
-// Diagnostics of the last change to Down (RFC 5880, section 4.1).
+// Diagnostic codes, which say why the session last went down (RFC 5880, section 4.1).
 const (
 	expired      = 1 // the control detection time is over
 	peerReported = 3 // the peer signalled that the session is down
@@ -57,7 +57,8 @@ var errPacket = errors.New("invalid BFD packet")
 // need no session.
 func Decode(b []byte) (Packet, error) {
 	if len(b) > 3 {
-		b = b[:min(len(b), int(b[3]))] // the RFC allows bytes behind the stated length, but the codec does not
+		// Cut off any bytes after the stated length. The RFC allows them, but the decoder would reject them.
+		b = b[:min(len(b), int(b[3]))]
 	}
 	var h wire.BFDHeader
 	if h.UnmarshalBinary(b) != nil || h.Version != 1 || h.AuthPresent || h.Multipoint || h.DetectTimeMultiplier == 0 ||

@@ -68,7 +68,9 @@ func (m *Monitor) read(k receiverKey, r *receiver) {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil || k.port == port && hopLimit(control[:cn]) != 255 { // a packet from another network (RFC 5881, section 5)
+		// On the single-hop port, drop packets with a TTL below 255: they may come from another network (RFC 5881,
+		// section 5).
+		if err != nil || k.port == port && hopLimit(control[:cn]) != 255 {
 			continue
 		}
 		p, err := Decode(b[:n])

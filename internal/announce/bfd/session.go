@@ -20,7 +20,7 @@ type Timers struct {
 	Multiplier uint8
 }
 
-// Intervals of control packets in the other states.
+// Intervals between control packets while a session is not up, or is being handed over.
 const (
 	slowInterval = time.Second     // the shortest interval that RFC 5880 permits while a session is not up
 	idleInterval = 5 * time.Second // used during a handover, while the next process starts
@@ -41,7 +41,7 @@ type Session struct {
 	Peer Packet // the last packet of the peer
 
 	timers    Timers
-	heard     time.Time // arrival of that packet
+	heard     time.Time // when the peer's last packet arrived
 	next      time.Time // time of the next packet
 	pollSince time.Time
 }
@@ -166,7 +166,7 @@ func (s *Session) Next() time.Time {
 	return s.next
 }
 
-// detectionTime is the silence after which the peer counts as down.
+// detectionTime returns how long the peer may be silent before it is declared down.
 func (s *Session) detectionTime() time.Duration {
 	return time.Duration(s.Peer.Multiplier) * max(s.timers.Interval, s.Peer.DesiredMinTx)
 }

@@ -111,7 +111,8 @@ func prepare(fd int, peer netip.Addr, password []byte) error {
 	}
 	sig := unix.TCPMD5Sig{Keylen: uint16(len(password))}
 	copy(sig.Key[:], password)
-	if peer.Is4() { // the address follows the port, and in IPv6 also the flow label
+	// In Addr.Data, the IP address comes after the port (2 bytes) and, for IPv6, the flow label (4 bytes).
+	if peer.Is4() {
 		sig.Addr.Family = unix.AF_INET
 		copy(sig.Addr.Data[2:], peer.AsSlice())
 	} else {

@@ -39,7 +39,7 @@ func (s *Session) open() *bgp.BGPMessage {
 		capabilities = append(capabilities, bgp.NewCapExtendedNexthop([]*bgp.CapExtendedNexthopTuple{&ipv4OverIPv6}))
 	}
 	if s.RestartTime == 0 {
-		kept = nil // the peer removes the routes at the end of the session
+		kept = nil // list no families, so that the peer removes the routes as soon as the session ends
 	}
 	capabilities = append(capabilities, bgp.NewCapRouteRefresh(), bgp.NewCapFourOctetASNumber(s.AS),
 		bgp.NewCapGracefulRestart(false, false, uint16(s.RestartTime.Seconds()), kept))

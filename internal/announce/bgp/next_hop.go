@@ -13,7 +13,9 @@ import (
 // address if that family has no next hop.
 func (p *peer) hops(local netip.Addr, s *Session) (ipv4, ipv6 netip.Addr) {
 	ipv4, ipv6 = p.speaker.nextHops(local)
-	unnumbered := p.config.Interface != "" // the router may have no route to other addresses of the interface
+	// An unnumbered session prefers its link-local address as the next hop, because the router may have no route to the
+	// interface's other addresses.
+	unnumbered := p.config.Interface != ""
 	if local.Is6() && local.IsLinkLocalUnicast() && (unnumbered || !ipv6.IsValid()) {
 		ipv6 = local.WithZone("")
 	}
@@ -27,7 +29,8 @@ func (p *peer) hops(local netip.Addr, s *Session) (ipv4, ipv6 netip.Addr) {
 func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
 	interfaces, _ := net.Interfaces() // if the listing fails, only the local address is a next hop
 	for _, i := range interfaces {
-		if local.Zone() != "" && local.Zone() != i.Name { // VLANs share their card's link-local address
+		// Match the zone as well as the address, because all VLANs on a network card share one link-local address.
+		if local.Zone() != "" && local.Zone() != i.Name {
 			continue
 		}
 		if all := addressesOf(&i); slices.Contains(all, local.WithZone("")) {

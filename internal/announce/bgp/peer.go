@@ -18,13 +18,13 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Bounds of a session.
+// Time limits and intervals for a session.
 const (
 	firstPause   = time.Second     // between attempts; the pause doubles up to maxPause
 	maxPause     = 5 * time.Second // after a link comes back, the VIP may have no route for this long
 	writeTimeout = 10 * time.Second
 	closeTimeout = time.Second
-	stableAfter  = time.Minute     // a session of this duration resets the pause
+	stableAfter  = time.Minute     // once a session has lasted this long, the pause returns to firstPause
 	hopInterval  = 5 * time.Second // how often to reread the interface's addresses, which are the next hops
 	readSize     = 16 << 10
 )
@@ -46,7 +46,7 @@ type peer struct {
 	as      uint32
 	config  config.BGPPeer
 	wake    chan struct{}
-	ctx     context.Context // ends with the peer
+	ctx     context.Context // cancelled when the peer is stopped
 	cancel  context.CancelFunc
 	done    chan struct{}
 
@@ -55,14 +55,14 @@ type peer struct {
 
 	mu        sync.Mutex // guards the fields below
 	prefixes  []netip.Prefix
-	hasRoutes bool // Announce has been called; until then, inherited routes stay
+	hasRoutes bool // Announce has been called; until then, the previous process's routes are kept
 	why       uint8
 	state     api.BGPPeer
 	link      *bfd.Link // nil if the peer has no BFD session
 }
 
-// start connects to a router, or continues a session with the router. If the channel after is not nil, the new peer
-// first waits on that channel for the end of the previous session with this router.
+// start connects to a router, or continues the session in h. The last argument, if not nil, is closed when the previous
+// session with this router has ended. The new peer waits for that first.
 func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan struct{}) *peer {
 	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}),
 		handover: Handover{AS: as, Config: c},
@@ -93,7 +93,7 @@ func (p *peer) notify() {
 	}
 }
 
-// end ends the session for a reason, and does not wait.
+// end tells the session to stop, without waiting for it. The argument is a Cease subcode or handOver.
 func (p *peer) end(why uint8) {
 	p.mu.Lock()
 	p.why = why
@@ -232,14 +232,15 @@ func (p *peer) runSession(conn *net.TCPConn, s *Session) error {
 			before := s.State
 			err = s.Receive(b, time.Now())
 			in.release()
-			if s.State != before { // the router's capabilities determine the next hops
+			if s.State != before {
+				// Recompute the next hops, which depend on the capabilities in the router's OPEN message.
 				routes, missing = p.routes(conn, s)
 			}
 		case <-timer.C:
 			err = s.Advance(time.Now())
 			routes, missing = p.routes(conn, s)
 		case <-patience.C:
-			waits = false // the router may not support BFD
+			waits = false // stop waiting for BFD, which the router may not support, and announce the routes
 		case <-p.wake:
 			routes, missing = p.routes(conn, s)
 			bfdWasUp, err = p.followBFD(s, bfdWasUp)
@@ -396,7 +397,7 @@ func (p *peer) failed(err error) {
 	}
 }
 
-// bfdPatience is the time that BFD gets to come up after the connection.
+// bfdPatience is how long to wait for BFD to come up after connecting to the router.
 const bfdPatience = 10 * time.Second
 
 // status returns the session's state and problems.

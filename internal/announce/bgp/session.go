@@ -96,7 +96,7 @@ func (s *Session) KeepAlive(now time.Time) {
 }
 
 func (s *Session) send(m *bgp.BGPMessage) {
-	if b, err := m.Serialize(); err == nil { // the messages are built here, and fit
+	if b, err := m.Serialize(); err == nil { // cannot fail: this package builds only valid messages
 		s.Output = append(s.Output, b...)
 	}
 }
@@ -127,7 +127,7 @@ func (s *Session) Receive(b []byte, now time.Time) error {
 			return err
 		}
 	}
-	s.Input = slices.Clone(s.Input) // at most one message, so the buffer cannot grow
+	s.Input = slices.Clone(s.Input) // keep only the incomplete message, so that the buffer stays small
 	return nil
 }
 

@@ -71,7 +71,7 @@ func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 		for _, p := range c.Peers {
 			wanted[p.Name()] = true
 			routes := routesFor(p, addresses)
-			p.VIPs = nil // changing the VIP selection must not end the session
+			p.VIPs = nil // leave the VIP filter out of the comparison below, so that changing it keeps the session
 			old := s.peers[p.Name()]
 			if old != nil && old.as == c.AS && reflect.DeepEqual(old.config, p) {
 				old.announce(routes)
@@ -94,7 +94,7 @@ func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 	}
 }
 
-// routesFor returns the routes to the addresses that a router selects.
+// routesFor returns a host route for each address that passes the router's VIP filter.
 func routesFor(router config.BGPPeer, addresses []netip.Addr) (routes []netip.Prefix) {
 	for _, a := range addresses {
 		if router.Selects(a) {
@@ -125,7 +125,7 @@ func (s *Speaker) all() (all []*peer) {
 	return all
 }
 
-// Bounds of the waits for routers.
+// How long the speaker waits for routers.
 const (
 	withdrawTimeout = 2 * time.Second
 	withdrawGrace   = time.Second // time for the router to update its forwarding table

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/net/ipv6"
 )
 
-// Bounds of the search for the router at an interface.
+// Timing of the search for a router on an interface.
 const (
 	searchRound  = time.Second // between two solicitations
 	searchRounds = 4
@@ -77,7 +77,8 @@ func (p *peer) watchInterface(conn *net.TCPConn) (stop func()) {
 			if err != nil || slices.ContainsFunc(all, func(i net.Interface) bool { return i.Index == first.Index }) {
 				continue
 			}
-			if _, err := net.InterfaceByIndex(first.Index); err != nil { // a listing can miss an interface while others change
+			// Check a second time, because net.Interfaces can miss an interface while other interfaces are changing.
+			if _, err := net.InterfaceByIndex(first.Index); err != nil {
 				_ = conn.CloseRead()
 				return
 			}
@@ -86,10 +87,10 @@ func (p *peer) watchInterface(conn *net.TCPConn) (stop func()) {
 	return stop
 }
 
-// watchEvery is the pause between two searches for the interface of a session.
+// watchEvery is how often to check that a session's interface still exists.
 const watchEvery = 2 * time.Second
 
-// maxTried bounds the hosts of a link that are tried in turn.
+// maxTried limits how many hosts on a link are tried, one after another, as the BGP router.
 const maxTried = 64
 
 // findRouter returns the link-local address, with zone, of a router on an interface. Any host that forwards packets may
@@ -169,7 +170,8 @@ func solicit(conn *icmp.PacketConn, i *net.Interface) error {
 	if err := send(allNodes, ipv6.ICMPTypeRouterAdvertisement, append(make([]byte, 12), source...)); err != nil {
 		return err
 	}
-	_ = send(allRouters, ipv6.ICMPTypeEchoRequest, make([]byte, 4)) // firewalls may permit neighbour discovery only
+	// Ignore an error here, because a firewall may block echo requests and still allow neighbour discovery.
+	_ = send(allRouters, ipv6.ICMPTypeEchoRequest, make([]byte, 4))
 	return send(allRouters, ipv6.ICMPTypeRouterSolicitation, append(make([]byte, 4), source...))
 }
 

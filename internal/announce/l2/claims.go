@@ -60,12 +60,13 @@ type output struct {
 func newClaims(held []netip.Addr, now time.Time) *claims {
 	c := &claims{byVIP: map[netip.Addr]*claim{}}
 	for _, vip := range held {
-		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)} // assign announces these VIPs
+		// Schedule only the periodic announcement. claims.assign triggers the first one.
+		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)}
 	}
 	return c
 }
 
-// assign replaces the assignment.
+// assign updates the claims to match the VIPs that the cluster now assigns to this node.
 func (c *claims) assign(a steering.Assignment, now time.Time) {
 	again := a.Epoch != c.assignment.Epoch
 	c.assignment = a
@@ -111,7 +112,8 @@ func (c *claims) hear(m message, now time.Time) {
 	switch {
 	case one == nil || one.state == steering.ClaimYielding:
 	case c.assignment.Peers[mac] != "":
-		if one.state == steering.ClaimReplying { // hosts may have stored the other host's MAC address
+		// Announce the VIP again, because hosts may have cached the other host's MAC address.
+		if one.state == steering.ClaimReplying {
 			one.dueAt = earlier(one.dueAt, now.Add(time.Second))
 		}
 	case one.state == steering.ClaimReplying:

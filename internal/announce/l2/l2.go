@@ -25,8 +25,8 @@ import (
 // Options configures an Announcer.
 type Options struct {
 	Interfaces []string     // the interfaces in the VIPs' networks
-	Held       []netip.Addr // VIPs that the programs still answer for, from an earlier process
-	// ReplyFor lets the programs in the kernel reply for exactly these VIPs, by index of the interface.
+	Held       []netip.Addr // VIPs claimed by an earlier process; the BPF programs still answer for them
+	// ReplyFor sets the VIPs for which the BPF programs answer lookups. The map is keyed by interface index.
 	ReplyFor func(map[int][]netip.Addr) error
 	Note     func(lb.Event)
 	Log      *slog.Logger
@@ -54,7 +54,7 @@ type received struct {
 	on *link
 }
 
-// refreshEvery is how often the interfaces are read without an event.
+// refreshEvery is how often the interfaces are reread even if the kernel has reported no change.
 const refreshEvery = 5 * time.Second
 
 // Open opens sockets on the interfaces, in the network namespace of the caller.

@@ -14,7 +14,7 @@ type layout struct {
 	links    []*link
 	own      map[string]bool      // MAC addresses of all interfaces of this host
 	networks []netip.Prefix       // networks of all those interfaces
-	replies  map[int][]netip.Addr // argument of the last call of moved
+	replies  map[int][]netip.Addr // VIPs by interface index, as last passed to layout.moved
 }
 
 // read records the MAC addresses and networks of the host.
@@ -91,7 +91,7 @@ func longestMatch(networks []netip.Prefix, address netip.Addr) int {
 	return bits
 }
 
-// sharesLAN reports whether an earlier link is in the same LAN.
+// sharesLAN reports whether l is in the same LAN as the given link, which must come before l in layout.links.
 func (l *link) sharesLAN(earlier *link) bool {
 	return l.twin == earlier || l.index == earlier.index ||
 		slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return slices.Contains(earlier.networks, p) })

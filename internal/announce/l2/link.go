@@ -15,13 +15,15 @@ import (
 
 // link is an interface with the sockets that send and receive ARP and neighbour discovery.
 type link struct {
-	name  string // as configured; for a port, the other fields describe the port's bond or bridge
+	// name is the configured interface. If it is part of a bond or bridge, the other fields describe that bond or
+	// bridge.
+	name  string
 	index int
 	mac   net.HardwareAddr
 
 	networks []netip.Prefix // last known networks, kept because addresses may vanish with the link
 	missing  bool           // the interface has never existed, so its networks are unknown
-	twin     *link          // an earlier link whose frames arrive at this link
+	twin     *link          // a link that is in the same LAN and comes before this one in layout.links
 
 	frames *os.File // sends all frames and receives ARP; nil while the interface is missing
 	icmp   *os.File // receives neighbour discovery; nil without IPv6
@@ -166,7 +168,8 @@ func receiveNeighbours(from *os.File, deliver func(message)) {
 			continue
 		}
 		source, ok := sender.(*unix.SockaddrInet6)
-		if !ok || hopLimit(extra[:more]) != 255 { // a router decrements the limit, so 255 proves a neighbour
+		// Accept only packets from this link. Any router on the way would have lowered the hop limit from 255.
+		if !ok || hopLimit(extra[:more]) != 255 {
 			continue
 		}
 		if m, ok := parseNeighbour(body[:n], netip.AddrFrom16(source.Addr)); ok {

@@ -39,8 +39,8 @@ func Groups(paths []string) (common []string) {
 	return common
 }
 
-// Problem describes the first name in t that is unknown or ambiguous on a route with these groups, or returns "".
-// nearest returns a hint with the candidate that most resembles a word.
+// Problem describes the first unknown or ambiguous placeholder in t, or returns "". The arguments are the route's
+// capture groups, and a function that suggests a correction for a misspelt name.
 func (t *Template) Problem(groups []string, nearest func(word string, candidates []string) string) (problem, hint string) {
 	for _, v := range t.Values() {
 		switch isGroup := slices.Contains(groups, names[v.Kind]+v.Name); {
@@ -85,13 +85,12 @@ func candidates(name string, groups []string) []string {
 	return all
 }
 
-// CacheProblem describes a placeholder through which one client could influence the stored response that others get, or
-// returns "". keyed lists the headers in the key of the route's cache. after is set if the filter comes after the
-// cache.
+// CacheProblem describes a placeholder that would let one client influence the cached response that others get, or
+// returns "". The arguments are the headers in the route's cache key, and whether the filter runs after the cache.
 //
 // The cache builds its key after the earlier filters have changed the request. So a host or path that those filters set
-// is part of the key, whereas a header that they set is part of it only if keyed lists the header. Filters after the
-// cache run only when the cache fetches from a backend, and all clients share the fetched response.
+// is always part of the key, but a header is part of it only if the key lists that header. Filters after the cache run
+// only when the cache fetches from a backend, and all clients share the fetched response.
 func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint string) {
 	use := t.Use
 	inKey := slices.ContainsFunc(keyed, func(name string) bool { return strings.EqualFold(name, use.Field) })
@@ -123,7 +122,8 @@ func cacheHint(k Kind, field string) string {
 		return "write proxy_headers: { real_ip: true } at the top of the file instead"
 	case k == Port && strings.EqualFold(field, "x-forwarded-port"):
 		return "write proxy_headers: { port: true } at the top of the file instead"
-	case k == Client || k == ClientPort: // if this were in the key, no two clients would share a response
+	case k == Client || k == ClientPort:
+		// Do not suggest adding the header to the cache key, because then no two clients would share a response.
 		return "remove the header; backends get the address in X-Forwarded-For, and with proxy_headers: { real_ip: true } in X-Real-IP"
 	}
 	return fmt.Sprintf("write cache: { key: { header: [%s] } } to store one for each value, or remove the header", field)

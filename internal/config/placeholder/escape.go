@@ -43,7 +43,8 @@ var (
 func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 	const hex = "0123456789ABCDEF"
 	kept := t.Use.keeps(p, kind)
-	plain := 0 // most texts need no escape, and one copy is faster than one for each byte
+	// Copy the leading bytes that need no escaping in one go. Usually that is the whole text.
+	plain := 0
 	if kept != nil && kind != Parameter && t.Use.Into != Replacement {
 		for plain < len(text) && kept[text[plain]] {
 			plain++
@@ -52,7 +53,9 @@ func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 	dst = append(dst, text[:plain]...)
 	for text = text[plain:]; text != ""; {
 		c, size := text[0], 1
-		if kind == Parameter || kind == Cookie && t.Use.Into == Key && c == '%' { // PHP and Express decode cookies
+		// Decode percent escapes in query parameters. Do the same for a cookie in a hash key, because backends such as
+		// PHP and Express treat the encoded and decoded forms as the same cookie.
+		if kind == Parameter || kind == Cookie && t.Use.Into == Key && c == '%' {
 			c, size = urlquery.FirstByte(text)
 		}
 		text = text[size:]
@@ -68,7 +71,7 @@ func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 	return dst
 }
 
-// keeps returns the bytes that need no escaping, or nil if none need it.
+// keeps returns the set of bytes that may stay unescaped. A nil result means that nothing is escaped.
 func (u Use) keeps(p *Part, kind Kind) *byteSet {
 	switch u.Into {
 	case RequestField, ResponseField:
@@ -77,11 +80,11 @@ func (u Use) keeps(p *Part, kind Kind) *byteSet {
 		}
 		return &inCookie
 	case BackendHost, RedirectHost:
-		if kind == Host || kind == Authority || kind == Backend { // may have brackets or a port
+		if kind == Host || kind == Authority || kind == Backend { // keep IPv6 brackets and the colon before a port
 			return &inField
 		}
 		return &inLabel
-	case PlainText: // terminals interpret control characters
+	case PlainText: // escape control characters, which a terminal would interpret
 		return &inField
 	case Key, LogField:
 		return nil
@@ -97,7 +100,8 @@ func (u Use) keeps(p *Part, kind Kind) *byteSet {
 	return &inComponent
 }
 
-// copiesCookies reports whether the only header among the values of p is Cookie, whose separators must stay.
+// copiesCookies reports whether p reads no headers other than Cookie or Set-Cookie. When a whole cookie header is
+// copied, its semicolons must not be escaped.
 func (p *Part) copiesCookies() bool {
 	return !slices.ContainsFunc(p.OneOf, func(v Value) bool { return v.Kind == Header && !isCookieField(v.Name) })
 }

@@ -76,8 +76,8 @@ func (v Value) String() string { return "{" + names[v.Kind] + v.Name + "}" }
 type Use struct {
 	Into  Destination
 	Field string // name of the header or log field
-	// BeforeCache is set if the text is expanded before a cache or a backend gets the request, and is not passed to
-	// either.
+	// BeforeCache is set if the text is expanded before the request reaches the cache or a backend, and the result goes
+	// to neither. An example is a header that forward_auth sends to the auth server.
 	BeforeCache bool
 }
 
@@ -106,8 +106,8 @@ var (
 	braces = regexp.MustCompile(`\{\{ *\w[^{}"':,]*\}\}|\$?\{ *\w[^{}"':,]*\}`)
 	// numbered finds references to groups as nginx and HAProxy write them.
 	numbered = regexp.MustCompile(`[$\\]\{?(\d)`)
-	// alone finds such references when they are a whole value or path segment. Elsewhere in a header, $1 may be part of
-	// a price or a password.
+	// alone matches a reference such as $1 only if it is a whole value or path segment. Elsewhere in a header, $1 may
+	// be part of a price or a password.
 	alone = regexp.MustCompile(`(?:^|/)[$\\][1-9](?:/|$)`)
 )
 

@@ -15,11 +15,12 @@ import (
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
-// nameInText returns the name that the rendered text and lbctl use for a filter that is a Go value. This name cannot
-// collide with a stock filter's name.
+// nameInText returns the name under which a program's own filter appears in the rendered YAML and in lbctl. The added
+// "()" keeps it from colliding with the name of a built-in filter.
 func nameInText(f l7.Filter) string { return f.Name + "()" }
 
-// Builders returns the builders for the program's own filters, which the text needs in addition to the stock filters.
+// Builders returns a builder for each of the program's own filters. The rendered YAML refers to these filters as well
+// as to the built-in ones.
 func (d *Document) Builders() map[string]l7.Builder {
 	all := map[string]l7.Builder{}
 	for _, f := range d.filters {
@@ -40,7 +41,7 @@ func (d *Document) build(s l7.Settings) (l7.Filter, error) {
 	return f, nil
 }
 
-// fieldFilter is a filter that stands for a function set outside Filters, such as Route.Handler.
+// fieldFilter wraps a function field, such as Route.Handler, so that it can be rendered like an entry of Filters.
 type fieldFilter struct {
 	l7.Filter
 	place string
@@ -118,8 +119,8 @@ func (w *writer) reference(indent, place string, f l7.Filter) {
 	w.filters[id] = f
 }
 
-// functionName returns the Go name, such as main.checkToken, of the function in the last field that f sets. The field
-// Movable does not count.
+// functionName returns a default name for a filter: the Go name of one of its functions, such as main.checkToken. It
+// uses the last function field that is set, ignoring Movable.
 func functionName(f l7.Filter) string {
 	name := "func"
 	for field, v := range reflect.ValueOf(f).Fields() {

@@ -29,7 +29,7 @@ type Document struct {
 	Discover map[string]public.DiscoverFunc // by the value of discover.func, which is also the pool's name
 
 	filters map[string]l7.Filter // by their ID in the text
-	places  []string             // the Go expression for each line
+	places  []string             // for each YAML line, the Go field that it came from
 }
 
 // Config renders a configuration. build identifies the executable; see Owns. The error is a config.Errors that lists
@@ -37,7 +37,9 @@ type Document struct {
 func Config(c *public.Config, build string) (*Document, error) {
 	w := newWriter()
 	w.line("", "Config", "") // reserve the first line for the signature
-	w.line("", "Config", "") // a blank line keeps the signature out of the first section, which cluster nodes compare
+	// Leave a blank line after the signature comment. Otherwise it would count as part of the first section, and
+	// cluster nodes compare their sections.
+	w.line("", "Config", "")
 	w.fields("", "Config", reflect.ValueOf(*c))
 	if w.errs != nil {
 		return nil, w.errs

@@ -21,10 +21,10 @@ import (
 // Set the fields before the first use; all methods may be called concurrently.
 type Network struct {
 	Manual bool                               // records arrive only by Member.Fetch
-	Alive  func(observer, member string) bool // nil: always
+	Alive  func(observer, member string) bool // whether observer sees member as alive; if nil, all are alive
 
 	mu        sync.Mutex      // guards the fields below
-	views     map[string]view // by observer
+	views     map[string]view // the records that each node has received, by node name
 	published int
 }
 
@@ -57,7 +57,7 @@ type Member struct {
 	self    string
 }
 
-// Member returns the node with a name.
+// Member returns the node with the given name.
 func (n *Network) Member(name string) Member { return Member{n, name} }
 
 // Publish implements gossip.Transport.

@@ -56,7 +56,7 @@ type PickOptions struct {
 	Random    uint64        // must be uniformly distributed, and new for each pick
 	Key       uint64        // for maglev and ring_hash: picks with the same key get the same candidate
 	Now       time.Duration // the current time on the Monitor's clock
-	OutOfTurn bool          // use a random turn, and leave the next one for the next pick
+	OutOfTurn bool          // pick at a random point in the rotation, without advancing the rotation
 	// HasLongQueues is set if requests wait in long queues inside the candidates. ewma then takes no request away from a
 	// candidate for being busy, slow or silent. A TCP connection or a tunnel still goes to the least busy candidate.
 	HasLongQueues bool
@@ -77,7 +77,8 @@ var builders = map[string]func([]Candidate, Options) Balancer{
 	"ewma":          newEWMA,
 	"maglev":        newMaglev,
 	"ring_hash":     newRingHash,
-	"first":         newRoundRobin, // the caller passes one candidate, so that no retry finds another candidate
+	// For "first", the caller passes only one candidate, so that a retry cannot go to a different backend.
+	"first": newRoundRobin,
 }
 
 // New builds a balancer: round_robin, least_request, random, ewma, maglev, ring_hash or first. New fails for other

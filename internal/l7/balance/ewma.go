@@ -16,8 +16,8 @@ import (
 // turn that a candidate takes from another adds to its debt, and each of its own turns pays some debt off. A candidate
 // with too much debt cannot take further turns; see earnedPerTurn.
 //
-// Long queues are not evened out; see PickOptions.HasLongQueues. Otherwise every request might be too late, instead of
-// only the requests at the slowest backend.
+// ewma does not even out long queues; see PickOptions.HasLongQueues. If it did, requests might time out at every
+// backend, instead of only at the slowest one.
 type ewma struct {
 	leastRequest
 	monitor *Monitor
@@ -117,7 +117,9 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	}
 	errors := s.requestErrors.Count(o.Now)
 	if s.penalty.Load() != 0 || s.Silence(o.Now) > e.monitor.Late() && s.backlog() > 1 {
-		errors = max(errors, maxErrors-1) // tolerate a few errors in other candidates, since the requests probably caused the errors
+		// The candidate whose turn it is looks slow or hung, so let others take the turn even if they have had a few
+		// errors. Those errors were probably the fault of the requests.
+		errors = max(errors, maxErrors-1)
 	}
 	best, least := turn, e.cost(turn, compared, o)/float64(e.weight[turn])
 	for k := 0; k < others && least > e.idleCost(); k++ {
@@ -133,7 +135,8 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	return best
 }
 
-// group sums up the candidates that one pick compares, in a pool with long polls. In other pools, the group stays zero.
+// group holds the total waiting requests and the total weight of the candidates that one pick compares. It is filled in
+// only if the pool has long polls.
 type group struct{ waiting, weight float64 }
 
 func (g *group) add(s *Stats, weight uint64) {

@@ -74,9 +74,11 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	x, own, pool, wasAvoided := logOf(o.Latency), &s.latency, &m.latency, s.penalty.Load() != 0
 	step := x - own.recent.value
 	switch {
-	case o.Result == Abandoned && step < 0: // only a lower bound is known
+	case o.Result == Abandoned && step < 0:
+		// Ignore the sample. It looks fast only because the client gave up; the real latency is unknown.
 		return
-	case o.IsOvertaken && step > maxStep: // a long poll or an expensive request, which says nothing about the backend
+	case o.IsOvertaken && step > maxStep:
+		// Ignore the sample. It is a long poll or an expensive request, and says nothing about the backend.
 		return
 	case own.recent.samples == 0:
 		own.since = now
@@ -120,7 +122,7 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	s.penalty.Store(penalty)
 	switch {
 	case penalty == 0:
-	case s.IsSuspended(): // the failure logic schedules a suspended backend's trials
+	case s.IsSuspended(): // nothing to do: outlier.go schedules the trials of a suspended backend
 	case !wasAvoided:
 		s.backoff = 0
 		s.backOff(now, firstSlowTrial)
@@ -201,7 +203,8 @@ func (m *Monitor) hasFarFasterPeer(s *Stats) bool {
 	return limit > 0 && s.usualLatency.Load() > limit
 }
 
-// thrice triples a latency, but not the latencyFloor that it includes. The latency grows by at least latencyFloor.
+// thrice triples the part of a latency that exceeds latencyFloor, but adds at least latencyFloor. For example, 15 ms
+// becomes 35 ms, and 6 ms becomes 11 ms.
 func thrice(latency time.Duration) time.Duration {
 	return latency + max(2*(latency-latencyFloor), latencyFloor)
 }

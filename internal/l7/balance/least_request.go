@@ -37,9 +37,9 @@ func (l *leastRequest) Pick(o PickOptions) int {
 }
 
 const (
-	// maxCompared bounds how many candidates leastBusy compares. The usual two are too few for long-lived connections.
-	// A restarted backend would seldom be among the two, and would never catch up with the backends that kept their
-	// connections.
+	// maxCompared bounds how many candidates leastBusy compares. Comparing just two, as is usual, does not work for
+	// long-lived connections: a restarted backend would seldom be one of the two, and would never catch up with the
+	// backends that kept their connections.
 	maxCompared = 64
 	// newRequest is a handicap added to the load of every candidate except the one whose turn it is. At equal weights,
 	// a handicapped candidate wins only if it has at least one request fewer.

@@ -25,8 +25,8 @@ func (s *Stats) Begin(now time.Duration) Ticket {
 	return Ticket(s.lastTicket.Add(1))
 }
 
-// End counts the end of a wait. If two threads report responses at once, the backlog can be too high until the next
-// response.
+// End records that the request with ticket t is no longer waiting. If two threads report responses at once, the backlog
+// can be too high until the next response.
 func (s *Stats) End(t Ticket, hasResponded bool) {
 	s.waiting.Add(-1)
 	if hasResponded && !s.IsOvertaken(t) {

@@ -23,11 +23,13 @@ type Monitor struct {
 	late         atomic.Int64 // a latency that few responses exceed; 0 if unknown
 	farSlower    atomic.Int64 // see hasFarFasterPeer; 0 if unknown
 	pollsUntil   atomic.Int64 // the pool counts as having long polls until this time
-	episodes     atomic.Int32 // number of backends in an episode; see outlier.go
+	episodes     atomic.Int32 // number of backends being watched after a failure; see outlier.go
 	isOverloaded atomic.Bool  // see overload.go
-	countsBound  atomic.Bool  // requests with Outcome.IsBound count too, because the policy does not compare backends
-	reorder      atomic.Bool  // see Reorders
-	_            [64]byte
+	// countsBound is set if the policy does not compare backends. Observe then also counts the outcomes that have
+	// IsBound set, which it otherwise ignores.
+	countsBound atomic.Bool
+	reorder     atomic.Bool // see Reorders
+	_           [64]byte
 
 	successes atomic.Int64 // successes of backends that are not suspended, counted only during episodes
 
@@ -35,7 +37,7 @@ type Monitor struct {
 	policy    Policy
 	members   []*Stats
 	weight    int   // the sum of the members' weights
-	failures  int64 // failures, counted in the same way as successes
+	failures  int64 // failures of backends that are not suspended, counted only during episodes
 	suspended int   // number of suspended members, including ejected ones
 	ejected   map[*Stats]Ejection
 	latency   poolLatency
@@ -134,7 +136,8 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 			s.connectionErrors.Reset()
 		}
 	}
-	if m.weight > weightBefore { // the pool may now have the room that it lacked
+	if m.weight > weightBefore {
+		// The pool has gained capacity, so stop holding it in the overloaded state.
 		m.load.heldUntil, m.load.collapsedAt = 0, 0
 	}
 	m.policy, m.members = p, all
@@ -205,7 +208,8 @@ func (m *Monitor) SampleLatency(s *Stats, now time.Duration, o *Outcome) {
 	}
 }
 
-// IsHung reports whether a client has given up after an unusually long wait, during which s answered no other request.
+// IsHung reports whether backend s seems to hang: the client gave up after an unusually long wait, and s answered no
+// other request in that time.
 func (m *Monitor) IsHung(s *Stats, now time.Duration, o *Outcome) bool {
 	return o.Result == Abandoned && o.Latency >= m.Late() && s.Silence(now) >= o.Latency
 }

@@ -14,9 +14,9 @@ import (
 // standing.
 const (
 	healthy   int32 = iota
-	observed        // in an episode
-	suspended       // ewma gives the backend only trials
-	halfOpen        // after an ejection, when every balancer gives the backend only trials
+	observed        // has failed recently, and is being compared with the other backends
+	suspended       // the ewma balancer sends it only trial requests
+	halfOpen        // its ejection has ended, but all balancers still send it only trial requests
 	ejected
 )
 
@@ -28,7 +28,7 @@ const (
 	// A short episode includes too few attempts at the other backends for a good comparison. So there is a second test:
 	// at the pool's usual failure rate, the probability of the episode's failures must be below this value.
 	unusual = 1e-4
-	// An outlier's success rate is below this fraction of the other backends' rate.
+	// A backend counts as an outlier only if its success rate is below outlierSuccess times that of the other backends.
 	outlierSuccess = 0.9
 	// minCompared is how many attempts at the other backends are needed to end an episode.
 	minCompared = 4
@@ -65,7 +65,8 @@ type tally struct{ successes, failures int64 }
 func (t tally) attempts() float64    { return float64(t.successes + t.failures) }
 func (t tally) successRate() float64 { return float64(t.successes) / t.attempts() }
 
-// likelihood returns the log-likelihood of the counts at their own rate.
+// likelihood returns the log-likelihood of t's successes and failures, assuming that each attempt succeeds with
+// probability t.successRate().
 func (t tally) likelihood() float64 {
 	if t.successes == 0 || t.failures == 0 {
 		return 0
@@ -74,8 +75,10 @@ func (t tally) likelihood() float64 {
 }
 
 type episode struct {
-	own         tally
-	excluded    tally      // the part of the pool's counts that predates the episode or belongs to this backend
+	own tally
+	// excluded is subtracted from the pool's counts to get the other backends' counts for this episode. It covers the
+	// attempts before the episode, and this backend's own attempts.
+	excluded    tally
 	onlyClient  netip.Addr // the client that had all the failures; invalid if there were several
 	passed      int        // successes in a row
 	suspendedAt time.Duration
@@ -131,7 +134,8 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 		s.nextTrial.Store(int64(now))
 	case standing == halfOpen:
 		m.setStanding(s, healthy)
-	default: // a backend that fails only some requests passes trials too, so its episode continues
+	default:
+		// Lift the suspension, but keep watching. A backend that fails only some requests can pass its trials too.
 		m.setStanding(s, observed)
 	}
 }
@@ -197,9 +201,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	return false
 }
 
-// Reorders reports whether a backend that had already failed has failed again since the last call. If so, the caller
-// should make its next pick out of turn, with a probability of one half. Otherwise, if good and bad requests alternated in
-// a pool of two, one backend would get all the bad requests and look broken.
+// Reorders reports whether any backend has had a repeated failure since the last call. If so, the caller should set
+// PickOptions.OutOfTurn for its next pick, with a probability of one half. This breaks up patterns: if good and bad
+// requests alternated in a pool of two, one backend would get all the bad requests and look broken.
 func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
 
 func (m *Monitor) mayEject(now time.Duration) bool {

@@ -5,23 +5,25 @@ import (
 	"time"
 )
 
-// Sparing a slow or failing backend helps only while the other backends have room for its requests. Otherwise their
-// queues grow until all requests time out, and that outcome is worse than one backend's failures. So the monitor watches
-// the pool's latency, and every backend gets its own turns again while that latency is far above its baseline, or
-// while the other backends fail most of their requests too.
+// To spare a slow or failing backend means to send its requests to the other backends. That helps only while they have
+// enough capacity. Otherwise their queues grow until all requests time out, which is worse than one backend's failures.
+// So the monitor declares the pool overloaded while its latency is far above normal (the baseline), or while the other
+// backends fail most of their requests too. In an overloaded pool, every backend gets its normal share again.
 //
-// A slow database behind all backends looks the same as a queue at first. The baseline catches up with it within
-// minutes, but stands still while a backend is suspended, because it would otherwise follow the queue that the suspension
-// causes. During a suspension, the monitor tells the two apart by what happens once every backend gets its turns: a
-// queue then shrinks or keeps growing, whereas the delay of a database stays level. See plateau.
+// A slow database behind all backends also raises the latency, and at first looks like a queue. Normally the baseline
+// adapts to the higher latency within minutes. But the baseline is frozen while a backend is suspended, so that a queue
+// caused by the suspension does not come to count as normal. The monitor then tells the two cases apart by what happens
+// once every backend gets its share again: a queue shrinks or keeps growing, whereas a database's delay stays constant.
+// See plateau.go.
 
 const (
 	// A pool is overloaded when its latency has grown both by overloadFactor and by overloadDelay. For example, with a
 	// baseline of 100 ms, the pool is overloaded above 350 ms.
 	overloadFactor = 3
 	overloadDelay  = 250 * time.Millisecond
-	// During a suspension, the latency must also exceed plateauMargin times the plateau. So if a database has slowed the
-	// pool down to 500 ms, sparing a backend may raise that to 800 ms.
+	// While a backend is suspended, the latency indicates overload only if it also exceeds plateauMargin times the
+	// pool's steady latency (plateau.level). So if a database has slowed the pool down to 500 ms, avoiding the
+	// suspended backend may raise that to 800 ms.
 	plateauMargin = 1.6
 	// During a suspension, an overload lasts until the latency has fallen to this fraction of the threshold. Otherwise a
 	// latency close to the threshold would switch the overload on and off, and no plateau would ever be measured.
@@ -29,16 +31,17 @@ const (
 	// overloadFailing is the failure rate above which the other backends are no better than a suspended one. With a lower
 	// value, a popular URL that fails everywhere would bring a dead backend back.
 	overloadFailing = 0.75
-	// overloadHold is how long an overload lasts after clients have timed out during a suspension. Each new attempt to
-	// spare the suspended backend would cost further timeouts, so such attempts must be rare.
+	// overloadHold is how long the pool stays marked as overloaded after clients have timed out during a suspension.
+	// Each new attempt to avoid the suspended backend would cause more timeouts, so such attempts must be rare.
 	overloadHold = 30 * time.Second
-	// A pool has collapsed if most clients give up in its queue. If sparing a backend may have caused the collapse, the
-	// monitor spares none for collapseHold times as long as the collapse lasted, up to maxHold. So the less room the other
-	// backends have, the more rarely the monitor tries again.
+	// A pool has collapsed if most clients give up while queued. If avoiding a suspended backend may have caused this,
+	// the pool stays marked as overloaded for collapseHold times the duration of the collapse, up to maxHold. For
+	// example, after a collapse of 5 s, the monitor waits 50 s before it avoids the backend again.
 	collapseHold = 10
 	maxHold      = 5 * time.Minute
-	// If the other backends have carried a suspended backend's requests for roomProvenAfter, they have room. A collapse
-	// within the next roomProvenFor then has another cause, such as a stalled database, and starts no such hold.
+	// Once the other backends have handled a suspended backend's requests for roomProvenAfter, they evidently have
+	// enough capacity. For the next roomProvenFor, collapseHold does not apply, because a collapse must have another
+	// cause, such as a stalled database.
 	roomProvenAfter = 15 * time.Second
 	roomProvenFor   = 2 * time.Minute
 
@@ -60,7 +63,7 @@ type poolLoad struct {
 	givingUp         float64       // the fraction of recent clients that gave up waiting
 	collapsedAt      time.Duration // when the current collapse began; 0 if there is none
 	heldUntil        time.Duration // see overloadHold and collapseHold
-	sparingSince     time.Duration // the last time at which no backend was spared
+	sparingSince     time.Duration // since when a suspended backend has been avoided without a break
 	hasRoomUntil     time.Duration // see roomProvenAfter
 	noEjectionBefore time.Duration
 	plateau          plateau
@@ -90,7 +93,8 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	l.judgeLatency(m.suspended > 0)
 	l.holdAfterCollapse(o, now, isSparing)
 
-	// A request that had its backend to itself was in no queue, however long it took.
+	// High latency indicates overload only if the request may have queued. A request that was alone at its backend did
+	// not queue there, however long it took.
 	mayHaveQueued := o.Ahead > 0 || s.Waiting() > 0 || o.Queued > 0
 	restIsFailing := m.suspended > 0 && (l.failing > overloadFailing || now < l.heldUntil)
 	isOverloaded := m.policy.compares() && (mayHaveQueued && l.looksQueued || restIsFailing)
@@ -107,9 +111,10 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	return changed
 }
 
-// observeImpatience handles a client that gave up too early to count against its backend, and reports whether that
-// ended any ejections. During a suspension, such clients can be the only sign of a queue: once the queue is longer than
-// their timeout, no response arrives any more. The real latency is unknown, so the sample is twice the client's wait.
+// observeImpatience handles a client that gave up so early that the backend is not to blame. It reports whether any
+// ejections ended as a result. During a suspension, such clients can be the only sign of a queue: once the wait exceeds
+// their timeout, no responses arrive at all. The real latency is unknown, so it is estimated as twice the client's
+// wait.
 func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (changed bool) {
 	if o.IsOvertaken || o.Latency < overloadDelay/2 || m.episodes.Load() == 0 {
 		return false
@@ -131,8 +136,8 @@ func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (ch
 // addLatency adds a sample to the recent latency. If isHealthy is set, the sample also counts in the baseline.
 func (l *poolLoad) addLatency(latency, now time.Duration, isHealthy bool) {
 	x := logOf(latency)
-	// Only the earlier samples decide how much this one counts. If it had a say, slow responses would count less than
-	// fast ones, and the baseline would be too low.
+	// Compute hasDoubled before adding x to l.recent. Otherwise a slow sample would reduce its own weight in the
+	// baseline, and the baseline would be too low.
 	hasDoubled := l.recent.value >= l.baseline.value+math.Ln2
 	switch {
 	case l.baseline.samples < minBaseline, isHealthy && !hasDoubled:
@@ -165,7 +170,7 @@ func (l *poolLoad) judgeLatency(hasSuspended bool) {
 	l.looksQueued = durationOf(l.recent.value) > threshold
 }
 
-// holdAfterCollapse extends the overload while most clients give up; see collapseHold.
+// holdAfterCollapse keeps the pool marked as overloaded for longer if most clients are giving up; see collapseHold.
 func (l *poolLoad) holdAfterCollapse(o *Outcome, now time.Duration, isSparing bool) {
 	if !isSparing {
 		l.sparingSince = now

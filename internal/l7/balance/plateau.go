@@ -6,27 +6,30 @@ import (
 )
 
 const (
-	// A window has at least windowSamples samples, and lasts for at least windowLatencies times their mean. Two windows
-	// are level if the logarithms of their means differ by less than levelTolerance, which is about 10 %.
+	// Latencies are averaged over windows. A window has at least windowSamples samples, and lasts at least
+	// windowLatencies times the mean latency. The latency counts as steady if the means of two consecutive windows are
+	// within about 10 %, that is, if their logarithms differ by less than levelTolerance.
 	//
-	// At a load of 105 %, the wait in a queue grows by 50 ms per second. In a window of four times that wait, it grows by
-	// 20 %, however long the queue already is. So, apart from noise, a queue looks level only between 97 and 103 % load.
+	// A queue seldom passes that test. At a load of 105 %, the wait grows by 50 ms per second. In a window that lasts
+	// four times the wait, it grows by 20 %, however long the queue already is. Apart from noise, a queue looks steady
+	// only between 97 and 103 % load.
 	windowSamples   = 32
 	windowLatencies = 4
 	levelTolerance  = 0.1
-	// Sparing a backend can leave a queue that shrinks very slowly. If that queue set the level, the next attempt to spare
-	// the backend could build a longer one, and so on. So the latency must have outlasted the last attempt by drainLatencies
-	// times its own length, such as 30 s for 500 ms. Up to a load of 98 %, a queue usually drains in that time.
+	// A latency is accepted as steady only if no suspended backend has been avoided for drainLatencies times that
+	// latency, such as 30 s for 500 ms. Avoiding a backend can leave the others with a queue that shrinks very slowly.
+	// If that queue counted as normal, the next attempt could build a longer one, and so on. Up to a load of 98 %, a
+	// queue usually drains within this time.
 	drainLatencies = 60
-	// maxAbandoned is the largest share of clients that may give up in a level window. Their timeouts cap the measured
-	// latency, so a growing queue would look level too. With a tenth, a few impatient clients would often exceed the share
-	// by chance.
+	// A window does not count as steady if the share of clients that gave up exceeds maxAbandoned. Their timeouts cap
+	// the measured latency, so even a growing queue would look steady. A limit of a tenth would be too low: a few
+	// impatient clients would often exceed it by chance.
 	maxAbandoned = 1.0 / 3
 )
 
-// plateau finds the latency that a pool has while every backend gets its turns. It compares the geometric means of
-// consecutive windows. For example, means of 50, 310, 500 and 520 ms give a level of 520 ms, whereas means of 50, 310, 500
-// and 800 ms give none.
+// plateau finds the level at which a pool's latency settles while no backend is being avoided. It compares the
+// geometric means of consecutive time windows. For example, means of 50, 310, 500 and 520 ms give a level of 520 ms,
+// whereas means of 50, 310, 500 and 800 ms give none.
 type plateau struct {
 	level    time.Duration // 0 if unknown
 	previous float64       // the mean of the logarithms in the last window
@@ -67,7 +70,8 @@ func (p *plateau) add(o *Outcome, now time.Duration, isSparing bool) {
 	p.previous, p.current = mean, window{start: now}
 }
 
-// mayStemFromSparing reports whether a latency could be that of a queue which the monitor caused; see drainLatencies.
+// mayStemFromSparing reports whether the latency may be due to a queue that built up while a suspended backend was
+// being avoided; see drainLatencies.
 func (p *plateau) mayStemFromSparing(latency, now time.Duration) bool {
 	return p.sparedAt > 0 && now-p.sparedAt <= drainLatencies*latency
 }

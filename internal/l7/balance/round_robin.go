@@ -14,9 +14,9 @@ import (
 type roundRobin struct {
 	set
 	max    uint64
-	turns  []uint16 // the precomputed picks of max rounds; nil unless most candidates are skipped
+	turns  []uint16 // one full cycle of picks, precomputed; nil unless most candidates are skipped
 	id     uint64
-	shared *atomic.Uint64 // if set, used instead of first and counter
+	shared *atomic.Uint64 // if set, used instead of the fields `first` and `counter`
 	first  atomic.Uint64  // the random offset at which the turns start
 
 	_       [56]byte      // keeps counter off the cache line of the fields above, which each pick reads
@@ -54,11 +54,11 @@ func (r *roundRobin) init(candidates []Candidate, o Options) {
 // candidate has weight 1000 and 10 000 others have weight 1. The turns are then precomputed in a list, with 2 bytes per
 // turn and at most 4 MiB.
 const (
-	maxSkips     = 4 // the list is built above this many skipped candidates per turn
+	maxSkips     = 4 // build the list if finding a turn takes more than this many steps on average
 	maxScheduled = 1 << 21
 )
 
-// schedule lists the turns of max rounds in their order.
+// schedule fills r.turns with the picks of one full cycle (r.max rounds), in order.
 func (r *roundRobin) schedule(sum uint64) {
 	next := make([]uint32, r.max+1) // for each round, the index of that round's next turn
 	r.eachTurn(func(round uint64, _ int) { next[round+1]++ })
@@ -72,7 +72,7 @@ func (r *roundRobin) schedule(sum uint64) {
 	})
 }
 
-// eachTurn calls f for each turn in max rounds, candidate by candidate.
+// eachTurn calls f for each turn in one full cycle (r.max rounds), candidate by candidate.
 func (r *roundRobin) eachTurn(f func(round uint64, i int)) {
 	for i, w := range r.weight {
 		at := r.offset(uint64(i))
@@ -81,7 +81,7 @@ func (r *roundRobin) eachTurn(f func(round uint64, i int)) {
 				f(round, i)
 				round++
 			} else {
-				round += (r.max - rest + w - 1) / w // until the next multiple of max
+				round += (r.max - rest + w - 1) / w // skip ahead to the candidate's next turn
 			}
 		}
 	}

@@ -25,7 +25,7 @@ const (
 	// A run grows by one turn for every runGrowth picks, up to maxRun.
 	runGrowth = 8
 	maxRun    = 256
-	// A balancer's first singleTurns turns are taken one at a time, so that the turns waiting in runs are always a
+	// A balancer's first singleTurns turns are reserved one at a time. That way, reserved but unused turns are always a
 	// small part of the total.
 	singleTurns = 1000
 )
@@ -53,7 +53,9 @@ func (t *Turns) next(r *roundRobin, o *PickOptions) uint64 {
 	}
 	own.lastPick = o.Now
 	if paused {
-		if own.picks > maxRun { // drop the rest of a long run, because using it would put occasional requests out of order
+		if own.picks > maxRun {
+			// A long burst has ended, so discard the unused turns. If the occasional requests that follow used them,
+			// those requests would not be in round-robin order.
 			own.next = own.end
 		}
 		own.picks = 0

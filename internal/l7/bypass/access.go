@@ -39,7 +39,7 @@ func allowedInDenied(allow, deny []netip.Prefix) (inner, outer netip.Prefix) {
 	}
 	for _, inner := range allow {
 		for bits := range inner.Bits() {
-			outer, _ := inner.Addr().Prefix(bits) // fewer bits than its own
+			outer, _ := inner.Addr().Prefix(bits) // cannot fail, because bits < inner.Bits()
 			if passes, listed := allowed[outer]; passes {
 				break
 			} else if listed {

@@ -30,8 +30,8 @@ const (
 	maxHosts      = 4 // number of hosts with which each guard is tested
 )
 
-// Find returns a note for each way around a guard, and a fatal one for each redirect that leads nowhere.
-// files has the contents of the files that conditions name.
+// Find returns a note for each way around a guard, and a fatal note for each redirect that leads nowhere. The files map
+// holds the contents of any files that the routes' conditions refer to.
 func Find(c *config.Config, files map[string][]byte, builders map[string]stock.Builder) (config.Errors, error) {
 	router, err := route.NewRouter(c, files)
 	if err != nil {
@@ -40,7 +40,8 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 	s := &search{config: c, router: router, builders: builders, limits: engine.LimitsOf(c), steps: baseSteps + stepsPerRoute*len(c.Routes)}
 	s.indexRoutes()
 	s.redirectLoops()
-	s.steps = max(s.steps, baseSteps+stepsPerRoute*len(c.Routes)/2) // redirects must not use up the steps for guards
+	// Top up the budget, so that the guards are still tested if following redirects has used it up.
+	s.steps = max(s.steps, baseSteps+stepsPerRoute*len(c.Routes)/2)
 	for l := range writtenListeners(c) {
 		s.futileDenials(l.Filters)
 	}
@@ -90,7 +91,7 @@ type outcome struct {
 	checks    []check     // the checks that apply to the request
 }
 
-// receive begins the outcome of a request. It does not select a route yet.
+// receive passes a request to the router, and returns an outcome in which no route is selected yet.
 func (s *search) receive(r request) outcome {
 	s.steps--
 	host, _ := h1.ParseAuthority(r.host)
@@ -149,17 +150,18 @@ func (s *search) applies(f *config.FilterSpec, o outcome) bool {
 	return applies || err != nil
 }
 
-// covers reports whether a request meets all conditions of a guard, whichever route it gets.
+// covers reports whether a request meets all conditions of a guard, even if a different route handles the request.
 func (s *search) covers(g *guard, o outcome) bool {
 	return (g.route == nil || o.matches(s.router.Rules[g.position])) && (g.filter == nil || s.applies(g.filter, o))
 }
 
-// matches reports whether the request meets the conditions of a route, whichever route it gets.
+// matches reports whether the request meets the conditions of route r, even if a different route handles the request.
 func (o outcome) matches(r *route.Rule) bool {
 	return r.IsOn(o.listener.Name) && r.Mismatch(o.session, o.authority) == ""
 }
 
-// missedBy returns the pool that a request reaches although the guard should protect it, or "".
+// missedBy checks whether the request got around guard g. If so, it returns the protected pool that the request
+// reached, and otherwise "".
 func (s *search) missedBy(g *guard, o outcome) string {
 	if o.rule == nil || g.stops(o) || g.exceptions != nil && !s.applies(g.exceptions, o) {
 		return ""
@@ -175,7 +177,7 @@ func (s *search) missedBy(g *guard, o outcome) string {
 }
 
 // report adds a note about a request that gets around the guard. If the backend receives a different path from the
-// requested one, the argument named as holds that path.
+// requested one, pass that path in `as`.
 func (s *search) report(g *guard, o outcome, as, hint string) {
 	without := "although this route rejects similar requests"
 	switch {

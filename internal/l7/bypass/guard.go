@@ -7,14 +7,14 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// guard is a part of the configuration that keeps some requests from backends.
+// guard is a route or filter that stops some requests from reaching backends, for example a password check on /admin.
 type guard struct {
 	kind     kind
 	route    *config.Route // nil if the guard is a listener's filter
 	position int           // index of route among the routes
 	match    *config.Match // the requests that the guard applies to
 	pools    []string      // the protected pools; for a listener's filter, search.stopped finds them
-	checks   []check       // the checks that a request must pass, if kind is authorizes
+	checks   []check       // the checks that a request must pass; for kind == authorizes
 
 	filter     *config.FilterSpec // the guard's only check, if that check is conditional
 	exceptions *config.FilterSpec // a copy of filter without its `when` conditions
@@ -25,13 +25,14 @@ type kind int
 const (
 	authorizes kind = iota // filters that reject clients
 	refuses                // a route that responds with 4xx
-	selects                // a route that forwards only some methods or clients of a path
+	selects                // a route that forwards a path only for certain methods or clients
 )
 
 func guardsOf(c *config.Config) (all []*guard) {
 	for l := range writtenListeners(c) {
 		for _, g := range conditionalGuards(guard{match: &config.Match{Listener: []string{l.Name}}}, l.Filters) {
-			if len(g.filter.When) > 0 { // without `when`, the filter applies to all of the listener's routes
+			// Skip filters without `when`. They apply to all of the listener's routes, so no route gets around them.
+			if len(g.filter.When) > 0 {
 				all = append(all, g)
 			}
 		}
@@ -121,7 +122,8 @@ func (g *guard) isAbsolute() bool {
 	return g.kind == refuses && len(m.Not)+len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) == 0
 }
 
-// isNotFound reports whether the guard may only state that a resource does not exist.
+// isNotFound reports whether the guard always responds with 404 or 410. Such a route may not be meant to protect
+// anything.
 func (g *guard) isNotFound() bool {
 	return g.isAbsolute() && (g.route.Respond.Status == 404 || g.route.Respond.Status == 410)
 }

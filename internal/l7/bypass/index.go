@@ -15,7 +15,7 @@ import (
 type index struct {
 	listeners  []*config.Listener // the listeners that have routes
 	forwarding map[place][]*route.Rule
-	rewriting  map[place][]*route.Rule // by pool, and by host for all pools
+	rewriting  map[place][]*route.Rule // routes that have a rewrite filter, by pool and host
 	hosts      map[string][]string     // up to maxHosts hosts for each pool
 
 	indexed    map[*config.Listener]bool // listeners whose route table has been built
@@ -25,12 +25,12 @@ type index struct {
 	sampled    map[string][]string // cached sample paths, by path condition
 }
 
-// place is a pool, a host and the first segment of a path.
+// place is the key under which routes are indexed: a pool, a host and the first segment of a path.
 type place struct{ pool, host, segment string }
 
 // These special values can appear in the fields of a place.
 const (
-	several = "*" // the routes that match more than one value
+	several = "*" // selects the routes that match many values, such as those with a host pattern
 	every   = ""  // all routes
 )
 
@@ -87,7 +87,7 @@ func segmentKeys(m *config.Match) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// overlapping returns the routes before a guard that may forward some of its requests.
+// overlapping returns the routes that come before g and may forward requests that g is meant to stop.
 func (s *search) overlapping(g *guard) (all []*route.Rule) {
 	widen := func(keys []string) []string {
 		if keys[0] == several {

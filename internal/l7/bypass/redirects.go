@@ -106,7 +106,8 @@ func (s *search) isDeadEnd(skipped *route.Rule, o outcome) bool {
 	})
 }
 
-// redirects reports whether a route redirects without setting a cookie, which could select another route the next time.
+// redirects reports whether a route redirects and sets no cookie. With a new cookie, the browser's next request might
+// match a different route.
 func redirects(rule *route.Rule) bool {
 	if rule == nil || rule.Config.Redirect == nil && fixedLocation(rule.Config.Respond) == "" {
 		return false

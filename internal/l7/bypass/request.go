@@ -62,7 +62,8 @@ func (s *search) requestFor(matches ...*config.Match) (_ request, ok bool) {
 	}
 	// Prefer an HTTPS listener, because a site's plain HTTP listener often only redirects.
 	r.listener = listeners[max(0, slices.IndexFunc(listeners, func(l *config.Listener) bool { return l.Protocol == config.ListenHTTPS }))]
-	if len(cookies) > 0 { // lbctl explain takes one value for each header
+	if len(cookies) > 0 {
+		// Join the cookies into one header, because `lbctl explain` accepts only one value per header.
 		r.header.Add("cookie", strings.Join(cookies, "; "))
 	}
 	if len(query) > 0 {
@@ -145,7 +146,7 @@ func sampleValues(conditions map[string]config.Values, add func(name, value stri
 // maxTexts bounds the samples of one pattern.
 const maxTexts = 16
 
-// samples returns some paths that meet conditions in the syntax of match.path.
+// samples returns example paths that match the given conditions. The conditions use the syntax of match.path.
 func (s *search) samples(conditions []string) (paths []string) {
 	for _, c := range conditions {
 		pattern, ok := strings.CutPrefix(c, "~")
@@ -217,7 +218,7 @@ func texts(re *syntax.Regexp) (all []string) {
 	return all[:min(len(all), maxTexts)]
 }
 
-// sampleOfClass returns a character of some ranges, if possible one that needs no escape.
+// sampleOfClass returns a character from a regexp character class, preferably one that needs no escaping.
 func sampleOfClass(ranges []rune) string {
 	for _, c := range "xa1" {
 		for pair := range slices.Chunk(ranges, 2) {
@@ -232,7 +233,8 @@ func sampleOfClass(ranges []rune) string {
 	return ""
 }
 
-// combinations merges two sample paths in several ways, to guess a path that meets the conditions behind both.
+// combinations merges two sample paths in several ways. Each sample matches one path condition, and the aim is to guess
+// a path that matches both.
 func combinations(a, b string) []string {
 	return append(withTails(a, b), withTails(b, a)...)
 }

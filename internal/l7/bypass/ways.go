@@ -51,8 +51,9 @@ func names(r *config.Route, path string) bool {
 
 var writes = []string{"DELETE", "POST", "PUT", "PATCH"}
 
-// otherMethods tries the methods that a guard omits. It does not report unguarded reads, which may be public on
-// purpose. A list of rejected methods is taken as complete, except that guarding GET should also guard HEAD.
+// otherMethods tries methods that the guard does not list. If the guard checks clients, it tries the write methods, but
+// not reads, which may be public on purpose. If the guard simply rejects some methods, its list is assumed to be
+// complete. In both cases, it tries HEAD if the guard lists GET.
 func (s *search) otherMethods(g *guard) {
 	if g.kind == selects || len(g.match.Method) == 0 {
 		return
@@ -74,7 +75,8 @@ func (s *search) otherMethods(g *guard) {
 	}
 }
 
-// otherHost tries a host that no route names. Most backends serve their site for each Host.
+// otherHost tries a host name that appears in no route. Most backends serve the same site whatever the Host header
+// says.
 func (s *search) otherHost(g *guard) {
 	hosts := either(g.match.Host, g.match.SNI)
 	if g.kind == selects || len(hosts) == 0 || g.isNotFound() || g.isAbsolute() && len(g.match.Path) == 0 {
@@ -94,7 +96,7 @@ func namesHosts(m *config.Match) bool {
 	return named(m.Conditions) || slices.ContainsFunc(m.Not, named)
 }
 
-// otherPaths tries a path that no route names, for each host that has pools for only some paths. An nginx server block
+// otherPaths looks for hosts whose routes cover only some paths, and tries another path on them. An nginx server block
 // would respond with 404, whereas here the request falls through to the default route for all hosts.
 func (s *search) otherPaths() {
 	tried := map[string]bool{}
@@ -143,8 +145,8 @@ func (s *search) otherListeners(g *guard) {
 	}
 }
 
-// futileCondition finds a route that is meant to admit only some methods or clients, while a later route treats the
-// others in the same way.
+// futileCondition reports a route whose restriction to certain methods or clients has no effect, because a later route
+// handles the remaining requests in the same way.
 func (s *search) futileCondition(g *guard) {
 	if g.kind != selects {
 		return
@@ -253,9 +255,9 @@ func (s *search) rewrites(g *guard) {
 	}
 }
 
-// withoutRewrite asks directly for the path to which the guard's own route rewrites target. It reports whether the
-// backends then receive the same path without the guard. For example, a guard at /app/admin that strips /app is of no
-// use if another route forwards /admin.
+// withoutRewrite tests a guard whose own route rewrites the path. It requests the rewritten path directly, and reports
+// whether that reaches the backends unguarded. For example, a guard at /app/admin that strips /app is of no use if
+// another route forwards /admin.
 func (s *search) withoutRewrite(g *guard, target request) (_ outcome, found bool) {
 	if g.kind != authorizes || g.route == nil || !slices.ContainsFunc(g.route.Filters, isRewrite) {
 		return outcome{}, false
@@ -273,8 +275,8 @@ func (s *search) withoutRewrite(g *guard, target request) (_ outcome, found bool
 	return o, ok && open.host == guarded.host && open.path == guarded.path
 }
 
-// rewriteInto looks for a request that rule rewrites into a guarded request like target. The second result is the
-// rewritten path, with the host if that changes too. It is "" if no such request was found.
+// rewriteInto looks for a request that the given rule would rewrite into a guarded request such as target. The second
+// result is the rewritten path, including the host if that changes too. It is "" if no such request was found.
 func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outcome, as string) {
 	r, ok := s.requestFor(&rule.Config.Match)
 	if !ok || len(rule.Config.Match.Client) > 0 {
@@ -309,9 +311,10 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 	return outcome{}, ""
 }
 
-// isElsewhere reports whether the same path leads to different resources through the guard and through the unguarded
-// route (open). For example, if /app is stripped, the guard for /app/admin protects the backends' /admin. A rejecting
-// route protects the pool of the next route that matches.
+// isElsewhere reports whether the guard protects a different resource from the one that the unguarded route `open`
+// reaches. That is so if they use different pools, or if the guard's route shortens the path. For example, a guard for
+// /app/admin that strips /app protects the backends' /admin. If the guard's route has no pool, the next matching route
+// with a pool is compared instead.
 func (s *search) isElsewhere(guarded outcome, open *route.Rule) bool {
 	for _, r := range s.router.Rules[guarded.rule.Position:] {
 		s.steps--
@@ -343,7 +346,7 @@ func (s *search) upstream(o outcome) (_ request, ok bool) {
 func (s *search) rewriter(spec *config.FilterSpec) l7.Filter {
 	f, built := s.rewriters[spec]
 	if !built && isRewrite(*spec) {
-		f, _ = s.builders[spec.Name](spec.Node) // the parser has reported its errors
+		f, _ = s.builders[spec.Name](spec.Node) // ignore errors; the config parser has reported them
 		s.rewriters[spec] = f
 	}
 	return f
@@ -366,7 +369,7 @@ func rewrittenPaths(r *config.Route) (paths []string) {
 	return paths
 }
 
-// stopped returns sample requests for these paths that the guard intercepts.
+// stopped builds sample requests for the given paths, and returns those that the guard intercepts.
 func (s *search) stopped(g *guard, paths []string) (all []request) {
 	r, ok := s.requestFor(g.match)
 	if !ok || s.steps < 0 {

@@ -41,7 +41,7 @@ func New(en *engine.Engine, channel *peers.Channel, shared *os.File, disks []Dis
 // Close unmaps the store. Call it after the loops have ended.
 func (ca *Cache) Close() { ca.Memory.close() }
 
-// owners returns the nodes that share the cache, or nil if this node has its own.
+// owners returns the nodes that share the cache, or nil if the cache is not shared.
 func (ca *Cache) owners() *peers.Set {
 	if v := ca.engine.View.Load(); v == nil || !v.Config.Cache.Share {
 		return nil
@@ -49,7 +49,8 @@ func (ca *Cache) owners() *peers.Set {
 	return ca.peers.Nodes()
 }
 
-// OwnersChanged makes running fetches abandon any node that no longer owns the response they are fetching.
+// OwnersChanged is called when cache keys may have moved between nodes. A fetch that is waiting for another node gives
+// up on that node if it no longer owns the key.
 func (ca *Cache) OwnersChanged() {
 	for _, t := range ca.Threads {
 		t.Loop.Post(t.leaveFormerOwners)
@@ -61,7 +62,7 @@ type index struct {
 	snapshot   *engine.Snapshot
 	caches     map[*engine.Route]*RouteCache
 	KeyEnds    []string                   // see cacheKeyEnds
-	NodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
+	NodeRoutes map[nodeRouteKey]nodeRoute // selects the route for a request from another node
 }
 
 // IndexOf returns the index of a configuration. It caches the most recent result.
@@ -108,7 +109,7 @@ type thread struct {
 	fields     []l7.Field // scratch space for one message's headers, see recycleFields
 	Counts     cacheCounts
 	sender     invalidationSender
-	fromOwners map[*fetch]struct{} // fetches that have an exchange with another node
+	fromOwners map[*fetch]struct{} // fetches that are getting their response from another node
 }
 
 // recycleFields saves fields as the thread's scratch space. It clears them first, because their strings would keep other memory

@@ -20,10 +20,11 @@ type directBody struct {
 // bodyWindow selects the bytes of a fetched body that its request gets.
 type bodyWindow struct {
 	skip, left int64
-	limited    bool // if false, the field left is ignored and the window has no end
+	limited    bool // if false, the window has no end and `left` is ignored
 }
 
-// trim returns the selected part of the next piece, and whether that is the last one.
+// trim takes the next piece of the body, and returns the part that lies within the window. It also reports whether
+// these are the last bytes to send.
 func (w *bodyWindow) trim(p []byte, end bool) ([]byte, bool) {
 	n := min(w.skip, int64(len(p)))
 	w.skip, p = w.skip-n, p[n:]
@@ -42,7 +43,8 @@ func (r *Reader) fetchDirectly() bool {
 		return false
 	}
 	if b.length < 0 {
-		b.end = -1 // a copy that begins with the same bytes may have another length
+		// Read to the end of the new response. Its length may differ, even if it begins with the same bytes.
+		b.end = -1
 	}
 	f := r.newPartFetch()
 	f.direct, f.owner.done = true, true

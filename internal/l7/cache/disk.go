@@ -69,7 +69,7 @@ func openDisk(path string, size int64) (*os.File, error) {
 	}
 }
 
-// storeDisks returns the disks for the store.
+// storeDisks converts m.disks to the type that package cachestore expects.
 func (m *sharedMemory) storeDisks() ([]cachestore.Disk, error) {
 	var out []cachestore.Disk
 	for _, d := range m.disks {

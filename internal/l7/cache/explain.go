@@ -35,8 +35,8 @@ func (ca *Cache) Explain(ctx context.Context, q api.CacheQuery) (api.CacheExplan
 	}
 }
 
-// inquiry is what the event loop finds out for Explain. keys lists all keys under which responses for the URL may be
-// stored, and own is the key of the request being explained.
+// inquiry holds the information that the event loop gathers for Explain. `keys` lists all keys under which responses
+// for the URL may be stored, and `own` is the key of the request being explained.
 type inquiry struct {
 	out  api.CacheExplanation
 	err  error
@@ -81,7 +81,7 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 	return i
 }
 
-// explain is Reader.handle without its effects.
+// explain is a dry run of Reader.handle.
 func (r *Reader) explain(i *inquiry) {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		i.pass(reason, reason.Explain())
@@ -121,7 +121,7 @@ func (r *Reader) explain(i *inquiry) {
 	}
 }
 
-// explainStored is Reader.use without its effects.
+// explainStored is a dry run of Reader.use.
 func (r *Reader) explainStored(i *inquiry, o cachestore.Object, state cachestore.State) {
 	if !r.load(o) {
 		i.pass(httpcache.UncacheableBefore, "the stored response is damaged")
@@ -150,7 +150,7 @@ func (r *Reader) explainStored(i *inquiry, o cachestore.Object, state cachestore
 	}
 }
 
-// explainMiss is Reader.miss without its effects.
+// explainMiss is a dry run of Reader.miss.
 func (r *Reader) explainMiss(i *inquiry) {
 	if reason := r.unfetchedReason(i.now); reason != httpcache.None {
 		i.pass(reason, reason.Explain())
@@ -207,7 +207,7 @@ func (m *sharedMemory) list(i *inquiry) {
 	}
 }
 
-// add describes a stored response. Base is its key without the hash of the variant.
+// add adds a description of a stored response to the inquiry. base is the response's key without the variant hash.
 func (i *inquiry) add(o cachestore.Object, state cachestore.State, base []byte) {
 	var r Reader
 	if !r.load(o) {

@@ -30,10 +30,10 @@ type fetch struct {
 	parent engine.Parent // the request that caused the fetch
 
 	request l7.Request
-	text    []byte // memory that the strings of request and stored point into
-	// parsed equals text if the HTTP/1 parser has already validated the fields in it.
+	text    []byte // backing memory for the strings in f.request and f.stored
+	// parsed is set to f.text if the HTTP/1 parser has already validated those header fields. Otherwise it is nil.
 	parsed []byte
-	// requestFields are the request headers before the filters after the cache edit them.
+	// requestFields holds the request headers as they leave the cache, before any later filter edits them.
 	requestFields []l7.Field
 	query         httpcache.Request
 	since         time.Time
@@ -42,44 +42,47 @@ type fetch struct {
 	urlEnd     int
 	baseEnd    int
 	vary       varyRecord
-	claim      *cachestore.Fill // permits only this fetch to store a response for key; nil after the response's head
+	claim      *cachestore.Fill // the exclusive right to store a response for f.key; nil once the head has arrived
 	fill       *cachestore.Fill // receives the body; nil if the response is not stored
 	flight     *flight
 	client     readerRef // the request that caused the fetch
 	responded  bool      // the head of the response, or an error, has arrived
-	background bool      // no request waits
-	refreshes  bool      // it revalidates the stored object
+	background bool      // no request is waiting for this fetch
+	refreshes  bool      // this fetch revalidates a stored response
 	owner      ownerFetch
-	opens      bool // it fetches only the slice in which a requested range begins, see slice.go
+	opens      bool // this fetch gets only the first slice of a requested range; see slice.go
 	// part is the byte range to fetch for a stored response. It is empty if the whole response is fetched.
 	part   httpcache.ByteRange
-	total  int64 // full length of the response that part belongs to
+	total  int64 // length of the whole body, when only f.part is fetched
 	object httpcache.Object
-	stored []l7.Field // the header fields stored with object
+	stored []l7.Field // the header fields stored with f.object
 
-	// version identifies the object that fill stores.
+	// version identifies the object that f.fill is storing.
 	version  uint64
 	replaces uint64 // version of the stored response whose slice is fetched
-	// backend is the address hash of the backend that sends the response, or that sent its other parts.
+	// backend is a hash of the backend's address. If other parts of the response are already stored, it identifies the
+	// backend that sent them.
 	backend uint64
 
-	waitsForStore bool // the backend is paused, and timer is set
+	waitsForStore bool // the backend is paused until f.timer fires
 
 	direct bool // the request gets the rest of its body without the store, see direct.go
 	// window selects the bytes that the request gets from a body that is not stored.
 	window bodyWindow
 
 	// These fields account for a fetch that outlives its request, see shares.go.
-	network  networkIndex  // network of the client that caused the fetch
-	counted  *clientCounts // nil if the fetch counts against no client's share
-	forAll   bool          // it replaces a failed fetch, so requests on other threads may wait for its head
+	network networkIndex  // network of the client that caused the fetch
+	counted *clientCounts // nil if the fetch counts against no client's share
+	// forAll is set if this fetch replaces a failed one. It then keeps running until the response head arrives, even
+	// without readers on this thread, because requests on other threads may be waiting for it.
+	forAll   bool
 	reviewer loop.Timer
-	readAt   time.Duration // loop time at which it last had a reader
+	readAt   time.Duration // loop time at which this fetch last had a reader
 	reviews  bool          // the next RunLater must call review
 
 	pending   []byte // body bytes for which the store has no room yet
 	timer     loop.Timer
-	fullSince time.Duration // loop time since which pending has been waiting
+	fullSince time.Duration // loop time since which the bytes in f.pending have been waiting
 	size      int64         // body bytes received so far
 	openEnded bool          // the length of the body is unknown
 	bodyEnded bool          // the body is complete
@@ -115,9 +118,9 @@ const (
 	storeTick       = 5 * time.Millisecond
 )
 
-// start fetches the response for r. While claim is open, no other request fetches the same
-// key. The exchange begins later in this turn of the loop, because it may fail at once and
-// must not call r back before start returns.
+// start starts a fetch for r. While the fetch holds the claim, no other request fetches the same key. The exchange with
+// the backend begins later in this turn of the event loop, because it may fail at once and must not call r back before
+// start returns.
 func (r *Reader) start(claim *cachestore.Fill, refreshes bool) *fetch {
 	f := r.newWholeFetch(claim, refreshes)
 	f.link(r)
@@ -147,7 +150,7 @@ func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
 	f.copyRequest(r.request, fields)
 	t.recycleFields(fields)
 	if x.CheckedRequest() != nil && !refreshes {
-		f.parsed = f.text // the parser has checked what was copied
+		f.parsed = f.text // the HTTP/1 parser has already validated these fields
 	}
 	f.query.Fields = f.requestFields
 	t.flightOf(r.cache.Store, f.key).attach(f)
@@ -393,9 +396,9 @@ func (f *fetch) Room() int {
 	return loop.MaxIO
 }
 
-// Buffered returns more than engine.HighWater to pause the backend. For a relayed response, it does so only while the
-// client's exchange is paused, however full the client's connection is. The fetch is resumed only when that exchange
-// resumes, so a pause at any other time would never end.
+// Buffered pauses the backend by returning more than engine.HighWater. A response that is relayed without being stored
+// is paused only while the client's exchange is paused; a full client connection is not enough. Only that exchange can
+// resume the fetch, so a pause at any other time would never end.
 func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
 	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:

@@ -23,10 +23,10 @@ type flight struct {
 	Fetch   *fetch // nil if the fetch runs on another thread
 	fetches int    // number of fetches that refer to the flight
 	Readers []*Reader
-	current []*Reader // copy of readers while they are called
+	current []*Reader // copy of Readers to iterate over while waking them
 
 	follower  *cachestore.Follower // subscription to a fetch on another thread
-	posted    atomic.Bool          // a call of reported is queued on this thread's loop
+	posted    atomic.Bool          // a call to flight.reported is queued on this thread's loop
 	advanced  bool                 // the follower reported progress, so the fetch may have ended
 	timer     loop.Timer           // polls a fetch in another process
 	renewal   loop.Timer           // renews the readers' leases, see signalFetch
@@ -35,7 +35,7 @@ type flight struct {
 	scheduled bool
 	running   bool // RunLater is executing
 	removed   bool // no longer in thread.Flights
-	followed  bool // late calls of reported may arrive, so the flight is not reused
+	followed  bool // prevents reuse of this struct, because a late call to flight.reported may still arrive
 }
 
 func (w *flight) Reset() {
@@ -45,9 +45,9 @@ func (w *flight) Reset() {
 // cachePoll is how often a thread polls a fetch that runs in another process.
 const cachePoll = 2 * time.Millisecond
 
-// cacheRecheck is how often readers are woken even if no progress was reported. This is needed because a flight
-// observes only one fetch, but a key can have several at once: a fetch that was invalidated or is not stored keeps
-// running beside the next one. A reader may depend on a fetch that its flight does not observe.
+// cacheRecheck is how often readers are woken even if no progress was reported. A flight watches only one fetch, but a
+// reader may depend on another fetch of the same key. This happens because a fetch keeps running alongside its
+// successor if its response was invalidated or is not being stored.
 const cacheRecheck = 100 * time.Millisecond
 
 // flightOf finds the flight of a key, or makes one.
@@ -118,7 +118,7 @@ func (w *flight) follow() {
 	if w.follower == nil {
 		w.thread.Loop.Set(&w.timer, cachePoll, w)
 	}
-	w.progress() // the fetch may have progressed before Follow
+	w.progress() // wake the readers once, in case the fetch made progress before we subscribed
 }
 
 // reported is called when a fetch on another thread has made progress.
@@ -154,7 +154,7 @@ func (w *flight) Expired(timer *loop.Timer) {
 	w.follow()
 }
 
-// progress calls the readers later in this turn of the loop.
+// progress schedules the readers to be woken later in this turn of the loop.
 func (w *flight) progress() {
 	if !w.scheduled && len(w.Readers) > 0 {
 		w.scheduled = true
@@ -162,7 +162,7 @@ func (w *flight) progress() {
 	}
 }
 
-// RunLater calls the readers after progress.
+// RunLater wakes the readers after the fetch has made progress.
 func (w *flight) RunLater() {
 	w.scheduled, w.running = false, true
 	w.current = append(w.current[:0], w.Readers...)
@@ -216,7 +216,7 @@ func (w *flight) removeIfUnused() {
 	w.reuse()
 }
 
-// reuse returns a removed flight to the thread if nothing refers to it.
+// reuse recycles a removed flight once nothing refers to it.
 func (w *flight) reuse() {
 	if w.removed && !w.running && !w.scheduled && !w.followed && w.fetches == 0 {
 		w.thread.unused.Put(w)

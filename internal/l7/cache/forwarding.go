@@ -30,7 +30,8 @@ func (r *Reader) appendForwarding(key []byte) []byte {
 	r.compose()
 	end := len(key)
 	for _, f := range r.request.Header {
-		if httpfield.EqualFold(f.Name, "forwarded") && r.x.View.Config.ProxyHeaders.Forwarded { // this proxy added the last element
+		if httpfield.EqualFold(f.Name, "forwarded") && r.x.View.Config.ProxyHeaders.Forwarded {
+			// Drop the last element, which this proxy added itself.
 			f.Value = f.Value[:max(strings.LastIndexByte(f.Value, ','), 0)]
 		}
 		key = r.appendSelecting(key, f)
@@ -59,8 +60,8 @@ func (r *Reader) appendPort(key []byte) []byte {
 func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
 	switch s := &r.x.Session; {
 	case !httpfield.IsForwarded(f.Name) && !httpfield.IsFromProxy(f.Name) && !isURLField(f.Name):
-	case r.x.View.Cleaner.IsIdentity(f.Name): // the rules for identified users apply
-	case httpfield.EqualFold(f.Name, "x-forwarded-host"): // see forwardedHost
+	case r.x.View.Cleaner.IsIdentity(f.Name): // skip: identified users are handled separately; see Reader.find
+	case httpfield.EqualFold(f.Name, "x-forwarded-host"): // skip: already covered by forwardedHost
 	case httpfield.EqualFold(f.Name, "x-forwarded-proto") && f.Value == s.Scheme():
 	case isAddressField(f.Name):
 		for item := range strings.SplitSeq(f.Value, ",") {
@@ -72,8 +73,9 @@ func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
 	return dst
 }
 
-// appendWithoutAddress appends an item of an address field, unless it is only an IP address. An item of
-// Forwarded has several pairs (RFC 7239 section 4).
+// appendWithoutAddress appends one list item from a field such as X-Forwarded-For, unless the item is just an IP
+// address. In a Forwarded field, an item consists of name=value pairs (RFC 7239 section 4), and only the for= and by=
+// pairs that hold an address are left out.
 func appendWithoutAddress(dst []byte, name, item string) []byte {
 	pairs := httpfield.EqualFold(name, "forwarded")
 	item = strings.Trim(item, " \t")
@@ -108,8 +110,9 @@ func isAddress(text string) bool {
 	return ok && !strings.Contains(text, "%")
 }
 
-// isAddressField reports whether a forwarding field carries the client's address. In other fields, such as
-// X-Forwarded-Server, an address may become the host of a link.
+// isAddressField reports whether a forwarding field carries the client's address. Only these fields have their
+// addresses left out of the key. A backend may build links from an address in another field, such as
+// X-Forwarded-Server.
 func isAddressField(name string) bool {
 	for _, end := range [...]string{"-for", "ip", "ipv6", "-addr", "forwarded"} {
 		if len(name) >= len(end) && httpfield.EqualFold(name[len(name)-len(end):], end) {

@@ -46,7 +46,7 @@ func appendHead(dst []byte, o *httpcache.Object, last fetchRecord, variant []byt
 	return dst
 }
 
-// roomForStatus is the space behind a copied head for the values of Age, Cache-Status and
+// roomForStatus is how many bytes are reserved after a copied head, for the values of Age, Cache-Status and
 // Content-Range.
 const roomForStatus = 256
 

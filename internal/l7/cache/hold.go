@@ -35,14 +35,14 @@ const (
 // heldBody holds the pinned pieces of a body, in the order in which the client gets them.
 type heldBody struct {
 	pieces []heldPiece
-	first  int // earlier pieces are released
+	first  int // index of the first piece that has not been released
 
 	at, end int64 // next offset and end of the range being pinned
 	ranges  int   // how many ranges of the response have been begun
-	done    bool  // no further piece is pinned
+	done    bool  // no more pieces will be pinned
 	gaps    bool  // some pieces are not pinned
 
-	counts  *pinCounts // nil if nothing was charged
+	counts  *pinCounts // where pins count against the client's share; nil until the first pin
 	network networkIndex
 	head    int   // segment that holds the object's head
 	charged int32 // number of segments charged to the client
@@ -52,7 +52,9 @@ type heldBody struct {
 type heldPiece struct {
 	start, end int64
 	part       cachestore.Slice
-	charged    bool // set only on the last of consecutive pieces in one segment
+	// charged is set if releasing this piece must also lower the client's pin count. Consecutive pieces in one segment
+	// count only once, so only the last of them has it set.
+	charged bool
 }
 
 // pinAndBegin pins the bytes of the response, and then begins to send it. It returns false if the request bypasses the
@@ -136,7 +138,9 @@ func (r *Reader) holdMore() {
 	if b := &r.Body; !b.lost && r.hold() {
 		b.held.done, b.held.gaps = true, true
 		if r.readsOwnFetch() {
-			r.leaveFetch() // this request no longer limits the fetch's pace, so it must not keep the fetch alive either
+			// Detach from the fetch. It no longer slows down for this request, so this request must not keep it alive
+			// either.
+			r.leaveFetch()
 		}
 	}
 }
@@ -152,7 +156,7 @@ func (b *cacheBody) wanted(i int) (start, end int64) {
 	return 0, 0
 }
 
-// charge counts a pinned segment in the share of the client.
+// charge counts a pinned segment against the client's share of the memory.
 func (h *heldBody) charge(segment int) {
 	h.charged++
 	h.adds = h.counts.pin(h.network, segment) || h.adds
@@ -190,8 +194,8 @@ func (r *Reader) preload(now time.Time) bool {
 	return true
 }
 
-// planPreload decides how many slices the request loads before its head. It reports false if the
-// whole response has to be fetched again.
+// planPreload decides how many slices to load before the response head is sent. It reports false if the whole response
+// has to be fetched again.
 func (r *Reader) planPreload() bool {
 	b := &r.Body
 	onDisk, absent := r.countMissing()
@@ -199,14 +203,16 @@ func (r *Reader) planPreload() bool {
 		return false
 	}
 	r.replaced = false
-	b.preloads = 1 // fetching one slice proves that the backend still has this version
+	// If many slices are missing, load just one. That is enough to prove that the backend still has this version.
+	b.preloads = 1
 	if absent <= maxPreload && onDisk <= maxDiskPreload {
-		b.preloads = absent + onDisk + maxPreload // further slices may be evicted meanwhile
+		// Load all missing slices, and allow for a few more being evicted in the meantime.
+		b.preloads = absent + onDisk + maxPreload
 	}
 	return true
 }
 
-// countMissing counts the slices that the response needs and the memory lacks.
+// countMissing counts the slices that are needed for the response but are not in memory.
 func (r *Reader) countMissing() (onDisk, absent int) {
 	b := &r.Body
 	for i, at, end := b.held.ranges, b.held.at, b.held.end; at != end; i++ {
@@ -250,9 +256,10 @@ func (r *Reader) resumable() bool {
 	return r.Body.length >= 0 && r.combinable() && httpfield.EqualFold(l7.Header(r.fields).Get("accept-ranges"), "bytes")
 }
 
-// signalFetch renews the leases that keep the fetch of the request's body running, or pauses that fetch. A fetch that
-// is ahead of all readers is paused in two cases: the body has outgrown the limit, or the client has used up its share
-// of the memory. Without the pause, the pinned bytes would grow without bound.
+// signalFetch signals to the fetch whose body this request is reading. It either renews the leases that keep the fetch
+// running, or asks for a pause. A fetch that is ahead of all readers is paused in two cases: the body has outgrown the
+// size limit, or the client has used up its share of the memory. Without the pause, the pinned bytes would grow without
+// bound.
 func (r *Reader) signalFetch() {
 	b, l := &r.Body, r.thread.Loop
 	if !b.active || b.lost || b.held.done || b.Object.State() != cachestore.Filling {

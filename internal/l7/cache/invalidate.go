@@ -19,10 +19,10 @@ type invalidationState struct {
 	announced uint64 // sequence number that other nodes must confirm, or 0
 
 	seen  uint64 // Store.InvalidatedAt when the request last began to wait for a fetch
-	looks int    // how many different values seen has had
+	looks int    // how many different values `seen` has had
 }
 
-// Observe removes the stored responses that res, the backend's response to this request, invalidates.
+// Observe inspects the backend's response to this request, and removes any stored responses that it invalidates.
 func (r *Reader) Observe(res *l7.Response) {
 	x := r.x
 	if r.result != telemetry.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
@@ -39,8 +39,8 @@ func (r *Reader) Observe(res *l7.Response) {
 	}
 }
 
-// Unanswered treats a complete request as successful if its exchange ends before the backend
-// has responded. The backend may have executed it, although the client has left or got a 504.
+// Unanswered handles a complete request whose exchange ended before the backend responded. It invalidates the request's
+// URLs as if the request had succeeded. The backend may have executed it, even though the client has left or got a 504.
 func (r *Reader) Unanswered() {
 
 	if r.result == telemetry.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
@@ -80,8 +80,8 @@ func (r *Reader) invalidateRouted(target string) {
 	}
 }
 
-// invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, the backend may
-// write a URL either as it receives it or as clients request it. So both forms are invalidated.
+// invalidateLocations invalidates the URLs in Location and Content-Location. If filters rewrite requests, these fields
+// may hold either the public URL or the rewritten one, so both interpretations are invalidated.
 func (r *Reader) invalidateLocations(h l7.Header) {
 	x, req := r.x, r.x.Session.Request
 	scheme := x.Session.Scheme()

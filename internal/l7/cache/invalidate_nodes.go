@@ -16,19 +16,21 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// With cache.share, a node sends its invalidations to all live members, including draining ones. The store's outbox
-// keeps the names until each node has confirmed them, so a node that was unreachable catches up. If an owner has not
-// yet applied an invalidation, its copy of the response is rejected; see cachestore.Store.PurgedSince.
+// With cache.share, a node sends its invalidations to all live members, including draining ones. Each invalidation is
+// sent as a "name": the hash of a URL or tag (cachestore.Name). The store's outbox keeps the names until each node has
+// confirmed them, so a node that was unreachable catches up. If the node that owns a response has not yet applied an
+// invalidation, its copy is rejected; see cachestore.Store.PurgedSince.
 
 const (
 	methodInvalidate = "INVALIDATE"
 
-	// MaxNames is the most names that one message carries. They take 4 KiB in base64.
+	// MaxNames limits the invalidations in one message. That many take 4 KiB in base64.
 	MaxNames = 384
 	// allNames invalidates everything. It is sent to a node that has missed more names than the outbox holds.
 	allNames = "*"
 
-	// After a failed message, a thread pauses before the next one. No response waits for a node that is down.
+	// After a message to a node fails, the thread waits for retryPause before it sends the next. If the node counts as
+	// down, the longer downPause applies, because no response is waiting for that node's confirmation.
 	retryPause = 10 * time.Millisecond
 	downPause  = 100 * time.Millisecond
 )
@@ -44,7 +46,7 @@ type invalidationSender struct {
 	waiters   []invalidationWaiter // the oldest first
 	// timer runs while there are waiters. It ends retry pauses and times out the oldest waiter.
 	timer   loop.Timer
-	overdue uint64 // Store.Announced at the last sweep
+	overdue uint64 // value of Store.Announced when resendInvalidations last ran
 }
 
 // invalidationWaiter is a response that is held back until the other nodes have confirmed an invalidation's sequence
@@ -55,7 +57,7 @@ type invalidationWaiter struct {
 	proceed func()
 }
 
-// schedule sends the new names at the end of this turn of the loop.
+// schedule arranges for new invalidations to be sent at the end of this turn of the loop.
 func (s *invalidationSender) schedule(t *thread, store *cachestore.Store) {
 	s.thread, s.store = t, store
 	if !s.scheduled {
@@ -92,8 +94,8 @@ func (s *invalidationSender) wait(number uint64, proceed func()) {
 // Expired implements loop.Expirer.
 func (s *invalidationSender) Expired(*loop.Timer) { s.schedule(s.thread, s.store) }
 
-// RunLater implements loop.Runner: it sends what the nodes lack, and continues the responses that have
-// waited enough.
+// RunLater implements loop.Runner. It sends each node its unconfirmed invalidations, and releases the held responses
+// that need not wait any longer.
 func (s *invalidationSender) RunLater() {
 	s.scheduled = false
 	l, announced := s.thread.Loop, s.store.Announced()
@@ -115,7 +117,7 @@ func (s *invalidationSender) RunLater() {
 	l.Stop(&s.timer)
 }
 
-// send sends a node the next names that it has not confirmed.
+// send sends n the next batch of invalidations that n has not confirmed.
 func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
@@ -153,14 +155,14 @@ func (s *invalidationSender) send(n *peers.Node) {
 	})
 }
 
-// resendInvalidations resends names that were announced before the previous sweep and that some node has still not
-// confirmed. Newer names are left to the thread that announced them.
+// resendInvalidations resends invalidations that already existed at its previous call, if some node has still not
+// confirmed them. Newer ones are left to the thread that announced them.
 func (t *thread) resendInvalidations() {
 	c := t.cache.owners()
 	if c == nil {
 		return
 	}
-	store, _ := t.cache.Memory.Existing() // without a store, nothing was announced
+	store, _ := t.cache.Memory.Existing() // ignore the error: without a store, there is nothing to resend
 	if store == nil {
 		return
 	}

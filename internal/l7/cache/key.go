@@ -150,7 +150,8 @@ func resemblesCookieName(text, name string) bool {
 // appendURL appends the URL of a target on the request's host.
 func (r *Reader) appendURL(dst []byte, target string) []byte {
 	scheme := r.x.Session.Scheme()
-	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.HostOrLocal(), scheme) // a filter may have changed it
+	// Take the host from r.request, because a filter may have changed it.
+	dst = appendHost(append(append(dst, scheme...), "://"...), r.request.HostOrLocal(), scheme)
 	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
 }
 
@@ -164,7 +165,7 @@ func appendHost(dst []byte, text, scheme string) []byte {
 	return dst
 }
 
-// normalHost returns the client's host as keys spell it.
+// normalHost returns the requested host, normalised as in cache keys.
 func (r *Reader) normalHost() string {
 	var memory [128]byte
 	host := r.x.Session.Request.Host
@@ -174,7 +175,7 @@ func (r *Reader) normalHost() string {
 	return host
 }
 
-// target is the target that the backend gets.
+// target returns the request target (path and query) that the backend gets.
 func (r *Reader) target() string {
 	x := r.x
 	if r.request != x.Session.Request {
@@ -190,7 +191,7 @@ func (r *Reader) target() string {
 // bypasses the cache, its backend request is composed afresh and so keeps these parameters.
 func (r *Reader) removeIgnored() {
 	without := r.cache.settings.WithoutQuery
-	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
+	if len(without) == 0 || r.fromNode != nil { // a node that forwards a request has already removed the parameters
 		return
 	}
 	from := len(r.queryText)
@@ -238,7 +239,8 @@ func shapeOf(s *stock.CacheSettings, specs []config.FilterSpec, files *certs.Fil
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 
-// userMark is the key suffix under which identified users wait for each other's fetches.
+// userMark is appended to the key for requests with credentials, so that they do not share fetches with anonymous
+// requests; see Reader.find.
 const userMark = "\x00user"
 
 // find looks the request up in the store. If the state is Filling or Whole, the returned object is pinned.
@@ -248,8 +250,8 @@ const userMark = "\x00user"
 // users bypass the cache, and they must not wait for its fetch either. So identified users read the same stored
 // responses as everyone else, but use a separate key for their fetches and for the "do not store" marker.
 //
-// If the policy sets a lifetime, personal requests use the separate key too, because that lifetime applies only to
-// anonymous requests.
+// If the policy sets a lifetime, that lifetime applies only to anonymous requests. So the separate key is then also
+// used for any request that may be personal, for example because it has a cookie.
 func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
 	o, state := r.look(now)

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 )
 
-// OpenMemory returns the cache memory that all workers on a node share. The argument kept is the existing memory, which
-// is reused if its size and layout still fit. Otherwise OpenMemory creates new memory.
+// OpenMemory returns the cache memory that all workers on a node share. It reuses the existing memory, `kept`, if its
+// size and layout still fit. Otherwise it creates new memory.
 func OpenMemory(c *config.Config, kept *os.File) (*os.File, error) {
 	size := cacheSize(c)
 	if kept != nil && cachestore.Fits(kept, size) {
@@ -45,7 +45,7 @@ type sharedMemory struct {
 	mu    sync.Mutex
 	Store *cachestore.Store // nil until a route uses the cache
 
-	Pinned    pinCounts    // segments that responses in progress pin
+	Pinned    pinCounts    // segments pinned by responses that are being sent
 	Abandoned clientCounts // fetches whose request has ended
 	Refreshes clientCounts // fetches in the background
 

@@ -37,7 +37,7 @@ func rulesOf(s *stock.CacheSettings) string {
 // image route for a user's private page, it would apply that route's ttl and store the page.
 type nodeRouteKey struct{ Space, rules string }
 
-// routesForNodes returns the caches for requests of other nodes.
+// routesForNodes builds the table that selects a route and a cache for requests from other nodes.
 func (x *index) routesForNodes() map[nodeRouteKey]nodeRoute {
 	all := map[nodeRouteKey]nodeRoute{}
 	for r, c := range x.all {
@@ -55,7 +55,7 @@ func (x *index) routesForNodes() map[nodeRouteKey]nodeRoute {
 	return all
 }
 
-// nodeRoute is a route whose cache serves other nodes, and the pool of the response.
+// nodeRoute is the route, pool and cache that serve a request from another node.
 type nodeRoute struct {
 	route *engine.Route
 	pool  *engine.Pool

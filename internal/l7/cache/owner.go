@@ -18,8 +18,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ownerFetch is the state of a fetch that asks the node that owns the key. If the owner fails, the fetch falls back to
-// the backend.
+// ownerFetch is the state of a fetch from another node, the owner of the key. If the owner fails, the fetch falls back
+// to the backend.
 type ownerFetch struct {
 	node      *peers.Node // nil if the fetch uses the backend
 	silent    bool        // the response head has not arrived yet
@@ -78,7 +78,7 @@ func (f *fetch) selectOwner() *peers.Node {
 func (f *fetch) addressOwner(r *engine.Internal) {
 	b := f.owner.node.Backend
 	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.Pool, b
-	f.request.Header.Del(peers.Field) // a client may have sent one
+	f.request.Header.Del(peers.Field) // in case the client sent this field itself
 	f.request.Header.Add(peers.Field,
 		NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
 	f.parsed = nil
@@ -146,19 +146,22 @@ func (f *fetch) takesFromOwner(res *l7.Response) bool {
 	case f.x.GeneratedError:
 		f.leaveAfter(ownerFailed)
 		return false
-	case err != nil: // another version of lbd
+	case err != nil:
+		// The field is unreadable, so the owner runs another version of lbd. Use the backend instead.
 		f.leaveAfter(ownerFailed)
 		f.cancel()
 		return false
 	}
 	reach.Connected()
 	fetchedAt := f.since.Add(-time.Duration(age) * time.Millisecond)
-	if f.part.Length == 0 && f.cache.Store.PurgedSince(fetchedAt, f.key, f.tags(res.Header)) { // the owner may have missed the purge
+	if f.part.Length == 0 && f.cache.Store.PurgedSince(fetchedAt, f.key, f.tags(res.Header)) {
+		// The response was purged after the owner fetched it, and the owner may have missed that. Use the backend.
 		f.leaveAfter(ownerRejected)
 		f.cancel()
 		return false
 	}
-	if f.part.Length > 0 && !f.hasPart(res) { // the owner has another version, but the backend may have this one
+	if f.part.Length > 0 && !f.hasPart(res) {
+		// The owner has a different version of the response. Ask the backend, which may still have our version.
 		f.leaveAfter(ownerRejected)
 		f.cancel()
 		return false
@@ -186,7 +189,8 @@ func (f *fetch) leaveAfter(r ownerResult) {
 // leaveOwner continues a fetch at the backend, because the owner has not completed it.
 func (f *fetch) leaveOwner() {
 	f.owner = ownerFetch{done: true, fetchedAt: f.owner.fetchedAt}
-	f.cancelled = false // the exchange with the owner may have ended before it was canceled
+	// Drop any pending cancellation. It was meant for the exchange with the owner, which has already ended.
+	f.cancelled = false
 	f.reviews = f.requester() == nil
 	f.request.Header = append(f.request.Header[:0], f.requestFields...)
 	if f.fill != nil {

@@ -22,7 +22,8 @@ func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	x.Session.Request.Header.Del(peers.Field)
 	q, err := readNodeQuery(text)
 	to, known := ca.IndexOf(x.View.Snapshot).NodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
-	if err != nil || !x.RequestComplete || !known { // the nodes have different versions or configurations for a moment
+	if err != nil || !x.RequestComplete || !known {
+		// Refuse the request. This can happen briefly while the nodes run different versions or configurations.
 		x.Fail(errNotStored)
 		return
 	}
@@ -36,8 +37,8 @@ func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	r.handle()
 }
 
-// describeToNode adds peers.Field to the response for another node. Its value is the milliseconds from the start of the
-// fetch to the request, a colon, and the backend hash as in fetchRecord.
+// describeToNode adds peers.Field to a response for another node. The value is "age:backend", where age is how many
+// milliseconds before this request the fetch started, and backend is fetchRecord.backend in hex.
 func (r *Reader) describeToNode() {
 	from, age := len(r.text), r.x.Session.Start.Sub(r.Body.Object.Fetched())
 	r.text = append(strconv.AppendInt(r.text, max((age+time.Millisecond-1).Milliseconds(), 0), 10), ':')
@@ -47,14 +48,14 @@ func (r *Reader) describeToNode() {
 
 // keySpace extracts from the key the part that RouteCache.keySpace returns.
 func (q *NodeQuery) keySpace() string {
-	parts := bytes.SplitN(q.Key, []byte{0}, 4) // the URL, the pool, the shape, and what else selects the response
+	parts := bytes.SplitN(q.Key, []byte{0}, 4) // URL, pool, filter digest, and the rest of the key
 	if len(parts) < 3 {
 		return ""
 	}
 	return string(parts[1]) + "\x00" + string(parts[2])
 }
 
-// errNotStored refuses a request of another node.
+// errNotStored is the error with which this node refuses a request from another node.
 var errNotStored = &l7.Error{Status: 503, Reason: lb.NotCached}
 
 // refusesNode reports whether the requesting node must use the backend itself. That is the case if this node has no

@@ -23,7 +23,9 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	}
 	res := x.Session.Response
 	if !r.invalidation.done || len(c.inner.Response) > 0 {
-		r.Observe(res) // a filter after the cache has responded, or may have changed Location
+		// Check for invalidations here too: a filter after the cache may have produced the response, or changed its
+		// Location.
+		r.Observe(res)
 	}
 	if r.reason == httpcache.UncacheableBefore {
 		r.endRefusal(res)
@@ -34,8 +36,8 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	return r.awaitsInvalidation()
 }
 
-// protectDroppedCookies removes a Set-Cookie field if the client already has that cookie but the cache kept it from the
-// backend. For example, many frameworks start a new session if a request has no session cookie, and the new cookie
+// protectDroppedCookies removes a Set-Cookie field if the client sent that cookie but the cache did not forward it to
+// the backend. For example, many frameworks start a new session if a request has no session cookie, and the new cookie
 // would sign the user out.
 func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 	if drops := c.settings.DropsCookies; drops == nil || !drops(req) {

@@ -37,7 +37,8 @@ func (ca *Cache) Purge(ctx context.Context, c api.CachePurge) error {
 		}
 	}
 	for i, purge := range purges {
-		durable := i == len(purges)-1 // the disks record purges in order
+		// Wait for the disks only on the last purge. They record purges in order, so that covers the earlier ones.
+		durable := i == len(purges)-1
 		if err := ca.Memory.purge(ctx, purge, durable); err != nil {
 			return err
 		}
@@ -80,7 +81,8 @@ func (ca *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.S
 	case c.Prefix == "":
 		return cachestore.ScopeAll, []string{""}, nil
 	}
-	if _, rest, _ := strings.Cut(c.Prefix, "://"); !strings.ContainsAny(rest, "/?#") { // the prefix may end within the host
+	if _, rest, _ := strings.Cut(c.Prefix, "://"); !strings.ContainsAny(rest, "/?#") {
+		// The prefix has no path, so it may end in the middle of a host name, as in "https://shop.ex".
 		prefixes := []string{strings.ToLower(c.Prefix)}
 		if origin := parseKeyURL(c.Prefix).origin(); origin != prefixes[0] {
 			prefixes = append(prefixes, origin+"/")
@@ -94,7 +96,8 @@ func (ca *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.S
 // inquiryWait is how long a purge waits for the event loop to apply the filters to its URL.
 const inquiryWait = 2 * time.Second
 
-// keyURLs returns the results of index.keyURLs, plus the URLs that filters before a cache rewrite text to.
+// keyURLs returns the URLs under which responses for the given URL may be stored. Unlike index.keyURLs, it includes
+// rewrites by filters that run before a cache.
 func (ca *Cache) keyURLs(ctx context.Context, text string) ([]string, error) {
 	u, v := parseKeyURL(text), ca.engine.View.Load()
 	if v == nil {

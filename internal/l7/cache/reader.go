@@ -37,7 +37,7 @@ type Reader struct {
 	cache    *RouteCache
 	thread   *thread
 	fromNode *NodeQuery  // nil if the request comes from a client
-	request  *l7.Request // the request after the filters before the cache have edited it
+	request  *l7.Request // the request as edited by the filters that precede the cache
 	query    httpcache.Request
 
 	key       []byte // the key last looked up, see key.go
@@ -70,7 +70,7 @@ type Reader struct {
 	// accepts is a version that the request accepts even if stale, because it was fetched or revalidated for this
 	// request.
 	accepts    uint64
-	replaced   bool // the backend has a different version, so fetch without conditions
+	replaced   bool // the backend has a different version, so do not send a conditional request
 	incomplete bool // the stored response lacked slices and was removed
 	noParts    bool // a range of this response can't be stored without the rest
 
@@ -82,9 +82,9 @@ type Reader struct {
 	updated   l7.Header        // replaces the stored fields after a 304 that may not be stored
 	confirmed bool             // a 304 revalidated the response for this request
 	Body      cacheBody
-	text      []byte // memory that the strings of response point into
+	text      []byte // backing memory for the strings in r.response
 	fields    []l7.Field
-	unshared  l7.Header // fields from the request's own fetch that are not stored for others
+	unshared  l7.Header // response fields meant only for this request, and left out of the stored response
 	response  l7.Response
 	scheduled bool `recycle:"keep"` // queued on the loop; survives Reset
 	explains  bool // a dry run for an operator, whose lookups do not count as hits
@@ -308,8 +308,8 @@ func (r *Reader) unfetchedReason(now time.Time) httpcache.Reason {
 	return httpcache.None
 }
 
-// use serves a stored response if the rules allow it. Otherwise the backend has to confirm
-// or replace it.
+// use serves a stored response if the caching rules allow it. Otherwise the response must be revalidated or fetched
+// again.
 func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time) bool {
 	if !r.load(o) {
 		o.Release()
@@ -349,12 +349,14 @@ func (r *Reader) waitedForIt() bool {
 	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.FreshAtOrigin(&r.query)
 }
 
-// isForOthers reports whether the loaded response may serve only anonymous requests, and this request is personal.
+// isForOthers reports whether the loaded response is only for anonymous requests, while this request may identify a
+// user, for example by a cookie.
 func (r *Reader) isForOthers() bool {
 	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
 }
 
-// passStored continues a request that must not get the stored response. It returns the result for lookUp.
+// passStored bypasses the cache for a request that must not get the stored response. Its result means the same as
+// lookUp's.
 func (r *Reader) passStored() bool {
 	if r.query.OnlyIfCached() {
 		return r.failNotCached()
@@ -381,7 +383,8 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 		r.failWith(r.failure)
 		return true
 	}
-	if now.Before(r.retry) { // the backend responded with an error a moment ago
+	if now.Before(r.retry) {
+		// A refresh failed a moment ago, so bypass the cache instead of starting another one.
 		o.Release()
 		return r.pass(httpcache.UncacheableBefore)
 	}

@@ -23,8 +23,8 @@ import (
 type sentBytes struct {
 	hash     *maphash.Hash `recycle:"keep"` // survives Reset
 	size     int64         // number of bytes hashed
-	on       bool          // hashing is enabled
-	compares bool          // a copy is being hashed, and its hash must equal want
+	on       bool          // whether hashing is enabled
+	compares bool          // a replacement response is being hashed; the result must equal `want`
 	want     uint64
 }
 
@@ -45,7 +45,7 @@ func (s *sentBytes) add(offset int64, p []byte) {
 	}
 }
 
-// startComparison begins the hash of a copy.
+// startComparison starts to hash a replacement response, to compare it with the bytes that were already sent.
 func (s *sentBytes) startComparison() {
 	if !s.compares {
 		s.compares, s.want = true, s.hash.Sum64()
@@ -53,7 +53,7 @@ func (s *sentBytes) startComparison() {
 	s.start()
 }
 
-// endComparison reports whether the copy has begun with the bytes that the client has.
+// endComparison reports whether the replacement response begins with the bytes that the client has already received.
 func (s *sentBytes) endComparison() bool {
 	s.compares = s.hash.Sum64() != s.want
 	return !s.compares
@@ -73,7 +73,8 @@ func (b *cacheBody) canCompare() bool {
 	return b.sent.on && (b.sent.compares || b.sent.size == b.offset)
 }
 
-// compareCopy hashes the beginning of a copy. It reports false if the client waits or is cut off.
+// compareCopy hashes the beginning of the replacement response. It reports false if the client must wait, or if its
+// response was aborted.
 func (r *Reader) compareCopy() bool {
 	b, s := &r.Body, &r.Body.sent
 	for range chunksAtOnce {
@@ -169,7 +170,8 @@ func (r *Reader) fetchCopy(now time.Time) bool {
 			f.backend, f.forAll = r.backend, true
 		case state == cachestore.Refused:
 			return false
-		case isStored(state): // stored since the caller's lookup
+		case isStored(state):
+			// A copy has been stored since the caller's lookup, so look again.
 			r.schedule()
 		}
 		b.awaitsCopy = true

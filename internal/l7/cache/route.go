@@ -41,7 +41,7 @@ type RouteCache struct {
 // minBodies limits the size of a stored body, so that at least this many fit into the store.
 const minBodies = 8
 
-// newRouteCache divides the filters of a route at the cache.
+// newRouteCache builds a route's cache, splitting the route's filters into those before and those after the cache.
 func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cachestore.Store, files *certs.Files) *RouteCache {
 	s := filters[at].Cache
 	r := &RouteCache{settings: s, filterIndex: at, Store: store, inner: engine.NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
@@ -80,8 +80,8 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	return r
 }
 
-// selectsResponse reports whether requests that skip filter f must not share responses with requests that run it. That
-// is the case if f protects the response, or may change the request.
+// selectsResponse reports whether the cache key must record if filter f ran or was skipped. That is the case if f
+// restricts access to the response, or may change the request.
 func selectsResponse(f *engine.Filter) bool {
 	return f.Condition != nil && (f.Role().Has(config.Authorizes|config.Identifies|config.MayGuard) ||
 		!f.ReadOnly && (f.Request != nil || f.Subrequest != nil || f.Upstream != nil))

@@ -34,7 +34,7 @@ type cacheBody struct {
 
 	// See hold.go.
 	held        heldBody
-	preloading  bool // the head waits for missing slices
+	preloading  bool // the response head is held back until missing slices are loaded
 	preloads    int  // how many more slices to wait for
 	pausesFetch bool
 	slice       sliceLoad
@@ -216,7 +216,7 @@ func (r *Reader) startMultipart(ranges []httpcache.ByteRange, contentType string
 	return total
 }
 
-// textFrom returns the end of r.text as a string, which is valid as long as the response.
+// textFrom returns r.text[from:] as a string, without copying. The string is valid for as long as the response is.
 func (r *Reader) textFrom(from int) string {
 	return unsafe.String(unsafe.SliceData(r.text[from:]), len(r.text)-from)
 }
@@ -294,7 +294,7 @@ func (r *Reader) sendPiece() bool {
 	return true
 }
 
-// sendPart sends the beginning of the stored bytes at the offset.
+// sendPart sends the client some or all of `part`, which holds the stored bytes at the current offset.
 func (r *Reader) sendPart(part cachestore.Slice, whole bool) {
 	x, b, p := r.x, &r.Body, part.Bytes()
 	if b.end >= 0 {
@@ -327,7 +327,8 @@ func (r *Reader) sendPart(part cachestore.Slice, whole bool) {
 func (r *Reader) continueBody() {
 	w, b, serial := r.flight, &r.Body, r.serial
 	b.waits = false
-	whole := !b.lost && b.Object.State() == cachestore.Whole // before holdMore, which must see all slices
+	// Read the state before calling holdMore. If the body is complete now, holdMore is sure to see all its slices.
+	whole := !b.lost && b.Object.State() == cachestore.Whole
 	r.holdMore()
 	r.send()
 	if r.serial == serial && r.flight == w && b.active && !b.waits &&
@@ -386,7 +387,7 @@ func (r *Reader) cutOff() {
 	x.UpstreamFailed(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true})
 }
 
-// schedule continues later in this turn of the loop, after others.
+// schedule queues r.RunLater for later in this turn of the loop, so that other work can run first.
 func (r *Reader) schedule() {
 	if !r.scheduled {
 		r.scheduled = true

@@ -17,15 +17,15 @@ import (
 const (
 	// pinShare is how many segments one client may pin once half of the memory is pinned.
 	pinShare = 4
-	// AbandonedShare and RefreshShare limit one client's fetches that no request waits for. The first counts fetches
-	// that the client has abandoned, and the second background refreshes of stale responses.
+	// These limit how many fetches one client may leave running with no request waiting. AbandonedShare applies to
+	// fetches that the client has abandoned, and RefreshShare to background refreshes of stale responses.
 	AbandonedShare = 4
 	RefreshShare   = 32
-	// backendShare divides a backend's connection limit. Abandoned fetches may use a quarter of the connections, and so
-	// may background refreshes.
+	// Abandoned fetches may use 1/backendShare (a quarter) of a backend's connection limit. Background refreshes may
+	// use another quarter.
 	backendShare = 4
 
-	// reviewEvery is how often a fetch without its request looks for other readers.
+	// reviewEvery is how often a fetch checks whether anyone still needs it, once its original request has gone.
 	reviewEvery = 250 * time.Millisecond
 	// unreadFor is how long a body of unknown length is fetched without a reader. Such a body may never end.
 	unreadFor = time.Minute
@@ -80,7 +80,7 @@ func (c *pinCounts) unpin(network networkIndex, segment int) {
 }
 
 // pinsTooMuch reports whether half of the memory is pinned and this client has used up its share. The client's further
-// responses then come from the backend. except is how many pinned segments to leave out of the count.
+// responses then come from the backend. `except` is subtracted from the client's count of pinned segments.
 func (r *Reader) pinsTooMuch(except int32) bool {
 	pinned := &r.thread.cache.Memory.Pinned
 	limit := min(r.cache.Store.Segments()/max(1, r.x.View.Config.Workers.Processes), len(pinned.bySegment)) / 2
@@ -100,8 +100,8 @@ func (r *Reader) startInBackground(claim *cachestore.Fill) {
 	f.countIn(counts)
 }
 
-// unattendedLimit returns how many fetches that no request waits for may use a pool. It is based on one backend's
-// limit, because a hash may send all of them to the same backend.
+// unattendedLimit returns how many fetches may run against a pool with no request waiting for them. It is based on a
+// single backend's limit, because a hash balancer may send them all to the same backend.
 func unattendedLimit(p *engine.Pool) int32 {
 	limit := p.Config.Connections.PerBackend
 	if requests := p.Config.Connections.Requests; requests > 0 {
@@ -110,7 +110,7 @@ func unattendedLimit(p *engine.Pool) int32 {
 	return int32(limit / backendShare)
 }
 
-// countIn removes the fetch from its current counts and adds it to counts, which may be nil.
+// countIn moves the fetch from its current counter to the given one. With nil, the fetch is no longer counted.
 func (f *fetch) countIn(counts *clientCounts) {
 	if f.counted != nil {
 		f.counted.add(f.network, -1)

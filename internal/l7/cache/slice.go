@@ -33,7 +33,7 @@ func (r *Reader) firstSlice() string {
 	return fmt.Sprintf("bytes=%d-%d", start, start+cachestore.SliceSize-1)
 }
 
-// partsMark ends the key that marks a response as not storable in parts.
+// partsMark is a key suffix. An entry under such a key records that the response cannot be stored in parts.
 const partsMark = "\x00parts"
 
 // refusesParts reports whether an earlier fetch found that the response can't be stored in
@@ -66,7 +66,9 @@ func (f *fetch) open(res *l7.Response, now time.Time) {
 	}
 	f.count(FetchStored)
 	f.giveUnshared(res.Header)
-	if f.fill != nil { // else SendBody drops the slice
+	if f.fill != nil {
+		// The slice is being stored, so report progress under the slice's key. (Without a fill, SendBody discards the
+		// slice.)
 		f.flight.detach(f)
 		f.thread.flightOf(f.cache.Store, stored.SliceKey(part.Offset)).attach(f)
 	}
@@ -74,7 +76,8 @@ func (f *fetch) open(res *l7.Response, now time.Time) {
 	f.give(stored)
 }
 
-// storeHead stores the head of a response that is kept in parts, and begins the slice that holds part.
+// storeHead stores the head of a response that is cached slice by slice, and starts storing the slice for the given
+// byte range.
 func (f *fetch) storeHead(o *httpcache.Object, res *httpcache.Response, part httpcache.Part) (cachestore.Object, httpcache.Reason) {
 	fill, reason := f.place(res)
 	if reason != httpcache.None {
@@ -121,8 +124,8 @@ func (f *fetch) refuseParts(reason httpcache.Reason, status int, now time.Time) 
 	f.flight.progress()
 }
 
-// exceeds reports whether the request asks for more bytes of a partially stored response than one body may have in the
-// cache. Storing the slices for such a request would evict everything else.
+// exceeds reports whether a request for a partially stored response asks for more bytes than the cache's size limit for
+// a body. Storing the slices for such a request would evict everything else.
 func (r *Reader) exceeds(a *httpcache.Answer, length int64) bool {
 	if length <= r.cache.limit || r.query.Method != "GET" || a.Status != 200 && a.Status != 206 {
 		return false
@@ -145,7 +148,7 @@ const (
 type sliceLoad struct {
 	begun        bool
 	start        int64 // offset of the slice in the body
-	restored     bool  // a disk was read
+	restored     bool  // the request has already tried to read the slice from a disk
 	tries, polls int
 }
 
@@ -169,7 +172,8 @@ func (r *Reader) loadSlice(offset int64) (key []byte) {
 		return nil
 	case !r.resumable() || s.tries == maxSliceTries:
 		s.polls++
-		if p := store.Progress(key, now); p.Running() || isStored(p.State()) { // another thread has loaded it since the request looked
+		// This request cannot fetch the slice, but another thread may have started or finished loading it by now.
+		if p := store.Progress(key, now); p.Running() || isStored(p.State()) {
 			return key
 		}
 		return nil

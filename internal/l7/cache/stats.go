@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Describe adds the result and the reason of the cache to the outcome of a request.
+// Describe adds the cache result, such as hit or miss, and its reason to the request's telemetry record.
 func (r *Reader) Describe(o *telemetry.Record) {
 	o.Cache, o.Uncached = r.result, r.reason
 	f := &r.fetched

@@ -60,8 +60,8 @@ func (f *fetch) give(o cachestore.Object) {
 	r.given, r.isGiven, r.accepts = o, true, o.Version()
 }
 
-// giveUnshared passes the fields that no-cache="..." or private="..." lists, such as a
-// Set-Cookie, to the request that caused the fetch. No other request gets them.
+// giveUnshared handles header fields that must not be shared, such as Set-Cookie in `Cache-Control:
+// private="Set-Cookie"` (or no-cache="..."). Only the request that caused the fetch gets them.
 func (f *fetch) giveUnshared(fields []l7.Field) {
 	r := f.waiting()
 	if r == nil {
@@ -109,7 +109,7 @@ func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason htt
 	r.relay(res, &answer, reason, !r.relays)
 }
 
-// refuse records that responses of the key are not stored for some time.
+// refuse marks the key as uncacheable for a while.
 func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	if f.claim != nil && f.refreshes && httpcache.IsError(status) {
 		f.keepStale(now.Add(brokenFor)) // the stale response may still be revalidated later
@@ -142,7 +142,7 @@ func (f *fetch) failed(e *l7.Error, now time.Time) {
 		r.failure = e
 	}
 	if r := f.requester(); r != nil {
-		r.failures++ // the requester has used up its retry
+		r.failures++ // count a second failure for the request that caused the fetch, so that it does not retry
 	}
 	if f.claim == nil {
 		f.flight.progress()
@@ -181,7 +181,9 @@ func (f *fetch) confirm(res *l7.Response, now time.Time) {
 		}
 		return
 	}
-	if f.addsVary(res.Header) { // the next fetch stores the response under the key of a variant
+	if f.addsVary(res.Header) {
+		// The 304 adds a field to Vary, so the current key no longer fits. Drop the stored response; the next fetch
+		// will store it under a variant's key.
 		f.claim.Refuse(now, uint8(httpcache.None))
 		f.claim = nil
 		return
@@ -263,7 +265,7 @@ func (f *fetch) store(o *httpcache.Object, res *httpcache.Response) httpcache.Re
 	return httpcache.None
 }
 
-// variant returns the values by which the response is selected, or nil if it does not vary.
+// variant returns the request fields that the response's Vary lists, with their values, or nil if there are none.
 func (f *fetch) variant() []byte {
 	if len(f.vary.names) == 0 {
 		return nil
@@ -293,9 +295,9 @@ func originOf(key []byte) string {
 	return unsafe.String(unsafe.SliceData(key), end)
 }
 
-// place returns the Fill that stores the response, which is usually the claim. The response needs a different key in
-// two cases: its Vary lists other fields than earlier responses did, or an identified user requested it but all users
-// may get it.
+// place returns the Fill in which to store the response. That is usually f.claim, but the response needs a different
+// key in two cases: its Vary lists different fields from earlier responses, or it was requested with credentials but
+// may be shared with all users.
 func (f *fetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache.Reason) {
 	names, ok := varyNames(res.Fields)
 	if !ok || !f.vary.setNames(names) {
@@ -343,7 +345,7 @@ func (f *fetch) move(key []byte) {
 	f.thread.flightOf(f.cache.Store, f.key).attach(f)
 }
 
-// addVariant adds the variant to the record under the URL.
+// addVariant adds the fetched variant to the URL's varyRecord.
 func (f *fetch) addVariant() {
 	v, url := &f.vary, f.key[:f.urlEnd]
 	if len(v.hashes) >= MaxVariants {

@@ -8,8 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// append stores a piece of the body. If the store is full, the rest waits in pending, and
-// the backend is paused.
+// append stores a piece of the body. If the store is full, it buffers the rest in f.pending and pauses the backend.
 func (f *fetch) append(p []byte, end bool) {
 	l := f.thread.Loop
 	f.size += int64(len(p))
@@ -78,7 +77,7 @@ func (f *fetch) Expired(timer *loop.Timer) {
 	}
 }
 
-// storePending continues a body that waits for the store.
+// storePending tries to continue storing a body after a pause; see pauseForStore.
 func (f *fetch) storePending() {
 	l := f.thread.Loop
 	rest, ok := f.write(f.pending)
@@ -103,7 +102,7 @@ func (f *fetch) storePending() {
 	}
 }
 
-// breakOff ends a body that can't be stored. Its readers look for a copy.
+// breakOff abandons a body that cannot be stored. Its readers then try to get the rest elsewhere; see resume.go.
 func (f *fetch) breakOff() {
 	f.fill.Break()
 	f.fill, f.pending = nil, f.pending[:0]

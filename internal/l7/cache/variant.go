@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// appendVariant appends the hash of the fields by which the responses vary.
+// appendVariant appends to key a hash of the request fields that Vary lists.
 func (r *Reader) appendVariant(key []byte) []byte {
 	if r.vary.composed {
 		r.compose()
@@ -29,7 +29,7 @@ func variantKey(base []byte, hash uint64) []byte {
 // MaxVariants is how many variants of a URL are stored at once.
 const MaxVariants = 32
 
-// varyRecord is stored under a URL whose responses vary.
+// varyRecord lists the variants of a URL whose responses have a Vary header. It is stored under the URL's own key.
 type varyRecord struct {
 	names    []byte   // the fields that Vary lists, as httpcache.VaryNames returns them
 	hashes   []uint64 // one hash for each stored variant

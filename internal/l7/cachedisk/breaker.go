@@ -25,14 +25,15 @@ const (
 	failurePoints = 4
 	maxPoints     = 5 * failurePoints
 
-	// The rest period doubles each time, unless the device worked for longer than that period in between.
+	// The rest period doubles each time the breaker trips. It starts again at minRest if the device has worked for
+	// longer than the doubled period.
 	minRest = 30 * time.Second
 	maxRest = time.Hour
 )
 
 func (b *breaker) succeeded() {
 	if n := b.score.Load(); n > 0 {
-		b.score.CompareAndSwap(n, n-1) // a lost update costs nothing
+		b.score.CompareAndSwap(n, n-1) // no retry, because losing an update is harmless
 	}
 }
 

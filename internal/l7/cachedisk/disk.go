@@ -35,14 +35,14 @@ const (
 	// Unit is the alignment of records, in bytes. A place is a file offset divided by Unit.
 	Unit = 1 << 10
 
-	// HeaderSize is the part of the file that the caller uses by ReadHeader and WriteHeader.
-	// The last unit is for tests of the device.
+	// HeaderSize is the size of the file's header, which the caller accesses with ReadHeader and WriteHeader. Its last
+	// Unit bytes are reserved for testing the device.
 	HeaderSize = 4 << 20
 
 	// SegmentSize is the unit in which old records are replaced.
 	SegmentSize = 16 << 20
 
-	// MinSize is the smallest file: each process writes to a segment of its own.
+	// MinSize is the minimum file size. The file needs several segments, because each process writes to its own.
 	MinSize = HeaderSize + 15*SegmentSize
 
 	// MaxRecord is the size of the largest record.
@@ -56,10 +56,10 @@ const (
 )
 
 var (
-	// ErrDamaged reports that no whole record is at a place. Another one may have replaced it.
+	// ErrDamaged means that there is no intact record at the given position. The record may have been overwritten.
 	ErrDamaged = errors.New("no valid record")
 
-	// ErrSlow reports an operation that exceeded its time.
+	// ErrSlow means that an operation timed out.
 	ErrSlow = errors.New("the device does not respond in time")
 )
 
@@ -89,7 +89,7 @@ type Options struct {
 	// Next returns the next number of a sequence that all processes share. It selects the
 	// segment to write.
 	Next func() uint64
-	// Replaced reports the records of a segment before others replace them.
+	// Replaced is called for each record in a segment that is about to be overwritten.
 	Replaced func(hash, place uint64)
 	// Report gets the error that takes the device out of use, and nil when it is used again.
 	Report func(error)
@@ -120,7 +120,7 @@ const (
 	Reads      Event = iota // records that were read
 	Damaged                 // places without a valid record
 	Busy                    // reads rejected because maxReads were already running
-	Slow                    // reads that exceeded their time
+	Slow                    // reads that timed out
 	Failed                  // reads and writes that the device refused
 	Writes                  // records that were written
 	Dropped                 // records that were not written, or a whole batch of them
@@ -136,7 +136,7 @@ func (d *Disk) Count(e Event) uint64 { return d.counts[e].Load() }
 // Own before Tables and Batch.
 func (d *Disk) Own(owner uint64) { d.owner = owner }
 
-// Open starts the use of a file. It does not access the device.
+// Open returns a Disk that uses f. It does not access the device.
 func Open(f File, o Options) *Disk {
 	d := &Disk{file: f, options: o, queue: make(chan func(), queueLength), free: make(chan *Batch, batches), stopped: make(chan struct{})}
 	d.breaker.report, d.breaker.test = o.Report, d.test
@@ -272,7 +272,7 @@ func (d *Disk) writeSynced(p []byte, at int64) error {
 	return d.file.Sync()
 }
 
-// check takes the device out of use after an error that concerns more than one record.
+// check takes the device out of use at once if err is not nil. Use it for errors that affect more than one record.
 func (d *Disk) check(operation string, err error) error {
 	if err == nil {
 		return nil

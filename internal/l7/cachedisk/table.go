@@ -93,11 +93,11 @@ type Record struct {
 	Label    uint32 // see Batch.Label
 }
 
-// SegmentOf returns the number of the segment with a place.
+// SegmentOf returns the number of the segment that contains the given place (a file offset divided by Unit).
 func SegmentOf(place uint64) uint64 { return (place*Unit - HeaderSize) / SegmentSize }
 
-// Tables reads the tables of all segments and yields their records. It waits for the device,
-// and ends early with its error. Segments without a table are skipped.
+// Tables reads the tables of all segments and yields their records. It blocks on the device, and stops after yielding
+// an I/O error. Segments without a table are skipped.
 func (d *Disk) Tables() iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for segment := range d.Segments() {

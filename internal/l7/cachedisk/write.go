@@ -18,7 +18,7 @@ const (
 
 	maxBatch = 3 << 20 // bytes
 
-	// slowWrite is the time after which a write takes the device out of use.
+	// If a write takes longer than slowWrite, the device is taken out of use.
 	slowWrite = 10 * time.Second
 
 	// closeWait bounds how long Close waits for the device.
@@ -34,8 +34,8 @@ type Batch struct {
 	written func(n int, hash, place uint64)
 }
 
-// Batch returns an empty batch, or nil if the device is out of use or has not finished the
-// previous ones. The caller ends it by Write.
+// Batch returns an empty batch, or nil if the device is out of use or still busy with earlier batches. The caller must
+// finish the batch by calling Write.
 func (d *Disk) Batch() *Batch {
 	if d.Out() {
 		return nil
@@ -70,9 +70,9 @@ func (b *Batch) Add(hash uint64, size int) []byte {
 // Label attaches a number to the record that was added last. Disk.Tables returns it.
 func (b *Batch) Label(label uint32) { b.records[len(b.records)-1].label = label }
 
-// Write queues the batch for the device and returns at once. The writing goroutine first calls before, which can reject
-// the batch by returning false. Afterwards it calls written for each record that is now readable. n numbers the records
-// from 0, in the order in which they were added.
+// Write queues the batch for the device and returns at once. The writing goroutine first calls before(), which can
+// reject the batch by returning false. Afterwards it calls written() for each record that is now readable. n numbers
+// the records from 0, in the order in which they were added.
 func (b *Batch) Write(before func() bool, written func(n int, hash, place uint64)) {
 	b.before, b.written = before, written
 	if len(b.records) == 0 || !b.disk.Queue(b.write) {
@@ -94,7 +94,7 @@ func (b *Batch) write() {
 	}
 }
 
-// Queue runs a function on the goroutine that writes. It reports false if too many wait.
+// Queue schedules f to run on the writing goroutine. It reports false if the queue is full.
 func (d *Disk) Queue(f func()) bool {
 	select {
 	case d.queue <- f:
@@ -166,7 +166,8 @@ func (d *Disk) append(b *Batch) error {
 	if err := d.write(s.table.encode(), tableStart(s.number)); err != nil {
 		return err
 	}
-	if err := d.file.Sync(); err != nil { // so that the device is never far behind
+	// Sync after every batch, so that unwritten data cannot pile up.
+	if err := d.file.Sync(); err != nil {
 		return err
 	}
 	s.open = true

@@ -46,7 +46,7 @@ type diskState struct {
 	sequence atomic.Uint64 // sequence number of the disk segment allocated last
 	recorded atomic.Uint64 // the last purge order written to the disk
 	dirty    pageSet       // pages of the invalidation table not yet written to the disk
-	aged     atomic.Uint64 // the sequence at which the current generation of the Bloom filter began
+	aged     atomic.Uint64 // value of `sequence` when the Bloom filter's current generation began
 }
 
 // disk is this process's handle on a disk.
@@ -60,7 +60,7 @@ type disk struct {
 	seed    siphash.Key
 	memory  uint64 // ID of the shared memory area, as in diskHeader
 
-	joined    atomic.Bool // the file belongs to this memory, so purges are written to it
+	joined    atomic.Bool // this shared memory area owns the file, so purges are written to the file
 	ready     atomic.Bool // the disk's records are in the index, so new ones may be written
 	recording atomic.Bool
 }
@@ -77,7 +77,7 @@ func (s *Store) openDisks(disks []Disk) {
 		s.disks = append(s.disks, d)
 	}
 	for _, d := range s.disks {
-		go d.join() // may wait for a broken device longer than Close
+		go d.join() // if the device hangs, this goroutine may outlive Close
 	}
 }
 
@@ -98,8 +98,8 @@ func (s *Store) closeDisks() {
 	s.closed = true
 }
 
-// use calls f unless the store is closed, and reports whether it did. f may access the memory, but not a device. A
-// goroutine that waits for a device may outlive the store, so it must access the memory through use.
+// use calls f unless the store is closed, and reports whether it did. f may access the shared memory, but must not do
+// disk I/O. Goroutines that do disk I/O may outlive the store, so they must access the memory only through this method.
 func (s *Store) use(f func()) bool {
 	s.mapped.RLock()
 	defer s.mapped.RUnlock()
@@ -183,7 +183,7 @@ const diskShift = 32
 func (e entry) disk() uint64      { return e.place() >> diskShift }
 func (e entry) diskPlace() uint64 { return e.place() & (1<<diskShift - 1) }
 
-// onDisk returns the entry of a record on a disk and its place in the index, or nil.
+// onDisk returns the index slot and the entry for a key's copy on disk. The slot is nil if there is no copy.
 func (s *Store) onDisk(hash uint64) (*atomic.Uint64, entry) {
 	if len(s.disks) == 0 {
 		return nil, 0
@@ -204,8 +204,9 @@ func (s *Store) forget(hash uint64) {
 	}
 }
 
-// insert makes the index refer to a record on the disk (steps C1 to C3). fetched is when the record was fetched, or 0
-// if unknown. An existing entry for the same disk is replaced only if older returns true for it.
+// insert adds an index entry for a record on the disk (steps C1 to C3 at the top of this file). `fetched` is the
+// record's fetch time, or 0 if unknown. If the key already has an entry for this disk, that entry is replaced only if
+// older() returns true for its position.
 func (d *disk) insert(hash, place uint64, fetched int64, older func(place uint64) bool) {
 	e := makeEntry(kindDisk, 0, hash, d.number<<diskShift|place)
 	at, old := diskVacancy(d.s.bucket(hash), hash, place)

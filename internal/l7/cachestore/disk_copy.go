@@ -78,7 +78,7 @@ func (s *Store) wantsCopy(o Object, requested bool, now time.Time) bool {
 	return copied == nil
 }
 
-// copies are records for one disk.
+// copies collects the records to be written to one disk.
 type copies struct {
 	batch   *cachedisk.Batch
 	fetched []int64
@@ -124,7 +124,7 @@ func pack(batch *cachedisk.Batch, o Object) bool {
 	if p == nil {
 		return false
 	}
-	checked := o.r.checked.Load() // must be loaded before expires; copyOn explains why
+	checked := o.r.checked.Load() // load o.r.checked before o.r.expires; copyOn explains why
 	words := [packedWords]uint64{o.shape.lengths(), o.r.version, uint64(o.r.fetched), uint64(o.r.length),
 		uint64(o.r.size.Load()), checked, uint64(o.r.expires.Load()), o.s.diskMark(o)}
 	for i, word := range words {

@@ -30,8 +30,8 @@ const (
 	bucketsPerPage   = diskSinceBuckets / diskSincePages
 )
 
-// label returns the value that a disk's tables store for a record's URL, from which a new shared memory area can
-// rebuild the Bloom filter. It is never 0, because 0 marks the later slices of a body.
+// label shortens a URL's hash to 32 bits. The disk stores this label with each record, so that the Bloom filter can be
+// rebuilt after a restart. The result is never 0, because 0 marks the later slices of a body.
 func label(place uint64) uint32 { return uint32(place>>16) | 1 }
 
 // filterWords holds one word from each of the two generations of the Bloom filter, see ageFilter.
@@ -77,10 +77,11 @@ func (s *Store) labelOf(key []byte) uint32 {
 	return label(s.place(URLName(key)))
 }
 
-// mayHaveCopy reports whether a disk may have a record of the URL with this place.
+// mayHaveCopy reports whether a disk may hold a record for a URL. The argument is the URL's hash from Store.place.
 func (s *Store) mayHaveCopy(place uint64) bool {
 	for _, d := range s.disks {
-		if d.shared.file.Load() == 0 { // the disk's records are not in the filter yet
+		if d.shared.file.Load() == 0 {
+			// Assume that there is a copy, because this disk's records have not been added to the Bloom filter yet.
 			return true
 		}
 	}
@@ -100,8 +101,8 @@ func (s *Store) invalidateOnDisks(n Name, place, since uint64) {
 	raiseWord(&s.header.diskClock, since)
 }
 
-// diskMark returns the mark for the copy of a valid object. It is capped at the latest time in the disks' invalidation
-// table, because a new shared memory area's clock starts there.
+// diskMark returns the mark (the time of the last invalidation check) to store with o's copy on disk. It is capped at
+// the latest time in the disks' invalidation table, because a new shared memory area starts its clock at that time.
 func (s *Store) diskMark(o Object) uint64 { return min(o.r.mark.Load(), s.header.diskClock.Load()) }
 
 // pageSet has one bit for each page of the disks' invalidation table.

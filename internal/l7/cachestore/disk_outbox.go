@@ -55,8 +55,8 @@ func (s *Store) copyOutbox() savedOutbox {
 	return o
 }
 
-// writeAtExit writes all that a new shared memory area needs. The lock keeps other processes from replacing the outbox
-// by an older one.
+// writeAtExit saves the state from which a new shared memory area is initialised. It holds a lock, so that another
+// process cannot overwrite the outbox with an older version.
 func (d *disk) writeAtExit() {
 	lock := lockDiskTables + int(d.number)
 	if !d.writeOrders() || !d.awaitLock(lock) {
@@ -83,7 +83,8 @@ func readOutbox(f cachedisk.File, seed siphash.Key) savedOutbox {
 	return o
 }
 
-// inheritOutbox gives a new shared memory area the latest outbox of the disks with this seed.
+// inheritOutbox loads the most recent saved outbox into a new shared memory area. It ignores disks with a different
+// hash seed.
 func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 	var o savedOutbox
 	for _, in := range all {
@@ -107,9 +108,9 @@ func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 	return nil
 }
 
-// restore returns the ring with the saved names. If older names were not saved, the nodes that still need them must be
-// told that they are lost. For that, restore advances all other counters in o by one lap of the ring. The nodes that
-// were left behind are then more than a lap back, which Unconfirmed reports as lost names.
+// restore rebuilds the outbox ring from the saved invalidations. Only the newest ones were saved, so a peer that still
+// needs older ones must learn that they are lost. To that end, restore adds outboxSize to every counter in o except
+// those of such peers. They are then more than a full ring behind, which Unconfirmed reports as lost.
 func (o savedOutbox) restore() (ring []byte) {
 	ring, names := make([]byte, outboxSize*8), o[savedRing:]
 	first := o.announced() - uint64(len(names)/8)

@@ -24,7 +24,7 @@ type diskHeader struct {
 	layout uint64
 	seed   siphash.Key // seed of all hashes
 	file   uint64      // random ID of this file
-	memory uint64      // format.first of the memory that writes here
+	memory uint64      // ID (format.first) of the shared memory area that owns this file
 }
 
 const (
@@ -43,7 +43,7 @@ func (h *diskHeader) bytes() []byte {
 
 func (h *diskHeader) valid() bool { return h.magic == magic && h.layout == diskLayout }
 
-// inherited is what a new shared memory area takes from a disk.
+// inherited holds the state that is read from a disk to initialise a new shared memory area.
 type inherited struct {
 	seed   siphash.Key
 	last   uint64 // number of the last purge order
@@ -113,7 +113,8 @@ func readInherited(f cachedisk.File) *inherited {
 		seed: h.seed, orders: make([]order, ringSize), since: make(sinceTable, diskSinceBuckets), outbox: readOutbox(f, h.seed),
 	}
 	if _, err := f.ReadAt(in.since.bytes(), diskSincePlace); err != nil || in.since.last() > timeMask-timeMask/16 {
-		return nil // a damaged time would let the clock overflow
+		// The table is unreadable, or holds a corrupt time so large that the invalidation clock could overflow.
+		return nil
 	}
 	ring := unsafe.Slice((*byte)(unsafe.Pointer(&in.orders[0])), ringSize*orderSize)
 	if _, err := f.ReadAt(ring, ordersPlace); err != nil {
@@ -135,8 +136,8 @@ func readInherited(f cachedisk.File) *inherited {
 	return in
 }
 
-// adopt makes the file belong to this memory and returns its ID. A file with a different seed starts empty, because it
-// gets a new ID and its tables still carry the old one.
+// adopt makes this shared memory area the owner of the file, and returns the file's ID. A file with a different hash
+// seed gets a new ID. That empties it in effect, because its segment tables still carry the old ID.
 func (d *disk) adopt() (file uint64, err error) {
 	var h diskHeader
 	if err := d.ReadHeader(h.bytes(), 0); err != nil {
@@ -173,8 +174,8 @@ func (d *disk) record() {
 // writeOrders writes the purge orders and invalidations that the disk lacks, and reports whether the disk now has them
 // all.
 func (d *disk) writeOrders() bool {
-	// After an upgrade that resized the memory, draining workers still use the old memory, which no longer owns the
-	// disk.
+	// Stop using the disk if another shared memory area now owns it. This happens to draining workers after an upgrade
+	// that resized the cache.
 	var h diskHeader
 	if d.ReadHeader(h.bytes(), 0) != nil {
 		return false
@@ -196,8 +197,8 @@ func (d *disk) writeOrders() bool {
 	}
 }
 
-// unrecorded returns a copy of the orders from+1 to last, which the disk lacks. It stops where the ring wraps around,
-// so more orders may remain.
+// unrecorded returns a copy of the purge orders not yet written to the disk, whose numbers are in the range (from,
+// last]. It stops where the ring wraps around, so more orders may remain.
 func (d *disk) unrecorded() (from, last uint64, orders []byte) {
 	d.s.use(func() {
 		from, last = d.shared.recorded.Load(), d.s.header.clock.Load()
@@ -245,8 +246,8 @@ func (s *Store) Flush() {
 	flushing.Wait()
 }
 
-// flush writes everything and waits for it. It does not consult lags, which is already false while the last pages are
-// being written.
+// flush writes all pending state to the disk, and waits until that is done. It cannot rely on d.lags(), which already
+// returns false while the last pages are still being written.
 func (d *disk) flush(ctx context.Context) {
 	written := make(chan struct{})
 	for !d.Queue(func() { d.writeAtExit(); close(written) }) {
@@ -260,8 +261,8 @@ func (d *disk) flush(ctx context.Context) {
 	}
 }
 
-// Recorded reports, after AwaitRecord, whether a new shared memory area would find the purges so far on a disk. It is
-// true without disks.
+// Recorded reports whether all purges so far are saved on a disk, so that they would survive a restart. Call it after
+// AwaitRecord. It returns true if there are no disks.
 func (s *Store) Recorded() bool {
 	return len(s.disks) == 0 || slices.ContainsFunc(s.disks, func(d *disk) bool { return d.joined.Load() && !d.Out() })
 }

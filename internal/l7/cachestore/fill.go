@@ -23,15 +23,15 @@ const (
 	maxHead = 256 << 10
 	maxTags = 4096
 
-	// unknownInline is the space in the first record for a body of unknown length. It is small because many such bodies
-	// are short, and a fetch reserves the space until it ends.
+	// unknownInline is how much body space the first record reserves if the body's length is unknown. It is small
+	// because many such bodies are short, and the space stays reserved until the fetch ends.
 	unknownInline = 16 << 10
 )
 
 // Meta is the part of a response's head that the store reads.
 type Meta struct {
 	Length  int64     // body length; -1 if unknown
-	Expires time.Time // the end of the freshness
+	Expires time.Time // when the response becomes stale
 	Tags    []uint64  // from Store.Tag; at most 4096
 }
 
@@ -53,7 +53,7 @@ type Fill struct {
 	length int64 // announced body length; -1 if unknown
 	size   int64 // body bytes stored so far
 	head   part  // the first record; its segment stays open until the fetch ends, so the record can grow
-	last   part  // the later slice being written
+	last   part  // the record being written, once the body has outgrown the first one
 
 	restores bool // the object comes from a disk
 
@@ -135,7 +135,8 @@ func (f *Fill) Partial(head []byte, m Meta, offset int64) (o Object, slice *Fill
 // error the old object stays as it is.
 func (f *Fill) Keep(head []byte, m Meta) (Object, error) {
 	body := f.old.body()
-	f.born = min(f.born, f.old.r.checked.Load()) // a purge may have arrived between Find and Refresh
+	// Resume purge checks where the old object left off, because a purge may have arrived between Find and Refresh.
+	f.born = min(f.born, f.old.r.checked.Load())
 	f.mark = min(f.mark, f.old.r.mark.Load())
 	b := f.blank(f.old.r.length, f.old.r.version)
 	b.inline, b.size, b.state = int64(len(body)), f.old.Size(), Whole
@@ -184,7 +185,7 @@ func (f *Fill) publish(e entry) bool {
 		return false
 	}
 	if !f.restores {
-		f.w.s.forget(f.hash) // a disk may have an earlier response
+		f.w.s.forget(f.hash) // drop any copy on disk, which is now out of date
 	}
 	return true
 }
@@ -345,7 +346,8 @@ func (f *Fill) advance(n int) {
 	p.written += int64(n)
 	p.r.size.Store(p.written)
 	f.size += int64(n)
-	f.head.r.size.Store(f.size) // last, because readers look for the slice as soon as they see the new total
+	// Store the total size last, because readers look for the slice as soon as they see the new total.
+	f.head.r.size.Store(f.size)
 }
 
 // End completes the object. It reports false, and the object is broken, if the body is shorter
@@ -389,7 +391,7 @@ func (f *Fill) Break() {
 func (f *Fill) close(state State) {
 	f.endSlice()
 	if f.head.s != nil {
-		f.head.r.state.Store(uint64(state)) // after the final size was stored
+		f.head.r.state.Store(uint64(state)) // must come after storing the final size
 		f.w.finish(&f.head)
 		f.head = part{}
 	}

@@ -13,7 +13,8 @@ import (
 // response follow a zero byte. Purge orders look at the URL.
 func (s *Store) Find(key []byte, now time.Time) (Object, State) { return s.find(0, key, now, true) }
 
-// FindFor is like Find, but counts the pin in the given thread's lane. Any thread may release the object.
+// FindFor is like Find, but uses the given thread's pin counters (see lane) to avoid contention. Any thread may release
+// the object.
 func (s *Store) FindFor(thread int, key []byte, now time.Time) (Object, State) {
 	return s.find(uint8(thread%len(s.lanes)), key, now, true)
 }
@@ -35,7 +36,7 @@ func (s *Store) find(lane uint8, key []byte, now time.Time, count bool) (Object,
 			return o, state
 		}
 		if state != Missing {
-			other = state // may belong to another key with the same tag
+			other = state // keep looking: this entry may belong to another key with the same hash tag
 		}
 	}
 	return Object{}, other
@@ -44,7 +45,7 @@ func (s *Store) find(lane uint8, key []byte, now time.Time, count bool) (Object,
 // resolve returns the state of key according to an entry whose tag matches. The state is Missing if the entry belongs
 // to another key or is no longer valid. A returned object is pinned.
 func (s *Store) resolve(lane uint8, at *atomic.Uint64, e entry, hash uint64, key []byte, now time.Time) (State, Object) {
-	for range 8 { // the maintenance or a writer may replace the record meanwhile
+	for range 8 { // retry if the maintenance or a writer replaces the record concurrently
 		switch e.kind() {
 		case kindClaimed:
 			if s.alive(e.place()) {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// fetches indexes this process's running fetches by key hash, so that requests that wait for them or read along can be
-// notified. Requests in other processes poll the object instead.
+// fetches is a map from key hashes to this process's running fetches, so that requests can subscribe to their progress.
+// Requests in other processes poll the object instead.
 type fetches struct {
 	mu     sync.Mutex // also guards Fill.followers; held for a few instructions
 	byHash map[uint64]*Fill
@@ -18,10 +18,10 @@ type Follower struct {
 	changed func()
 }
 
-// Follow arranges for changed to be called whenever the fetch of key makes progress: at the head, at more bytes and at
-// the end. changed runs on the fetch's goroutine, so it should only post to a loop and must not call the store. Follow
-// returns nil if this process is not fetching the key. Either way, call Find afterwards to catch up on earlier
-// progress.
+// Follow calls changed() whenever the fetch of key makes progress: when the head arrives, when more bytes arrive, and
+// at the end. The callback runs on the fetch's goroutine, so it should only post to an event loop and must not call the
+// store. Follow returns nil if this process is not fetching the key. Either way, call Find afterwards to catch up on
+// earlier progress.
 func (s *Store) Follow(key []byte, changed func()) *Follower {
 	t := &s.fetches
 	t.mu.Lock()

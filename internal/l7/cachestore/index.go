@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// # Why no reader sees foreign bytes
+// # Why a reader never sees another object's bytes
 //
 // All words that several processes change are sync/atomic values. Under the Go memory model, atomic operations have one
 // total order, and plain reads and writes are not reordered across them.
@@ -111,8 +111,8 @@ func (s *Store) bucket(hash uint64) *bucket {
 	return &s.index[n]
 }
 
-// replace swaps old for with, ignoring concurrent changes to the hits. It reports false if the slot now holds a
-// different entry.
+// replace stores `with` in the slot if the slot still holds `old`, ignoring changes to the hit count. It reports false
+// if the slot now holds a different entry.
 func replace(at *atomic.Uint64, old, with entry) bool {
 	for {
 		now := entry(at.Load())
@@ -161,7 +161,7 @@ func (s *Store) refuses(e entry, now time.Time) bool {
 // then finds no object, and starts its own fetch.
 func (s *Store) claim(hash uint64, key []byte, now time.Time) (*atomic.Uint64, entry, State) {
 	b := s.bucket(hash)
-	for range 8 { // two claimers can cancel each other
+	for range 8 { // retry, because two racing claimers can cancel each other's entries
 		if state := s.occupied(b, nil, hash, key, now); state != Missing {
 			return nil, 0, state
 		}
@@ -189,8 +189,8 @@ func (s *Store) claim(hash uint64, key []byte, now time.Time) (*atomic.Uint64, e
 // whose entry was cancelled could mistake another claimer's entry for its own.
 func (s *Store) claimNumber() uint64 { return ownerOf(s.process, s.claims.Add(1)) }
 
-// occupied returns the state of the key in its bucket. If own is not nil, it is the slot of the caller's tentative
-// entry, and occupied also cancels other claimers' tentative entries.
+// occupied returns the state of the key in its bucket. A caller that has inserted a tentative entry passes its slot as
+// `own`. In that case, the tentative entries of rival claimers are cancelled too.
 func (s *Store) occupied(b *bucket, own *atomic.Uint64, hash uint64, key []byte, now time.Time) State {
 	for i := range b {
 		at := &b[i]
@@ -215,9 +215,9 @@ func (s *Store) occupied(b *bucket, own *atomic.Uint64, hash uint64, key []byte,
 	return Missing
 }
 
-// vacancy selects the slot for a new entry: a free one, or else the one whose record has the fewest hits. hits is the
-// new entry's initial hit count. It is 1 if the object has been requested before, which shows in a record with the same
-// tag that was evicted from the bucket or is on a disk.
+// vacancy selects the slot for a new entry: a free one, or else the one whose record has the fewest hits. It also
+// returns the new entry's initial hit count. That count is 1 if the object has been requested before, that is, if the
+// bucket has a kindGhost or kindDisk entry with the same tag.
 func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint64, old entry, hits uint64) {
 	best := 100
 	for i := range b {
@@ -234,7 +234,7 @@ func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint6
 		case kindDisk:
 			cost = costDisk
 			if e.hasTag(hash) {
-				cost, hits = costDisk+1, 1 // the copy may still be needed
+				cost, hits = costDisk+1, 1 // prefer to keep this key's own disk copy, which may still be needed
 			}
 		case kindRefused:
 			cost = 4
@@ -273,7 +273,7 @@ func (s *Store) insert(hash uint64, e entry, f *Fill) {
 	}
 }
 
-// occupy puts an entry into a place that vacancy selected.
+// occupy stores e in a slot that Store.vacancy has selected.
 func (s *Store) occupy(at *atomic.Uint64, old, e entry) bool {
 	if !at.CompareAndSwap(uint64(old), uint64(e)) {
 		return false

@@ -14,8 +14,8 @@ func (s *Store) Peek(key []byte, now time.Time) (Object, State) {
 // MaxHits is the highest result of Hits.
 const MaxHits = maxHits
 
-// Hits returns how often the object was requested since it was stored, up to MaxHits. An
-// eviction that spares the object decreases the number.
+// Hits returns how often the object was requested since it was stored, up to MaxHits. The count is lowered each time
+// the object survives an eviction.
 func (o Object) Hits() int {
 	if at := o.s.placeOf(o); at != nil {
 		return int(entry(at.Load()).hits())

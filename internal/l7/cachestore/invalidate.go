@@ -28,7 +28,7 @@ type Name uint64
 
 const nameBits = 56
 
-// URLName returns the name of the URL with which a key begins.
+// URLName returns the Name for the URL at the start of a cache key.
 func URLName(key []byte) Name {
 	return Name(siphash.Key{}.Sum(urlOf(key))>>(64-nameBits) | 1<<32) // bit 32 distinguishes it from tag names
 }
@@ -54,10 +54,13 @@ const (
 
 func ticks(t time.Time) uint64 { return uint64(max(t.UnixNano(), 0)) >> tickShift }
 
-// sinceBucket is a cache line of a sinceTable. An entry has the upper 16 bits of a place, and a time.
+// sinceBucket is one cache line of a sinceTable. Each entry holds the upper 16 bits of a name's hash (see Store.place),
+// and the time at which that name was invalidated.
 type sinceBucket struct {
 	entries [7]atomic.Uint64
-	floor   atomic.Uint64 // the latest time among overwritten entries; every name in the bucket counts as invalidated then
+	// floor is the latest time among the entries that were overwritten. Their names are lost, so every name in this
+	// bucket counts as invalidated at that time.
+	floor atomic.Uint64
 }
 
 // sinceTable has the time of the last invalidation of each name. It may return a later time than the
@@ -67,15 +70,17 @@ type sinceTable []sinceBucket
 const (
 	sinceBuckets = 1 << 16 // 4 MiB
 
-	// sweepAfter is the number of invalidations after which the maintenance checks all records in memory and advances
-	// their marks. This keeps a bucket's floor from removing valid records. The floor can pass a mark only if the
-	// bucket overflows between two sweeps, which happens to one bucket in 16 million.
+	// sweepAfter is the number of invalidations after which the maintenance rechecks all records in memory. This is
+	// needed because a record counts as invalid if it was last checked before its bucket's floor (sinceBucket.floor).
+	// With the sweeps, a valid record is lost only if its bucket overflows between two sweeps, which happens to one
+	// bucket in 16 million.
 	sweepAfter = sinceBuckets / 2
 )
 
 func (t sinceTable) bucket(place uint64) *sinceBucket { return &t[place%uint64(len(t))] }
 
-// raise records a time for a place. If the place has no entry yet, it overwrites the oldest one.
+// raise records an invalidation time for the hash `place`. If that hash has no entry yet, raise overwrites the oldest
+// entry.
 func (b *sinceBucket) raise(place, since uint64) {
 	entry := place&^timeMask | since
 	for {
@@ -93,7 +98,7 @@ func (b *sinceBucket) raise(place, since uint64) {
 	}
 }
 
-// vacancy returns the entry of a place, or else the oldest one.
+// vacancy returns the entry for the hash `place`, or else the oldest entry.
 func (b *sinceBucket) vacancy(place uint64) (at *atomic.Uint64, old uint64) {
 	for i := range b.entries {
 		e := b.entries[i].Load()
@@ -107,7 +112,7 @@ func (b *sinceBucket) vacancy(place uint64) (at *atomic.Uint64, old uint64) {
 	return at, old
 }
 
-// exact returns the time recorded for a place, or 0 if it has no entry.
+// exact returns the invalidation time recorded for the hash `place`, or 0 if it has no entry.
 func (b *sinceBucket) exact(place uint64) (since uint64) {
 	for i := range b.entries {
 		if e := b.entries[i].Load(); (e^place)>>timeBits == 0 {
@@ -117,7 +122,7 @@ func (b *sinceBucket) exact(place uint64) (since uint64) {
 	return since
 }
 
-// latest returns a time that is not before the last invalidation of a place.
+// latest returns an upper bound on the time at which the hash `place` was last invalidated.
 func (b *sinceBucket) latest(place uint64) uint64 {
 	since := b.exact(place)
 	return max(since, b.floor.Load())
@@ -128,17 +133,19 @@ func raiseWord(word *atomic.Uint64, to uint64) {
 	}
 }
 
-// Invalidate removes the objects of a URL or with a tag, for all processes and on all disks. This
-// includes the responses of fetches in progress. It never blocks, allocates or fails.
+// Invalidate removes all objects that have the given URL or tag, for all processes and on all disks. This includes
+// responses that are still being fetched. It never blocks, allocates or fails.
 func (s *Store) Invalidate(n Name) {
 	h, place := s.header, s.place(n)
 	for {
 		clock := h.invalidClock.Load()
 		since := max(clock+1, ticks(time.Now()))
 		s.since.bucket(place).raise(place, since)
-		s.invalidateOnDisks(n, place, since) // before the swap, for a copy that is being read from disk
+		// Update the disks' table before advancing the clock, to catch a copy that is being read from disk.
+		s.invalidateOnDisks(n, place, since)
 		if h.invalidClock.CompareAndSwap(clock, since) {
-			s.invalidateOnDisks(n, place, since) // again, for a copy that is being written to disk
+			// Update the disks' table again, to catch a copy that is being written to disk.
+			s.invalidateOnDisks(n, place, since)
 			h.invalidations.Add(1)
 			return
 		}
@@ -154,7 +161,7 @@ func (s *Store) InvalidatedAt(key []byte) uint64 {
 	return s.since.bucket(place).latest(place)
 }
 
-// invalidated reports whether an invalidation removes an object. The object is pinned.
+// invalidated reports whether o has been invalidated. The caller must have pinned o.
 func (s *Store) invalidated(o Object) bool {
 	mark, clock := o.r.mark.Load(), s.header.invalidClock.Load()
 	if mark == clock {
@@ -167,10 +174,12 @@ func (s *Store) invalidated(o Object) bool {
 	return false
 }
 
-// lastInvalidation looks up an object's URL and tags in t, using the function read, and returns the latest time found.
+// lastInvalidation looks up an object's URL and tags in t by calling read(), and returns the latest time found.
 func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) uint64, key, tags []byte) uint64 {
 	if len(urlOf(key)) == 0 {
-		return 0 // a later slice, which readers reach only through its object
+		// A key without a URL belongs to a body slice. It needs no check, because readers reach it only through its
+		// object.
+		return 0
 	}
 	place := s.place(URLName(key))
 	since := read(t.bucket(place), place)

@@ -37,7 +37,8 @@ func (s *Store) runMaintenance() {
 				s.maintain()
 			}
 		case <-s.wake:
-			// Retry if another process holds the lock, because its round may have begun before the present need arose.
+			// Retry if another process holds the lock. Its round may have started too early to see the work that is
+			// needed now.
 			for tries := 0; tries < 100 && !s.maintain(); tries++ {
 				time.Sleep(time.Millisecond)
 			}
@@ -93,8 +94,8 @@ func (s *Store) prepare() (short bool) {
 // segmentScan is the result of one scan of the segment table.
 type segmentScan struct {
 	ready            int
-	punched          []uint32 // not more than the reserve needs
-	newcomers, main  []aged   // the oldest ones, oldest first
+	punched          []uint32 // segments without allocated pages; at most readySegments
+	newcomers, main  []aged   // the oldest segments in each eviction queue, oldest first
 	newcomerN, mainN int
 	more             bool // segments were evicted, so the next scan will find new candidates
 }
@@ -130,7 +131,8 @@ func (s *Store) scanSegments() *segmentScan {
 			}
 		case stateOpen:
 			if owner := word >> segmentStateBits; owner >= maxProcesses || s.processes[owner].used.Load() == 0 {
-				s.seal(segment, int(owner), stateNewcomer) // the state is corrupt, because no such process exists
+				// The segment's owner does not exist, so its state is corrupt. Seal it, so that it can be evicted.
+				s.seal(segment, int(owner), stateNewcomer)
 			}
 		case stateMain:
 			t.mainN++
@@ -219,7 +221,7 @@ func (s *Store) evict(segment uint32) {
 	s.segments[segment].Store(segmentWord(stateRetired, 0))
 }
 
-// leaveGhost replaces the entry of an evicted record with a ghost.
+// leaveGhost replaces an evicted record's index entry with a kindGhost entry, which remembers that the key was cached.
 func (s *Store) leaveGhost(at *atomic.Uint64, o Object) {
 	if replace(at, o.entry(), makeEntry(kindGhost, 0, o.r.hash, 0)) {
 		s.header.evictedObjects.Add(1)
@@ -229,7 +231,7 @@ func (s *Store) leaveGhost(at *atomic.Uint64, o Object) {
 
 func (o Object) recordSize() int64 { return int64(o.shape.body) + int64(len(o.body())) }
 
-// placeOf returns the place in the index that refers to an object, or nil.
+// placeOf returns the index slot that refers to o, or nil.
 func (s *Store) placeOf(o Object) *atomic.Uint64 {
 	b, want := s.bucket(o.r.hash), o.entry()
 	for i := range b {
@@ -240,8 +242,8 @@ func (s *Store) placeOf(o Object) *atomic.Uint64 {
 	return nil
 }
 
-// free makes a retired segment ready, unless a reader has it pinned. If sendfile has sent from the segment, its pages
-// are replaced, because sockets may still refer to them.
+// free makes an evicted segment available for reuse, unless a reader has it pinned. If the segment was used with
+// sendfile, it gets new pages, because sockets may still refer to the old ones.
 func (s *Store) free(segment uint32) bool {
 	if s.pinned(segment) {
 		return false

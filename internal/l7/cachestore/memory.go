@@ -49,7 +49,7 @@ const (
 	maxProcesses  = 1024
 	maxSegments   = 1 << 20
 	readySegments = 64
-	ringSize      = 1 << 16 // purge orders
+	ringSize      = 1 << 16 // capacity of the ring of purge orders
 	pageSize      = 4096
 )
 
@@ -60,7 +60,8 @@ type format struct {
 	layout  uint64
 	seed    siphash.Key // seed of all hashes
 	created int64       // Unix time in seconds
-	// first is the base of object versions. It is random, because disks hold versions from earlier shared memory areas.
+	// first is the number at which object versions start. It is random, to avoid clashes with versions that earlier
+	// shared memory areas have left on the disks.
 	first uint64
 }
 
@@ -70,13 +71,13 @@ type header struct {
 	_ [80]byte
 
 	versions atomic.Uint64 // the last version that an object got
-	ages     atomic.Uint64 // the last age that a segment got, see segment.go
+	ages     atomic.Uint64 // counter that orders sealed segments by age; see segment.go
 	clock    atomic.Uint64 // the number of the last purge order
-	swept    atomic.Uint64 // all records are checked against the orders up to this one
+	swept    atomic.Uint64 // number of the last purge order that was applied to all records
 
 	invalidClock       atomic.Uint64 // the time of the last invalidation, see invalidate.go
 	invalidations      atomic.Uint64 // total number of invalidations
-	sweptInvalidations atomic.Uint64 // value of invalidations when the last sweep began
+	sweptInvalidations atomic.Uint64 // value of `invalidations` when the last sweep began
 	diskClock          atomic.Uint64 // the latest time in the disks' invalidation table
 	generation         atomic.Uint64 // current generation of the Bloom filter of URLs on disks
 	announced          atomic.Uint64 // number of names ever added to the outbox
@@ -91,7 +92,9 @@ type header struct {
 	copiedBytes    atomic.Uint64
 	refused        atomic.Uint64 // responses for which no segment was free
 
-	ready [readySegments]atomic.Uint64 // numbers of probably ready segments, plus one; 0 marks an unused slot
+	// ready lists segments that are probably free for writing. Each slot holds a segment number plus one, or 0 if it is
+	// unused.
+	ready [readySegments]atomic.Uint64
 
 	disks [MaxDisks]diskState
 	saved atomic.Uint64 // selects the segment whose records are copied to a disk next
@@ -136,9 +139,9 @@ func roundUp(n, unit int64) int64 { return (n + unit - 1) / unit * unit }
 // Store is one process's handle on the shared memory. Its methods may be called from any goroutine. Find and the
 // methods of Object never block, lock or enter the kernel.
 type Store struct {
-	file    *os.File // a separate open file description, because OFD locks belong to it
+	file    *os.File // reopened for this Store, because OFD locks belong to an open file description
 	fd      int
-	mapping unsafe.Pointer // including the bytes that align the memory
+	mapping unsafe.Pointer // start of the mapping, including the padding for alignment
 	length  uintptr        // size of mapping in bytes
 
 	memory    []byte
@@ -157,9 +160,9 @@ type Store struct {
 	outbox     []atomic.Uint64 // see outbox.go
 	peers      []peer
 
-	process int    // this process's entry in processes
+	process int    // this process's index in s.processes
 	owner   uint64 // this process's owner ID, see process.go
-	lanes   []lane // the first one is the entry of this process
+	lanes   []lane // per-thread pin counters; lanes[0] uses this process's own entry
 
 	claims  atomic.Uint64 // see claimNumber
 	copier  *Writer       // used by the maintenance to copy records
@@ -194,7 +197,7 @@ func Create(size int64) (*os.File, error) {
 		f.Close()
 		return nil, fmt.Errorf("create cache memory of %d bytes: %w", size, err)
 	}
-	// Readers map the memory and must never access a truncated part.
+	// Seal the file's size. A process would crash if it accessed a mapped page after the file was truncated.
 	if _, err := unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL); err != nil {
 		f.Close()
 		return nil, fmt.Errorf("seal the cache memory: %w", err)
@@ -345,7 +348,7 @@ func readFormat(f *os.File) (have format, err error) {
 func (s *Store) writeFormat(disks []Disk) error {
 	f := s.file
 	have, err := readFormat(f)
-	if err != nil || have.magic != 0 { // another process was first
+	if err != nil || have.magic != 0 { // if magic is set, another process has already initialised the memory
 		return err
 	}
 	random := newSeed()

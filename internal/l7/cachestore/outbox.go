@@ -2,8 +2,9 @@ package cachestore
 
 import "sync/atomic"
 
-// The outbox is a ring of the names that this node has invalidated and must send to the other nodes. The shared memory
-// also records how far each node has confirmed the names, so any worker can continue what another one has begun.
+// The outbox is a ring buffer of invalidations that this node must send to the other nodes. Each entry is a Name: the
+// hash of a URL or tag. The shared memory also records how many entries each node has confirmed, so any worker can
+// continue where another one left off.
 
 const (
 	outboxSize = 1 << 18 // 2 MiB
@@ -16,8 +17,8 @@ type peer struct {
 	confirmed atomic.Uint64
 }
 
-// lap returns the upper bits for the entry with this number. They distinguish it from the previous lap's entry in the
-// same slot.
+// lap returns the upper bits of the entry with this sequence number. They count how often the ring has wrapped around,
+// which distinguishes the entry from the previous one in the same slot.
 func lap(number uint64) uint64 { return (number/outboxSize + 1) << nameBits }
 
 const nameMask = 1<<nameBits - 1
@@ -46,8 +47,9 @@ func (s *Store) Announce(n Name) uint64 {
 // Announced returns the number of names that were ever added to the outbox.
 func (s *Store) Announced() uint64 { return s.header.announced.Load() }
 
-// Unconfirmed returns up to limit names that a node has not confirmed, and the number for Confirm. If
-// lost is set, the outbox no longer has all these names, and the node has to remove all objects instead.
+// Unconfirmed returns at most `limit` invalidations that a node has not confirmed, and the sequence number to pass to
+// Confirm afterwards. If `lost` is true, some have already been overwritten in the outbox, and the node must remove all
+// its objects instead.
 func (s *Store) Unconfirmed(node string, limit int) (names []Name, upTo uint64, lost bool) {
 	from := s.Confirmed(node)
 	upTo = min(s.Announced(), from+uint64(limit))
@@ -63,7 +65,7 @@ func (s *Store) Unconfirmed(node string, limit int) (names []Name, upTo uint64, 
 // Confirmed returns the number of names that a node has confirmed; 0 for a new node.
 func (s *Store) Confirmed(node string) uint64 { return s.peer(node).confirmed.Load() }
 
-// Confirm records that a node has executed the names up to a number.
+// Confirm records that a node has applied all invalidations up to the sequence number upTo.
 func (s *Store) Confirm(node string, upTo uint64) { raiseWord(&s.peer(node).confirmed, upTo) }
 
 // peer returns the entry of a node. In a full table, a new node replaces the one that lags most.

@@ -17,12 +17,12 @@ import (
 // locks.
 type process struct {
 	used atomic.Uint64 // 1 if the entry's pins are in effect
-	life atomic.Uint64 // incremented when the entry is abandoned, which voids all that it owned
+	life atomic.Uint64 // incremented once the process has gone, to invalidate its claims and unfinished records
 	pid  atomic.Uint64 // for operators
 	_    [40]byte
 }
 
-// Offsets of further locks, behind those of the processes.
+// File offsets of the other locks. They follow the per-process locks.
 const (
 	lockMaintenance = maxProcesses + iota
 	lockPurge
@@ -41,7 +41,7 @@ func (s *Store) setLock(at int, kind int16) error {
 	return unix.FcntlFlock(uintptr(s.fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: int64(at), Len: 1})
 }
 
-// join takes an entry that no live process holds.
+// join registers this process in the process table, in an entry that no live process holds.
 func (s *Store) join() error {
 	for i := range s.processes {
 		if !s.lock(i) {
@@ -55,14 +55,15 @@ func (s *Store) join() error {
 	return fmt.Errorf("open the cache memory: %w: all %d entries for processes are used", errors.ErrUnsupported, maxProcesses)
 }
 
-// A lane is a process entry in which a thread counts its pins. With one lane per thread, a cache hit never writes a CPU
-// cache line that other threads write. To other processes, a lane looks like a process that only reads.
+// A lane is one thread's set of pin counters. With one lane per thread, a cache hit never writes a CPU cache line that
+// other threads write. Each lane takes an entry in the process table, so to other processes it looks like a process
+// that only reads.
 type lane struct {
 	entry int
 	pins  []atomic.Uint32 // by segment
 }
 
-// maxLanes bounds the lanes of a process, because each maintenance tests the lock of each one.
+// maxLanes limits the lanes per process, because every round of maintenance has to test each lane's file lock.
 const maxLanes = 64
 
 // addLanes takes process entries until this process has n lanes. It leaves half of all entries for other processes. If
@@ -98,7 +99,7 @@ func (s *Store) leave() {
 // halfway, the next process to get the lock repeats the work.
 func (s *Store) releaseEntry(i int) {
 	p := &s.processes[i]
-	p.life.Add(1) // its claims, and the records that it was filling, are void from here on
+	p.life.Add(1) // invalidates the process's claims and its unfinished records
 	for n := range s.segments {
 		s.abandon(uint32(n), i)
 	}
@@ -108,7 +109,7 @@ func (s *Store) releaseEntry(i int) {
 	}
 }
 
-// releaseDeadEntries looks for entries whose process ended without leaving.
+// releaseDeadEntries cleans up after processes that exited without closing the store.
 func (s *Store) releaseDeadEntries() {
 	for i := range s.processes {
 		// Skip this process's own entries: locking one would succeed, and make it look dead.
@@ -143,7 +144,7 @@ func ownerOf(process int, life uint64) uint64 {
 	return uint64(process)<<lifeBits | life&(1<<lifeBits-1)
 }
 
-// alive reports whether the owner may still finish its work.
+// alive reports whether the process with this owner ID is still registered, and so may yet finish its work.
 func (s *Store) alive(owner uint64) bool {
 	i := owner >> lifeBits
 	return i < maxProcesses && ownerOf(int(i), s.processes[i].life.Load()) == owner

@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// A purge order gets the next number of the clock and a slot in a ring. Each object records the last order that it was
-// checked against. A reader that finds newer orders checks the object against them first, so an order takes effect as
-// soon as Purge returns, however many objects it affects. The maintenance checks all objects afterwards, which frees
-// the ring for further orders.
+// Each purge is stored as an "order" with a sequence number (header.clock) in a ring buffer. Each object records the
+// last order that it was checked against. A reader that finds newer orders checks the object against them first, so a
+// purge takes effect as soon as Purge returns, however many objects it affects. The maintenance checks all objects
+// afterwards, which frees the ring for further orders.
 //
 // For this check, an object counts as created when its fetch started. An order therefore also removes the response of a
 // fetch that was under way.
@@ -32,8 +32,8 @@ const (
 // Purge is an order to remove objects, or to expire them.
 type Purge struct {
 	Scope Scope
-	Text  string // the tag, the URL, its beginning, or the host with its port, as in the keys
-	Soft  bool   // the objects stay and are stale from now on
+	Text  string // the tag, URL, URL prefix, or host with its port, spelled as in cache keys
+	Soft  bool   // mark the objects as stale instead of removing them
 }
 
 // order is a Purge as it is stored in the shared memory.
@@ -42,7 +42,7 @@ type order struct {
 	hash atomic.Uint64 // hash of the text
 	time atomic.Int64  // Unix time in nanoseconds
 
-	number atomic.Uint64 // for disks, which have a copy of the ring
+	number atomic.Uint64 // the order's sequence number; needed when the ring is read back from a disk
 }
 
 // maxUnswept is how many orders may be waiting for the sweep of the objects in memory. The ring is longer than that,
@@ -118,7 +118,7 @@ func (s *Store) PurgedSince(since time.Time, key []byte, tags []uint64) bool {
 	return purged || expires != math.MaxInt64 || s.invalidatedSince(since, key, packed)
 }
 
-// orderBefore searches backwards from number, and returns the last order that was issued before t.
+// orderBefore returns the last purge order that was issued before t. It searches backwards from the given order number.
 func (s *Store) orderBefore(number uint64, t time.Time) uint64 {
 	for range ringSize - 1 { // an object that is further behind than this counts as purged anyway
 		if number == 0 || s.orders[number%ringSize].time.Load() < t.UnixNano() {
@@ -150,16 +150,18 @@ func (s *Store) purged(o Object) bool {
 	return false
 }
 
-// review checks an object against the orders after checked. It returns the number of the last order, the time at which
-// a soft purge made the object stale, and whether the object is purged.
+// review checks an object against all purge orders numbered higher than `checked`. It returns the number of the last
+// order, the time at which a soft purge made the object stale, and whether the object is purged.
 func (s *Store) review(checked uint64, key, tags []byte) (now uint64, expires int64, purged bool) {
 	clock, expires := s.header.clock.Load(), int64(math.MaxInt64)
 	url := urlOf(key)
 	if len(url) == 0 {
-		return checked, expires, false // a later slice, which readers reach only through its object
+		// A key without a URL belongs to a body slice. It needs no check, because readers reach it only through its
+		// object.
+		return checked, expires, false
 	}
 	if clock-checked > ringSize-2 {
-		return clock, expires, true // some orders are overwritten
+		return clock, expires, true // some orders were overwritten in the ring, so assume that one of them matched
 	}
 	hash := s.Tag(url)
 	for n := checked + 1; n <= clock; n++ {
@@ -173,7 +175,7 @@ func (s *Store) review(checked uint64, key, tags []byte) (now uint64, expires in
 		}
 		expires = min(expires, order.time.Load())
 	}
-	// An order may have been overwritten while it was read.
+	// If the ring has wrapped around meanwhile, we may have missed an order. Treat the object as purged in that case.
 	return clock, expires, s.header.clock.Load()-checked > ringSize-2
 }
 

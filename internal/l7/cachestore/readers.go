@@ -28,7 +28,7 @@ func leaseAt(now time.Time) uint32 {
 }
 
 // isValid reports whether a lease still applies. A renewal time in the future is valid too: each event loop reads the
-// clock only once per turn, so now may lag behind another loop's time.
+// clock only once per turn, so the caller's time may lag behind another loop's.
 func isValid(renewed uint32, now time.Time) bool {
 	age := int32(leaseAt(now) - renewed)
 	return renewed > leaseClosed && max(age, -age) < int32(LeaseTime/leaseUnit)
@@ -78,15 +78,15 @@ func (f *Fill) Paused(now time.Time) bool {
 	return f.head.s != nil && isValid(f.head.r.paused.Load(), now) && f.size-f.head.Lead() > SliceSize
 }
 
-// keepForReaders protects the segment of a complete slice, if the object has had readers.
+// keepForReaders protects a completed slice's segment from eviction for LeaseTime, if the object has had readers.
 func (f *Fill) keepForReaders(segment uint32) {
 	if f.head.r.read.Load() > leaseClosed {
 		f.w.s.kept[segment].Store(leaseAt(time.Now()))
 	}
 }
 
-// inUse returns a function that reports whether a segment is pinned or kept. One long download may pin
-// hundreds of the oldest segments, so the eviction has to look beyond them.
+// inUse returns a function that reports whether a segment is pinned, or protected by keepForReaders. Eviction skips
+// such segments when it lists candidates, because one long download may pin hundreds of the oldest segments.
 func (s *Store) inUse(now time.Time) func(segment uint32) bool {
 	var pins [][]atomic.Uint32
 	for i := range s.processes {

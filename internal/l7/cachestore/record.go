@@ -32,7 +32,7 @@ func (s State) String() string {
 // published, except for its atomic fields and for appended bytes.
 type record struct {
 	extent       atomic.Uint64 // see segment.go
-	state        atomic.Uint64 // State, and from bit 8 on the owner that fills it
+	state        atomic.Uint64 // bits 0-7: the State; higher bits: owner ID of the process that writes the record
 	lengths      atomic.Uint64 // key (16 bits), tags (16 bits), head (32 bits)
 	inline       atomic.Int64  // bytes of the body that this record can store
 	hash         uint64        // hash of the key
@@ -43,9 +43,9 @@ type record struct {
 	lead         atomic.Int64  // body offset of the fastest reader
 	size         atomic.Int64  // bytes of the body so far, later slices included
 	expires      atomic.Int64  // Unix time in nanoseconds
-	checked      atomic.Uint64 // purge orders up to this one do not concern the object
-	mark         atomic.Uint64 // invalidations up to this time do not concern the object
-	refresher    atomic.Uint64 // the owner that is refreshing the object, or 0
+	checked      atomic.Uint64 // number of the last purge order that the object was checked against
+	mark         atomic.Uint64 // time up to which the object was checked for invalidations
+	refresher    atomic.Uint64 // owner ID of the process that is refreshing the object, or 0
 }
 
 const recordSize = int64(unsafe.Sizeof(record{}))
@@ -94,8 +94,8 @@ func (o Object) entry() entry {
 	return makeEntry(kindStored, 0, o.r.hash, uint64(o.segment)<<unitShift|uint64(offset/unit))
 }
 
-// object reads and checks the sizes of a record once; they are not read again. The caller
-// guarantees that the segment is not reused.
+// object returns the Object for the record at an offset in a segment. It reads and validates the record's sizes once,
+// and they are not read again. The caller must keep the segment from being reused.
 func (s *Store) object(segment uint32, at int64) (Object, bool) {
 	if int(segment) >= len(s.segments) || at+recordSize > segmentSize {
 		return Object{}, false
@@ -165,10 +165,10 @@ func (o Object) Version() uint64 { return o.r.version }
 // Fetched returns the start of the fetch.
 func (o Object) Fetched() time.Time { return time.Unix(0, o.r.fetched) }
 
-// Expires returns the end of the freshness. A soft purge sets it to the time of the purge.
+// Expires returns the time at which the object becomes stale. A soft purge sets it to the time of the purge.
 func (o Object) Expires() time.Time { return time.Unix(0, o.r.expires.Load()) }
 
-// Refreshing reports whether a process fetches the object again.
+// Refreshing reports whether some process is currently refreshing the object.
 func (o Object) Refreshing() bool {
 	owner := o.r.refresher.Load()
 	return owner != 0 && o.s.alive(owner)

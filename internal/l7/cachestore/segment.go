@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// segmentState is the lower part of a segment's word. A segment passes through the states in the order listed. For an
-// open segment, the rest of the word names the owning process. For a sealed segment, it holds the segment's age, which
-// orders the queues.
+// segmentState is stored in the low bits of a segment's word in Store.segments. A segment passes through the states in
+// the order listed. For an open segment, the high bits identify the owning process. For a sealed segment, they hold its
+// age, which determines the order of eviction.
 type segmentState uint64
 
 const (
@@ -26,7 +26,7 @@ func segmentWord(state segmentState, rest uint64) uint64 {
 }
 func stateOf(word uint64) segmentState { return segmentState(word & (1<<segmentStateBits - 1)) }
 
-// seal ends the writing to an open segment.
+// seal closes an open segment for writing, and adds it to the given eviction queue.
 func (s *Store) seal(segment uint32, process int, queue segmentState) {
 	s.segments[segment].CompareAndSwap(segmentWord(stateOpen, uint64(process)), segmentWord(queue, s.header.ages.Add(1)))
 }
@@ -38,8 +38,8 @@ func (s *Store) abandon(segment uint32, process int) {
 	}
 }
 
-// takeReady returns a ready segment and makes this process its owner. The parameter leave is how many ready segments
-// must remain for the maintenance, which needs them to copy records that were requested again.
+// takeReady returns a ready segment and makes this process its owner. It does not take the last `leave` ready segments.
+// The maintenance needs those to save popular records from the segments that it evicts.
 func (s *Store) takeReady(leave int) (uint32, bool) {
 	left := s.readyHints()
 	if left <= s.reserve()/2 {
@@ -54,7 +54,7 @@ func (s *Store) takeReady(leave int) (uint32, bool) {
 		if n == 0 || !hint.CompareAndSwap(n, 0) || n > uint64(len(s.segments)) {
 			continue
 		}
-		// The entry in header.ready is only a hint and may be out of date, so the segment's own word decides.
+		// header.ready may be out of date, so take the segment only if its state really is stateReady.
 		if s.segments[n-1].CompareAndSwap(segmentWord(stateReady, 0), segmentWord(stateOpen, uint64(s.process))) {
 			return uint32(n - 1), true
 		}
@@ -78,8 +78,8 @@ func (s *Store) extent(segment uint32, at int64) *atomic.Uint64 {
 	return &s.record(segment, at).extent
 }
 
-// records iterates over the records of a segment. Only the maintenance may call it, so that the segment is not punched
-// meanwhile. A damaged size ends the walk.
+// records iterates over the records of a segment. Only the maintenance may call it, so that the segment's pages cannot
+// be freed meanwhile. It stops at a corrupt record size.
 func (s *Store) records(segment uint32) iter.Seq[Object] {
 	return func(yield func(Object) bool) {
 		for at := int64(0); at+recordSize <= segmentSize; {

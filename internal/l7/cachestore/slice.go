@@ -73,8 +73,8 @@ func (o Object) Body(offset int64) (Slice, bool) {
 	return Slice{o.s, p.at + int64(p.shape.body) + within, uint32(n), p.segment, p.lane}, true
 }
 
-// slice returns the number and the start of the slice that contains offset, and the end that the slice has when it is
-// full. The first slice is in the object's own record and has the number -1.
+// slice returns the number and the bounds of the slice that contains offset. The bounds are those of a full slice, even
+// if fewer bytes are stored. The first slice is in the object's own record and has the number -1.
 func (o Object) slice(offset int64) (number, start, end int64) {
 	inline := int64(o.inline)
 	if offset < inline {
@@ -85,8 +85,8 @@ func (o Object) slice(offset int64) (number, start, end int64) {
 	return number, start, start + SliceSize
 }
 
-// Bounds returns the part of the body that is fetched and evicted together with the byte at
-// offset. A request for a range is widened to it.
+// Bounds returns the byte range of the slice that contains offset. A slice is fetched and evicted as a whole, so range
+// requests are widened to these bounds.
 func (o Object) Bounds(offset int64) (start, end int64) {
 	_, start, end = o.slice(offset)
 	return start, min(end, o.Size())

@@ -10,7 +10,7 @@ type Stats struct {
 	Main      int64
 	Retired   int64 // evicted, and still read by slow clients
 
-	Objects        int64 // includes later slices; estimated if there are many
+	Objects        int64 // each extra slice of a long body counts as an object; estimated if there are many
 	EvictedObjects uint64
 	EvictedBytes   uint64
 	CopiedBytes    uint64 // bytes copied to keep records that were requested again

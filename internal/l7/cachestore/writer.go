@@ -9,7 +9,7 @@ import (
 // Writer stores objects for one goroutine, such as an event loop.
 type Writer struct {
 	s       *Store
-	queue   segmentState // the queue that its sealed segments join
+	queue   segmentState // the eviction queue to which this writer adds its full segments
 	current *openSegment
 	fills   []*Fill // ended Fills, kept for reuse
 }
@@ -39,9 +39,9 @@ func (w *Writer) reuse(f *Fill) {
 // openSegment is a segment that a writer owns.
 type openSegment struct {
 	number uint32
-	next   int64 // the offset behind the last record; the extent there is 0
+	next   int64 // the offset just after the last record, where the end marker is
 	holes  []hole
-	fills  int // records that are not complete; the segment is sealed after the last one
+	fills  int // records still being written; the segment cannot be sealed until they are complete
 }
 
 // hole is space that a record reserved and did not use. No reader ever saw it.
@@ -223,7 +223,7 @@ func (w *Writer) copyOn(o Object) (part, bool) {
 	// later.
 	r.checked.Store(o.r.checked.Load())
 	r.expires.Store(o.r.expires.Load())
-	r.refresher.Store(0) // the worst case is a second refresh
+	r.refresher.Store(0) // forget any running refresh; at worst, the object is refreshed twice
 	copy(p.part(uint32(recordSize), p.shape.body), o.part(uint32(recordSize), o.shape.body))
 	copy(p.part(p.shape.body, p.shape.body+p.inline), body)
 	r.extent.Store(uint64(p.reserved) | extentRecord)

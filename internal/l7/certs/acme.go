@@ -24,8 +24,8 @@ import (
 // challengePath is where a CA requests the answer to an HTTP-01 challenge (RFC 8555, section 8.3).
 const challengePath = "/.well-known/acme-challenge/"
 
-// Challenges answers the challenges of a CA for the certificates that lbd obtains. The answer is
-// the token of the request with the thumbprint of the account, so every node can give it.
+// Challenges answers a CA's ACME challenges for the certificates that lbd obtains. An answer consists only of the token
+// from the request and the ACME account's thumbprint, so any node can compute it.
 type Challenges struct {
 	thumbprint string
 	names      map[string]bool        // hosts of the certificates
@@ -84,7 +84,7 @@ func (c *Challenges) Answer(r *l7.Request) *l7.Response {
 	return res
 }
 
-// ACMETLS is the protocol (ALPN) of TLS-ALPN-01 challenges (RFC 8737). A CA offers no other one.
+// ACMETLS is the ALPN protocol for TLS-ALPN-01 challenges (RFC 8737). A CA offers only this protocol when it connects.
 const ACMETLS = "acme-tls/1"
 
 // configFor returns the TLS configuration that answers a challenge. It returns nil if the client is not a CA, or if no
@@ -120,8 +120,8 @@ func challengeCertificate(name, authorization string) (tls.Certificate, error) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
 }
 
-// isToken reports whether s has the alphabet and a possible length of a challenge's token. Tokens
-// of CAs have 43 bytes.
+// isToken reports whether s could be a challenge token, judging by its characters and its length. In practice, tokens
+// are 43 bytes long.
 func isToken(s string) bool {
 	return s != "" && len(s) <= 256 && !strings.ContainsFunc(s, func(c rune) bool {
 		return !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_')

@@ -16,8 +16,9 @@ import (
 var (
 	ErrRevoked       = errors.New("tls: the client certificate is revoked")
 	ErrNoCertificate = errors.New("tls: the listener requires a client certificate")
-	// ErrNoCA rejects a client certificate after the listener has stopped verifying them. Filters and backends would
-	// still trust its subject, but it could no longer be revoked.
+	// ErrNoCA rejects a client that authenticated with a certificate, if the listener has since stopped verifying
+	// client certificates. Otherwise filters and backends would keep trusting a certificate that can no longer be
+	// revoked.
 	ErrNoCA = errors.New("tls: the listener no longer verifies client certificates")
 )
 
@@ -47,9 +48,9 @@ func (s *Server) Admits(client *tlsconn.Security) error {
 	return nil
 }
 
-// validChains returns the chains from a client certificate to the CAs of s, starting from the chains that the handshake
-// verified. It checks signatures again only if one of those chains is no longer valid, since its CA may have been
-// renewed with the same key.
+// validChains returns the chains from a client certificate to the CAs of s. It reuses the chains from the handshake if
+// they are all still valid. Otherwise it verifies the certificate again, which may still succeed, for example if the CA
+// was renewed with the same key.
 func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) {
 	verified := peer.Chains
 	if len(verified) == 0 {
@@ -83,7 +84,8 @@ func (s *Server) verifyOptions() x509.VerifyOptions {
 	return x509.VerifyOptions{Roots: s.config.ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 }
 
-// AdmitsSame reports whether Admits has the same settings and file contents in both listeners. Either may be nil.
+// AdmitsSame reports whether two listeners accept the same clients, that is, whether they agree on all settings and
+// files that Admits uses. Either may be nil.
 func (s *Server) AdmitsSame(other *Server) bool {
 	if s == nil || other == nil {
 		return s == other

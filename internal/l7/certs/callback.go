@@ -13,8 +13,8 @@ import (
 // clients with few waiting handshakes may add more.
 const maxCallbacks = 1024
 
-// AskFirst puts a program's source of certificates before the others; see l7.Filter.Certificate. Call it before the first
-// handshake.
+// AskFirst registers a certificate callback, which is tried before the configured certificates; see
+// l7.Filter.Certificate. Call it before the first handshake.
 func (s *Server) AskFirst(get func(*tls.ClientHelloInfo) (*tls.Certificate, error)) {
 	s.sources = slices.Insert(s.sources, 0, get)
 }
@@ -38,8 +38,8 @@ func (s *Server) findCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, 
 	return s.Names.GetCertificate(hello)
 }
 
-// ask calls a program's certificate callback. Meanwhile the handshake releases its CPU slot, so that a slow database
-// delays no other client.
+// ask calls a certificate callback registered with AskFirst. The handshake gives up its CPU slot meanwhile, so that a
+// slow callback, such as a database query, does not delay other handshakes.
 func (st *Store) ask(get func(*tls.ClientHelloInfo) (*tls.Certificate, error), hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	var owner fairshare.Client
 	wire, isTCP := hello.Conn.(*tlsconn.Wire)

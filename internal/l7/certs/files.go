@@ -21,8 +21,8 @@ type secrets struct {
 	lists map[[32]byte]certfile.CRLs
 }
 
-// pairID identifies the contents of a certificate and its key within this process. Each change of the
-// configuration computes it for all certificates, and SHA-256 would take most of that time.
+// pairID is a fast hash of a certificate and its key, valid only within this process. Every reload hashes all
+// certificates, and with SHA-256 that would take most of the reload's time.
 type pairID [2][2]uint64
 
 var seeds = [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
@@ -36,7 +36,7 @@ func fingerprint(content []byte) [2]uint64 {
 type namedPair struct {
 	tls.Certificate
 	names     []string // lower case; a wildcard begins with *; IP addresses are last
-	temporary bool     // self-signed, until a CA has issued one
+	temporary bool     // a self-signed placeholder, used until a CA has issued the real certificate
 }
 
 func newNamedPair(c tls.Certificate) *namedPair {
@@ -78,7 +78,7 @@ func (st *Store) NewFiles(files map[string][]byte) *Files {
 	return &Files{files, map[string][32]byte{}, st.secrets, current}
 }
 
-// Keep keeps the secrets of r for the next configuration.
+// Keep saves the files that r has parsed, so that the next configuration can reuse them.
 func (st *Store) Keep(r *Files) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

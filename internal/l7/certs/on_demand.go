@@ -19,23 +19,23 @@ const (
 	requestAgain        = time.Minute // interval between requests for a domain that still has no certificate
 )
 
-// requestedNames records the domains that clients ask for but no listener has a certificate for. The supervisor
-// collects them. Handshakes wait only once for a domain's certificate: until requestAgain has passed, later ones get
-// the default certificate at once. The zero value is ready to use.
+// requestedNames records requested domains that have no certificate yet, for the supervisor to collect. Handshakes wait
+// for the certificate only for a short time after a domain is first requested. Later ones get the default certificate
+// at once, until requestAgain has passed. The zero value is ready to use.
 type requestedNames struct {
 	mu      sync.Mutex // guards the fields below
 	names   map[string]*requestedName
-	entries fairshare.Queue[string]        // the keys of names
+	entries fairshare.Queue[string]        // one entry per key in the names map, to limit each client's share
 	new     fairshare.Queue[string]        // names that the supervisor has not collected yet
 	waiting fairshare.Queue[chan struct{}] // each channel is closed if its handshake is evicted from the queue
-	changed chan struct{}                  // closed with the next configuration
+	changed chan struct{}                  // closed when the configuration changes
 }
 
 // requestedName is a domain that a client has requested within requestAgain.
 type requestedName struct {
 	since    time.Time
 	entry    *fairshare.Entry[string]
-	repeated bool // a second network has requested it
+	repeated bool // a client from a second network has requested the domain too
 }
 
 // CertificateRequests implements proxy.Proxy.CertificateRequests.
@@ -49,9 +49,9 @@ func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// begin records a request for a certificate, and returns the queue entry of the handshake, or nil if it may not wait.
-// Once wait has passed since the first request, handshakes stop waiting, because the domain will probably get no
-// certificate.
+// begin records a request for a certificate. It returns the handshake's entry in r.waiting, or nil if the handshake
+// must not wait. Handshakes stop waiting once the domain's first request is older than `wait`, because the domain will
+// then probably get no certificate.
 func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, wait time.Duration) *fairshare.Entry[chan struct{}] {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -104,7 +104,7 @@ func (r *requestedNames) end(entry *fairshare.Entry[chan struct{}]) {
 	r.waiting.Remove(entry)
 }
 
-// next returns a channel that closes with the next configuration.
+// next returns a channel that is closed when the configuration next changes.
 func (r *requestedNames) next() <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -164,7 +164,7 @@ func (s *Server) serverFor(w *tlsconn.Wire, serverName string) *Server {
 	return s
 }
 
-// current returns the running configuration and the TLS configuration of a listener in it, or nil.
+// current returns the running configuration, and the named listener's Server, which is nil if there is none.
 func (st *Store) current(listener string) (*config.Config, *Server) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

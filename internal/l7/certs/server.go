@@ -64,7 +64,7 @@ func (st *Store) BuildListeners(cfg *config.Config, r *Files) (map[string]*Serve
 	return all, challenges, nil
 }
 
-// Commit lets the handshakes that wait for a certificate look for it in the result of BuildListeners.
+// Commit makes the result of BuildListeners current, and wakes the handshakes that are waiting for a certificate.
 func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 	st.mu.Lock()
 	st.config, st.listeners = cfg, listeners
@@ -89,7 +89,7 @@ func (s *Server) Accept(
 ) *tlsconn.Conn {
 	var value any = s
 	if s.Names.hasAddresses {
-		local, _ := loop.LocalAddr(raw.FD()) // without it, the client gets the default certificate
+		local, _ := loop.LocalAddr(raw.FD()) // on error, the client gets the default certificate
 		value = addressed{s, local.Addr()}
 	}
 	return tlsconn.Accept(l, gates, raw, s.ticketConfig, takeOver, owner, value, done)
@@ -109,8 +109,8 @@ func (s *Server) ConfigForQUIC() *tls.Config {
 type Server struct {
 	store        *Store
 	config       *tls.Config
-	ticketConfig *tls.Config // holds the session ticket keys, and returns config for each client
-	domain       [32]byte    // identifies the client CA, for which session tickets are valid
+	ticketConfig *tls.Config // holds the session ticket keys; its GetConfigForClient selects the real config
+	domain       [32]byte    // identifies the client CA; session tickets are valid only for the same CA
 	Names        certificateNames
 	clientFiles  [32]byte      // digest of client_ca and client_crl
 	revoked      certfile.CRLs // revoked client certificates
@@ -129,7 +129,7 @@ type certificateNames struct {
 	defaultNames []string                      // names of the default certificate: the first one, stored under ""
 
 	strict        bool   // unknown names get no certificate
-	hasAddresses  bool   // exact has IP addresses
+	hasAddresses  bool   // the `exact` map contains IP addresses
 	publicAddress string // first IP address whose certificate comes from ACME, or ""
 }
 
@@ -222,7 +222,7 @@ func (r *Files) issued() certificateNames {
 	return n
 }
 
-// fill gives a certificate to a name that has none yet. It prefers a matching certificate from issued, and falls back
+// fill assigns a certificate to a name that has none yet. It prefers a matching certificate in `issued`, and falls back
 // on the temporary one.
 func (n *certificateNames) fill(name string, temporary *tls.Certificate, issued *certificateNames) {
 	if n.find(name) != nil {
@@ -263,8 +263,8 @@ func (n *certificateNames) add(p *namedPair) {
 	}
 }
 
-// appendCertificate adds a certificate to those of a name. If there are several, crypto/tls
-// compares their leaves, and would parse them in every handshake if they were missing.
+// appendCertificate adds c to the list of certificates for one name. If there are then several, it fills in their Leaf
+// fields. crypto/tls needs those to choose between them, and would otherwise parse them in every handshake.
 func appendCertificate(list []*tls.Certificate, c *tls.Certificate) []*tls.Certificate {
 	if len(list) == 1 {
 		list[0] = withLeaf(list[0])
@@ -290,7 +290,7 @@ func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Cert
 		found = n.exact[""]
 	}
 	if len(found) == 1 {
-		return found[0], nil // if it does not fit, crypto/tls reports why
+		return found[0], nil // if the client does not support this certificate, crypto/tls reports why
 	}
 	return bestFor(hello, found), nil
 }

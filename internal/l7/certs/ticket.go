@@ -10,8 +10,8 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// This file keeps the session tickets of clients with certificates small. crypto/tls puts the certificates that the client
-// sent into a ticket, and then each verified chain up to its CA. See decision 95.
+// This file keeps session tickets small when client certificates are used. By default, crypto/tls stores in the ticket
+// both the certificates that the client sent and every verified chain up to a CA. See decision 95.
 
 // maxTicket is the size of the largest ticket, in bytes. With a larger one, wolfSSL 5.5 cannot connect again.
 const maxTicket = 1536
@@ -109,7 +109,7 @@ func (p sessionParts) sent() (all []*x509.Certificate, err error) {
 	return all, nil
 }
 
-// join returns the session with other certificates and chains.
+// join reassembles the session, replacing its certificates and chains with the given ones.
 func (p sessionParts) join(sent []*x509.Certificate, chains [][]*x509.Certificate) (*tls.SessionState, error) {
 	b := cryptobyte.NewBuilder(bytes.Clone(p.head))
 	add := func(b *cryptobyte.Builder, c *x509.Certificate) {
@@ -124,7 +124,7 @@ func (p sessionParts) join(sent []*x509.Certificate, chains [][]*x509.Certificat
 	b.AddUint24LengthPrefixed(func(b *cryptobyte.Builder) {
 		for _, chain := range chains {
 			b.AddUint24LengthPrefixed(func(b *cryptobyte.Builder) {
-				for _, c := range chain[1:] { // the first is sent[0]
+				for _, c := range chain[1:] { // skip the leaf, which is already encoded as sent[0]
 					add(b, c)
 				}
 			})

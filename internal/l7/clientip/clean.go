@@ -9,15 +9,18 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// Cleaner removes the fields that backends trust because only a proxy or a filter should set them. It runs once for a
-// request, before routing, so no later reader has to decide whether a field is forged. Its rules are the same on all
-// routes: fallbacks, mirrors and filters can lead from any route to any backend.
+// Cleaner removes forged header fields from requests. Backends trust certain fields, such as X-Forwarded-For, because
+// only a proxy or a filter should set them. The Cleaner runs once per request, before routing, so later code need not
+// check for forgery. Its rules are the same on all routes, because fallbacks, mirrors and filters can lead from any
+// route to any backend.
 type Cleaner struct {
 	Proxies *Proxies
 
 	identity, fromProxy nameSet
-	guarded             nameSet // identity fields that belong to the client; the engine withholds them from some backends
-	listeners           map[string]discarded
+	// guarded holds fields that a filter sets but that clients may send too, such as Authorization. The engine
+	// withholds them from some backends.
+	guarded   nameSet
+	listeners map[string]discarded
 }
 
 // discarded lists the header fields that a listener's filters overwrite.
@@ -30,8 +33,8 @@ func (d *discarded) has(name string) bool {
 	return (d.names.has(name) || d.patterns != nil && d.patterns.Matches(name)) && !d.except.has(name)
 }
 
-// Discard registers the fields to remove from a listener's requests, because one of its filters overwrites them.
-// patterns may contain wildcards. except names the fields that must stay because the filter reads them.
+// Discard registers fields to remove from a listener's requests, because one of its filters overwrites them. The
+// patterns may contain wildcards. Fields listed in `except` are kept, because the filter reads them.
 func (c *Cleaner) Discard(listener string, patterns, except []string) {
 	if len(patterns)+len(except) == 0 {
 		return
@@ -53,9 +56,9 @@ func (c *Cleaner) Discard(listener string, patterns, except []string) {
 	c.listeners[listener] = d
 }
 
-// Reserve registers the fields that a filter sets. Nobody may send the fields in identity, and only trusted proxies may
-// send those in fromProxy. As an exception, Cleaner.Head keeps identity fields that belong to the client, such as
-// Authorization.
+// Reserve registers the fields that a filter sets. No peer may send the fields listed in `identity`, and only trusted
+// proxies may send those in fromProxy. As an exception, Cleaner.Head keeps identity fields that clients normally send
+// themselves, such as Authorization.
 func (c *Cleaner) Reserve(identity, fromProxy []string) {
 	for _, name := range identity {
 		if httpfield.BelongsToClient(name) {
@@ -95,7 +98,8 @@ func (c *Cleaner) Trailers(h []h1.Field) []h1.Field {
 	return slices.DeleteFunc(h, func(f h1.Field) bool { return c.isReserved(f.Name) || c.guarded.has(f.Name) })
 }
 
-// IsIdentity reports whether only a filter can have set this field of a cleaned request.
+// IsIdentity reports whether the field is reserved for filters. If a cleaned request has such a field, a filter has set
+// it.
 func (c *Cleaner) IsIdentity(name string) bool { return c.identity.has(name) }
 
 func (c *Cleaner) isReserved(name string) bool {
@@ -118,7 +122,7 @@ func (c *Cleaner) proxyMaySend(name string) bool {
 	return httpfield.IsPlainName(name)
 }
 
-// keepLast removes all fields with a name except the last one, in place.
+// keepLast removes all but the last occurrence of the named field, in place.
 func keepLast(h []h1.Field, name string) []h1.Field {
 	for i := len(h) - 1; i > 0; i-- {
 		if httpfield.EqualFold(h[i].Name, name) {

@@ -5,7 +5,7 @@
 //	proxies, err := clientip.New(&cfg.Trusted, files)
 //	client := proxies.Client(peer, header)
 //
-// A Proxies and a complete Cleaner never change, and may be used concurrently. Start at Cleaner.Head.
+// Once set up, Proxies and Cleaner values never change, and may be used concurrently. Start reading at Cleaner.Head.
 package clientip
 
 import (
@@ -44,9 +44,9 @@ func (p *Proxies) Contains(a netip.Addr) bool { return p != nil && p.Networks.Co
 // HasHeader reports whether the proxies report the client in another field than X-Forwarded-For.
 func (p *Proxies) HasHeader() bool { return p != nil && p.Header != "" }
 
-// Client returns the address of a request's real client. That is peer, unless peer is a trusted proxy. In that case
-// Client reads the reported addresses from last to first, and returns the first one that is not a trusted proxy. If it
-// meets an invalid address, it stops and returns the last valid one.
+// Client returns the address of a request's real client. Normally that is the peer's address. If the peer is a trusted
+// proxy, Client reads the reported addresses from last to first, and returns the first one that is not a trusted proxy.
+// If it meets an invalid address, it stops and returns the last valid one.
 func (p *Proxies) Client(peer netip.Addr, h []h1.Field) netip.Addr {
 	addr := peer.Unmap()
 	if !p.Contains(addr) {

@@ -35,12 +35,12 @@ const renewLease, releaseLease = 0, -1
 // because nobody knows when another request will end.
 const leaseRejected = time.Nanosecond
 
-// lease is a request in progress that a filter limits.
+// lease represents one running request that counts against a concurrency limit.
 type lease struct {
 	key, id uint64
-	owners  []*peers.Node // other nodes that may count it
-	owned   stock.Use     // the permit, if this node is an owner
-	shared  stock.Use     // the permit in this node's share of the limit
+	owners  []*peers.Node // other nodes that may be counting this request
+	owned   stock.Use     // the permit taken from the full limit, if this node owns the key
+	shared  stock.Use     // the permit taken from this node's fallback share of the limit
 	granted bool          // all owners have granted the lease
 	thread  *thread
 }
@@ -111,7 +111,7 @@ func (t *thread) renew(l *lease) {
 	}
 }
 
-// notify sends a record for which no request waits.
+// notify sends a lease renewal or release to n, without waiting for the answer.
 func (t *thread) notify(n *peers.Node, r limitRecord) {
 	if n.IsWorthAsking(t.Loop.Now()) {
 		t.batchFor(n, methodLease).add(r, nil)
@@ -131,7 +131,7 @@ type GrantedLease struct {
 	Until time.Duration // loop time
 }
 
-// apply executes a record of another node, and returns 0 or leaseRejected.
+// apply acquires, renews or releases a lease for another node. It returns 0 or leaseRejected.
 func (g *grantedLeases) apply(t *quota.Table, r limitRecord, now time.Duration) time.Duration {
 	key, id, limit := r[0], r[1], int(r[2])
 	g.Mu.Lock()

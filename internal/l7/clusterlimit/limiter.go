@@ -109,7 +109,7 @@ func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
 // enforce applies the result, and reports whether the request was rejected or delayed. rejection may be nil.
 func (q *rateCheck) enforce(rejection *l7.Error) (taken bool) {
 	if rejection == nil {
-		_ = q.rate.Enforce(&q.x.Session, q.filter, q.delay, nil) // it returns only the rejection
+		_ = q.rate.Enforce(&q.x.Session, q.filter, q.delay, nil) // cannot fail when no rejection is passed
 		return q.x.BeginDelay()
 	}
 	if q.rate.Enforce(&q.x.Session, q.filter, 0, rejection) == nil {
@@ -122,7 +122,7 @@ func (q *rateCheck) enforce(rejection *l7.Error) (taken bool) {
 // Response does nothing.
 func (s *rateStage) Response(*engine.Exchange) (taken bool) { return false }
 
-// rateError returns nil for a request that the owners have allowed.
+// rateError returns a 429 error that tells the client how long to wait, or nil if the wait is 0.
 func rateError(wait time.Duration) *l7.Error {
 	if wait == 0 {
 		return nil

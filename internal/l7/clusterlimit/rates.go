@@ -31,11 +31,11 @@ import (
 // requests of all nodes. In different orders, two requests could each use up the last permit at a different owner.
 
 const (
-	// DefaultRateWait is the time after which an owner is late.
+	// DefaultRateWait is how long a key's owner may take to answer before it counts as late.
 	DefaultRateWait = 5 * time.Millisecond
 	// defaultOwnerSilence is how much longer requests wait for a late owner before they give up on it.
 	defaultOwnerSilence = 200 * time.Millisecond
-	// MaxRateBatch is the number of requests that one message to an owner counts.
+	// MaxRateBatch is the maximum number of requests in one message to an owner.
 	MaxRateBatch = 128
 	// maxRateChecks is how many of a thread's requests may wait for owners. Further requests use this node's share.
 	maxRateChecks = 8192
@@ -51,7 +51,8 @@ type rateCheck struct {
 	resume func(then func()) // resumes the suspended exchange
 	rate   stock.Rate
 	delay  time.Duration // the longest delay that an owner has imposed so far
-	// lease must be granted by the owners before they count the rate. It is nil once they are counting the rate.
+	// lease is the concurrency lease that the request is still acquiring. The owners are asked for it first; it is then
+	// set to nil, and they are asked about the rate.
 	lease   *lease
 	nodes   int // number of nodes in the cluster
 	current *peers.Node
@@ -109,8 +110,8 @@ func (q *rateCheck) reserve(r stock.Rate) time.Duration {
 	return q.thread.limiter.table.Reserve(r.Key, q.thread.Loop.Time(), r.Interval, r.Tolerance+r.Wait)
 }
 
-// noteDelay records the delay in a result of quota.Table.Reserve for r. It returns how long a rejected client has to
-// wait, or 0 if the request is allowed.
+// noteDelay interprets a result of quota.Table.Reserve. If the request is allowed, it records any required delay in
+// q.delay and returns 0. Otherwise it returns how long the client must wait before retrying.
 func (q *rateCheck) noteDelay(r stock.Rate, result time.Duration) (wait time.Duration) {
 	q.delay = max(q.delay, min(-result-r.Tolerance, r.Wait))
 	return max(0, result)
@@ -187,12 +188,14 @@ func (q *rateCheck) answered(wait time.Duration, ok bool) {
 		// This owner refused the lease, so there is nothing to release there later.
 		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1]
 	case q.lease == nil && n == q.current:
-		q.reserve(shareOf(q.rate, q.nodes)) // count it in the share too, in case the owner is late or dies next
+		// Also count the request against this node's share, which becomes the limit if the owner stops answering.
+		q.reserve(shareOf(q.rate, q.nodes))
 	}
 	q.proceed(wait)
 }
 
-// proceed continues a waiting request with the result for its next owner.
+// proceed handles one owner's verdict, where a wait of 0 means that the request is allowed. It then asks the next
+// owner, or resumes the request once the outcome is decided.
 func (q *rateCheck) proceed(wait time.Duration) {
 	q.thread.rateChecks--
 	q.next++
@@ -217,8 +220,8 @@ type rateBatch struct {
 	node   *peers.Node
 	method string
 	raw    []byte       // the records
-	checks []*rateCheck // for each record; nil if no request waits for it
-	waits  []byte       // the answer; nil if there is none
+	checks []*rateCheck // the request that waits for each record; an element is nil if none does
+	waits  []byte       // the owner's answer: one encoded wait per record; nil if there is no answer
 	timer  *time.Timer  // nil if the batch has ended
 }
 
@@ -265,7 +268,7 @@ func (b *rateBatch) add(r limitRecord, q *rateCheck) {
 func (b *rateBatch) RunLater() {
 	t := b.thread
 	t.rateBatches = slices.DeleteFunc(t.rateBatches, func(o *rateBatch) bool { return o == b })
-	// The timers of the loop are too coarse.
+	// Use a Go timer, because the event loop's timers are too coarse for RateWait.
 	b.timer = time.AfterFunc(t.limiter.RateWait, func() { t.Loop.Post(b.late) })
 	b.node.Call(t.Thread, b.method, base64.RawURLEncoding.EncodeToString(b.raw), b.receive)
 }
@@ -313,7 +316,7 @@ func (b *rateBatch) finish() {
 	}
 }
 
-// MethodCount is the method of requests by which a node asks the owner of keys to count.
+// MethodCount is the request method with which a node asks an owner to count requests against a rate limit.
 const MethodCount = "COUNT"
 
 var errRates = errors.New("the rates of another node are malformed")

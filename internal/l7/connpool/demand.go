@@ -18,7 +18,7 @@ type Rank uint8
 const (
 	Served Rank = iota // the pool has recently responded to the client
 	New
-	Heavy // see Demand.Add
+	Heavy // the client sends far more requests than the others; see Demand.Add
 	Ranks // the number of ranks
 )
 
@@ -32,7 +32,7 @@ func isTurnOfNew(sinceNew int) bool { return sinceNew >= newShare-1 }
 type Demand struct {
 	mu       sync.Mutex
 	requests map[netip.Addr]int
-	total    int // the sum of requests
+	total    int // the sum of all counts in the requests map
 	all      int // like total, but including the networks that were forgotten
 	halvedAt time.Duration
 }

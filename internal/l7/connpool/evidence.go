@@ -47,7 +47,8 @@ type history struct {
 	samples   int
 }
 
-// isDue reports whether add needs another fast response. isDue is the only method that may run without Limit.mu.
+// isDue reports whether enough time has passed to record another fast response. It is the only method that may be
+// called without holding Limit.mu.
 func (h *history) isDue(now time.Duration) bool {
 	return now-time.Duration(h.lastFast.Load()) > groupTime/4
 }
@@ -95,10 +96,10 @@ type trend struct {
 	first, step group // the group where the rise began, and the group at the rise's latest step
 	steps       int
 	usual       time.Duration // history.usual when the rise began
-	responses   int           // responses since first ended
+	responses   int           // responses since the group `first` ended
 }
 
-// add counts a slow response, and reports whether that response completes the evidence.
+// add counts a slow response, and reports whether there is now enough evidence of a queue.
 func (t *trend) add(r Response, now, lastFast, usual time.Duration) bool {
 	g := &t.current
 	if lastFast >= g.began {
@@ -158,8 +159,8 @@ func (e *evidence) noteSlow(r Response, now time.Duration) *trend {
 	return nil
 }
 
-// queueing returns a bit mask of the classes that are probably queueing. These are all classes except the ones that
-// stayed fast during the rise t.
+// queueing returns a bit mask of the classes that are probably queueing: all except those that stayed fast while the
+// latency in t was rising.
 func (e *evidence) queueing(t *trend) (bits uint32) {
 	for c := range classes {
 		own := &e.byClass[c]

@@ -26,13 +26,14 @@ type IdleCount struct {
 // IdleStack holds one thread's idle connections. The newest connection is used next, so that surplus connections stay
 // idle and time out.
 type IdleStack[C comparable] struct {
-	mu    sync.Mutex // guards conns, the connections in conns, and kept
+	mu    sync.Mutex // guards the fields conns and kept, and also the idle connections themselves
 	conns []C
-	kept  int32 // permits without a connection
+	kept  int32 // permits that this thread still holds for connections that it took from the stack
 	first [1]C  // the initial storage for conns, in the same cache line
 }
 
-// Push adds c to the stack of a thread, and reports whether c got a permit within limit.
+// Push adds c to s, which is the given thread's stack. It returns false without adding c if the stack has no spare
+// permit and n has reached limit.
 func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,8 +99,8 @@ func (s *IdleStack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
 	return none, false
 }
 
-// Evict removes the oldest connection, if there is one, and gives up the kept permits. detach is as in Steal, and may
-// be nil.
+// Evict removes the oldest connection, if there is one, and gives up the stack's spare permits. If detach is not nil,
+// Evict calls it before the owning thread can notice that the connection is gone.
 func (s *IdleStack[C]) Evict(n *IdleCount, detach func(C)) (c C) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,7 +139,7 @@ func (s *IdleStack[C]) Len() int {
 	return len(s.conns)
 }
 
-// ReturnPermits gives up the permits without a connection.
+// ReturnPermits gives up the stack's spare permits, which the thread kept when it took connections from the stack.
 func (s *IdleStack[C]) ReturnPermits(n *IdleCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -36,7 +36,9 @@ type Limit struct {
 	leases   leases
 	episode
 
-	queueEndsBelow time.Duration // a faster response clears its class's bit in queued
+	// queueEndsBelow is the latency below which a response shows that its class's queue has gone. Such a response
+	// clears the class's bit in l.queued.
+	queueEndsBelow time.Duration
 	// refuted is a latency that turned out not to be caused by a queue. Until refutedUntil, new targets start above
 	// that latency.
 	refuted, refutedUntil time.Duration
@@ -49,9 +51,13 @@ type episode struct {
 	target, lowest time.Duration
 	round          round
 
-	isDraining bool          // the backends are still working on requests from before the limit
-	doubted    time.Duration // after a gradual rise, the latency that the first round must beat; otherwise 0
-	shortfall  float64       // the throughput missing from recent rounds, in units of one round's capacity
+	isDraining bool // the backends are still working on requests from before the limit
+	// doubted is non-zero if the limit was turned on by a gradual rise in latency, which may not be due to a queue. If
+	// the first round's latency is above this value, the limit has not helped and is turned off again.
+	doubted time.Duration
+	// shortfall adds up how far the throughput of recent rounds was too low, as fractions of the capacity; see
+	// costsThroughput.
+	shortfall float64
 
 	lastLatency            time.Duration // the latency measured by the previous round
 	lastMinute             int64         // the wall-clock minute in which the previous round ended
@@ -72,10 +78,12 @@ const (
 	// minTarget is the lowest target latency. It is short enough not to bother a visitor, and long enough to keep the
 	// backends busy. For example, if a request takes 100 ms, it leaves two requests waiting for each backend worker.
 	minTarget = 300 * time.Millisecond
-	// anchor is the fraction of the window that is based on the capacity instead of the last round.
+	// anchor is a weight in the throughput estimate from which the next window is computed: 15 % comes from the
+	// long-term capacity, and the rest from the last round.
 	anchor             = 0.15
 	minRound, maxRound = 8, 1024 // responses per round
-	// The limit ends after unusedAfter without a full window, or after silentAfter without any response.
+	// The limit turns off if the window has not been full for unusedAfter, or if no response has arrived for
+	// silentAfter.
 	unusedAfter, silentAfter = 3 * time.Second, 30 * time.Second
 )
 
@@ -136,7 +144,7 @@ func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	}
 }
 
-// watch turns the limit on if this response completes the evidence of a queue.
+// watch records a response, and turns the limit on once the responses show that requests are queueing in the backends.
 func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 	h := &l.history[r.Class]
 	h.add(r.Latency, now)
@@ -191,7 +199,7 @@ func (l *Limit) noteQueue(c Class, endsBelow, now time.Duration) {
 	l.NoteRequest(c, now)
 }
 
-// targetFor rounds a latency up to the next target.
+// targetFor rounds a latency up to one of the fixed values that are allowed as a target latency.
 func targetFor(latency time.Duration) time.Duration {
 	return minTarget << bits.Len64(uint64(latency/minTarget))
 }
@@ -329,7 +337,7 @@ func (l *Limit) Release(p Permit) {
 
 // leases tracks the permits in the order of their numbers, which start at 1.
 type leases struct {
-	given   []time.Duration // when each permit was given, or hasEnded
+	given   []time.Duration // when each permit was issued; the constant hasEnded marks an ended permit
 	removed uint64          // the number of permits before given[0]
 	held    int
 }

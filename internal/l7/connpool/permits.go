@@ -32,7 +32,7 @@ type Node struct {
 	keys *quota.Counts
 	wake chan struct{}
 
-	mu   sync.Mutex // guards busy; locked after Count.mu
+	mu   sync.Mutex // guards the busy field; lock Permits.mu first if both are needed
 	busy map[*Permits]bool
 }
 
@@ -50,7 +50,7 @@ type Permits struct {
 
 	mu         sync.Mutex // guards the fields below
 	held       []quota.Use
-	reserved   int // permits that local does not include yet
+	reserved   int // permits that Reserve has granted but that are not yet counted in c.local
 	isBusy     bool
 	yieldUntil time.Time
 	wasFull    bool     // the limit was reached at the last poll
@@ -138,7 +138,8 @@ func (c *Permits) hasRoom(limit int) bool {
 	return c.table.Uses(c.key) < limit && !c.yields()
 }
 
-// IsWanted reports whether another process is starved. If so, this process should free its unused permits.
+// IsWanted reports whether another process is waiting for a permit and has less than an equal share. If so, this
+// process should free its unused permits.
 func (c *Permits) IsWanted() bool {
 	if c == nil {
 		return false
@@ -148,7 +149,7 @@ func (c *Permits) IsWanted() bool {
 	return c.starved.others(c.table) > 0
 }
 
-// Waiters are the clients of a process that wait for a permit.
+// Waiters describes the clients that are waiting for a permit in this process.
 type Waiters struct {
 	Number func() int64
 	Limit  int

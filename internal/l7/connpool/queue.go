@@ -21,14 +21,14 @@ import (
 // every request would wait until its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
 //
 // When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. A waiter first
-// adds its entry, and then checks for room once more. A request that ends first makes room, and then looks for entries.
+// adds its entry, and then checks for room once more. An ending request frees its slot before it looks for entries.
 // So at least one of the two notices the other, and no wake-up is lost.
 type Queue struct {
 	Count       atomic.Int64 // number of entries, including woken ones
 	mu          sync.Mutex   // guards the fields below, and the links of entries
 	subqueues   []*subqueue
 	wakeLists   map[*loop.Loop]*wakeList
-	sinceNew    int           // turns since a new client last got a turn
+	sinceNew    int           // how many waiters have been served since the last one of rank New
 	newestUntil time.Duration // until this loop time, the newest go first
 }
 
@@ -50,7 +50,7 @@ type Backend interface {
 type Ticket struct {
 	Waiter  Waiter
 	Backend Backend
-	Pool    any // identifies the waiters that share the limit behind Backend.HasRoom
+	Pool    any // waiters with the same Pool share the limit that Backend.HasRoom checks
 	Client  fairshare.Client
 	Rank    Rank
 	MaxWait time.Duration // how long the waiter waits before it gives up
@@ -130,7 +130,8 @@ func (q *Queue) Remove(p *QueueEntry) (woken bool) {
 	return p.woken
 }
 
-// Promote gives an entry the next free permit. The result is false if the entry is already woken.
+// Promote moves an entry to the front of the queue, so that it gets the next free permit. It returns false if the entry
+// has already been woken.
 func (q *Queue) Promote(p *QueueEntry) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -171,8 +172,8 @@ func (l *subqueue) take(now time.Duration) *QueueEntry {
 	return l.waiting.Pop(now).Value
 }
 
-// turn returns two times for the first entry: when the entry's network began to wait for a turn, and when the entry's
-// connection began to wait.
+// turn returns the times by which fair queueing orders the first entry: when its client's network began to wait for a
+// turn, and when its client's connection did.
 func (l *subqueue) turn() (network, connection time.Duration) {
 	if p := l.restored.first; p != nil {
 		return p.Since, p.Since
@@ -221,7 +222,7 @@ func (q *Queue) subqueue(p *QueueEntry) *subqueue {
 	return empty
 }
 
-// Wake wakes the next waiter, because t has ended a connection or request.
+// Wake wakes the next waiter. Call it when a connection or request has ended on loop t.
 func (q *Queue) Wake(t *loop.Loop) {
 	if q.Count.Load() == 0 {
 		return
@@ -254,7 +255,7 @@ func (q *Queue) WakeNext(t *loop.Loop) {
 	case d.scheduled:
 		return
 	case p.Loop == t:
-		t.Later(d) // not now, because the caller is still handling its event
+		t.Later(d) // defer the connection attempts, because the caller is still handling its event
 	default:
 		p.Loop.Post(d.runLater)
 	}
@@ -295,7 +296,8 @@ func (q *Queue) nextSubqueue(t *loop.Loop) *subqueue {
 	return next
 }
 
-// precedes compares two ranks. The caller holds mu.
+// precedes reports whether waiters of rank a are served before those of rank b. The lower rank goes first, except when
+// it is the new clients' turn. The caller holds mu.
 func (q *Queue) precedes(a, b Rank) bool {
 	if isTurnOfNew(q.sinceNew) && (a == New || b == New) {
 		return b != New
@@ -377,7 +379,7 @@ func (l *entryList) restore(p *QueueEntry) {
 	l.insert(p, after)
 }
 
-// insert inserts p behind the entry after, or at the beginning of the list if after is nil.
+// insert inserts p directly behind `after`, or at the beginning of the list if `after` is nil.
 func (l *entryList) insert(p, after *QueueEntry) {
 	p.list, p.prev = l, after
 	if after != nil {

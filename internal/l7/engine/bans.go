@@ -22,7 +22,9 @@ import (
 // concurrently.
 type Bans struct {
 	lists atomic.Pointer[banLists] // nil if no network is banned
-	// ranks holds the highest rank seen in each bucket of the client sample since sampleBegan. Writers hold mu.
+	// ranks is used to take a random sample of the active clients. Each client's address is hashed to a rank, and each
+	// bucket keeps its highest-ranked client. ranks holds each bucket's highest rank since sampleBegan. Writers hold
+	// mu.
 	ranks [stats.SampleSize]atomic.Uint32
 
 	mu        sync.Mutex // guards the fields below
@@ -104,8 +106,8 @@ func (b *Bans) report(o stats.Offender) {
 	}
 }
 
-// EndBanned ends the tunnels and requests of banned clients that are in progress at backends. It leaves client
-// connections open, because a connection from a trusted proxy may also carry other clients' requests.
+// EndBanned ends all tunnels and requests that banned clients have open to backends. It leaves client connections open,
+// because a connection from a trusted proxy may also carry other clients' requests.
 func (t *Thread) EndBanned() {
 	for i := len(t.Active) - 1; i >= 0; i-- {
 		if i < len(t.Active) {

@@ -47,18 +47,23 @@ type Engine struct {
 	EndpointList atomic.Pointer[[]*Endpoint]
 	Limits       *quota.Table
 	// permits enforces backend limits across the node's processes. It is nil if no other process shares Limits.
-	permits      *connpool.Node
-	ClientCounts *quota.Counts // derives the keys for client networks in Limits
-	balancerKeys *quota.Counts // derives the keys for the balancers' turn and connection counters
-	poolWaiters  atomic.Int64  // number of requests waiting in any pool's queue
-	graceUntil   atomic.Int64  // loop time; see Thread.ExcusesSilence
+	permits *connpool.Node
+	// ClientCounts derives the key under which a client network is counted in the Limits table.
+	ClientCounts *quota.Counts
+	// balancerKeys derives the keys in the Limits table for each pool's turn counter and each backend's connection
+	// counter.
+	balancerKeys *quota.Counts
+	poolWaiters  atomic.Int64 // number of requests waiting in any pool's queue
+	// graceUntil is the loop time until which silent clients get extra time, because of a network partition; see
+	// Thread.ExcusesSilence.
+	graceUntil   atomic.Int64
 	Memory       memlimit.Watcher
 	Bans         Bans
 	Handshakes   *tlsconn.Gates
 	Certificates certs.Store
 	Blocking     fairshare.Counter    // counts the filter phases that are running off the event loops
 	Delayed      fairshare.Counter    // counts the requests that are waiting because of Session.Delay
-	Access       *telemetry.AccessLog // nil if none is written
+	Access       *telemetry.AccessLog // nil if the access log is off
 	unlisted     unlistedTable
 	breakdowns   telemetry.Breakdowns
 	failures     telemetry.Failures
@@ -142,7 +147,9 @@ func (en *Engine) Commit(s *Snapshot) {
 	unchanged := map[string]bool{}
 	for _, pool := range s.Pools {
 		unchanged[pool.Name] = en.Snapshot.containsPool(pool)
-		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name] != nil { // a new pool needs no slow start: its backends all start together
+		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name] != nil {
+			// Slow-start the backends that join an existing pool. A new pool needs no slow start, because its backends
+			// all start together.
 			en.slowStarts.addNew(en.Snapshot.ByName[pool.Name].Config, pool.Config, time.Now())
 		}
 	}
@@ -170,7 +177,7 @@ func (en *Engine) retireEndpoints() {
 	add := func(e *Endpoint) {
 		if e.listing != en.listings {
 			e.listing = en.listings
-			if e.Retired.Load() { // avoids a write to a cache line that threads share
+			if e.Retired.Load() { // check first, to avoid a needless write to a cache line that threads share
 				e.Retired.Store(false)
 			}
 			list = append(list, e)
@@ -247,7 +254,9 @@ func (en *Engine) SetState(s state.State) {
 	}
 	changed := s.OnlyUpDiffers(en.state)
 	en.state = s
-	if changed != nil { // only health has changed, e.g. discovered backends passed their first check, so rebuild just those pools
+	if changed != nil {
+		// Only backend health has changed, so rebuild just the affected pools. This happens, for example, when
+		// discovered backends pass their first check.
 		en.replaceView(true, changed...)
 	} else {
 		en.markDrained(nil)

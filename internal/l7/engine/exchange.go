@@ -162,8 +162,9 @@ type Exchange struct {
 
 	// Authority is the parsed request host. The downstream may set it before Begin.
 	Authority h1.Authority
-	// Bind is the listener's bind address, taken from the last configuration in which that address matched the
-	// connection's address. Bind is nil for a request without a client connection.
+	// Bind is the bind address of the listener that the client connected to. If a reload moves the listener to an
+	// address that no longer matches the connection, Bind keeps the old address. It is nil for a request without a
+	// client connection.
 	Bind *netip.AddrPort
 	// Parsed holds the raw request head. It is set only if the HTTP/1 parser has validated the head, and the request's
 	// strings point into these bytes.
@@ -177,8 +178,10 @@ type Exchange struct {
 	UpstreamRequest l7.Request // the head that is sent to the backend
 	forwardedText   []byte     // backs the Forwarded and X-Forwarded-For values in UpstreamRequest
 	requestPaused   bool
-	clientIsNear    bool     // the client's round-trip time is short; see minTunedRTT
-	windows         *windows // nil unless a body comes from a distant peer
+	clientIsNear    bool // the client's round-trip time is short; see minTunedRTT
+	// windows tracks the flow-control windows that are enlarged for a peer with a long round-trip time. It is nil
+	// unless such a peer sends a body.
+	windows *windows
 	// bodyDeadline is the loop time by which the next piece of the request body must arrive, or 0 if there is no such
 	// deadline.
 	bodyDeadline time.Duration
@@ -202,7 +205,9 @@ type Exchange struct {
 	// The response.
 	timesPhases bool // this request is in the sample whose phases are timed
 	needsBody   bool // the current Request phase has returned private.ErrNeedBody
-	turnaround  int  // only filters before this index run their response phases
+	// turnaround is the index in the filter chain at which the request stopped, for example because that filter
+	// responded itself. Only the filters before this index run their response phases.
+	turnaround int
 	// step identifies the stage that is running or has taken over the exchange. It is an index into the current phase's
 	// filter list.
 	step               int
@@ -219,7 +224,7 @@ type Exchange struct {
 	responseComplete   bool   // the backend sent its last byte, or the response is generated
 	headOnly           bool   // the backend's response has no body
 	responsePaused     bool
-	tunnel             bool           // after a 101, bytes flow both ways without phases
+	tunnel             bool           // a 101 has arrived, so bytes flow both ways and bypass the filters
 	responseH1         *responseState // storage for a response from an HTTP/1 backend
 	responseH2         l7.Response    // storage for a response from an HTTP/2 backend
 	unsentBody         []byte         // the rest of a generated body while the response is paused
@@ -254,7 +259,7 @@ type Exchange struct {
 	countedInLoad    bool // the attempt counts in the load of its backend
 }
 
-// Events of the downstream, in their order.
+// The Downstream calls the following methods. They are listed in the order in which the events occur.
 
 // Begin starts the exchange for a complete, well-formed head. req and its strings must stay valid until Done. If end is
 // set, the request has no body.
@@ -275,7 +280,9 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		l.Serve(x)
 		return
 	}
-	if x.Thread.Engine.Bans.Contains(x.client) { // catches clients behind a proxy; the server closes direct connections itself
+	if x.Thread.Engine.Bans.Contains(x.client) {
+		// This catches banned clients that come through another proxy. If a banned client connects directly, package
+		// server closes its connection.
 		x.Fail(errorBanned())
 		return
 	}
@@ -422,7 +429,7 @@ func (x *Exchange) ClientWritable() {
 	}
 }
 
-// Events of the upstream.
+// The Upstream calls the following methods.
 
 // UpstreamInterim receives a 1xx response other than 101.
 func (x *Exchange) UpstreamInterim(status int, h l7.Header) {

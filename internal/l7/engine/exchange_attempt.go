@@ -105,8 +105,8 @@ func (x *Exchange) keepsAffinity() bool {
 	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
 }
 
-// followsKey reports whether a hash or a session has selected the backend, although another backend could serve the
-// request.
+// followsKey reports whether the balancer chose the backend by a hash key or a sticky session. Such a choice is only a
+// preference: another backend could also serve the request.
 func (x *Exchange) followsKey() bool {
 	c := x.Backend.Pool.Config
 	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
@@ -151,7 +151,9 @@ func (x *Exchange) pickByBalancer() {
 	switch {
 	case b != nil:
 		x.connect(b)
-	case x.View.serving(x.Pool()) != x.Pool() && !x.followsReload(x.Pool()): // the pool lost its last backend after the attempt began
+	case x.View.serving(x.Pool()) != x.Pool() && !x.followsReload(x.Pool()):
+		// The pool lost its last backend after the attempt began, so start again with the pool that now serves in its
+		// place.
 		x.history.unprocessed++
 		x.attempt()
 	case x.surviveOutage():
@@ -264,7 +266,8 @@ func (x *Exchange) Reselect(current *View) {
 
 // connected continues the attempt on its connection, which is ready for a request.
 func (x *Exchange) connected() {
-	x.wait = waitNothing // a Blocking phase may take longer than connect_timeout
+	// Stop applying connect_timeout, which could otherwise expire while a Blocking filter phase runs.
+	x.wait = waitNothing
 	if x.suspension.deferEvent(deferredEvent{kind: eventConnected}) {
 		return
 	}

@@ -19,8 +19,8 @@ import (
 // heldBody holds body bytes exactly as the client sent them. They stay unfiltered until all Request phases have run,
 // because any of those phases may call SkipBody. A nil *heldBody means that no filter has waited for the body.
 type heldBody struct {
-	// owner is the client whose memory share these bytes count against. The scan that adds up memory usage needs this
-	// copy, because it must not read the session while a phase runs off the loop.
+	// owner is the client to which this memory is charged. It is copied from the session, because the scan that adds up
+	// memory usage must not read the session while a phase runs off the loop.
 	owner fairshare.Client
 
 	data     []byte // borrowed from the loop's buffer pool
@@ -95,8 +95,8 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
 	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.hasEnough(x.readBody(f), req.Length) ||
-		// A filter that only buffers makes no security decision. So it may skip any request that looks like gRPC, even
-		// for a plain HTTP/2 pool: a client gains nothing by pretending.
+		// If the filter only buffers, also skip the wait for a request that looks like gRPC but goes to a plain HTTP/2
+		// pool. Such a filter makes no security decision, so a client gains nothing by posing as gRPC.
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) {
 		return false
 	}

@@ -18,7 +18,8 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	if x.Route != nil {
 		r.Route = x.Route.Name
 	}
-	if x.suspension.active && x.wait != waitDelay && x.wait != waitPace { // another goroutine may use the session
+	if x.suspension.active && x.wait != waitDelay && x.wait != waitPace {
+		// Leave out the request's details, because a filter may be using the session on another goroutine.
 		return r, "filter"
 	}
 	keep := func(text string) string { return strings.Clone(text[:min(len(text), maxDescribed)]) }

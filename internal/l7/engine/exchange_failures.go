@@ -77,7 +77,7 @@ func (x *Exchange) failedRequest(cause stats.Cause) stats.FailedRequest {
 	}
 }
 
-// configuredRoute returns nil if the request has matched no route; see Common.Unrouted.
+// configuredRoute returns the configuration of the request's route, or nil if no route matched; see Common.Unrouted.
 func (x *Exchange) configuredRoute() *config.Route {
 	if x.Route == nil || x.Route.rule == nil {
 		return nil

@@ -40,7 +40,8 @@ type Internal struct {
 	Parent   Parent        // zero if no request caused this one
 	Mirror   *MirrorCopy   // taken from the parent, or nil
 	Deadline time.Duration // loop time
-	// HasFallback says that a stale response can replace an error, so the request does not wait for a backend that restarts.
+	// HasFallback is set if the caller can serve a stale response when this request fails. The request then does not
+	// wait for a restarting backend to come back.
 	HasFallback bool
 
 	timeout  *config.RouteTimeout // overrides the route's timeouts; may be nil
@@ -62,7 +63,7 @@ func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext(), x
 // InternalClient is the downstream of an internal request.
 type InternalClient interface {
 	Downstream
-	// Started is the first call. The exchange is valid until Done.
+	// Started is called before any other method. The exchange is valid until Done.
 	Started(*Exchange)
 	// Ended is called just before Done, at the point where a client request would be logged.
 	Ended(*Exchange)
@@ -90,7 +91,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	}
 	d.Started(x)
 	switch {
-	case r.Pool == nil: // a filter has kept a pool that the configuration no longer has
+	case r.Pool == nil: // a filter asked for a pool that has since been removed from the configuration
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 	case r.Backend != nil:
 		x.Session.Attempt = 1

@@ -44,7 +44,9 @@ func (s *suspension) deferEvent(e deferredEvent) bool {
 		s.cancel()
 	}
 	if n := len(s.events); n > 0 && e.kind == eventRequestBody && s.events[n-1].kind == e.kind {
-		last := &s.events[n-1] // merge the pieces: an event for each small one would use far more memory than the flow-control window
+		// Append the piece to the previous event. With a separate event for each small piece, a client could tie up far
+		// more memory than its flow-control window allows.
+		last := &s.events[n-1]
 		last.data, last.end = append(last.data, e.data...), e.end
 		return true
 	}
@@ -79,7 +81,7 @@ const (
 	eventRequestTrailers
 	eventReject
 	eventClientGone
-	eventUpstreamHead // this kind and all that follow belong to an attempt
+	eventUpstreamHead // this kind and those below concern the current attempt at a backend
 	eventUpstreamBody
 	eventUpstreamTrailers
 	eventUpstreamFailed
@@ -217,7 +219,7 @@ func (x *Exchange) offloadRequestBody(p []byte, end bool, trailers l7.Header) {
 	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(
 		_ *l7.Response, err error,
 	) {
-		if err != nil { // from Offload
+		if err != nil { // the error is from offloading; the filters' own errors are stored in e
 			e = err.(*l7.Error)
 		}
 		x.forwardRequestBody(out, end, trailers, e)
@@ -232,7 +234,7 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(
 		_ *l7.Response, err error,
 	) {
-		if err != nil { // from Offload
+		if err != nil { // the error is from offloading; the filters' own errors are stored in e
 			e = err.(*l7.Error)
 		}
 		x.forwardResponseBody(out, end, e)
@@ -287,7 +289,7 @@ func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 
 func (x *Exchange) replay(e deferredEvent) {
 	if x.HasUnsentBody() && e.kind >= eventUpstreamHead {
-		return // a generated response has replaced the attempt
+		return // drop the attempt's events, because a generated response is being sent instead
 	}
 	switch e.kind {
 	case eventRequestBody:
@@ -297,7 +299,7 @@ func (x *Exchange) replay(e deferredEvent) {
 	case eventReject:
 		x.Reject(x.Session.Request, e.err)
 	case eventUpstreamHead:
-		if !x.generated { // the phase did not respond itself
+		if !x.generated { // ignore the backend's head if a filter has generated a response meanwhile
 			x.UpstreamHead(e.response, e.end)
 		}
 	case eventUpstreamBody:
@@ -313,7 +315,7 @@ func (x *Exchange) replay(e deferredEvent) {
 	case eventReselect:
 		x.attempt()
 	case eventDispatch:
-		if x.Failure == nil { // otherwise a RequestBody phase has failed
+		if x.Failure == nil { // do not dispatch if a RequestBody phase has failed meanwhile
 			x.dispatch()
 		}
 	}

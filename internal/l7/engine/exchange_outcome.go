@@ -16,18 +16,18 @@ import (
 // attemptLoad records how one attempt counts in its backend's load and statistics.
 type attemptLoad struct {
 	sentAt     time.Duration  // when the request was completely sent, or 0 if it has not been
-	answeredAt time.Duration  // when noteAnswer ended the wait, or 0
-	ticket     balance.Ticket // issued by beginWait; 0 until then, and for a bound attempt
+	answeredAt time.Duration  // when the backend responded (see noteAnswer), or 0 if it has not yet
+	ticket     balance.Ticket // set by beginWait; stays 0 if the request is tied to one backend
 	nodeCount  quota.Use      // the attempt's entry in the node-wide count; see load.nodeCountKey
 	result     balance.Result // the result, judging by what has arrived of the response
 	// ahead is how many requests were in progress at the backend when the attempt began, including the attempt itself.
 	ahead       int32
 	hasHead     bool
 	wantsTunnel bool // the request asks for an upgrade, and no 101 has arrived
-	isLong      bool // the response body may take as long as the client needs to read it
+	isLong      bool // the response is a tunnel, or its body is large or of unknown length
 	keepsAlive  bool // watchConnection has enabled TCP keep-alive
 	isWaiting   bool // balance.Stats.Begin was called, but End was not yet
-	isTrial     bool // see balance.Stats.BeginTrial
+	isTrial     bool // the request tests whether a slow or suspended backend has recovered
 	isFree      bool // any backend in the pool could serve the request
 	isObserved  bool // result has been reported to the monitor
 }
@@ -83,12 +83,16 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		x.noteAnswer()
 		x.observe(x.load.result)
 	case e == errAbandoned:
-		if x.requestPaused && x.load.sentAt == 0 { // the backend has stopped reading the request
+		if x.requestPaused && x.load.sentAt == 0 {
+			// The backend has stopped reading the request, so measure its latency from the last progress.
 			x.load.sentAt = max(x.progressAt, x.requestSentAt)
 		}
-		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout) // a failure only if the backend hangs
+		// This counts as a failure only if the monitor finds that the backend hangs.
+		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout)
 	}
-	if e != errAbandoned { // most backends keep working on an abandoned request, so its permit is not released but left to expire
+	// Release the permit, unless the client abandoned the request. Most backends keep working on an abandoned request,
+	// so in that case the permit is left to expire.
+	if e != errAbandoned {
 		x.releasePermit()
 	} else if x.queueTime >= longQueueTime && !x.load.hasHead {
 		b.Pool.noteLoss(b, now)
@@ -131,7 +135,9 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	if o.IsBound {
 		x.Backend.Pool.boundMonitor.SampleLatency(&x.Backend.Load.boundStats, x.Thread.Loop.Now(), &o)
 	}
-	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active { // while suspended, another goroutine may be using the session
+	// Record the client's network, but not while the exchange is suspended, because another goroutine may then be using
+	// the session.
+	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active {
 		o.Client = stock.Of(&x.Session).ShareOwner().Network
 	}
 	if a.wantsTunnel && !o.IsBound {
@@ -251,7 +257,9 @@ func (x *Exchange) noteAnswer() {
 	x.Backend.Load.Stats.ResetSilence(a.answeredAt)
 	x.endWait(true)
 	x.noteServed()
-	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC { // a gRPC call's status only arrives in its trailers
+	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC {
+		// Report a long response's result now instead of at its end. gRPC is excluded, because a call's status only
+		// arrives in its trailers.
 		x.observe(a.result)
 	}
 }
@@ -292,8 +300,9 @@ func (t *Thread) sweepAttempts() {
 	}
 }
 
-// watchConnection makes the kernel detect a dead peer once an HTTP/1 attempt has run for a while. Doing this late saves
-// the system calls for short attempts, which are nearly all of them.
+// watchConnection turns on TCP keep-alive, and limits how long sent data may stay unacknowledged, so that the kernel
+// detects a dead peer. It does so only once an HTTP/1 attempt has run for a while. Nearly all attempts end sooner, and
+// so avoid these system calls.
 func (x *Exchange) watchConnection() {
 	c, isH1 := x.Upstream.(*ClientH1)
 	if !isH1 || !x.requestHeadSent || x.suspension.active || x.Thread.Loop.Now()-x.attemptedAt < SweepEvery {
@@ -315,11 +324,12 @@ func (x *Exchange) watchConnection() {
 	}
 }
 
-// retriedUnackedLimit replaces loop.UnackedLimit for a request that another backend can serve.
+// retriedUnackedLimit is how long sent data may stay unacknowledged if the request can be retried at another backend.
+// Other requests use loop.UnackedLimit.
 const retriedUnackedLimit = 10 * time.Second
 
-// sweepDials checks up to sweepAtOnce TCP connections. Map iteration order is random, so every connection is checked
-// eventually.
+// sweepDials calls LimitUnacked on up to sweepAtOnce TCP connections, so that the kernel detects dead peers. Map
+// iteration order is random, so every connection is reached eventually.
 func (t *Thread) sweepDials() {
 	left := sweepAtOnce
 	for d := range t.Dials {

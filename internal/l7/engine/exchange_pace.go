@@ -12,7 +12,9 @@ import (
 // requests, the proxy only delays the new ones and keeps serving those in progress. h2.Budget.Cancel closes the
 // connection only in a flood.
 const (
-	CancelCost  = 10 * time.Millisecond // debt per cancelled request; 100 per second cause no delay
+	// CancelCost is the debt that a connection runs up for each cancelled request. The debt is paid off as time passes,
+	// so 100 cancellations per second cause no delay.
+	CancelCost  = 10 * time.Millisecond
 	CancelBurst = 100 * CancelCost
 	maxPause    = time.Second // the longest that a new request is delayed
 )
@@ -20,7 +22,7 @@ const (
 // Pacer tracks the debt that an HTTP/2 or HTTP/3 connection has run up by cancelling requests.
 type Pacer struct{ paidAt time.Duration } // the loop time at which the debt will be paid off
 
-// charge counts a request whose work was wasted.
+// charge adds the cost of one cancelled request to the debt.
 func (p *Pacer) charge(now time.Duration) {
 	p.paidAt = min(max(p.paidAt, now)+CancelCost, now+CancelBurst+maxPause)
 }
@@ -32,7 +34,8 @@ func (p *Pacer) credit() { p.paidAt = max(0, p.paidAt-CancelCost) }
 // Pause returns how long a new request waits.
 func (p *Pacer) Pause(now time.Duration) time.Duration { return p.paidAt - CancelBurst - now }
 
-// paced delays the Request phases if the connection is too deep in debt, and reports whether they were delayed.
+// paced delays the Request phases if the client's connection has recently cancelled too many requests. It reports
+// whether they were delayed.
 func (x *Exchange) paced() bool {
 	pause := x.Pacer.Pause(x.StartedAt)
 	if pause <= 0 {

@@ -402,7 +402,7 @@ func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
 
 func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
 	var err error
-	defer x.recoverPanic(f, "RetryStatus", &err) // the client then gets the response
+	defer x.recoverPanic(f, "RetryStatus", &err) // after a panic, the response is not retried
 	target := x.Session.Request.Target
 	again = f.RetryStatus(&x.Session, res)
 	x.checkRequestPath(target, &err)

@@ -33,7 +33,8 @@ func (x *Exchange) sendResponseHead() {
 		end = len(res.Body) == 0
 		res.Length = int64(len(res.Body))
 		if res.Status == 304 {
-			res.Length = -1 // a Content-Length in a 304 would have to match the 200 response (RFC 9110, section 8.6)
+			// Omit Content-Length, because in a 304 it would have to match the 200 response (RFC 9110, section 8.6).
+			res.Length = -1
 		}
 		if x.Session.Request.Method == "HEAD" {
 			end = true
@@ -75,10 +76,13 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
 		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
 		x.wait = waitNothing
-		if x.Deadline > 0 && !x.pastDeadline() { // skip a deadline that has passed, because this body may be the error page that reports it
+		// Keep enforcing the deadline, unless it has already passed. In that case this body may be the error page that
+		// reports the timeout.
+		if x.Deadline > 0 && !x.pastDeadline() {
 			x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
 		}
-		if x.requestPaused { // many clients read the response only after finishing their upload
+		if x.requestPaused {
+			// Resume reading the upload, because many clients read the response only after they have finished sending.
 			x.resumeRequestBody()
 		}
 		x.sendInPieces(res.Body)
@@ -288,7 +292,8 @@ func (x *Exchange) asGRPC(res *l7.Response) *l7.Response {
 	}
 	status := grpc.Status(&l7.Error{Status: res.Status})
 	if res.Status/100 == 3 && x.turnaround < len(x.chain.Filters) && x.chain.Filters[x.turnaround].Authorizes {
-		status = grpc.Status(&l7.Error{Status: 401}) // the redirect leads to an authentication page
+		// A redirect from an authorising filter leads to a login page, so report it like a 401.
+		status = grpc.Status(&l7.Error{Status: 401})
 	}
 	message, h := "HTTP status "+strconv.Itoa(res.Status), slices.Clone(res.Header)
 	if own, err := strconv.Atoi(h.Get("grpc-status")); err == nil && own > 0 {

@@ -42,8 +42,8 @@ type attemptHistory struct {
 	retries            int   // attempts caused by a failure rather than by a change to the pool
 	maybeProcessed     bool  // a backend may have processed one of the failed attempts
 	needsNewConnection bool  // the next attempt must not reuse an idle connection
-	blamesBackend      bool  // an attempt has failed in a way that healthy backends do not cause
-	hasSession         bool  // a cookie has named the backend of an attempt
+	blamesBackend      bool  // an attempt failed for a reason other than a routine connection close
+	hasSession         bool  // a session cookie chose the backend for one of the attempts
 	sessionResponded   bool  // the session's backend sent a status that caused a retry
 	// isolated is set if the backend closed an HTTP/2 connection during this request. The next attempt then gets a
 	// dedicated connection.
@@ -73,8 +73,8 @@ func (h *attemptHistory) failed(e *l7.Error) {
 	h.maybeProcessed = h.maybeProcessed || !httpmsg.IsUnprocessed(e)
 }
 
-// retried records that another attempt follows the failure e. If a reused connection broke, the next attempt gets a new
-// connection, because the other idle connections may be broken too.
+// retried updates the history when a request is retried after the failure e. If a reused connection broke, the next
+// attempt gets a new connection, because the other idle connections may be broken too.
 func (h *attemptHistory) retried(e *l7.Error, reused bool) {
 	h.retries++
 	h.needsNewConnection = h.needsNewConnection || reused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
@@ -187,7 +187,7 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	case l7.FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
 	case l7.FailedStatus:
-		return true // retryStatus has decided
+		return true // retryStatus has already checked that this response should be retried
 	}
 	return false
 }
@@ -235,7 +235,8 @@ func (x *Exchange) onlyReads() bool {
 	return (method == "GET" || method == "HEAD") && x.isIdempotent()
 }
 
-// minTrialTimeout is the least time that a failing backend has to respond to a trial.
+// minTrialTimeout is the minimum response timeout for a trial request, which tests whether a failing backend has
+// recovered.
 const minTrialTimeout = time.Second
 
 // newlyDown returns the backends whose check has begun to fail.
@@ -279,7 +280,8 @@ func (x *Exchange) retryElsewhere() bool {
 	return true
 }
 
-// replaceAttempt aborts an attempt that a backend may be processing, after mayRetry has permitted another one.
+// replaceAttempt aborts the current attempt, which the backend may still be processing, and retries the request.
+// mayRetry must already have allowed the retry.
 func (x *Exchange) replaceAttempt(e *l7.Error) {
 	x.endAttempt(e)
 	x.history.maybeProcessed = true
@@ -353,7 +355,7 @@ type retryOn struct {
 	methods                          []string // methods that are retried even if a backend may have processed the request
 }
 
-// newRetryOn returns the failures and methods that the settings permit to retry.
+// newRetryOn builds a retryOn from a route's retry settings.
 func newRetryOn(c *config.Retry) retryOn {
 	on := func(name string) bool { return slices.Contains(c.On, name) }
 	return retryOn{on("connect"), on("reset"), on("refused"), on("timeout"), c.Methods}

@@ -109,7 +109,8 @@ func (x *filterView) TLS() *tls.ConnectionState {
 	return nil
 }
 
-// Result may run off the loop, so it must not use the thread's shared record or the loop's cached time.
+// Result implements Session.Result. It may run off the loop, so it must not use the thread's shared telemetry.Record or
+// the loop's cached time.
 func (x *filterView) Result() l7.Result {
 	if !x.Finished {
 		return l7.Result{}
@@ -149,8 +150,8 @@ func (x *filterView) Mirror(pool *l7.Pool) {
 	}
 }
 
-// SkipBody applies to the current filter. The bit sets have room for
-// the first 64 filters of a route. Later filters receive every body.
+// SkipBody implements Session.SkipBody for the filter that is running. It works only for a route's first 64 filters,
+// because the choice is stored in a uint64. Later filters receive every body.
 func (x *filterView) SkipBody() {
 	if x.Session.Response == nil {
 		x.skipRequestBody |= 1 << x.currentFilter

@@ -52,13 +52,13 @@ func (x *Exchange) sendSubrequest(s *stock.Subrequest, then func(*l7.Response, e
 
 // callFetched passes the result of Fetch to the filter's callback.
 func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, res *l7.Response, failure error) (err error) {
-	x := Exchange{Thread: t} // the client's exchange may have been reused for another request by now
+	// Call recoverPanic on a dummy exchange, because the client's exchange may be serving another request by now.
+	x := Exchange{Thread: t}
 	defer x.recoverPanic(f, "Fetch", &err)
 	return then(res, failure)
 }
 
-// startSubrequest sends s without running filters. The result is delivered to the given answer in a later iteration of
-// the loop.
+// startSubrequest sends s without running filters. The argument a receives the result in a later iteration of the loop.
 func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, a *answer) {
 	x.Thread.Start(a, &Internal{
 		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),

@@ -112,14 +112,13 @@ func (x *Exchange) RestartTimer() {
 	}
 }
 
-// suspendedRecheck is the interval at which an expired timer checks whether the phase off
-// the loop has returned.
+// suspendedRecheck is how long a timeout is postponed, each time, while a filter phase is still running off the loop.
 const suspendedRecheck = 50 * time.Millisecond
 
 // pastDeadline reports whether timeout.total or the client's own deadline has passed.
 func (x *Exchange) pastDeadline() bool { return x.Deadline > 0 && x.Thread.Loop.Now() >= x.Deadline }
 
-// isDialQueued reports whether the event loop has yet to start the connection for which the attempt waits.
+// isDialQueued reports whether the attempt's connection is still in the event loop's queue of connections to dial.
 func (x *Exchange) isDialQueued() bool {
 	switch up := x.Upstream.(type) {
 	case *ClientH1:
@@ -142,7 +141,8 @@ func (x *Exchange) Expired(*loop.Timer) {
 	}
 	late := x.pastDeadline()
 	if x.suspension.active && (late || x.wait != waitConnection && x.wait != waitQueue) {
-		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x) // the phase has its own timeout, in its context
+		// Postpone the timeout until the running phase has returned. The phase's context has a timeout of its own.
+		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x)
 		return
 	}
 	if late {
@@ -195,8 +195,8 @@ func (x *Exchange) deadlineExceeded() {
 	x.Fail(e)
 }
 
-// A request counts as cancelled if it expires at a client-supplied deadline shorter than shortDeadline. Without this
-// rule, a client could keep backends busy at little cost by sending many such requests.
+// If a client sets a deadline shorter than shortDeadline and it expires, the request counts as cancelled by the client.
+// Without this rule, a client could keep backends busy at little cost by sending many such requests.
 const shortDeadline = time.Second
 
 // partitionGrace is long enough for a 30 s network partition, plus the 30 s that TCP may then wait before it

@@ -11,7 +11,8 @@ import (
 // upstreamSwitched runs the Response phases for a 101. They lead to startTunnel unless a filter fails or replaces the
 // response.
 func (x *Exchange) upstreamSwitched() {
-	if x.Session.Request.Upgrade == "" || !x.RequestComplete { // the client cannot expect a tunnel
+	if x.Session.Request.Upgrade == "" || !x.RequestComplete {
+		// A 101 is a protocol error if the client did not ask for an upgrade, or is still sending its request.
 		x.abortAttempt()
 		x.Fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
 		return
@@ -37,14 +38,16 @@ func (x *Exchange) cancelTunnel(res *l7.Response) {
 	x.abortAttempt()
 	x.generated, x.responseComplete = true, true
 	res.Upgrade = ""
-	if res.Status == 101 { // the filter has discarded the body
+	if res.Status == 101 {
+		// The filter replaced only the body. A 101 cannot be sent without a tunnel, so send an error status.
 		res.Status = 502
 	}
 }
 
 // tunnelToUpstream forwards the client's bytes to the backend. If end is set, the client has sent a FIN.
 func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
-	if x.Upstream == nil || x.RequestComplete { // after a handover, the socket reports its FIN a second time
+	// Ignore anything that follows the client's FIN. After a handover, the socket reports that FIN a second time.
+	if x.Upstream == nil || x.RequestComplete {
 		return
 	}
 	x.RestartTimer()

@@ -35,7 +35,8 @@ type receiveWindow struct {
 	reserved int64 // bytes reserved in addition to the default window
 }
 
-// windows holds the receive windows of an exchange whose client or backend is distant.
+// windows holds an exchange's receive windows. It is needed only if the client or the backend has a long round-trip
+// time.
 type windows struct {
 	request, response receiveWindow
 	network           netip.Addr

@@ -17,7 +17,8 @@ type Filter struct {
 	times    *telemetry.PhaseTimes
 	blocking *fairshare.Counter // counts this filter's phases that run off the loop; nil unless it sets MaxBlocking
 	Stage    Stage              // nil for most filters
-	// Background identifies a filter with Run or Gauges across all copies of this struct. It is nil for other filters.
+	// Background is set only if the filter has a Run or Gauges function. All copies of this struct share the pointer,
+	// so it serves as the filter's identity.
 	Background *l7.Filter
 
 	Condition *route.Condition // nil if the filter applies to all requests
@@ -40,8 +41,8 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
 
-	// guarded lists, in lower case, the header fields that a filter declares in its Identity although clients also send
-	// them, such as authorization. See guards.
+	// guarded lists, in lower case, the header fields that clients may send even though a filter names them in its
+	// Identity setting. An example is Authorization. See the guards type.
 	guarded []string
 
 	variants *variants // nil if no filter has a condition

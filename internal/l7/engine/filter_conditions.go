@@ -83,7 +83,8 @@ func (c *Chain) without(skipped uint64) *Chain {
 	if len(*known) < maxVariants {
 		more := maps.Clone(*known)
 		more[skipped] = variant
-		c.variants.known.CompareAndSwap(known, &more) // if another thread was faster, a later request adds this variant
+		// If another thread has changed the map meanwhile, the swap fails, and a later request caches this variant.
+		c.variants.known.CompareAndSwap(known, &more)
 	}
 	return variant
 }

@@ -33,7 +33,7 @@ type ClientH1 struct {
 	State    clientState
 
 	afterHEAD    bool // the last request was HEAD: some backends send a body after that response
-	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
+	idleAfterTLS bool // return the connection to the pool once TLS has processed its input
 	use          connectionUse
 	longLived    bool      // the connection counts in Endpoint.LongLived
 	share        quota.Use // the permit that counts this connection among its client's long-lived connections
@@ -181,7 +181,8 @@ func (c *ClientH1) SendHead(req *l7.Request, end bool) {
 	res := c.res
 	res.method, res.upgradeRequested, res.requestSent = req.Method, req.Upgrade != "", end
 	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.exchange.CheckedRequest()}
-	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat announce their Keep-Alive limits only if the request asks for keep-alive
+	// Ask for keep-alive explicitly in the first request. Only then do Apache and Tomcat announce their limits.
+	out.KeepAlive = c.requestCount == 1
 	switch {
 	case end:
 		if httpmsg.NeedsContentLength(req.Method) {
@@ -311,7 +312,7 @@ func (c *ClientH1) receive(p []byte) {
 		case clientTunnel:
 			c.exchange.UpstreamBody(p, false)
 			return
-		default: // bytes without a request
+		default: // the backend sent bytes although no response is expected
 			c.Close()
 			return
 		}
@@ -369,7 +370,9 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 		res.response.Upgrade = r.Upgrade
 	}
 	res.body.ResetResponse(r.Framing, r.Length, &c.exchange.View.Limits)
-	if r.Framing == h1.Chunked && bytes.Equal(rest, LastChunk) { // an empty body: filters need to know that when they see the head
+	if r.Framing == h1.Chunked && bytes.Equal(rest, LastChunk) {
+		// The body is empty. Consume its terminating chunk now, so that filters already know this when they see the
+		// head.
 		_, _, _ = res.body.Next(rest) // LastChunk is valid
 		rest = nil
 	}
@@ -445,9 +448,8 @@ func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 	case c.use == useBound:
 		c.awaitOwner()
 	case res.parser.Framing == h1.Chunked && strings.HasPrefix(res.response.Header.Get("content-type"), eventStream):
-		// AI model servers such as llama.cpp close the connection after a stream even though they announced keep-alive.
-		// If the connection were reused, the next request would fail. That request would be a POST, which cannot be
-		// retried.
+		// Do not reuse the connection after an event stream. AI model servers such as llama.cpp close it even though
+		// they announced keep-alive. The next request would then fail, and as a POST it could not be retried.
 		c.Close()
 	default:
 		c.Transport.Resume()
@@ -583,7 +585,8 @@ func (c *ClientH1) Watched() {
 		return
 	}
 	if c.Endpoint.secure != nil {
-		c.unwatch() // read the input first, because it may be only a session ticket
+		// Read the input instead of closing the connection, because the input may be only a TLS session ticket.
+		c.unwatch()
 		c.returnToPool()
 		return
 	}
@@ -615,8 +618,8 @@ func (c *ClientH1) startTLS() {
 	})
 }
 
-// watchIdle stops reading from an idle connection. The loop only reports events, because
-// another thread may take the connection.
+// watchIdle stops reading from an idle connection, because another thread may take it at any time. If input arrives,
+// the loop calls Watched and leaves the input unread.
 func (c *ClientH1) watchIdle() {
 	c.Conn.SetUser(c)
 	c.Conn.Watch(true)
@@ -640,7 +643,7 @@ func (c *ClientH1) returnToPool() {
 	c.Endpoint.AddIdle(c, c.Limits)
 }
 
-// TransportIdle implements the idleUser of package tlsconn.
+// TransportIdle implements the idleUser interface in package tlsconn.
 func (c *ClientH1) TransportIdle() {
 	if c.idleAfterTLS && c.State == ClientIdle {
 		c.idleAfterTLS = false

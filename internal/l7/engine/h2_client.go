@@ -99,7 +99,9 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 // serverName, see connectionScope.
 func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
 	g := t.groupH2(e)
-	var full *clientH2 // a last resort: a new request would wait on this connection, which is crowded or not being read
+	// full is a connection that already has many streams, or that the backend is not reading. It is used only if no new
+	// connection may be opened.
+	var full *clientH2
 	for _, c := range g.conns {
 		switch {
 		case c.serverName != serverName, c.freeStreams() <= 0:
@@ -163,7 +165,8 @@ func (t *Thread) dialH2(e *Endpoint, limits *config.PoolLimits, serverName strin
 	c := &clientH2{thread: t, endpoint: e, group: g, limits: limits, openedAt: now, lastReceived: now, idleSince: now}
 	c.maxAge, c.serverName = withJitter(limits.MaxAge), strings.Clone(serverName)
 	to := e.Remote
-	to.Priority, to.KeepAlive = true, true // many requests share the connection
+	// Many requests will depend on this connection, so dial even if kernel TCP memory is short, and use TCP keep-alive.
+	to.Priority, to.KeepAlive = true, true
 	if err := c.socket.Dial(t.Loop, to, c); err != nil {
 		e.dialFailed(err, now, now)
 		return nil, err
@@ -241,7 +244,8 @@ func (c *clientH2) startH2() {
 // startPending starts the requests that wait for the SETTINGS. Requests beyond the
 // backend's limit move to another connection.
 func (c *clientH2) startPending() {
-	if c.conn.Available() == 0 { // another connection would have the same limit
+	if c.conn.Available() == 0 {
+		// The backend allows no streams at all. Fail the requests, because another connection would get the same limit.
 		c.failConnect(&l7.Error{Status: 503, Source: l7.FromUpstream, Reason: lb.Overload, Err: h2.ErrNoStream, Failure: l7.FailedConnect})
 		return
 	}
@@ -266,7 +270,8 @@ func (c *clientH2) startPending() {
 			r.exchange.connected()
 		}
 	}
-	c.endpoint.wakeQueue(c.thread) // the backend may allow more streams than assumed
+	// Wake queued requests, because the SETTINGS may allow more streams than was assumed until now.
+	c.endpoint.wakeQueue(c.thread)
 	c.setTimer()
 }
 
@@ -547,19 +552,19 @@ func (b *pingBudget) spend(now time.Duration, opened int) bool {
 // refill resets the budget when the backend sends a HEADERS or DATA frame.
 func (b *pingBudget) refill() { b.spent = 0 }
 
-// headLimit learns the weight (httpmsg.HeadWeight) of the heaviest request head that a backend accepts
-// without closing its HTTP/2 connection. All threads may use it.
+// headLimit learns how large a request head a backend accepts without closing its HTTP/2 connection. A head's size is
+// measured by httpmsg.HeadWeight, and is called its weight below. All threads may use a headLimit.
 type headLimit struct {
 	// longest is the heaviest weight accepted so far. A negative value -t means that no weights are recorded until loop
 	// time t.
 	longest atomic.Int64
 }
 
-// minSharedHead is the weight up to which heads always share connections.
+// minSharedHead is a head weight in bytes. A request whose head is no heavier may always use a shared connection.
 const minSharedHead = 4 << 10
 
-// If a head heavier than minSharedHead may have made the backend close a connection, all such heads get their own
-// connections for soloPeriod.
+// soloPeriod applies when a backend closes a connection and a head heavier than minSharedHead is the suspected cause.
+// For this long, every request with such a head gets a dedicated connection.
 const soloPeriod = time.Minute
 
 // maxShared returns the weight of the heaviest head that may share a connection.

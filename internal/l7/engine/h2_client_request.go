@@ -24,7 +24,7 @@ type RequestH2 struct {
 	awaitsConn   bool       // waits for the connection's SETTINGS
 	reserved     bool
 	headReceived bool      // the response head arrived
-	failure      *l7.Error // to be reported to x later in this loop iteration
+	failure      *l7.Error // to be reported to the exchange later in this loop iteration
 
 	requestOffset uint64 // bytes written to the socket before the head
 	lastSent      int64  // stream.Sent() at the last check for a stall
@@ -34,7 +34,7 @@ type RequestH2 struct {
 	webSocketKey  string // the Sec-WebSocket-Key from an HTTP/1 client
 }
 
-// newRequest returns the upstream of an attempt.
+// newRequest returns a RequestH2 on c, to serve as the Upstream for x's current attempt.
 func (c *clientH2) newRequest(x *Exchange) *RequestH2 {
 	r := c.thread.H2.requests.Get()
 	r.Client = c
@@ -235,7 +235,9 @@ func (r *RequestH2) Abort() {
 		return
 	}
 	if r.tunnel != httpmsg.TunnelOpen || r.stream == nil || !r.stream.Finished() || !x.responseComplete {
-		r.resetStream(h2.Cancel) // skipped for a tunnel that ended in both directions, so that its queued bytes are still sent
+		// Reset the stream, unless it is a tunnel that has ended in both directions. Such a tunnel must still send its
+		// queued bytes.
+		r.resetStream(h2.Cancel)
 	}
 	r.recycle()
 }
@@ -270,7 +272,8 @@ func (r *RequestH2) rejectResponse(err error) {
 	r.recycle()
 }
 
-// finishResponse ends a whole response. It cancels the rest of the request.
+// finishResponse is called when the response is complete. It resets the stream if the request is still being sent, and
+// then calls deliver.
 func (r *RequestH2) finishResponse(deliver func(*Exchange)) {
 	if r.stream != nil && !r.stream.Finished() {
 		r.resetStream(h2.Cancel)
@@ -407,7 +410,7 @@ func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	switch {
 	case r.exchange == nil:
 	case r.tunnel == httpmsg.TunnelOpen:
-		r.exchange.UpstreamBody(p, end) // end closes only this direction
+		r.exchange.UpstreamBody(p, end) // in a tunnel, the end flag closes only the direction towards the client
 	case end:
 		r.finishResponse(func(x *Exchange) { x.UpstreamBody(p, true) })
 	default:

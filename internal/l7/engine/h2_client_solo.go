@@ -55,5 +55,6 @@ func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
 	if c.Solo {
 		e.Failure = l7.FailedOther
 	}
-	x.history.isolated, x.connectionReused = true, true // retry the connection's requests as if an idle connection had closed
+	// Setting connectionReused makes the retry rules treat this failure as if an idle connection had been closed.
+	x.history.isolated, x.connectionReused = true, true
 }

@@ -13,14 +13,15 @@ import (
 // and cannot carry other protocols, such as the SPDY of kubectl exec. Most servers also speak HTTP/1.1 on the same
 // port, so such a request gets an HTTP/1.1 connection of its own.
 
-// needsHTTP1 reports whether the attempt has an HTTP/2 connection that cannot carry the upgrade which the client requests.
+// needsHTTP1 reports whether the client asks for an upgrade that the attempt's HTTP/2 connection cannot carry.
 func (x *Exchange) needsHTTP1() bool {
 	r, isH2 := x.Upstream.(*RequestH2)
 	protocol := x.Session.Request.Upgrade
 	switch {
 	case !isH2, protocol == "", x.history.lacksHTTP1, r.Client.endpoint.Key.Protocol != config.HTTP2:
 		return false
-	case strings.HasPrefix(protocol, "TLS/"): // some clients offer a TLS upgrade in every request (RFC 2817), but do not depend on it
+	case strings.HasPrefix(protocol, "TLS/"):
+		// Ignore a TLS upgrade (RFC 2817). Some clients offer one in every request, but do not depend on it.
 		return false
 	}
 	return !r.Client.conn.ExtendedConnect() || !httpfield.EqualFold(protocol, "websocket")

@@ -21,8 +21,8 @@ import (
 
 // BackendConn is a connection to a backend that carries exchanges.
 type BackendConn interface {
-	// Obstacle returns what prevents Export now, if anything. It also returns the handover formats that the exported
-	// state needs, and the state's size without the exchanges.
+	// Obstacle returns the reason, if any, why the connection cannot be exported now. It also returns the handover
+	// formats that the exported state needs, and the state's size without the exchanges.
 	Obstacle() (handover.Obstacle, handover.Formats, int)
 	// Exchanges calls f for each exchange on the connection.
 	Exchanges(f func(*Exchange))
@@ -34,9 +34,9 @@ type BackendConn interface {
 	Exported()
 }
 
-// Obstacle returns what prevents a client's exchange from moving now. If nothing does, it returns the exchange's
-// backend connection. listener names the client connection's current listener, which a reload may have changed since
-// the request began.
+// Obstacle returns the reason why a client's exchange cannot be handed to another process now. If there is none, it
+// returns the exchange's backend connection. The listener argument names the client connection's current listener,
+// which a reload may have changed since the request began.
 func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	switch {
 	case x.suspension.active:
@@ -115,7 +115,8 @@ func (x *Exchange) callMovable(f *Filter) bool {
 	return f.Movable != nil && (!f.Blocking || f.Upstream == nil) && f.Movable(&x.Session)
 }
 
-// Cut ends an exchange that is keeping other connections from leaving a worker that is about to exit.
+// Cut ends the exchange by force. It is used when a worker is about to exit and this exchange blocks the handover of
+// other connections.
 func (x *Exchange) Cut() {
 	if !x.Finished && !x.suspension.active {
 		x.preempt(lb.Draining)
@@ -169,8 +170,8 @@ func (x *Exchange) exportRoute() handover.Exchange {
 	return s
 }
 
-// continuingFilters returns the value for handover.Exchange.Filters: the names of the filters that continue in the
-// receiver, with "" for the others.
+// continuingFilters returns the value for handover.Exchange.Filters. For each filter in the chain, it holds the
+// filter's name if the filter continues in the receiving process, and "" otherwise.
 func (x *Exchange) continuingFilters() (names []string) {
 	for i := range x.chain.Filters {
 		if f := &x.chain.Filters[i]; (f.Log != nil || !x.responseHeadSent && f.hasLaterPhases()) && x.callMovable(f) {
@@ -210,7 +211,7 @@ func (x *Exchange) exportTimes() handover.Times {
 }
 
 // Leave ends an exported exchange in this process, and calls BeginTransit. It runs the Log phases of the filters that
-// do not continue in the receiver. The receiver writes the log line. The downstream gets no more calls.
+// do not continue in the receiving process. That process writes the log line. The downstream gets no more calls.
 func (x *Exchange) Leave(continuing []string) {
 	t := x.Thread
 	t.recorder.End(x.recordID, x.status, t.Loop.Now()-x.StartedAt)
@@ -224,7 +225,8 @@ func (x *Exchange) Leave(continuing []string) {
 		}
 	}
 	x.chain = new(NewChain(ending))
-	x.Session.Request, x.Parsed = httpmsg.CloneRequest(x.Session.Request), nil // a Blocking Log phase may outlive the downstream's buffers
+	// Copy the request, because it points into the downstream's buffers, which a Blocking Log phase may outlive.
+	x.Session.Request, x.Parsed = httpmsg.CloneRequest(x.Session.Request), nil
 	x.Downstream, x.internal, x.Owner, x.Pacer, x.trace, x.dispatchedAt = Discard{}, Discard{}, nil, nil, nil, 0
 	x.Backend.BeginTransit()
 	x.load.isObserved = true // the receiving process reports the outcome
@@ -291,7 +293,8 @@ func (c *clientH2) Retire() {
 
 func (c *clientH2) Export() handover.Backend {
 	now := c.thread.Loop.Now()
-	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil }) // the requests are left to the garbage collector
+	// Unlink the requests from their streams. These requests are not recycled, but left to the garbage collector.
+	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil })
 	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - max(c.lastReceived, c.busySince),
 		Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
 		PingOpened: c.pings.opened}

@@ -43,8 +43,8 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	if l == nil || l.Index == nil {
 		return p, fmt.Errorf("no listener %q with routes", req.Listener)
 	}
-	// This route is only a fallback, because filters may have changed the request since it was routed, and a reload may
-	// have changed the routes.
+	// Route the request again, but use the result only if the original route is not found below. The result may differ
+	// from the original route, because filters may have changed the request and a reload may have changed the routes.
 	r, _ := probe.selectRoute(l)
 	isSame := func(r *Route) bool {
 		return r != nil && r.rule != nil && r.rule.IsOn(req.Listener) && config.MatchKey(r.Config.Match) == s.Route.Match
@@ -147,7 +147,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 
 func (x *Exchange) importTimes(t *handover.Times) {
 	now := x.Thread.Loop.Now()
-	start := now - t.Age // may be earlier than the start of the loop
+	start := now - t.Age // negative if the request is older than this event loop
 	x.Session.Start, x.StartedAt, x.progressAt, x.extraWait = t.Start, start, now, t.Extra
 	x.dispatchedAt, x.attemptedAt, x.requestSentAt, x.respondedAt = start+t.Dispatched, start+t.Attempted, start+t.Sent, start+t.Responded
 	if t.Deadline > 0 {
@@ -231,7 +231,9 @@ func (x *Exchange) Resume(s *handover.Exchange) {
 	if !x.responseHeadSent {
 		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts the backend as tried
 		x.BuildUpstreamRequest()
-		_ = x.EditUpstreamRequest(len(x.chain.Filters)) // only to rebuild the filters' Locals; the backend already has the request
+		// Run the filters' edits only to rebuild their per-request values (Locals). The backend already has the
+		// request.
+		_ = x.EditUpstreamRequest(len(x.chain.Filters))
 	}
 	if s.Request.Paused {
 		x.requestPaused = true

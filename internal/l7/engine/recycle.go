@@ -41,7 +41,8 @@ func (t *Thread) recycle(x *Exchange) {
 	t.exchanges.Put(x)
 }
 
-// Spoils reports whether the memory of each request is overwritten when the request ends.
+// Spoils reports whether each request's memory is overwritten when the request ends, so that tests can find code that
+// still uses it.
 func (t *Thread) Spoils() bool { return freelist.Poison || t.Engine.options.Spoil }
 
 // maxKeptForwarded is the largest Exchange.forwardedText that is reused, in bytes.
@@ -55,16 +56,18 @@ func (x *Exchange) Reset() {
 	if cap(text) > maxKeptForwarded || cap(x.Parsed) > MaxKeptHead {
 		header, text = nil, nil
 	}
-	clear(x.responseH2.Header) // the strings would keep other memory alive
+	clear(x.responseH2.Header) // drop the strings, so that the garbage collector can free their memory
 	fields := x.responseH2.Header[:0]
 	clear(x.attachments)
 	t, attachments := x.Thread, x.attachments[:0]
 	*x = Exchange{}
 	x.attachments = attachments
-	if !freelist.Poison { // poison builds leave Thread nil, so that most methods panic on a stale pointer
+	// When freelist.Poison is set, leave Thread nil, so that most methods panic if called on a recycled exchange.
+	if !freelist.Poison {
 		x.Thread = t
 	}
-	x.Serial, x.Timer = serial+1, timer // the disarmed timer may still be linked in the timer wheel
+	// Keep the timer, because it may still be linked into the timer wheel even though it is disarmed.
+	x.Serial, x.Timer = serial+1, timer
 	x.Session, x.UpstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.history.tried = session, header, fields, text, tried
 }
 

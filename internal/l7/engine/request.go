@@ -14,7 +14,9 @@ import (
 // the hop-by-hop fields.
 func (x *Exchange) receive(req *l7.Request) {
 	x.register(req, x.Thread.Engine.View.Load())
-	if x.kind != KindPeer { // the peer node has already cleaned the request, and the filters there have set their fields
+	// Do not clean a request from another node. That node has already cleaned it, and the fields that its filters set
+	// must stay.
+	if x.kind != KindPeer {
 		req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
 		x.client = x.Session.Client()
 	}
@@ -45,7 +47,7 @@ func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
 
 func (x *Exchange) withoutOverwritten(f *Filter, h l7.Header) l7.Header {
 	var err error
-	defer x.recoverPanic(f, "Overwrites", &err) // a panic removes all trailers
+	defer x.recoverPanic(f, "Overwrites", &err) // if the filter panics, the result is nil, which drops all trailers
 	return slices.DeleteFunc(h, func(field l7.Field) bool { return f.Overwrites(field.Name) })
 }
 

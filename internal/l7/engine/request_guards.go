@@ -23,7 +23,8 @@ func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 		}
 		return x.withoutUnverified(h, guards.byAddress[x.Backend.Address])
 	}
-	// There is no backend yet: the cache builds the head before one is selected, perhaps by another node.
+	// No backend has been selected yet, so remove the fields for every pool that the request may reach. This happens
+	// with the cache, which builds the head first. The backend is chosen later, possibly on another node.
 	if p := x.Pool(); p != nil {
 		h = x.withoutUnverified(h, guards.byPool[p.Name])
 	}
@@ -35,7 +36,8 @@ func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 	return h
 }
 
-// withoutUnverified removes the named fields in place, except those that a filter of the request sets or verifies.
+// withoutUnverified removes the named fields in place, but keeps those that one of the request's filters sets or
+// verifies.
 func (x *Exchange) withoutUnverified(h l7.Header, names []string) l7.Header {
 	for _, name := range names {
 		if c := x.configuredChain().without(x.skipped); !c.verifies(name) && !slices.Contains(c.guarded, name) {

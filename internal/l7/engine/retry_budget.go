@@ -20,7 +20,7 @@ const (
 type RetryBudget struct {
 	window   atomic.Int64 // number of the current window
 	requests [2]atomic.Int64
-	// collected is a loop time. Until then, attemptBatches.retry does not read other threads' batches again.
+	// collected is the earliest loop time at which attemptBatches.retry may collect the other threads' batches again.
 	collected atomic.Int64
 
 	mu      sync.Mutex
@@ -78,8 +78,8 @@ func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64
 	return true
 }
 
-// attemptBatches holds, for each thread, the first attempts that the thread has not yet added to a RetryBudget.
-// Batching keeps requests from writing to a counter that threads share. The batches are collected before a retry is
+// attemptBatches counts requests (not their retries) per thread, and adds the counts to the RetryBudgets in batches.
+// This way, a request seldom writes to a counter that threads share. The batches are collected before a retry is
 // rejected. Create the slice with make, with one element per thread.
 type attemptBatches []struct {
 	mu    sync.Mutex // guards pools

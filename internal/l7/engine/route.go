@@ -88,8 +88,8 @@ type Common struct {
 	Unrouted *Route
 	// rejecting holds the filters that run for a request that is rejected before its route is known.
 	rejecting *Chain
-	// joined maps the chain of each route that has filters to a copy of that route with the listener's filters in
-	// front.
+	// joined holds a copy of each route that has filters, with the listener's filters inserted before the route's own.
+	// The key is the original route's chain.
 	joined map[*Chain]*Route
 	role   config.Role // the combined roles of all the listener's filters
 }
@@ -127,7 +127,7 @@ func (c *Common) join(r *Route) (*Route, *Chain) {
 // failUnrouted rejects a request that must not reach any Request phase.
 func (x *Exchange) failUnrouted(e *l7.Error) {
 	if l := x.Thread.ListenerOf(x.View.Snapshot, x.Session.Request.Listener); l != nil && l.Common != nil {
-		_ = x.enterRoute(nil, l.Common) // the request is rejected anyway
+		_ = x.enterRoute(nil, l.Common) // ignore the error, because the request is rejected anyway
 		rejecting, _ := x.selectFilters(l.Common.rejecting)
 		x.useChain(rejecting)
 		x.enteredFilters = x.turnaround
@@ -149,7 +149,8 @@ func (v *View) splitsOf(r *Route) []Split {
 	return r.Splits
 }
 
-// splitsFor converts the canary shares in state.State.Canaries to splits, under the same keys.
+// splitsFor turns each canary's share of the traffic (state.State.Canaries) into weights for the stable pool and the
+// canary pool. The result has the same keys as the argument.
 func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
 	if len(shares) == 0 {
 		return nil

@@ -27,19 +27,21 @@ type Snapshot struct {
 	banRules   []banRule
 	Blocked    netlist.Union // the networks listed in the protect.block files
 	Cleaner    clientip.Cleaner
-	guards     *guards // nil if no filter sets a field that belongs to the client
+	guards     *guards // nil if no filter sets a header field that clients may also send
 	Redact     telemetry.Redactor
 	Listeners  map[string]*Listener
-	// formerBinds lists the previous configuration's listeners that have lost their address. Their open connections may
-	// still use this configuration.
+	// formerBinds lists the previous configuration's listeners whose bind address has since been changed or removed.
+	// Their open connections may still use this configuration.
 	formerBinds []*config.Listener
 	// Routes lists the configured routes in order, followed by the routes from Common.joined that have a cache.
-	Routes     []*Route
-	Pools      []*Pool
-	ByName     map[string]*Pool
-	filters    map[filterKey]Filter     // the filters that the next snapshot can reuse
-	Background []*l7.Filter             // the filters with Run or Gauges, some more than once
-	Unstarted  []*l7.Filter             // the filters with Start that the running configuration lacks
+	Routes  []*Route
+	Pools   []*Pool
+	ByName  map[string]*Pool
+	filters map[filterKey]Filter // the filters that the next snapshot can reuse
+	// Background lists the filters that have a Run or Gauges function. It may contain duplicates.
+	Background []*l7.Filter
+	// Unstarted lists the filters that have a Start function and are new in this configuration.
+	Unstarted  []*l7.Filter
 	serverTLS  map[string]*certs.Server // keyed by listener name
 	challenges *certs.Challenges        // responses to ACME challenges; nil if no certificate comes from ACME
 }
@@ -54,7 +56,7 @@ type Listener struct {
 	// selects no other pool.
 	Pool *Pool
 
-	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
+	// Serve is set only on the listener for other nodes. It handles their requests, which bypass routing.
 	Serve func(*Exchange)
 }
 
@@ -65,8 +67,8 @@ const PeerListener = "(cache)"
 // ForNodes reports whether the listener serves other nodes of the cluster.
 func (l *Listener) ForNodes() bool { return l.Serve != nil }
 
-// containsPool reports whether s contains this very pool, which is the case if the pool is unchanged between snapshots. s may be
-// nil.
+// containsPool reports whether s holds the same pointer p, which means that the pool is unchanged between the
+// snapshots. s may be nil.
 func (s *Snapshot) containsPool(p *Pool) bool {
 	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
 }
@@ -100,7 +102,7 @@ func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 	}
 	pool.settings, pool.unlistedTLS = unique.Make(key), unlistedTLS
 	for _, b := range c.Backends {
-		if slices.Contains(c.Names, b.Address) { // only the supervisor resolves names
+		if slices.Contains(c.Names, b.Address) { // skip unresolved host names; only the supervisor resolves them
 			continue
 		}
 		key.Address, key.ipv6 = b.Address, b.IPv6

@@ -22,7 +22,8 @@ type SnapshotBuilder struct {
 	// Folder returns the filter that serves a route's files. That filter comes last in the route's chain.
 	Folder func(*config.Route, *slog.Logger) l7.Filter
 	Stages []StageBuilder
-	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
+	// ClusterSecret returns a secret that all nodes share. Filters that have a Rate derive their counter keys from it,
+	// so that those keys are the same on every node; see quota.Table.Counts.
 	ClusterSecret func() *[32]byte
 }
 

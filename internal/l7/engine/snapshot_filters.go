@@ -18,17 +18,18 @@ import (
 // filterBuilder builds the filters for one configuration, reusing those from the running configuration where it can.
 type filterBuilder struct {
 	*SnapshotBuilder
-	files        *certs.Files
-	networks     netlist.Files
-	old, new     map[filterKey]Filter
-	built        []*l7.Filter // newly built filters with Run or Gauges, including those without a key
-	unstarted    []*l7.Filter // newly built filters with Start
+	files    *certs.Files
+	networks netlist.Files
+	old, new map[filterKey]Filter
+	// built lists the newly built filters that have a Run or Gauges function, including those that have no filterKey.
+	built        []*l7.Filter
+	unstarted    []*l7.Filter // newly built filters that have a Start function
 	oldRoutes    []*Route
 	oldListeners map[string]*Listener
 	onePool      map[string][]Split // lets all routes to the same single pool share one slice
 
 	config    *config.Config
-	folderRun *l7.Filter // see folder
+	folderRun *l7.Filter // the Filter.Background that all file-serving filters share
 }
 
 func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
@@ -100,8 +101,8 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 	return nil
 }
 
-// folder returns the filter that serves the files of a route. All such filters share one Run, which keeps their common
-// server open.
+// folder returns the filter that serves a route's files. All such filters use one file server, which their Run function
+// keeps open. They get the same Background, so that Run is started only once.
 func (b *filterBuilder) folder(c *config.Route) Filter {
 	f := Filter{Filter: stock.Unpack(b.Folder(c, b.Engine.Log))}
 	if b.folderRun == nil {
@@ -128,8 +129,8 @@ func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
 	return nil
 }
 
-// isUnchanged reports whether r was built from this very c and from the same files. That is usually the case when only
-// discovered backends or certificates have changed.
+// isUnchanged reports whether r was built from the same pointer c and from the same files. That is usually the case
+// when only discovered backends or certificates have changed.
 func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 	if r.Config != c || c.Files != nil || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
 		return false
@@ -206,7 +207,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	return f, nil
 }
 
-// background returns the filters with Run or Gauges, after all filters are built.
+// background returns the filters that have a Run or Gauges function. Call it after all filters have been built.
 func (b *filterBuilder) background() []*l7.Filter {
 	all := b.built
 	for _, f := range b.new {

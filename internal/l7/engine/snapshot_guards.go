@@ -21,7 +21,9 @@ func newGuards(s *Snapshot) *guards {
 		}
 	}
 	for pool := range s.ByName {
-		g.byPool[pool] = slices.Clone(guarded[pool]) // a filter may pick backends that the pool does not list
+		// Start with the pool's own fields, so that they also apply if a filter picks an address that the pool does not
+		// list.
+		g.byPool[pool] = slices.Clone(guarded[pool])
 		for address := range addressesOf(s, pool) {
 			g.byPool[pool] = httpfield.Union(g.byPool[pool], g.byAddress[address])
 		}

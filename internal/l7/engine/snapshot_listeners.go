@@ -56,7 +56,7 @@ func (en *Engine) addCertificateSources(l *Listener) {
 				return nil, UsableError(err)
 			}
 			key, ok := c.PrivateKey.(crypto.Signer)
-			// If the key is a nil pointer, make it panic here, where the panic is recovered.
+			// key.Public is called so that a nil pointer in the interface panics here, where the panic is recovered.
 			if !ok || len(c.Certificate) == 0 || key.Public() == nil {
 				return nil, fmt.Errorf("filter %s returned a certificate without a chain or a key", f.Name)
 			}
@@ -134,7 +134,8 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	}
 	was, is := old.Common.Unrouted, l.Common.Unrouted
 	allHaveKeys := len(was.filterKeys) == len(was.Chain.Filters) && len(is.filterKeys) == len(is.Chain.Filters)
-	hasConditions := was.Chain.variants != nil || is.Chain.variants != nil // the keys do not cover conditions
+	// Reuse nothing if a filter has a condition, because comparing filterKeys would not reveal a changed condition.
+	hasConditions := was.Chain.variants != nil || is.Chain.variants != nil
 	if !allHaveKeys || hasConditions || !slices.Equal(was.filterKeys, is.filterKeys) {
 		return nil
 	}
@@ -175,8 +176,8 @@ func (l *Listener) Covers(a netip.AddrPort) bool {
 	return bind == a || bind.Port() == a.Port() && bind.Addr().IsUnspecified() && (bind.Addr().Is6() || a.Addr().Is4())
 }
 
-// formerBinds compares two snapshots, and returns the listeners in the older one that have lost their addresses. It
-// returns nil if anything other than listener addresses and pools has changed.
+// formerBinds returns the listeners in the older snapshot that are missing from the newer one or have another bind
+// address there. It returns nil if anything other than listener addresses and pools has changed.
 func formerBinds(before, now *Snapshot) (lost []*config.Listener) {
 	for _, old := range before.Config.Listeners {
 		if l := now.Listeners[old.Name]; l == nil || l.Config.Bind != old.Bind {

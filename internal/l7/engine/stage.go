@@ -83,8 +83,8 @@ func (x *Exchange) Await(d time.Duration) {
 	x.setTimer(waitResponder, d)
 }
 
-// Call runs f, a function of the filter whose stage has taken over the exchange. phase is the name of f in the log.
-// Call converts an error or a panic into an error for Fail.
+// Call runs the filter callback f on behalf of the stage that has taken over the exchange. The phase argument names f
+// in the log. If f fails or panics, Call returns an error that can be passed to Fail.
 func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	err := func() (err error) {
 		defer x.recoverPanic(&x.chain.Filters[x.currentFilter], phase, &err)
@@ -97,7 +97,7 @@ func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	return nil
 }
 
-// EditUpstreamRequest runs the Upstream phases of the filters at indices 0 to before-1. Those phases must not be
+// EditUpstreamRequest runs the Upstream phases of the filters in x.chain.Filters[:before]. Those phases must not be
 // Blocking.
 func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 	for _, i := range x.chain.upstream {

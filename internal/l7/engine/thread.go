@@ -46,7 +46,7 @@ type Thread struct {
 	date           httpmsg.DateCache
 	Draining       bool          // the proxy is draining
 	OperatorCloses bool          // set while ForceClose runs on behalf of an operator
-	EmptyWait      time.Duration // see emptyWait; a test on a busy host needs longer
+	EmptyWait      time.Duration // normally the constant emptyWait; tests raise it to cope with a busy host
 
 	listenerCache  listenerCache
 	sample         uint         // counts requests with filters
@@ -166,7 +166,8 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 		return c, true, nil
 	}
 	if e.atLimit(&b.Pool.Config.Connections) && e.Idle.Load() > 0 {
-		e.evict(t) // an idle connection that x cannot use counts against the limit
+		// Close an idle connection to make room. x cannot use any of them, but they count against the limit.
+		e.evict(t)
 	}
 	if e.atLimit(&b.Pool.Config.Connections) || !b.connections.Reserve(b.Pool.Config.Connections.PerBackend) {
 		return nil, false, ErrorFull()
@@ -207,7 +208,8 @@ const (
 // Reset clears the response, and keeps its buffers unless they are large.
 func (res *responseState) Reset() {
 	if cap(res.head) > MaxKeptHead || cap(res.parser.Fields) > maxKeptFields {
-		*res = responseState{} // drop both, because the parser's spare fields point into the buffer
+		// Drop both the buffer and the field list, because old entries in the list still point into the buffer.
+		*res = responseState{}
 		return
 	}
 	res.parser.Reset()

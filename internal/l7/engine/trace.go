@@ -36,13 +36,13 @@ func (x *Exchange) beginTrace() {
 	settings, req := x.View.Config.Trace, x.Session.Request
 	c, continued := telemetry.FindTraceparent(req.Header)
 	switch {
-	case x.kind == KindPeer: // the other node has applied the settings
+	case x.kind == KindPeer: // follow the other node's decision on whether to trace the request
 		if !continued {
 			return
 		}
 	case !continued, settings.Keep == "never", settings.Keep == "trusted" && !x.Session.Trusted():
 		c = telemetry.TraceContext{Trace: telemetry.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
-		req.Header.Del("tracestate") // the tracestate belongs to another trace
+		req.Header.Del("tracestate") // it describes the client's trace, which is not being continued
 	}
 	parent := c.Span
 	c.Span = telemetry.NewSpanID()

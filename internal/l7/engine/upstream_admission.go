@@ -63,7 +63,9 @@ func (x *Exchange) admit(p *Pool) bool {
 	}
 	if now := x.Thread.Loop.Now(); p.limit.SeesQueue(now) {
 		p.limit.NoteRequest(a.class, now)
-		x.rankAt(p) // count the demand, so that the status can list the heaviest clients
+		// rankAt is called for its side effect: it counts the request, so that the status can list the heaviest
+		// clients.
+		x.rankAt(p)
 	}
 	if !p.limit.AppliesTo(a.class) || a.pool == p.poolState || !p.hasAdaptiveLimit() {
 		return true
@@ -105,7 +107,7 @@ func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
 func (x *Exchange) acquirePermit(p *Pool) bool {
 	permit, ok := p.limit.Acquire(x.admission.rank, x.Thread.Loop.Now())
 	if ok {
-		x.releasePermit() // the request may still hold a permit for the pool from which it has fallen back
+		x.releasePermit() // after a fallback, the request may still hold a permit for the previous pool
 		x.admission.pool, x.admission.permit = p.poolState, permit
 	}
 	return ok
@@ -130,7 +132,9 @@ func (x *Exchange) noteServed() {
 	p.outage.end()
 	if a.result < balance.Failed { // ignore errors, which are often fast because they skip the backend's queue
 		if p.limit.AppliesTo(x.admission.class) {
-			x.rankAt(p) // requests admitted before the limit applied show which clients caused the overload
+			// Count the request in p.demand even if it was admitted before the limit turned on. Such requests show
+			// which clients caused the overload.
+			x.rankAt(p)
 		}
 		if visitor := x.visitor(); visitor.IsValid() && !x.bypassesQueue() {
 			t.Engine.Limits.NoteVisit(p.visitKey(visitor), t.Loop.Time().Unix())
@@ -236,7 +240,8 @@ func (w *admissionWaiter) TryConnect() bool {
 			return false
 		}
 	case !t.Engine.View.Load().endsOutage(p):
-		p.outage.noteTry(t.Loop.Clock()) // the other waiters wait for the result of this try
+		// Record this connection attempt, so that the other waiters hold back instead of all trying at once.
+		p.outage.noteTry(t.Loop.Clock())
 	}
 	x.endAdmissionWait(OutcomeServed)
 	return true

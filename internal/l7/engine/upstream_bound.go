@@ -28,8 +28,8 @@ const (
 	useOnce                 // only the current request
 )
 
-// boundConnection is a client's own connection to a pool. The pool is identified by name, so that the binding survives
-// reloads.
+// boundConnection is a backend connection that is reserved for one client connection. Its pool is identified by name,
+// so that the binding survives reloads.
 type boundConnection struct {
 	pool string
 	conn *ClientH1
@@ -133,7 +133,7 @@ func (c *ClientH1) bind() {
 		c.use = useOnce
 		return
 	}
-	c.use, c.MaxAge = useBound, math.MaxInt64/2 // max_age could interrupt an authentication
+	c.use, c.MaxAge = useBound, math.MaxInt64/2 // disable max_age, which could interrupt an authentication
 	if old := c.exchange.boundTo(c.exchange.Pool()); old != nil {
 		old.Close()
 	}
@@ -152,8 +152,8 @@ func (c *ClientH1) awaitOwner() {
 	c.beginLongLived()
 }
 
-// boundGrace is how long an idle bound connection is kept while other requests wait for its permit. The pause between
-// two steps of an authentication is shorter than this.
+// boundGrace is how long a bound connection may stay idle while its backend is at the connection limit and other
+// requests are waiting. The pause between two steps of an authentication is shorter than this.
 const boundGrace = time.Second
 
 // sweepBound closes expired idle bound connections, as Endpoint.sweep does for shared ones. It also closes idle bound

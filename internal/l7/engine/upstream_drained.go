@@ -38,7 +38,9 @@ func (en *Engine) isDrained(id lb.BackendID) bool {
 	switch a := en.state.Admin[id]; {
 	case en.fenced[id] != "":
 		return true
-	case p != nil && p.Config.OneAtATime(): // the backend keeps serving until the view selects its successor
+	case p != nil && p.Config.OneAtATime():
+		// This pool uses one backend at a time. Even a drained backend keeps serving until a new view selects its
+		// successor.
 		return false
 	case p != nil && p.Config.Sticky != nil:
 		return a.EndsSessions()

@@ -26,7 +26,7 @@ func monitorPolicy(c *config.Pool) balance.Policy {
 		Failures: c.Outlier.Consecutive5xx, Eject: c.Outlier.Eject, MaxEjected: float64(c.Outlier.MaxEjected), SlowStart: c.SlowStart,
 	}
 	if c.Hashes() && !ejectsForAll(c) {
-		p.MaxEjected = 0 // an ejection would take the backend out of the hash table
+		p.MaxEjected = 0 // disable ejection, which would move the backend's hash keys to other backends
 	}
 	return p
 }

@@ -29,10 +29,10 @@ type endpointKey struct {
 	namedByHost      bool // the TLS server name is the request's host
 	noTLS            bool
 	Address          string
-	ipv6             netip.Addr // see config.Backend
+	ipv6             netip.Addr // tried if Address refuses the connection
 	tls              config.ClientTLS
 	bind             netip.Addr // the source address; if it is invalid, the kernel chooses one
-	secrets          [32]byte   // digest of the files that tls names
+	secrets          [32]byte   // digest of the files named in the TLS settings
 	node             string     // the name of a peer node that shares its cache; "" for a backend
 }
 
@@ -109,7 +109,8 @@ type connectionScope struct {
 	serverName          string         // the TLS server name, if it is taken from the request's host
 }
 
-// isScoped reports whether connections have a scope, so that none can be opened without a request.
+// isScoped reports whether each connection is tied to values from a request (see connectionScope). If so, connections
+// cannot be opened in advance.
 func (e *Endpoint) isScoped() bool { return e.Key.sendsProxyHeader || e.Key.namedByHost }
 
 // scopeOf returns the scope that a connection for this request must have. The scope's serverName points into the
@@ -130,13 +131,15 @@ func (e *Endpoint) serverNameOf(r *l7.Request) string {
 	if a, ok := h1.ParseAuthority(r.HostOrLocal()); ok {
 		return a.Name
 	}
-	return "invalid" // a reserved name (RFC 6761, section 6.4); "" would match every connection
+	// Use a reserved name (RFC 6761, section 6.4) for a malformed host, because "" would match every connection.
+	return "invalid"
 }
 
 // AddIdle makes c available to all threads, or closes c if there are too many idle connections.
 func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	if e.isScoped() && e.Idle.Load() >= int64(limits.Idle) {
-		e.evict(c.Thread) // make room: the oldest connection's scope may never be needed again
+		// Close the oldest idle connection rather than c. It is tied to a client or host that may never appear again.
+		e.evict(c.Thread)
 	}
 	if e.Retired.Load() || e.isStale(c.OpenedAt) || c.Transport.Buffered() > 0 ||
 		!limits.DefaultPerBackend && e.yieldsPermit(c.Thread, limits) {
@@ -197,7 +200,9 @@ func (e *Endpoint) evict(t *Thread) bool {
 func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, scope connectionScope) *ClientH1 {
 	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
 	usable := func(c *ClientH1) bool { return c.isUsable(scope, now) }
-	roomy := e.isRoomy(limits) // near the limits the idle count must be exact, or a waiter is woken for a connection that does not exist
+	// A thread may keep spare idle permits only while e is far from its limits. Near the limits the idle count must be
+	// exact, or a waiter could be woken for a connection that does not exist.
+	roomy := e.isRoomy(limits)
 	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
 		c.unwatch()
 		return c

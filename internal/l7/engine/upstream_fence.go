@@ -56,8 +56,8 @@ func (en *Engine) storeAndFence(v *View) {
 }
 
 // closeFenced ends the attempts and connections at fenced backends. An attempt or connection that has sent nothing yet
-// selects another backend. A standby may finish the requests that it has fully received, because aborting would not
-// undo them.
+// selects another backend. A backend that has become a standby may finish the requests that it has fully received,
+// because aborting them would not undo their effects.
 func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
 	isFenced := func(b *Backend) bool { return b != nil && b.Load.drained.Load() && fenced[b.ID()] != "" }
 	current := t.Engine.View.Load()

@@ -14,7 +14,7 @@ import (
 // wait for a backend to come back. They wait only until the outage has lasted for connections.wait. A longer outage is
 // not a restart, and clients are then better off with an immediate error.
 
-// outage records since when a pool has had no backend.
+// outage records when a pool lost its last backend.
 type outage struct {
 	// since is neverServed, isServing or a Unix time in nanoseconds. The workers of a node share this value, because on
 	// a quiet site one worker may not have had a request yet.
@@ -70,9 +70,9 @@ func (v *View) noteOutages(old *View) {
 	}
 }
 
-// endsOutage reports whether all requests waiting for p should try again. They should if p or a fallback has a backend
-// that accepted its last connection, or if the operator has removed or withheld the pool. p may belong to an earlier
-// configuration.
+// endsOutage reports whether all requests waiting for p should try again. They should if the last attempt to connect to
+// some backend in p or its fallbacks succeeded. They also should if the operator has removed the pool, or has drained
+// or disabled all its backends. p may belong to an earlier configuration.
 func (v *View) endsOutage(p *Pool) bool {
 	p = v.replacement(p)
 	if p == nil || v.PoolViews[p.Index].isWithheld {
@@ -147,7 +147,8 @@ func (x *Exchange) surviveOutage() bool {
 		x.attempt()
 		return true
 	}
-	if first := x.history.fellBackFrom; first != nil { // any pool in the fallback chain may come back
+	if first := x.history.fellBackFrom; first != nil {
+		// Wait on the original pool, because any pool in its chain of fallbacks may be the one that recovers.
 		p, left = first, max(left, x.outageLeft(first))
 	}
 	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror {

@@ -14,7 +14,7 @@ import (
 // Choice describes the result of Pick.
 type Choice struct {
 	IsFree  bool // another backend of the pool would do as well
-	IsTrial bool // see balance.Stats.BeginTrial
+	IsTrial bool // the request tests whether a slow or suspended backend has recovered
 }
 
 // Pick selects one of the pool's backends and adds it to tried, a list of candidate indices. It returns nil if the pool
@@ -30,7 +30,8 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 		Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection(),
 	}
 	isOverloaded := p.monitor.IsOverloaded()
-	// While the adaptive limit is on, the queue is in the proxy, and the backends' own queues are short.
+	// Overload implies long queues inside the backends only while the adaptive limit is off. While it is on, requests
+	// wait in the proxy instead.
 	o.Key, o.HasLongQueues = o.Random, p.limit.SeesQueue(o.Now) || isOverloaded && !p.limit.IsOn()
 	hasKey := false
 	if c.usesHash {
@@ -64,7 +65,9 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	// In an overloaded pool, use b without making this request a trial. A failed trial is retried, which would add to
 	// the load on the other backends.
 	case isOverloaded:
-	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now): // never use a retry as a trial, because it may be the request's last attempt
+	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now):
+		// Use this request to test whether b has recovered. A retry is never used for that, because it may be the
+		// request's last attempt.
 		isTrial = true
 	default:
 		isPassed = !b.isSound() && !c.ignoresHealth
@@ -99,7 +102,8 @@ func (v *View) ReplacePick(tried *[]int, b *Backend) {
 	}
 }
 
-// isSound reports whether b is reachable and takes its normal share of unbound requests, rather than only trials.
+// isSound reports whether b is reachable and in normal service. A backend that is not sound gets only trial requests
+// and requests that are tied to it, for example by a session.
 func (b *Backend) isSound() bool {
 	switch s := &b.Load.Stats; {
 	case b.isAvoided():
@@ -109,8 +113,9 @@ func (b *Backend) isSound() bool {
 	case s.WasEjected():
 		return false
 	}
-	// b is suspended but not yet ejected. Most balancers keep using it until the ejection. Hashing balancers do not
-	// eject by default; see monitorPolicy.
+	// b is suspended but not yet ejected. Most balancers keep using it until it is ejected. The exceptions are ewma,
+	// and the hashing balancers, which by default never eject (see monitorPolicy). With max_ejected 0, a hashing
+	// balancer also keeps using b.
 	c := b.Pool.Config
 	return c.Balance != "ewma" && (!c.Hashes() || c.Outlier.MaxEjected == 0)
 }
@@ -124,8 +129,9 @@ func (b *Backend) serves(hasKey bool) bool {
 	return b.isSound()
 }
 
-// pickSpare returns the index of an untried spare backend, or -1. It prefers reachable backends, and then backups.
-// Among equally good backends it uses rendezvous hashing, which follows keys and weights without a table.
+// pickSpare returns the index of an untried spare backend, or -1. It prefers reachable backends, and then backups. Ties
+// are broken by rendezvous hashing, which respects the weights and maps a key to the same backend each time, without
+// needing a table.
 func (c *poolView) pickSpare(key uint64, tried []int) int {
 	best, bestRank, bestCost := -1, 0, 0.0
 	for k, b := range c.spare {
@@ -150,7 +156,7 @@ func (c *poolView) pickSpare(key uint64, tried []int) int {
 type picker interface {
 	// HashKey returns the key for consistent hashing, or false if the client has none.
 	HashKey(c *config.HashKey) (uint64, bool)
-	// IsConnection reports whether the client will keep its backend for long.
+	// IsConnection reports whether this is a TCP connection or a tunnel, which will occupy its backend for a long time.
 	IsConnection() bool
 	// NeedsAnother reports whether a backup should be preferred to a backend that was already tried.
 	NeedsAnother() bool
@@ -175,9 +181,9 @@ func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 	return balance.Hash(value), value != ""
 }
 
-// probe tests an avoided backend by connecting to it in the background. No request then has to wait for a backend that
-// drops packets. probe returns false if each connection to this backend is specific to one client or host. In that case
-// the client has to make the test itself.
+// probe tests whether an unreachable backend has recovered, by connecting to it in the background. No request then has
+// to wait for a backend that drops packets. probe returns false if each connection to this backend is specific to one
+// client or host. In that case the client's own connection must serve as the test.
 func (t *Thread) probe(b *Backend, client picker) bool {
 	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.isScoped() {
 		return false
@@ -199,15 +205,15 @@ func (t *Thread) probe(b *Backend, client picker) bool {
 	return true
 }
 
-// maxSkipped is how many more times the balancer is asked if its pick is full or avoided.
+// maxSkipped is how many more times the balancer is asked if it picks a backend that is full or unreachable.
 const maxSkipped = 4
 
 // maxScanned is how many backends are scanned directly once maxSkipped is used up. If half of a pool is down, the
 // chance that 64 backends in a row are down is one in 10^19.
 const maxScanned = 64
 
-// alternative looks for a better backend than first, which is full or not sound. If there is no better backend, the
-// result is first.
+// alternative is called when the balancer's pick, c.Backends[first], is full or fails isSound. It returns the index of
+// a better backend, or `first` if there is none.
 func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) int {
 	const unreachable, failing, full, ready = 0, 1, 2, 3
 	rank := func(i int) int {

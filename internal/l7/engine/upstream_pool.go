@@ -34,7 +34,7 @@ type Pool struct {
 	indexOnce sync.Once
 	byAddress map[string]*Backend // see memberAt
 
-	// These are the connection settings for unlisted backends.
+	// These connection settings apply when a filter picks an address that the pool does not list.
 	settings    unique.Handle[endpointKey]
 	unlistedTLS func() *tls.Config
 }
@@ -82,7 +82,7 @@ type load struct {
 	// Pending counts the requests waiting for this backend. A request in the pool's queue counts at the backend that
 	// was first picked for it.
 	Pending atomic.Int64
-	drained atomic.Bool // an operator or a fence keeps new requests away
+	drained atomic.Bool // no new requests: an operator has drained the backend, or it is fenced (upstream_fence.go)
 	// lastCheckStatus is the loop time of the last response whose status is in Pool.checkStatuses, or 0 if there was
 	// none.
 	lastCheckStatus atomic.Int64
@@ -111,10 +111,10 @@ func (b *Backend) candidate() balance.Candidate {
 	return balance.Candidate{Name: b.Address, Active: &b.Load.Active, Stats: &b.Load.Stats}
 }
 
-// end counts the end of a request or connection.
+// end removes a finished request or connection from b's load.
 func (b *Backend) end() { b.Load.Active.Add(-1); b.requests.Settle() }
 
-// shareLimits makes the limits that b's pool sets apply across all of the node's processes.
+// shareLimits sets up shared counters for b, so that its pool's limits apply to all of the node's processes together.
 func (en *Engine) shareLimits(b *Backend) {
 	en.mu.Lock()
 	defer en.mu.Unlock()
@@ -135,8 +135,8 @@ func (p *Pool) add(c *config.Backend, e *Endpoint, l *load) *Backend {
 	return b
 }
 
-// memberAt returns the member with an address, or nil. The first call builds the index, because discovery replaces large
-// pools often, and only Pick phases and upgrades look members up.
+// memberAt returns the backend with the given address, or nil. The index is built lazily, because discovery often
+// replaces large pools and only Pick phases and upgrades need this lookup.
 func (p *Pool) memberAt(address string) *Backend {
 	p.indexOnce.Do(func() {
 		p.byAddress = make(map[string]*Backend, len(p.Members))

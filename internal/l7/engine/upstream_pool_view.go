@@ -21,7 +21,7 @@ type viewSource struct {
 	members []*Backend
 	state   *poolState
 	old     *poolView // the previous view of a pool with this name, or nil
-	kept    bool      // old was built from the same config and members
+	kept    bool      // the previous view was built from the same config and members
 }
 
 // ViewInputs holds the backend state from which a view is built. This state can change without a reload.
@@ -34,7 +34,7 @@ type ViewInputs struct {
 	// Old is the previous view, or nil. Its balancers are reused if their candidates are unchanged.
 	Old       *View
 	unchanged bool     // State and ejected are the same as for Old
-	except    []string // sorted names of the pools to which unchanged does not apply
+	except    []string // sorted names of the pools whose health may differ even if `unchanged` is set
 }
 
 // poolView lists the backends in a pool that requests may go to now.
@@ -110,10 +110,12 @@ func (p *viewSource) balancer(c *poolView) balance.Balancer {
 func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	policy := state.PolicyOf(p.config)
 	serving := p.selected()
-	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 { // if several were serving, none is known to be the writer
+	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 {
+		// Ignore the previous selection. Either the policy does not use it, or only one backend may serve but several
+		// did, so it is unknown which of them should continue.
 		serving = nil
 	}
-	serves := func(b *Backend) bool { // Load identifies a backend across configurations
+	serves := func(b *Backend) bool { // compare the Load pointers, which stay the same across reloads
 		return slices.ContainsFunc(serving, func(old *Backend) bool { return old.Load == b.Load })
 	}
 	policy.RemovedServes = policy.OneAtATime && len(serving) == 1 && !slices.ContainsFunc(p.members, serves)
@@ -129,8 +131,8 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	return state.Select(policy, facts)
 }
 
-// servingBackends returns the selected backends of the pools whose selection depends on the previous selection. The
-// node needs these backends to explain the selection to operators. v may be nil.
+// servingBackends returns the backends that are now selected, but only for pools in which the previous selection
+// affects the next one. The node needs them to explain the selection to operators. v may be nil.
 func (v *View) servingBackends() map[lb.BackendID]bool {
 	if v == nil {
 		return nil

@@ -44,7 +44,7 @@ func (t *Thread) prewarmH1(e *Endpoint, limits *config.PoolLimits) {
 	}
 }
 
-// dialIdle opens a connection for which no request waits.
+// dialIdle opens a connection in advance, before any request needs it.
 func (t *Thread) dialIdle(e *Endpoint, limits *config.PoolLimits) *l7.Error {
 	c := &ClientH1{Thread: t, Endpoint: e, Limits: limits, OpenedAt: t.Loop.Now(), MaxAge: withJitter(limits.MaxAge)}
 	if err := c.dial(); err != nil {
@@ -55,8 +55,8 @@ func (t *Thread) dialIdle(e *Endpoint, limits *config.PoolLimits) *l7.Error {
 	return nil
 }
 
-// prewarmDone reports whether the connection is open or has failed. It closes a connection that has reached
-// connect_timeout.
+// prewarmDone reports whether the attempt to connect is over, successfully or not. It closes a connection that has
+// reached connect_timeout.
 func (c *ClientH1) prewarmDone(now time.Duration) bool {
 	if c.State == clientConnecting && now-c.OpenedAt > c.Limits.ConnectTimeout {
 		c.Endpoint.Reachability.prewarmFailures.Add(1)
@@ -69,6 +69,6 @@ func (c *ClientH1) prewarmDone(now time.Duration) bool {
 // PrewarmH2 opens an HTTP/2 connection to e, unless the thread has one.
 func (t *Thread) PrewarmH2(e *Endpoint, limits *config.PoolLimits) {
 	if g := t.H2.groups[e]; g == nil || len(g.conns) == 0 {
-		_, _ = t.connectionH2(e, limits, "") // the next sweep or request tries again
+		_, _ = t.connectionH2(e, limits, "") // ignore errors; the next sweep or request tries again
 	}
 }

@@ -23,7 +23,8 @@ type waiter interface {
 	TryBackend(b *Backend) bool
 	// CanRiskTrial reports whether the waiter would retry if its next attempt failed.
 	CanRiskTrial() bool
-	// Reselect selects another backend from the current view, because the waiter's backend gets no more requests.
+	// Reselect selects another backend from the current view. It is called when the waiter's backend has been taken out
+	// of service.
 	Reselect(current *View)
 }
 
@@ -80,12 +81,13 @@ func (b *Backend) HasConnection() bool {
 // Multiplexes reports whether b speaks HTTP/2.
 func (b *Backend) Multiplexes() bool { return b.Endpoint.Key.Protocol != config.HTTP1 }
 
-// acceptsAtOnce reports whether a request to b probably need not wait.
+// acceptsAtOnce reports whether a request to b can probably start without queueing.
 func (b *Backend) acceptsAtOnce() bool {
 	return b.HasRoom() && b.Load.Pending.Load() == 0 && b.HasConnection()
 }
 
-// HasWaitersBefore reports whether a new client of b has to queue behind others. isFree is Choice.IsFree.
+// HasWaitersBefore reports whether a new request or connection to b has to queue behind others. Set isFree if any
+// backend in the pool could serve it. Waiters in the pool's queue then count too.
 func (b *Backend) HasWaitersBefore(isFree bool) bool {
 	return b.Load.Pending.Load() > 0 || isFree && b.Pool.queue.Count.Load() > 0 && b.isSound()
 }
@@ -229,7 +231,8 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	case !p.awaitsRestart():
 		p.pool.byRank[p.position.Rank].Add(-1)
 	}
-	if !p.awaitsRestart() { // surviveOutage counts the waits for a restart
+	// Count the wait, unless it was for a backend restart. surviveOutage has already counted those.
+	if !p.awaitsRestart() {
 		p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
 		if outcome != OutcomeServed && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {
 			p.pool.noteLoss(p.backend, now)
@@ -248,7 +251,8 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 // longQueueTime is a threshold: a client that leaves after waiting this long probably gave up because of the wait.
 const longQueueTime = time.Second
 
-// noteLoss tells the pool's queues that a request was lost to overload. b may be nil.
+// noteLoss tells the pool's queues that a request went unserved after a long wait, so that they serve the newest
+// waiters first for a while. b may be nil.
 func (p *poolState) noteLoss(b *Backend, now time.Duration) {
 	p.waiting.NoteLoss(now)
 	p.queue.NoteLoss(now)
@@ -260,8 +264,8 @@ func (p *poolState) noteLoss(b *Backend, now time.Duration) {
 // OutcomeServed is the outcome of an entry that got a connection.
 const OutcomeServed = "served"
 
-// wakeQueue wakes the next waiter in each queue that waits for e. Thread t calls wakeQueue after one of e's connections
-// or requests has ended.
+// wakeQueue wakes the next waiter in every queue whose waiters could use e. Thread t calls wakeQueue after one of e's
+// connections or requests has ended.
 func (e *Endpoint) wakeQueue(t *Thread) {
 	e.Queue.Wake(t.Loop)
 	if t.Engine.poolWaiters.Load() > 0 {
@@ -287,8 +291,8 @@ func (e *Endpoint) Waiters() int64 {
 	return n
 }
 
-// reselectQueued makes waiters select again if their backend gets no requests in v. It also offers v's backends to the
-// pools' queues.
+// reselectQueued makes waiters pick another backend if theirs is out of service in v. It also wakes the pools' queues,
+// whose waiters may be able to use v's backends.
 func (en *Engine) reselectQueued(v *View) {
 	excluded := map[lb.BackendID]bool{}
 	for _, pool := range v.Pools {
@@ -306,8 +310,8 @@ func (en *Engine) reselectQueued(v *View) {
 	}
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
-			// Leave a waiter in the queue if the pool's successor can serve it. Picking again would be worse, because
-			// the pick uses the configuration that the request began with.
+			// Leave a waiter in the queue if the reloaded version of its pool can serve it. Picking again would be
+			// worse, because the pick uses the configuration that the request began with.
 			old := p.pool
 			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
 			if p.backend != nil && excluded[p.backend.ID()] && !follows {
@@ -317,9 +321,9 @@ func (en *Engine) reselectQueued(v *View) {
 	})
 }
 
-// sweepQueues tests the failing backends that are due for a trial, using a probe or a waiting request. Trials are
-// normally made by new requests. Without this sweep, waiters could not use a recovered backend until a new request
-// arrived.
+// sweepQueues tests whether failing backends have recovered, when such a test is due. It uses a probe connection or a
+// waiting request. Normally a new request serves as the test, so without this sweep, waiters could not use a recovered
+// backend until a new request arrived.
 func (t *Thread) sweepQueues() {
 	if t.Engine.poolWaiters.Load() == 0 {
 		return

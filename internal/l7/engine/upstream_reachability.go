@@ -19,7 +19,7 @@ const (
 type Reachability struct {
 	avoidedUntil atomic.Int64 // the loop time when a connection may be tried again; 0 if the last one succeeded
 	avoidance    atomic.Int64 // length of the avoidance period that ends at avoidedUntil
-	// prewarmFailures counts failed connections for which no request waited.
+	// prewarmFailures counts the failed attempts to open a connection in advance.
 	prewarmFailures atomic.Int32
 }
 

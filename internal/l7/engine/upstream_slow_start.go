@@ -32,7 +32,7 @@ func (s slowStarts) addRestored(old, new *state.State, now time.Time) {
 	}
 }
 
-// addNew adds the backends that a configuration adds to a pool.
+// addNew begins a slow start for each backend that is in the new pool configuration but not in the old one.
 func (s slowStarts) addNew(old, new *config.Pool, now time.Time) {
 	if old == new {
 		return
@@ -55,7 +55,7 @@ const slowStartSteps = 20
 // backend currently gets. The map is nil if no backend is starting.
 type slowStartShares map[string]float64
 
-// shares returns the shares of a pool, and the time until they change.
+// shares returns the current weight fractions for p's starting backends, and the time until they next change.
 func (s slowStarts) shares(p *config.Pool, now time.Time) (shares slowStartShares, next time.Duration) {
 	if p.SlowStart == 0 || len(s) == 0 {
 		return nil, 0

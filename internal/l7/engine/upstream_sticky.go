@@ -58,7 +58,7 @@ func newStickySessions(c *config.Sticky, key []byte, backends []*Backend) *stick
 // hasKey reports whether the tokens were computed with this key.
 func (s *stickySessions) hasKey(key []byte) bool { return bytes.Equal(s.key, key) }
 
-// has reports whether a token in a cookie with this name belongs to the pool.
+// has reports whether the pool uses the given cookie name and token identifies one of its backends.
 func (s *stickySessions) has(cookie, token string) bool {
 	_, found := s.backends[token]
 	return found && s.config.Cookie == cookie
@@ -125,7 +125,7 @@ func (x *Exchange) findSession() (b *Backend, at int) {
 	}
 	v, p := x.backendsOf(p)
 	c := &v.PoolViews[p.Index]
-	if c.sticky == nil { // a reload has ended the sessions
+	if c.sticky == nil { // a reload has turned sticky sessions off
 		return nil, 0
 	}
 	b = c.sticky.Find(c.sticky.cookie(x.Session.Request))
@@ -192,7 +192,8 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
 		return
 	}
-	// A cache fetch, or a retry after an error status, may have used another backend. That must not move the session.
+	// Leave the cookie unchanged if the response may have come from another backend only because of a cache fetch, or a
+	// retry after an error status. Neither is a reason to move the session.
 	if x.history.sessionResponded {
 		return
 	}
@@ -207,7 +208,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	}
 }
 
-// hasSession reports whether a token belongs to a pool with this cookie.
+// hasSession reports whether token identifies a backend in any pool that uses the given cookie name.
 func (v *View) hasSession(cookie, token string) bool {
 	for i := range v.PoolViews {
 		if s := v.PoolViews[i].sticky; s != nil && s.has(cookie, token) {

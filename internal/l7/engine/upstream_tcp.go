@@ -17,7 +17,8 @@ type Dial interface {
 	PermitHolder() PermitHolder
 	Abort(lb.Reason)
 	LimitUnacked() // see loop.Conn
-	// Fence selects another backend, or aborts the connection if the connection is already established.
+	// Fence is called when the backend may no longer be used; see upstream_fence.go. It aborts an established
+	// connection, and otherwise selects another backend.
 	Fence(current *View, reason lb.Reason)
 }
 
@@ -54,7 +55,8 @@ func (b *Backend) EndReservation() { b.connections.Done(); b.requests.Done() }
 // End reverts Load.Begin for a connection that was not opened.
 func (b *Backend) End() { b.end() }
 
-// IsDrained reports whether an operator or a fence keeps new connections away.
+// IsDrained reports whether b must get no new connections, because an operator has drained it or it is fenced (see
+// upstream_fence.go).
 func (b *Backend) IsDrained() bool { return b.Load.drained.Load() }
 
 // ObserveDial records the result of a connection attempt; failure is "" for a success.
@@ -80,7 +82,8 @@ func (b *Backend) ObserveDial(t *Thread, failure lb.Reason) {
 // done is as for tlsconn.Dial.
 func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn string, done func(error)) *tlsconn.Conn {
 	c := b.Endpoint.secure.config.Clone()
-	c.Renegotiation = tls.RenegotiateNever // a connection that allows renegotiation could not be handed over in an upgrade
+	// Disable renegotiation, which would prevent handing the connection to the new process in a binary upgrade.
+	c.Renegotiation = tls.RenegotiateNever
 	if alpn != "" {
 		c.NextProtos = []string{alpn}
 	} else if !b.Multiplexes() {
@@ -98,7 +101,7 @@ func (b *Backend) BeginDial(t *Thread) quota.Use {
 	return use
 }
 
-// EndDial counts the end of a connection.
+// EndDial records that a connection counted by BeginDial or AdoptDial has closed.
 func (b *Backend) EndDial(t *Thread, use quota.Use) {
 	t.Engine.Limits.Release(use)
 	b.end()
@@ -118,8 +121,9 @@ func (b *Backend) AdoptDial(t *Thread) quota.Use {
 // While a connection is being handed over, both processes count it in its backend's load, so that a drained backend
 // does not look empty.
 
-// BeginTransit counts a connection that this process has sent or reserved.
+// BeginTransit adds a connection to b's load while this process is sending it to another process, or is about to
+// receive it.
 func (b *Backend) BeginTransit() { b.Load.Active.Add(1) }
 
-// EndTransit ends the count of a connection that this process will not serve.
+// EndTransit undoes BeginTransit for a connection that this process will not serve.
 func (b *Backend) EndTransit() { b.end() }

@@ -58,7 +58,8 @@ type unlistedEntry struct {
 	isName     bool
 }
 
-// connectUnlisted continues an attempt with a backend that a filter has described.
+// connectUnlisted continues an attempt by connecting to an address that a filter picked and that the pool does not
+// list.
 func (x *Exchange) connectUnlisted(pool *Pool, address, serverName string) {
 	table, now := &x.Thread.Engine.unlisted, x.Thread.Loop.Now()
 	known := table.find(unlistedKey{pool.poolState, pool.settings, address, serverName}, now)
@@ -75,7 +76,8 @@ func (x *Exchange) connectUnlisted(pool *Pool, address, serverName string) {
 	x.resolveUnlisted(pool, key, known)
 }
 
-// resolveUnlisted looks up a name off the loop, and then connects. known holds the previous result, or is nil.
+// resolveUnlisted resolves the backend's host name off the loop, and then connects. The argument `known` is the entry
+// from the previous lookup, or nil.
 func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedEntry) {
 	host, service, _ := net.SplitHostPort(key.address)
 	port, err := strconv.ParseUint(service, 10, 16)
@@ -287,7 +289,8 @@ func (t *unlistedTable) collect(now time.Duration) (open []*Endpoint) {
 	return append(open, t.closing...)
 }
 
-// collectUnlisted lets the threads sweep the idle connections to unlisted backends.
+// collectUnlisted forgets unused unlisted backends. It appends the endpoints that still have connections to
+// EndpointList, so that the threads sweep their idle connections.
 func (en *Engine) collectUnlisted() {
 	open := en.unlisted.collect(en.Threads[0].Loop.Clock())
 	en.mu.Lock()

@@ -55,7 +55,7 @@ func limitOf(p *QueueEntry, t *Thread) backendLimit {
 	return backendLimit{endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
 }
 
-// starvedWaiter is a queue entry that has waited a long time. Only the waiter's own thread may use the field entry.
+// starvedWaiter is a queue entry that has waited a long time. Only the waiter's own thread may use starvedWaiter.entry.
 type starvedWaiter struct {
 	entry   *QueueEntry
 	thread  *Thread
@@ -91,15 +91,16 @@ func (w starvedWaiter) promote() bool {
 		p.Queue.Promote(p.position)
 }
 
-// scannedHolder is the holder of a permit.
+// scannedHolder is a request or TCP connection that a usage scan found holding a permit.
 type scannedHolder struct {
 	PermitHolder
 	thread *Thread
 	limit  backendLimit
 }
 
-// permitHolders lists who holds the permits of the limits that have been reached. The argument `full` holds these
-// limits, by endpoint. A request counts as stalled once it has made no progress for stalledAfter.
+// permitHolders lists the thread's requests and TCP connections that count against a limit that has been reached. The
+// argument `full` holds these limits, by endpoint. A request counts as stalled once it has made no progress for
+// stalledAfter.
 func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter time.Duration) (all []scannedHolder) {
 	add := func(b *Backend, longLived bool, h PermitHolder) {
 		for _, l := range full[b.Endpoint] {
@@ -175,7 +176,8 @@ func (x *Exchange) usageClient() fairshare.Client {
 	return fairshare.Client{}
 }
 
-// PreemptRequests ends the victims' requests that are waiting for their body, waiting for a backend or using one.
+// PreemptRequests aborts requests from the given clients to free memory. It affects only requests that are waiting for
+// their body, queued for a backend, or in progress at one.
 func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
@@ -250,7 +252,9 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	waitsForClient := x.responsePaused || x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence()
 	switch {
 	case waitsForClient && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
-		h.Loss = LossOfStalled // a fetch keeps pace with its fastest reader, so a stalled fetch means that nobody is reading
+		// This applies to a cache fetch too. A fetch keeps pace with its fastest reader, so if it stalls, no client is
+		// reading.
+		h.Loss = LossOfStalled
 	case !x.hasClient():
 		h.Loss = LossOfOthers
 	}

@@ -63,7 +63,7 @@ func (v *View) serving(p *Pool) *Pool {
 }
 
 // FallBack returns the pool that serves p's requests. If that pool is not p, FallBack counts a fallback and empties
-// tried.
+// *tried, the list of backends already tried.
 func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
 	to := v.serving(p)
 	if to != p {

@@ -5,9 +5,10 @@ import (
 	"sync"
 )
 
-// Counter limits the uses of a resource that cannot be taken back from a client, such as running goroutines. Below the
-// limit, every client gets what it asks for. Beyond the limit, there is a reserve of the same size for the clients that
-// hold few uses. For example, with a limit of 256, the total never exceeds 512.
+// Counter limits how many units ("uses") of a resource are held at once. It is for resources that cannot be taken back
+// from a client, such as running goroutines. Below the limit, every client gets what it asks for. Beyond the limit,
+// there is a reserve of the same size for the clients that hold little. For example, with a limit of 256, the total
+// never exceeds 512.
 //
 // The zero value is ready to use. It is safe for concurrent use.
 type Counter struct {
@@ -21,7 +22,7 @@ type Counter struct {
 // reserve, so a reserve of 256 lasts for more than 50 networks.
 const reserveShare = 16
 
-// Acquire counts a use and returns true, if the client may have it. Call Release at its end.
+// Acquire takes one unit of the resource for c, and reports whether that was allowed. If so, call Release when done.
 //
 // There is an extra rule for users who share an address. A connection that holds no uses gets one even if its network
 // already holds many. This applies while more than half of the reserve is free, and the number of connections that hold
@@ -41,7 +42,7 @@ func (n *Counter) Acquire(c Client, limit int) bool {
 	return true
 }
 
-// Add counts a use without a limit. Call Release at its end.
+// Add is like Acquire, but checks no limit. Call Release when done.
 func (n *Counter) Add(c Client) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -57,7 +58,7 @@ func (n *Counter) add(c Client) {
 	n.connections[c]++
 }
 
-// Release ends a use of a client.
+// Release gives back one unit that c took with Acquire or Add.
 func (n *Counter) Release(c Client) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -19,7 +19,7 @@ type Gate struct {
 	waiting Queue[waiter]
 
 	isStanding bool      // a waiter has waited for standingAfter, and the queue has not been empty since
-	since      time.Time // when the current shortWait began
+	since      time.Time // start of the current counting period, which lasts about shortWait
 	served     int       // waiters that have got a slot in that period
 	lastServed int       // value of served in the previous period
 }
@@ -36,7 +36,7 @@ const (
 	shortWait     = 500 * time.Millisecond
 )
 
-// NewGate returns a gate with a number of slots, for which at most maxWaiting callers wait.
+// NewGate returns a gate with the given number of slots. At most maxWaiting callers can wait for a slot.
 func NewGate(slots, maxWaiting int) *Gate { return &Gate{slots: slots, maxWaiting: maxWaiting} }
 
 // Acquire waits for a slot. If it returns nil, the caller must call Release. It returns ErrFull if the queue overflows
@@ -81,8 +81,9 @@ func (g *Gate) TryAcquire() bool {
 	return true
 }
 
-// IsCongested reports whether c should give up instead of waiting: the gate has been overloaded for a second, and
-// c would wait for over half a second. The waiters of another client count as one, because clients take turns.
+// IsCongested reports whether c should give up instead of waiting: the gate has been overloaded for a second, and c
+// would wait for over half a second. The estimate counts only one waiter for each other client, because clients take
+// turns.
 func (g *Gate) IsCongested(c Client) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -29,7 +29,7 @@ type node[T any] struct {
 	parent, first, next, prev *node[T]
 
 	entries int           // number of entries in the subtree
-	since   time.Duration // when it became the last child of its parent
+	since   time.Duration // when this node moved to the back of its parent's ring
 	client  Client
 	entry   *Entry[T]
 }
@@ -80,8 +80,9 @@ func (n *node[T]) moveToFront(now time.Duration) {
 	parent.first = n
 }
 
-// Add adds a value. If the queue then has more than limit entries, Add drops the newest entry of the
-// client with the most, which may be the added one. Otherwise dropped is nil.
+// Add adds a value and returns its entry. If the queue then exceeds limit, Add drops the newest entry of the client
+// that has the most entries, and returns that too. It may be the entry just added. If nothing was dropped, the second
+// result is nil.
 func (q *Queue[T]) Add(value T, c Client, limit int) (added, dropped *Entry[T]) {
 	added = &Entry[T]{Value: value}
 	q.Push(added, c, 0)

@@ -1,6 +1,6 @@
-// Package fairshare keeps one client from using up a resource that all clients need. With a plain limit of 100
-// password checks, one attacker takes all 100. With a fixed limit per client, most of the resource stays idle. Here a
-// client can use the whole bound while it is alone, and cannot take it from others:
+// Package fairshare keeps one client from using up a resource that all clients need. With a plain limit of 100 password
+// checks, one attacker takes all 100. With a fixed limit per client, most of the resource stays idle. With this
+// package, a client can use the whole resource while it is alone, but cannot crowd out other clients:
 //
 //	gate := fairshare.NewGate(4, 128) // 4 at once, 128 may wait
 //	if err := gate.Acquire(ctx, stock.Of(session).ShareOwner()); err != nil {
@@ -18,7 +18,7 @@ import "net/netip"
 // Client identifies the owner of a share. The zero value stands for the proxy itself, and for
 // clients without an address.
 type Client struct {
-	Network    netip.Addr     // result of Network
+	Network    netip.Addr     // the client's IPv4 address or IPv6 /64; see the function Network
 	Connection netip.AddrPort // the peer, which may be a trusted proxy
 }
 

@@ -56,8 +56,8 @@ func access(n config.Node) (l7.Filter, error) {
 		Name: "access", AddsNoRights: true, Authorizes: true,
 		Request: func(s *l7.Session) (*l7.Response, error) { return nil, check(s.Client()) },
 		Connect: func(c *l7.Conn) error {
-			// Leave HTTP connections to the check of each request. That check can send a 403, and can use the client
-			// address that a trusted proxy reports.
+			// Accept HTTP connections here, because each of their requests is checked later. That check can send a 403,
+			// and can use the client address that a trusted proxy reports.
 			if c.HasRequests {
 				return nil
 			}
@@ -91,8 +91,8 @@ func family(a netip.Addr) int {
 	return 1
 }
 
-// lookup reports whether an address is allowed. others is the result for addresses in none
-// of the networks.
+// lookup reports whether an address is allowed. If none of the networks contains the address, it returns the argument
+// `others`.
 func (l *networks) lookup(a netip.Addr, others bool) bool {
 	for _, bits := range l.lengths[family(a)] {
 		p, err := a.Prefix(bits)

@@ -95,7 +95,7 @@ type authenticator struct {
 // credentials are the user name and password of a request.
 type credentials struct {
 	name, password string
-	digest         [32]byte // keyed hash of both
+	digest         [32]byte // keyed hash of the user name and password
 	present        bool
 }
 

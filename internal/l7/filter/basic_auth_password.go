@@ -18,7 +18,7 @@ import (
 // passwordHash is the hash of a password. It may be used concurrently.
 type passwordHash struct {
 	htpasswd.EncodedPasswd
-	// Cost is about the CPU time of MatchesPassword in microseconds. Only the order of costs matters.
+	// Cost estimates the CPU time of MatchesPassword in microseconds. It is used only to compare hashes.
 	Cost int
 }
 
@@ -28,11 +28,12 @@ var (
 	shaCrypt = regexp.MustCompile(`^\$[56]\$(?:rounds=([1-9]\d{3,8})\$)?[^$=]{1,16}\$(?:[./\w]{43}|[./\w]{86})$`)
 )
 
-// maxRounds limits the rounds of SHA-crypt. That many take about as long as bcrypt with config.MaxPasswordCost.
+// maxRounds limits the rounds of SHA-crypt. At this limit, a check takes about as long as bcrypt with
+// config.MaxPasswordCost.
 const maxRounds = 1_000_000
 
-// parsePasswordHash reads a hash of bcrypt, SHA-crypt ($5$, $6$), MD5-crypt ($apr1$, $1$) or SHA-1 ({SHA}, {SSHA}). It rejects
-// one that takes more than about a second to verify. Errors do not quote the text.
+// parsePasswordHash parses a bcrypt, SHA-crypt ($5$, $6$), MD5-crypt ($apr1$, $1$) or SHA-1 ({SHA}, {SSHA}) hash. It
+// rejects a hash that would take more than about a second to verify. Error messages never include the hash.
 func parsePasswordHash(text string) (passwordHash, error) {
 	var h passwordHash
 	var accept htpasswd.PasswdParser

@@ -19,7 +19,7 @@ type bodySettings struct {
 //
 //	body: { max: 50MiB, buffer: 1MiB }
 //
-// The proxy does both, see l7.Filter.MaxBody and l7.Filter.ReadBody.
+// The filter only sets l7.Filter.MaxBody and l7.Filter.ReadBody. The engine does the limiting and buffering.
 func body(n config.Node) (l7.Filter, error) {
 	var c bodySettings
 	if err := n.Decode(&c); err != nil {

@@ -65,7 +65,8 @@ var reloads = map[string]stock.CacheReload{"off": stock.ReloadOff, "trusted": st
 //
 //	cache: { stale: { revalidate: 30s, error: 1h }, key: { without: ["utm_*"] } }
 //
-// Filters before it edit what clients get, filters after it edit what is stored.
+// Filters listed before the cache edit the response that each client gets. Those listed after it edit the response
+// before it is stored.
 func cache(n config.Node) (l7.Filter, error) {
 	var c cacheSettings
 	if err := n.Decode(&c); err != nil {

@@ -39,7 +39,7 @@ func newCoding(name string) *coding {
 		c.newEncoder = func() encoder {
 			w, err := gzip.NewWriterLevel(nil, gzipLevel)
 			if err != nil {
-				panic(err) // the level is a constant
+				panic(err) // cannot happen, because the level is a valid constant
 			}
 			return w
 		}
@@ -79,7 +79,7 @@ func (c *coding) open(flushes bool) *stream {
 	return s
 }
 
-// compress returns the output that p adds. It is valid until the next call.
+// compress feeds p to the encoder and returns any new output, which is valid until the next call.
 func (s *stream) compress(p []byte, end bool) ([]byte, error) {
 	s.out.Reset()
 	if len(p) > 0 {

@@ -137,7 +137,7 @@ func (z *compressor) isCompressible(req *l7.Request, r *l7.Response) bool {
 			return false
 		case strings.EqualFold(f.Name, "content-digest"), strings.EqualFold(f.Name, "repr-digest"),
 			strings.EqualFold(f.Name, "digest"), strings.EqualFold(f.Name, "content-md5"):
-			return false // the checksum covers the uncompressed body
+			return false // compressing the body would invalidate this checksum
 		}
 	}
 	return true
@@ -155,8 +155,7 @@ func (z *compressor) hasType(contentType string) bool {
 	return false
 }
 
-// noTransform reports whether Cache-Control forbids to change the body (RFC 9111, sections
-// 5.2.1.6 and 5.2.2.6).
+// noTransform reports whether Cache-Control forbids changing the body (RFC 9111, sections 5.2.1.6 and 5.2.2.6).
 func noTransform(h l7.Header) bool {
 	for _, f := range h {
 		if strings.EqualFold(f.Name, "cache-control") && hasToken(f.Value, "no-transform") {
@@ -170,7 +169,9 @@ func noTransform(h l7.Header) bool {
 // uncompressed.
 func (z *compressor) selectCoding(h l7.Header) *coding {
 	var best *coding
-	bestQ := max(1, quality(h, "identity")) // a client that does not list identity prefers any coding
+	// A coding needs at least the q-value of "identity" (no compression). If the client does not list "identity", any
+	// q-value above 0 will do.
+	bestQ := max(1, quality(h, "identity"))
 	for _, c := range z.codings {
 		if q := quality(h, c.name); q > 0 && (best == nil && q >= bestQ || q > bestQ) {
 			best, bestQ = c, q
@@ -245,7 +246,7 @@ func (z *compressor) release(s *l7.Session, _ error) {
 	}
 }
 
-// coding is a content coding with its idle streams.
+// coding is a content coding, such as gzip, together with its idle compressors, which are kept for reuse.
 type coding struct {
 	name       string
 	newEncoder func() encoder

@@ -49,9 +49,9 @@ func (b *backendTags) isOwn(tag string) bool {
 	return e.Load() == hash || b.sentWeak.Load() && !b.sentStrong.Load()
 }
 
-// restore is the Request phase. It edits If-Match, and WebDAV's If (RFC 4918, section 10.4). In range requests it
-// leaves the tags weak on purpose, so that the condition fails. Ranges are not compressed, so a client that resumes a
-// compressed download would otherwise append uncompressed bytes to it.
+// restore is the filter's Request phase. It restores the strong tags in the If-Match header and in WebDAV's "If" header
+// (RFC 4918, section 10.4). In range requests it leaves the tags weak on purpose, so that the condition fails. Ranges
+// are not compressed, so a client that resumes a compressed download would otherwise append uncompressed bytes to it.
 func (b *backendTags) restore(s *l7.Session) (*l7.Response, error) {
 	h := s.Request.Header
 	for i := range h {

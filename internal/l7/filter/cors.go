@@ -64,7 +64,7 @@ func cors(n config.Node) (l7.Filter, error) {
 	return l7.Filter{Name: "cors", Request: p.preflight, Response: p.editResponse, Movable: l7.Always}, nil
 }
 
-// corsPolicy holds the settings as the values of header fields.
+// corsPolicy holds the CORS settings, already formatted as header values.
 type corsPolicy struct {
 	any      bool
 	exact    []string
@@ -123,7 +123,7 @@ func (p *corsPolicy) preflight(s *l7.Session) (*l7.Response, error) {
 	res := &l7.Response{Status: 204}
 	res.Header.Add("Vary", "Origin, Access-Control-Request-Method, Access-Control-Request-Headers")
 	if !p.allows(origin) {
-		return res, nil // without further fields the browser denies the request
+		return res, nil // omit the CORS fields, so that the browser denies the request
 	}
 	p.setOrigin(&res.Header, origin)
 	res.Header.Add("Access-Control-Allow-Methods", p.methods)
@@ -148,8 +148,8 @@ func (p *corsPolicy) editResponse(s *l7.Session, r *l7.Response) error {
 		addVary(&r.Header, "Origin")
 	}
 	origin := s.Request.Header.Get("origin")
-	// With origins "*", allows is true even if the request has no Origin. The CORS fields are sent then too, because a
-	// cache may serve this response to other origins.
+	// With origins "*", p.allows returns true even if the request has no Origin. The CORS fields are sent then too,
+	// because a cache may serve this response to other origins.
 	if !p.allows(origin) {
 		return nil
 	}

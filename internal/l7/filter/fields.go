@@ -14,7 +14,7 @@ func replaceFields(h *l7.Header, names []string, fields l7.Header) {
 	*h = append(*h, fields...)
 }
 
-// addVary adds a request field to Vary if it is missing there.
+// addVary adds a header name to Vary, unless it is already listed.
 func addVary(h *l7.Header, name string) {
 	for _, f := range *h {
 		if strings.EqualFold(f.Name, "vary") && (hasToken(f.Value, name) || hasToken(f.Value, "*")) {

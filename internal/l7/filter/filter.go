@@ -33,8 +33,8 @@ var All = declareAll(map[string]stock.Builder{
 	"rewrite":      rewrite,
 })
 
-// declareAll sets the flags that all stock filters share. Borrows is set because they keep no string from a request.
-// Cacheable is safe to set for all of them, because those that restrict access to a route also set Authorizes.
+// declareAll sets two flags on every stock filter. Filter.Borrows is safe because none of them keeps a string from a
+// request. Filter.Cacheable is safe because those that restrict access to a route also set Filter.Authorizes.
 func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
 	for name, build := range all {
 		all[name] = func(n config.Node) (l7.Filter, error) {
@@ -46,11 +46,12 @@ func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
 	return all
 }
 
-// Check returns config.Options.Filters for the stock filters: functions that check their
-// settings.
+// Check returns a function for each stock filter that validates the filter's settings. Use the result as
+// config.Options.Filters.
 func Check() map[string]func(config.Node) error { return stock.Check(All) }
 
-// With returns the stock filters and those of a program, which replace stock filters with the same name.
+// With returns the stock filters plus the caller's own. A filter from the caller replaces a stock filter with the same
+// name.
 func With(own map[string]l7.Builder) map[string]stock.Builder {
 	filters := maps.Clone(All)
 	for name, build := range own {

@@ -125,9 +125,9 @@ func (g *gateway) compileSignIn(n config.Node) (err error) {
 	return nil
 }
 
-// namedValues returns a key template for each header, parameter and cookie that text refers to. The templates serve as
-// a check: expanding one fails if the request repeats the name with a different value. Such a request is unsafe,
-// because the gateway would check the first value and the backend might use the last.
+// namedValues returns a template for each header, parameter and cookie that the argument refers to. These templates are
+// used only to detect duplicates: expanding one fails if the request repeats the name with a different value. Such a
+// request is unsafe, because the gateway would check the first value and the backend might use the last.
 func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
 	for _, v := range text.Values() {
 		if v.Kind == placeholder.Header || v.Kind == placeholder.Parameter || v.Kind == placeholder.Cookie {
@@ -144,7 +144,7 @@ type gateway struct {
 	headers  []*placeholder.Template // each template's Use.Field holds the header name
 	signIn   signInPage
 	named    []*placeholder.Template // see namedValues
-	copied   []string                // lower case
+	copied   []string                // the header names in the `copy` setting, in lower case
 	asked    *l7.Local[authState]
 	allowed  allowances[[32]byte]
 }
@@ -176,9 +176,9 @@ var notForwarded = []string{
 	"sec-websocket-key", "sec-websocket-version", "sec-websocket-extensions", "sec-websocket-protocol",
 }
 
-// otherURLs lists further fields from which gateways read the method or a part of the URL. A gateway must not decide by
-// these fields. Even a trusted proxy may pass on values that its client chose, and they can name a URL other than the
-// one that selected the route.
+// otherURLs lists further fields from which gateways read the method or a part of the URL. Incoming values are removed
+// from the request to the gateway. Even a trusted proxy may pass on values that its client chose, and they can name a
+// URL other than the one that selected the route.
 var otherURLs = []string{
 	"forwarded", "x-forwarded-method", "x-forwarded-host", "x-forwarded-uri", "x-forwarded-url", "x-forwarded-path", "x-forwarded-prefix",
 	"x-original-method", "x-original-host", "x-original-uri", "x-original-url", "x-rewrite-url",
@@ -233,7 +233,8 @@ func (g *gateway) nextReading(s *l7.Session, q *authState) (*stock.Subrequest, e
 		return nil, err
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
-	r.Header = slices.Clone(q.header) // a copy, because q.header is needed again after this subrequest has ended
+	// Edit a copy, because q.header is the starting point for every subrequest.
+	r.Header = slices.Clone(q.header)
 	replaceFields(&r.Header, otherURLs,
 		l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
 	for _, f := range own {
@@ -258,7 +259,8 @@ func (g *gateway) expand(s *l7.Session) (target string, own l7.Header, err error
 	return target, own, err
 }
 
-// redirect returns the response that replaces a 401. It keeps the cookies, with which a gateway ends a session.
+// redirect returns a redirect to the sign-in page, which replaces the gateway's 401. It keeps the 401's Set-Cookie
+// fields, because a gateway uses them to end a session.
 func (p *signInPage) redirect(s *l7.Session, rejection *l7.Response) (*l7.Response, error) {
 	host, hostErr := stock.Of(s).Expand(p.host)
 	target, err := stock.Of(s).Expand(p.target)
@@ -269,7 +271,8 @@ func (p *signInPage) redirect(s *l7.Session, rejection *l7.Response) (*l7.Respon
 	for cookie := range rejection.Header.Values("set-cookie") {
 		res.Header.Add("Set-Cookie", cookie)
 	}
-	s.KeepPrivate() // because another filter may make all of the route's responses cacheable
+	// Keep the redirect out of shared caches, even if another filter makes all of the route's responses cacheable.
+	s.KeepPrivate()
 	return res, nil
 }
 
@@ -312,7 +315,7 @@ func (g *gateway) response(s *l7.Session, res *l7.Response) error {
 	return nil
 }
 
-// traceFields differ in each request and carry no credentials.
+// traceFields are left out of the cache key, because they differ in each request and carry no credentials.
 var traceFields = []string{"traceparent", "tracestate", "x-request-id"}
 
 func isListed(names []string, f l7.Field) bool {
@@ -351,7 +354,7 @@ const (
 	maxAllowanceBytes = 32 << 20
 )
 
-// allowance is a 2xx of the gateway, or a valid token.
+// allowance is a cached approval: a 2xx response from the gateway, or a token that was verified.
 type allowance struct {
 	fields l7.Header // added to the allowed requests
 	until  time.Time

@@ -38,7 +38,7 @@ type webCall struct {
 	isWeb   bool
 	textIn  bool   // the request's body is base64
 	textOut bool   // the client expects a response in base64
-	subtype string // the part of Content-Type after the type
+	subtype string // the suffix of the Content-Type, such as "+proto"; see subtypeOf
 
 	// Base64 digits left over from the last piece, which do not yet form a group of four.
 	pendingDigits [3]byte
@@ -52,7 +52,8 @@ const (
 	trailerFlag = 0x80 // first byte of the frame that carries the trailers
 )
 
-// subtypeOf returns the part of a content type after the type: "+proto", parameters or "".
+// subtypeOf reports whether contentType has the media type `of`, and returns the rest: a suffix such as "+proto",
+// parameters, or "".
 func subtypeOf(contentType, of string) (string, bool) {
 	rest, ok := strings.CutPrefix(contentType, of)
 	return rest, ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
@@ -73,7 +74,7 @@ func (g *webTranslator) request(s *l7.Session) (*l7.Response, error) {
 		c.textOut = strings.Contains(accept, webTextType)
 	}
 	if !c.isWeb || !c.textIn {
-		s.SkipBody() // binary messages have the same frames in gRPC
+		s.SkipBody() // only base64 needs decoding; binary gRPC-Web has the same framing as gRPC
 	}
 	return nil, nil
 }
@@ -90,8 +91,7 @@ func (g *webTranslator) upstream(s *l7.Session, r *l7.Request) error {
 
 var errBase64 = errors.New("the body is not base64")
 
-// requestBody decodes base64. A body may consist of several texts, each with its own
-// padding.
+// requestBody decodes base64. A body may consist of several base64 strings in a row, each with its own padding.
 func (g *webTranslator) requestBody(s *l7.Session, p []byte, end bool) ([]byte, error) {
 	c := g.calls.Of(s)
 	p = append(c.pendingDigits[:c.pendingCount:c.pendingCount], p...)
@@ -104,7 +104,7 @@ func (g *webTranslator) requestBody(s *l7.Session, p []byte, end bool) ([]byte, 
 	for p = p[:whole]; len(p) > 0; {
 		n := len(p)
 		if pad := bytes.IndexByte(p, '='); pad >= 0 {
-			n = pad/4*4 + 4 // the next text begins after the padding
+			n = pad/4*4 + 4 // the next base64 string begins after the padding
 		}
 		var err error
 		if out, err = base64.StdEncoding.AppendDecode(out, p[:n]); err != nil {

@@ -34,8 +34,9 @@ type responseEdits struct {
 //	  response: { remove: ["x-b3-*"], replace: { location: { regex: "^http:", to: "https:" } } }
 //
 // It removes, replaces, sets and adds, in this order. Requests are edited last, just before an attempt sends them, so
-// routes and other filters see the client's fields. There are three exceptions: a later forward_auth filter, the fields
-// that proxyFields returns, and l7.Filter.Discards. Setting host changes the Host field.
+// routes and other filters see the client's fields. There are three exceptions. A later forward_auth filter sees the
+// edited fields. The fields that proxyFields returns and those in stock.Extras.Discards may be removed before routing.
+// Setting `host` changes the Host field.
 func headers(n config.Node) (l7.Filter, error) {
 	var c headersSettings
 	if err := n.Decode(&c); err != nil {
@@ -126,7 +127,7 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 		case err != nil:
 			return err
 		case value == "":
-			h.Del(t.Use.Field) // the client's own value must not stay
+			h.Del(t.Use.Field) // remove the field, so that an existing value does not pass through
 		default:
 			h.Set(t.Use.Field, value)
 		}
@@ -142,7 +143,7 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 	return nil
 }
 
-// overwritten returns the names of the fields whose client value does not reach the backend unchanged.
+// overwritten returns the names of the fields in which e removes or changes the value that the client sent.
 func overwritten(e *edits) httpfield.Globs {
 	return httpfield.NewGlobs(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
 }

@@ -20,7 +20,7 @@ type replacement struct {
 	To string `yaml:"to" need:"true"`
 }
 
-// replacer is a replacement for the fields with one name.
+// replacer is a compiled search-and-replace rule for one header name.
 type replacer struct {
 	name, to string
 	pattern  *regexp.Regexp
@@ -30,7 +30,8 @@ type replacer struct {
 func (r *replacer) apply(h *l7.Header) {
 	kept := (*h)[:0]
 	for _, f := range *h {
-		if isNamed(&f, r.name) && r.pattern.MatchString(f.Value) { // matching allocates nothing, unlike replacing
+		// Check for a match first, because replacing allocates even if nothing matches.
+		if isNamed(&f, r.name) && r.pattern.MatchString(f.Value) {
 			f.Value = r.replace(f.Value)
 			if f.Value == "" {
 				continue

@@ -51,7 +51,7 @@ func verifyJWT(n config.Node) (l7.Filter, error) {
 	return v.filter(), nil
 }
 
-// tokenVerifier verifies the tokens of a route.
+// tokenVerifier verifies the bearer tokens of the requests on one route.
 type tokenVerifier struct {
 	challenge string // WWW-Authenticate without an error code
 	claims    []claimField
@@ -62,15 +62,15 @@ type tokenVerifier struct {
 	tokens    l7.Local[bearerToken]
 }
 
-// claimField is a request field with the value of a claim.
+// claimField names a claim, and the request header field that passes its value to the backend.
 type claimField struct{ name, claim string }
 
 // bearerToken is the token of a request, and the result of its verification.
 type bearerToken struct {
 	text    string
 	valid   bool
-	fields  l7.Header       // for the backend
-	err     error           // why it is not valid
+	fields  l7.Header       // header fields that pass the token's claims to the backend
+	err     error           // why the token is not valid
 	arrival <-chan struct{} // closed when the token can be verified off the loop; nil if the result is final
 }
 
@@ -113,7 +113,7 @@ func (v *tokenVerifier) filter() l7.Filter {
 	}, stock.Extras{ChecksAuthorization: true})
 }
 
-// Errors of tokens. The client gets only the codes of RFC 6750, section 3.1.
+// Reasons for rejecting a token. The client never sees these texts, only the error codes of RFC 6750, section 3.1.
 var (
 	errNoToken        = errors.New("the request has no bearer token")
 	errNotOneToken    = errors.New("the Authorization field does not have exactly one bearer token")
@@ -205,7 +205,7 @@ func findToken(field string) (string, error) {
 	return token, nil
 }
 
-// verify sets the result for a token.
+// verify verifies a token and stores the result in t.
 func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
 	t.fields, t.err = v.fieldsOf(t.text, set, keyOf)
 	t.valid = t.err == nil

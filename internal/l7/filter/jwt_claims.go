@@ -50,7 +50,7 @@ func plainText(claim any) string {
 	if text, ok := claim.(string); ok || claim == nil {
 		return text
 	}
-	text, _ := json.Marshal(claim) // the value was decoded from JSON
+	text, _ := json.Marshal(claim) // cannot fail, because the value was decoded from JSON
 	return string(text)
 }
 

@@ -32,7 +32,7 @@ import (
 const (
 	keysRefresh  = 5 * time.Minute // age at which keys are fetched again, because the issuer may have revoked one
 	keysInterval = 3 * time.Second // minimum time between fetches, whatever tokens clients send
-	keysRetry    = time.Second     // after a fetch that reached no server
+	keysRetry    = time.Second     // replaces keysInterval after a fetch that reached no server
 	keysTimeout  = 5 * time.Second // time limit for one fetch
 )
 
@@ -52,7 +52,7 @@ type issuerKeys struct {
 
 	set       atomic.Pointer[keySet] // never nil
 	refreshAt atomic.Int64           // Unix time in ns
-	waiting   fairshare.Counter      // requests in await
+	waiting   fairshare.Counter      // counts the requests that are blocked in the await method
 
 	mu      sync.Mutex
 	arrival chan struct{} // closed at the end of the current fetch; nil if none runs
@@ -91,8 +91,9 @@ func (k *issuerKeys) current(s *l7.Session) *keySet {
 // arrived is a closed channel. fetch returns it if newer keys are already available.
 var arrived = func() <-chan struct{} { c := make(chan struct{}); close(c); return c }()
 
-// fetch starts a fetch if one is allowed. It returns a channel that is closed when there may be newer keys than seen,
-// or nil if the last fetch was too recent to start another.
+// fetch starts to fetch the keys, if that is allowed now. The parameter "seen" is the key set that the caller already
+// has. The returned channel is closed once newer keys may be available. It is nil if no fetch can start, for example
+// because the last one was too recent.
 func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -174,7 +175,8 @@ func (k *issuerKeys) finishFetch(set *keySet, err error) {
 	k.arrival = nil
 }
 
-// unavailable returns the error for a token whose key may exist, but could not be fetched.
+// unavailable returns a 503 error if the last fetch failed, and otherwise nil. After a failed fetch, a token with an
+// unknown key may well be valid.
 func (k *issuerKeys) unavailable() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -223,7 +225,8 @@ func (s *keySet) quickKeyOf(t *jwt.Token) (any, error) {
 
 // keyOf returns the key for a token.
 func (s *keySet) keyOf(t *jwt.Token) (any, error) {
-	if _, has := t.Header["crit"]; has { // RFC 7515, section 4.1.11
+	if _, has := t.Header["crit"]; has {
+		// The token requires extensions, and none are supported (RFC 7515, section 4.1.11).
 		return nil, errCriticalHeader
 	}
 	id, _ := t.Header["kid"].(string)

@@ -95,7 +95,7 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	return stock.Extend(f, extras), nil
 }
 
-// terms returns the settings that must agree for limits to share their counts.
+// terms returns, as text, the settings that must be equal in all filters that share a named limit.
 func (c *rateLimitSettings) terms() string {
 	terms := fmt.Sprintf("by: %s, over: %s", c.By, c.Over)
 	if c.PerSecond != nil {
@@ -145,7 +145,8 @@ func (l *limiter) request(s *l7.Session) (*l7.Response, error) {
 	return nil, r.Enforce(s, "rate_limit", delay, err)
 }
 
-// count checks in_flight before the rate, so that a request rejected by in_flight does not use up the rate.
+// count counts a request against both limits, and returns how long to delay it. It checks in_flight first, so that a
+// request rejected by in_flight does not count against per_second.
 func (l *limiter) count(s *l7.Session, r *stock.Rate) (delay time.Duration, _ error) {
 	if r.Err != nil {
 		return 0, r.Err

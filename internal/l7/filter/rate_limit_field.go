@@ -49,7 +49,7 @@ func (f *fieldKey) ofValue(value string) uint64 {
 	case second == "":
 		return f.ofToken(word)
 	case strings.EqualFold(word, "bearer"):
-		return f.ofToken(second) // many backends ignore text after the token
+		return f.ofToken(second) // hash only the token, because many backends ignore any text after it
 	case strings.EqualFold(word, "basic"):
 		return f.ofBase64(0, second)
 	case f.credentials:
@@ -86,8 +86,8 @@ func (f *fieldKey) ofToken(token string) uint64 {
 	return f.ofBase64(f.counts.Key(token[:dot]), token[dot+1:])
 }
 
-// ofBase64 extends a key by the bytes that s encodes. Decoders ignore the unused bits of the last
-// character, and many ignore padding and other characters too (RFC 4648, sections 3.3 and 3.5).
+// ofBase64 decodes s and mixes the resulting bytes into key. It ignores padding, invalid characters and the unused bits
+// of the last character, as many backends' decoders do (RFC 4648, sections 3.3 and 3.5).
 func (f *fieldKey) ofBase64(key uint64, s string) uint64 {
 	var chunk [32]byte // Go converts up to 32 bytes to a string without allocating
 	var pending uint

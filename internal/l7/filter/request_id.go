@@ -49,7 +49,8 @@ func requestID(n config.Node) (l7.Filter, error) {
 		},
 		Response: func(s *l7.Session, r *l7.Response) error {
 			text := ids.Of(s).text
-			if text == "" { // another worker ran the Request phase
+			if text == "" {
+				// The request moved here from another worker after its Request phase, so the ID is only in the header.
 				text = s.Request.Header.Get(c.Header)
 			}
 			r.Header.Set(c.Header, text)

@@ -95,7 +95,7 @@ func compileTo(n config.Node, path string, forPrefix bool) (*placeholder.Templat
 	return n.Template(braced, placeholder.Use{Into: placeholder.Replacement})
 }
 
-// rewriter is the filter of one route.
+// rewriter implements the rewrite filter for one route.
 type rewriter struct {
 	settings rewriteSettings
 	path     func(path, to string) string // nil if paths are unchanged
@@ -188,7 +188,7 @@ func pathRewriter(n config.Node, c *rewriteSettings, to string) (func(path, to s
 	return func(path, to string) string { return replaceRegex(path, re, to) }, nil
 }
 
-// marked matches the leading ~ with which conditions, and nginx, mark a regular expression.
+// marked matches a leading ~, which marks a regular expression in lbd's conditions and in nginx.
 var marked = regexp.MustCompile(`^~(?:[ ^/]|\*[ ^/]|\(\?)`)
 
 // compileRegex compiles a filter's "regex" setting.
@@ -226,7 +226,7 @@ func replacePrefix(path, prefix, to string) string {
 // which the escapes of reserved characters are decoded too.
 func replaceRegex(path string, re *regexp.Regexp, to string) string {
 	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
-		if re.MatchString(spelling) { // matching allocates nothing, unlike replacing
+		if re.MatchString(spelling) { // test first, because replacing allocates even without a match
 			return re.ReplaceAllString(spelling, to)
 		}
 	}
@@ -244,7 +244,7 @@ func rooted(path string) string {
 
 const notInTarget = "percent-encode spaces, # and characters beyond ASCII"
 
-// inTarget reports whether the target of a request may contain s.
+// inTarget reports whether all characters of s are allowed in a request target.
 func inTarget(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' })
 }
@@ -256,7 +256,7 @@ var reference = regexp.MustCompile(`\$(?:(\$)|\{(\w+)\}|(\w+))`)
 func checkGroups(n config.Node, re *regexp.Regexp, to string) error {
 	for _, m := range reference.FindAllStringSubmatch(to, -1) {
 		name := m[2] + m[3]
-		if name == "" || hasGroup(re, name) { // $$ is a dollar
+		if name == "" || hasGroup(re, name) { // name is empty for $$, which stands for a literal $
 			continue
 		}
 		rest := strings.TrimLeft(name, "0123456789")

@@ -104,13 +104,14 @@ func (q *queryRewriter) expand(s *l7.Session, path string, groups []int) (string
 	return b.String()[1:], nil
 }
 
-// withoutRemoved drops the removed parameters from the text between two "&". That text may hold several, because some
-// backends also start a parameter after ";".
+// withoutRemoved takes one "&"-separated piece of a query, and drops the parameters that q.removed names. A piece such
+// as "a=1;b=2" counts as several parameters, because some backends also split at ";".
 func (q *queryRewriter) withoutRemoved(text string) string {
 	var kept []string
 	for p := range urlquery.Parameters(text, true) {
 		switch isRemoved := q.removes(p.Name); {
-		case isRemoved && kept == nil: // backends that do not split at ";" read the rest as its value
+		case isRemoved && kept == nil:
+			// Drop the whole piece. To a backend that does not split at ";", the rest is this parameter's value.
 			return ""
 		case isRemoved:
 		case len(p.Text) == len(text):
@@ -135,7 +136,8 @@ func (q *queryRewriter) removes(written string) bool {
 
 var asInPHP = strings.NewReplacer(".", "_", " ", "_", "[", "_")
 
-// newQueryRewriter returns nil if queries are unchanged. to is the part of the "to" setting from its "?" onwards.
+// newQueryRewriter returns nil if the settings leave queries unchanged. Its last argument is the query part of the "to"
+// setting, including the "?".
 func newQueryRewriter(n config.Node, c *rewriteSettings, to string) (*queryRewriter, error) {
 	names := slices.Sorted(maps.Keys(c.Query.Set))
 	q := &queryRewriter{prefix: c.Prefix, removed: slices.Concat(c.Query.Remove, names)}
@@ -180,12 +182,12 @@ func (q *queryRewriter) compileTo(n config.Node, regex, to string) (err error) {
 	}
 	end := 0
 	if regex != "" {
-		q.pattern = regexp.MustCompile(regex) // pathRewriter has compiled it
+		q.pattern = regexp.MustCompile(regex) // cannot panic: pathRewriter has already compiled this regex
 		err = checkGroups(n, q.pattern, to)
 		for _, at := range reference.FindAllStringIndex(to, -1) {
 			name := strings.Trim(to[at[0]:at[1]], "${}")
 			switch group, notNumber := strconv.Atoi(name); {
-			case name == "": // $$ is a dollar
+			case name == "": // $$ stands for a literal $
 				add(to[end:at[0]+1], -1)
 			case notNumber != nil:
 				add(to[end:at[0]], q.pattern.SubexpIndex(name))

@@ -14,7 +14,7 @@ import (
 // Clients and backends name the same resource by different URLs, so rewrite also translates the URLs in header fields.
 // URLs in a request are translated like the request's target. URLs in a response are translated in reverse.
 
-// response translates the URLs of a backend's response to those of the client.
+// response translates the URLs in a backend's response header into URLs that the client can use.
 func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
 	u := w.requests.Of(s)
 	if !s.FromBackend() || u.path == "" {
@@ -27,7 +27,7 @@ func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
 			f.Value = w.forClient(u, f.Value)
 		case isNamed(f, "link"):
 			f.Value = replaceBracketed(f.Value, func(url string) string { return w.forClient(u, url) })
-		case isNamed(f, "refresh"): // 5; url=/path
+		case isNamed(f, "refresh"): // the value looks like "5; url=/path"
 			if at := strings.IndexByte(f.Value, '=') + 1; at > 0 {
 				f.Value = f.Value[:at] + w.forClient(u, f.Value[at:])
 			}
@@ -61,7 +61,7 @@ func (w *rewriter) forClient(u *rewritten, text string) string {
 	return url.String()
 }
 
-// reverse returns the client's path that leads to a path of the backend.
+// reverse undoes the rewrite: given a path on the backend, it returns the path that a client must request.
 func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
 	prefix, to := strings.TrimSuffix(w.settings.Prefix, "/"), strings.TrimSuffix(u.to, "/")
 	if w.settings.Regex != "" {
@@ -111,8 +111,7 @@ func isBelow(path, folder string) bool {
 	return ok
 }
 
-// rewriteFields translates the URLs with which WebDAV names further resources (RFC 4918, sections
-// 10.3 and 10.4).
+// rewriteFields translates the URLs in WebDAV's Destination and If request fields (RFC 4918, sections 10.3 and 10.4).
 func (w *rewriter) rewriteFields(u *rewritten, r *l7.Request) error {
 	for i := range r.Header {
 		switch f := &r.Header[i]; {

@@ -13,8 +13,8 @@ var Poison bool
 const (
 	// maxFree bounds each free list of a thread.
 	maxFree = 1024
-	// quarantine is how many newer objects a free list must have before it reuses a poisoned one.
-	// Immediate reuse would hide the poison.
+	// quarantine delays reuse while Poison is set: an object is reused only after this many more have been freed. If it
+	// were reused at once, a stale pointer would see valid data again and go unnoticed.
 	quarantine = 4
 )
 

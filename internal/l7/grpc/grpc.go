@@ -9,8 +9,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// IsNative reports whether the client of a request uses gRPC, by its Content-Type. gRPC-Web
-// is another protocol.
+// IsNative reports whether a request's Content-Type indicates gRPC. It returns false for gRPC-Web.
 func IsNative(req *l7.Request) bool {
 	if req == nil {
 		return false
@@ -27,7 +26,7 @@ func isGRPCWeb(req *l7.Request) bool {
 	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
-// IsCall reports whether a request is a call of gRPC or gRPC-Web.
+// IsCall reports whether a request is a gRPC or gRPC-Web call.
 func IsCall(req *l7.Request) bool {
 	return req.Method == "POST" && (req.Version >= l7.HTTP20 && IsNative(req) || isGRPCWeb(req))
 }

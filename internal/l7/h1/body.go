@@ -258,7 +258,8 @@ const (
 // empty line.
 func (b *Body) trailer(p []byte, n int) (int, *Error) {
 	before, limit := len(b.trailerBuffer), b.limits.head()
-	take := min(len(p)-n, max(0, limit-before), firstTrailerCopy+before) // Import may have lowered the limit
+	// limit-before can be negative if the body was imported from a process with a higher limit.
+	take := min(len(p)-n, max(0, limit-before), firstTrailerCopy+before)
 	b.trailerBuffer = append(b.trailerBuffer, p[n:n+take]...)
 	if to := b.section.rebaser(b.trailerBuffer); to != nil {
 		rebaseAll(b.trailers, nil, to)

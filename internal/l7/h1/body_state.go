@@ -29,7 +29,7 @@ var (
 		chunkData: "data", chunkDataCR: "data_cr", chunkDataLF: "data_lf", trailerSection: "trailers"}
 )
 
-// Export returns the position in a body that has had no error. It does not change b.
+// Export returns the parser's position in the body, without changing b. Do not call it after a parse error.
 func (b *Body) Export() BodyState {
 	if b.framing == None {
 		return BodyState{}
@@ -37,7 +37,8 @@ func (b *Body) Export() BodyState {
 	s := BodyState{Framing: framingNames[b.framing], Response: b.response, Done: b.done, Remaining: max(0, b.remaining)}
 	if b.framing == Chunked {
 		trailers := b.trailerBuffer
-		if b.done { // the next message may follow in the buffer
+		if b.done {
+			// Cut off anything after the trailers, because it belongs to the next message.
 			trailers = trailers[:min(b.section.line, len(trailers))]
 		}
 		s.Step, s.Digits, s.Waste, s.Trailers = stepNames[b.step], b.digits, b.waste, append([]byte(nil), trailers...)
@@ -48,8 +49,8 @@ func (b *Body) Export() BodyState {
 // StateBytes returns an upper bound on the length of the trailers in Export's result.
 func (b *Body) StateBytes() int { return len(b.trailerBuffer) }
 
-// Import continues a body whose state has passed Check. The limits apply to trailers that are not
-// complete yet.
+// Import restores an exported state, so that parsing can continue. s must have passed Check. The limits apply to the
+// trailers only if they are still incomplete.
 func (b *Body) Import(s *BodyState, limits *Limits) {
 	b.Reset(Framing(slices.Index(framingNames, s.Framing)), s.Remaining, limits)
 	b.response, b.done = s.Response, b.done || s.Done
@@ -58,9 +59,10 @@ func (b *Body) Import(s *BodyState, limits *Limits) {
 	}
 	b.step, b.remaining, b.digits, b.waste = step(slices.Index(stepNames, s.Step)), s.Remaining, s.Digits, s.Waste
 	b.trailerBuffer = append(b.trailerBuffer, s.Trailers...)
-	if b.done { // otherwise Next parses the section from its start
+	if b.done {
+		// Parse complete trailers now. Incomplete trailers are left to Next, which parses them from the start.
 		b.limits.Fields = math.MaxInt
-		_, _ = b.trailerFields() // Check has parsed them
+		_, _ = b.trailerFields() // cannot fail: Check has already parsed these trailers
 	}
 }
 

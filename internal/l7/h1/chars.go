@@ -84,8 +84,9 @@ func textEnd(b []byte, i int) int {
 	return i
 }
 
-// fold reports whether token equals lower, ignoring case. lower must consist of lower-case letters and hyphens.
-// Comparing with |0x20 is safe, because it turns no other token character into one of those.
+// fold compares two strings, ignoring case. The first must be an HTTP token, and the second must consist of lower-case
+// letters and hyphens. Lowering with |0x20 is safe, because it turns no other token character into a letter or a
+// hyphen.
 func fold(token, lower string) bool {
 	if len(token) != len(lower) {
 		return false

@@ -51,7 +51,7 @@ func CheckField(name, value string, l *Limits) (keep bool, err error) {
 	return keepsField(name, l), nil
 }
 
-// keepsField reports whether a request keeps a field of this name; see Request.Fields.
+// keepsField reports whether a request field with this name is kept rather than dropped; see Request.Fields.
 func keepsField(name string, l *Limits) bool {
 	return strings.IndexByte(name, '_') < 0 || l.keeps(name)
 }

@@ -42,7 +42,8 @@ func AppendResponse(dst []byte, status int, reason string, fields []Field, o Enc
 	return appendRest(dst, &o)
 }
 
-// appendRest appends the fields that only the encoder writes, and the empty line.
+// appendRest finishes a head. It appends the remaining fields that o calls for, such as Transfer-Encoding and
+// Connection, and then the empty line.
 func appendRest(dst []byte, o *EncodeOptions) []byte {
 	if o.Framing == Chunked {
 		dst = append(dst, "Transfer-Encoding: chunked\r\n"...)
@@ -105,7 +106,7 @@ func replaceControls(b []byte) {
 	}
 }
 
-// writtenByEncoder reports whether only the encoder writes a field with this name.
+// writtenByEncoder reports whether a field name is reserved for the encoder, as Content-Length is; see EncodeOptions.
 func writtenByEncoder(name string) bool {
 	switch len(name) {
 	case 0:

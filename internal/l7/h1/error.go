@@ -3,7 +3,7 @@ package h1
 // Kind classifies the errors by the response that they need.
 type Kind uint8
 
-// The kinds of error, each with the status that such a request gets.
+// The kinds of error. The numbers are the HTTP status that the client gets.
 const (
 	BadRequest      Kind = iota // 400: not a valid message
 	BadFraming                  // 400: the end of the body is ambiguous

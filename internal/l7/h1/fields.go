@@ -11,14 +11,14 @@ type headState struct {
 	hasHost, hasLength bool
 	close, keepAlive   bool // options in Connection
 	nominatesUpgrade   bool
-	chunkedInside      bool // chunked is not the last coding
+	chunkedInside      bool // Transfer-Encoding lists another coding after "chunked"
 	chunkedLast        bool
 	codings            int
 	contentLength      int64
 	authority          string    // from a target in absolute form
 	host               Authority // canonical form of Request.Host
 	upgradeValue       string    // value of Upgrade
-	nominated          []string  // fields that Connection nominates, other than the well-known ones
+	nominated          []string  // field names that Connection lists for removal, except well-known ones
 
 	// For responses only.
 	ambiguous bool   // another parser could find a different end of the body
@@ -91,11 +91,11 @@ func protected(name string) bool {
 	return false
 }
 
-// WithoutNominated removes, in place, the trailers that the request's Connection field nominates (RFC 9110 section
-// 7.6.1). The head's buffer must still be unchanged.
+// WithoutNominated removes, in place, the trailers whose names are listed in the request's Connection field (RFC 9110
+// section 7.6.1). The buffer from which the head was parsed must still be unchanged.
 func (r *Request) WithoutNominated(trailers []Field) []Field { return r.state.dropNominated(trailers) }
 
-// dropNominated removes the fields that Connection nominates, in place.
+// dropNominated removes, in place, the fields whose names are listed in the Connection field.
 func (s *headState) dropNominated(fields []Field) []Field {
 	if len(s.nominated) == 0 {
 		return fields
@@ -186,7 +186,7 @@ func (s *headState) transferEncoding(list string) {
 	}
 }
 
-// codingError returns an error unless the only coding is a single chunked.
+// codingError returns an error unless Transfer-Encoding lists "chunked" exactly once, and nothing else.
 func (s *headState) codingError() *Error {
 	switch {
 	case s.chunkedInside || !s.chunkedLast:

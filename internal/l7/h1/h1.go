@@ -67,7 +67,9 @@ type Request struct {
 	Framing Framing // None, Length or Chunked
 	Length  int64   // -1 if Framing is Chunked
 
-	Close     bool   // the connection closes after this request, by the client's wish or its version's default
+	// Close reports that the connection closes after this request. Either the client asked for that, or it uses
+	// HTTP/1.0 without keep-alive.
+	Close     bool
 	Expect100 bool   // the client waits for a 100 (Continue) before it sends the body
 	Upgrade   string // value of Upgrade if Connection nominates it; "" for h2c, which is not supported
 	Dropped   int    // fields that were removed because of an underscore
@@ -88,7 +90,7 @@ type Response struct {
 	// Close reports that the connection cannot be reused. Either the backend has asked to close it, the HTTP version
 	// implies that, or the framing is ambiguous (RFC 9112 section 6.3).
 	Close   bool
-	Upgrade string // value of Upgrade if Connection nominates it, or in a 426
+	Upgrade string // the Upgrade field's value, if Connection lists "upgrade" or the status is 426
 
 	// IdleTimeout and MaxRequests are the limits that the backend announces in Keep-Alive (RFC 2068 section 19.7.1.1).
 	// IdleTimeout is in seconds, and MaxRequests counts from now on. Each is 0 if it was not announced. If the backend

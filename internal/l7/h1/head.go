@@ -28,8 +28,8 @@ func orDefault(n, d int) int {
 // never earlier or later. So the result does not depend on how the bytes are split, and
 // each byte is examined a bounded number of times.
 type section struct {
-	line          int   // index of the current line
-	searched      int   // index up to which the line was searched for its end
+	line          int   // offset in the buffer at which the current line starts
+	searched      int   // offset at which the search for the line's end resumes
 	lines         int   // field lines so far
 	base          *byte // buffer that the strings point into
 	baseLen       int   // length of that buffer
@@ -51,8 +51,8 @@ const (
 	refused
 )
 
-// hasLineEnd reports whether the rest of the current line contains its end or a control
-// character.
+// hasLineEnd reports whether the current line is worth parsing now. If an earlier attempt found the line incomplete, it
+// returns false until a line ending or another control character has arrived.
 func (s *section) hasLineEnd(buf []byte) bool {
 	if s.searched <= s.line {
 		return true
@@ -68,8 +68,9 @@ func (s *section) waitFrom(i int) event {
 	return needMore
 }
 
-// checkLine returns the error for an invalid line. If the line contains a control character, the error is about the
-// first such character. Otherwise the error is reason. If the line is incomplete, checkLine returns needMore.
+// checkLine chooses the error for an invalid line. If the line contains control characters, the error is about the
+// first of them. Otherwise it is the error that the caller passed in. If the line is incomplete, checkLine returns
+// needMore.
 func (s *section) checkLine(buf []byte, reason *Error) (event, *Error) {
 	i := textEnd(buf, s.line)
 	switch {
@@ -157,8 +158,8 @@ func (s *section) notField(buf []byte, i int) (event, *Error) {
 	return s.checkLine(buf, reason)
 }
 
-// rebaser returns a function that makes strings point into buf, or nil if the buffer has
-// not moved.
+// rebaser returns a function that converts a string in the previous buffer to the same string in buf. It returns nil if
+// the buffer has not moved.
 func (s *section) rebaser(buf []byte) func(string) string {
 	old, now, held := s.base, unsafe.SliceData(buf), uintptr(s.baseLen)
 	s.base, s.baseLen = now, len(buf)

@@ -5,7 +5,7 @@ import "strings"
 // maxMethod bounds the length of a method. The longest registered one has 17 bytes.
 const maxMethod = 64
 
-// maxNominations bounds how many fields Connection may nominate.
+// maxNominations bounds how many field names a Connection field may list for removal.
 const maxNominations = 32
 
 // Parse parses a request head at the beginning of buf and returns its length. If it returns 0 and nil, the head is

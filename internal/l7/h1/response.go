@@ -95,7 +95,9 @@ func (r *Response) field(f *Field) (keep bool, err *Error) {
 	case 10:
 		if fold(f.Name, "connection") {
 			if s.connection(f.Value) != nil {
-				s.ambiguous = true // nominated fields beyond the limit are not removed
+				// Connection lists more than maxNominations fields. The extra ones stay in the response, which is
+				// accepted but marked as ambiguous.
+				s.ambiguous = true
 			}
 			return false, nil
 		}

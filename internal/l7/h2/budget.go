@@ -5,18 +5,20 @@ import "time"
 // resetSpan is the period to which Config.Resets applies.
 const resetSpan = 10 * time.Second
 
-// refillSpan is the period in which a peer regains all of Config.Control.
+// refillSpan is how long an empty token bucket takes to refill to Config.Control tokens; see Budget.Spend.
 const refillSpan = 10 * time.Second
 
 // Budget limits how much unproductive work an HTTP/2 or HTTP/3 peer can cause, such as resets and frames without
 // content. Normal peers never reach the limits. Resets count only if they affect more than half of all streams, and
 // each frame with content allows the peer more frames without content.
 type Budget struct {
-	spanStart Now // the start of the period that opened and resets cover
+	spanStart Now // when the two counters below were last set to zero
 	opened    int
 	resets    int
 
-	cancelsPaidAt Now // see Cancel
+	// cancelsPaidAt implements a leaky bucket for cancellations. Cancel pushes this time into the future, and reports a
+	// flood once it is more than hastyBurst ahead of the clock.
+	cancelsPaidAt Now
 
 	tokens     int // frames without content that the peer may still send
 	refilledAt Now
@@ -29,8 +31,8 @@ func (b *Budget) Open(now Now) {
 	b.cancelsPaidAt = max(0, b.cancelsPaidAt-hastyCost/2)
 }
 
-// Hasty is the age below which cancelling a stream counts towards a flood. Cancelling older streams is harmless,
-// because a peer that keeps each stream open this long is slowed down by the limit on concurrent streams.
+// Hasty defines an early cancellation: only streams cancelled within this time of opening count towards a flood. Later
+// cancellations are harmless, because the limit on concurrent streams already slows such a peer down.
 const Hasty = 25 * time.Millisecond
 
 // Each hasty cancellation costs hastyCost, and each opened stream refunds half of that. So a peer that cancels every

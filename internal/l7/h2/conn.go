@@ -16,8 +16,8 @@ type Conn struct {
 	err     *ConnError
 
 	streams  map[uint32]*Stream
-	finished []*Stream // both directions have ended; Handler.Closed is due
-	retired  []*Stream // removed; to be returned to the pool
+	finished []*Stream // streams that have ended in both directions, and await the call to Handler.Closed
+	retired  []*Stream // removed streams that have yet to be returned to the pool
 	nextID   uint32    // the next stream ID; clients only
 	lastID   uint32    // the peer's highest stream ID; servers only
 
@@ -49,11 +49,11 @@ type Conn struct {
 	// Order of the output, see schedule.go.
 	senders         *Stream          // ring of streams that can send data
 	allowance       int64            // how many more DATA bytes may be sent; see Allow
-	overtaken       int32            // bytes that other streams have sent since the current head of senders became the head
+	overtaken       int32            // bytes that other streams have sent while the ring's first stream waited
 	prioritized     bool             // a stream has had a priority
 	equalShares     bool             // set by IgnorePriorities
 	hasExpired      bool             // the last ExpirePriorities found a stream whose priority had expired
-	earlyPriorities *EarlyPriorities // nil until one arrives
+	earlyPriorities *EarlyPriorities // priorities for streams not yet opened; nil until needed
 
 	// State of the peer.
 	settingsAcked  bool // the peer has acknowledged our SETTINGS

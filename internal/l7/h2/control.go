@@ -69,8 +69,8 @@ func (c *Conn) onWindow(f frame, p []byte) {
 // buffer sends a WINDOW_UPDATE for each read.
 const smallUpdate = 1 << 10
 
-// paysDebt reports whether a WINDOW_UPDATE of n is useful, meaning that it returns at least smallUpdate bytes that
-// really were sent. If so, it deducts them from windowDebt.
+// paysDebt reports whether a WINDOW_UPDATE for n bytes is useful: n must be at least smallUpdate, and no more than
+// windowDebt. If so, it deducts n from windowDebt.
 func (c *Conn) paysDebt(n int64) bool {
 	if n < smallUpdate || n > c.windowDebt {
 		return false
@@ -129,7 +129,9 @@ func (c *Conn) onGoaway(f frame, p []byte) {
 	if !c.config.Client {
 		return
 	}
-	if last < maxWindow { // otherwise this frame is the first of two GOAWAYs
+	if last < maxWindow {
+		// Only the final GOAWAY says what was processed. One with the highest possible stream ID is just the advance
+		// warning of a graceful shutdown.
 		c.peerProcessed = int(last+1) / 2
 	}
 	code := ErrCode(binary.BigEndian.Uint32(p[4:]))

@@ -8,8 +8,8 @@ type data struct {
 	end    bool
 }
 
-// onData begins a DATA frame. It returns the size of the frame header with the pad length,
-// or 0 if the pad length has not arrived.
+// onData starts to process a DATA frame. It returns the bytes used, which are the frame header and any Pad Length
+// field, or 0 if that field has not arrived yet.
 func (c *Conn) onData(f frame, b []byte) int {
 	left, pad := f.length, 0
 	if f.flags&flagPadded != 0 {
@@ -109,7 +109,9 @@ func (c *Conn) deliver(p []byte, end bool) {
 	if end {
 		s.flags |= recvEnd
 	}
-	s.pausedBytes += n // if the stream ends during the call, remove returns these bytes to the window
+	// Count the bytes before calling the handler. If the handler ends the stream, Conn.remove then credits them back to
+	// the connection's window.
+	s.pausedBytes += n
 	c.handler.Data(s, p, end)
 	if s.has(removed) {
 		return
@@ -131,7 +133,8 @@ func (c *Conn) endInput(s *Stream) {
 	}
 }
 
-// consume returns all delivered bytes to the windows.
+// consume credits all bytes that the handler has received on s back to the stream's and the connection's flow-control
+// windows.
 func (c *Conn) consume(s *Stream) {
 	n := s.pausedBytes
 	s.pausedBytes = 0
@@ -158,7 +161,9 @@ func (c *Conn) creditConn(n int64) {
 func (c *Conn) creditStream(s *Stream, n int64) {
 	s.recvCredit += n
 	step, extra := s.recvTarget/2, c.ExtraWindow(s)
-	if s.recvExtra > 0 { // a distant peer needs nearly all of its window
+	if s.recvExtra > 0 {
+		// Send updates more often for an enlarged window. A peer with a long round-trip time needs nearly all of the
+		// window to keep sending.
 		step = s.recvTarget / 8
 	}
 	if s.recvCredit < step || c.err != nil {
@@ -184,13 +189,14 @@ const DefaultStreamWindow, MaxExtraWindow = 256 << 10, 16 << 20
 // up the other streams' share. The total must stay below 2 GiB.
 func (c *Conn) EnlargeWindow(s *Stream, extra int64) { s.recvExtra = min(extra, MaxExtraWindow) }
 
-// ExtraWindow returns the enlargement that is in effect.
+// ExtraWindow returns by how many bytes the receive window of s currently exceeds Config.StreamWindow.
 func (c *Conn) ExtraWindow(s *Stream) int64 { return max(0, s.recvTarget-int64(c.config.StreamWindow)) }
 
-// Pause stops returning bytes to the window of s. Up to one window of data still arrives.
+// Pause applies backpressure: data received on s is no longer credited back to the flow-control windows. Up to one
+// window of data may still arrive.
 func (c *Conn) Pause(s *Stream) { s.flags |= paused }
 
-// Resume ends Pause and returns the bytes to the windows.
+// Resume undoes Pause, and credits the data received in the meantime back to the flow-control windows.
 func (c *Conn) Resume(s *Stream) {
 	if s.has(paused) && !s.has(removed) {
 		s.flags &^= paused

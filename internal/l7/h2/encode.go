@@ -19,8 +19,8 @@ type encoder struct {
 	first   int // index of the oldest entry
 	count   int
 	size    int
-	max     int  // the limit on size
-	started bool // max is set
+	max     int  // the table's size limit, in bytes
+	started bool // the max field has been initialised
 	resized bool // the next section must begin with a size update
 	cleared bool // that update must first set the size to 0
 

@@ -8,7 +8,7 @@ import (
 
 // block is a header section that is being received: HEADERS and its CONTINUATION frames.
 type block struct {
-	id     uint32 // stream ID while CONTINUATION must follow, else 0
+	id     uint32 // the stream's ID while a CONTINUATION frame is expected, else 0
 	stream *Stream
 	kind   blockKind
 	end    bool
@@ -17,7 +17,7 @@ type block struct {
 
 	head        Head
 	seen        pseudo
-	size        int // as SETTINGS_MAX_HEADER_LIST_SIZE counts it
+	size        int // decoded size so far, as defined for SETTINGS_MAX_HEADER_LIST_SIZE
 	count       int
 	cookieIndex int // 1 + the index of the Cookie field, or 0 if there is none
 	crumbs      []string
@@ -31,7 +31,7 @@ const (
 	blockHead blockKind = iota
 	blockTrailers
 	blockDiscard // for a stream that was reset; decoded only to keep the HPACK table in sync
-	blockRefuse  // for a stream over the limit
+	blockRefuse  // for a stream beyond the limit on concurrent streams
 )
 
 // maxBlock bounds the encoded size of a header section, in bytes. This bound is larger than HeaderList, the bound on
@@ -189,7 +189,8 @@ func (b *block) field(name, value string, response bool) {
 		}
 	case "content-length":
 		n, ok := parseLength(value)
-		repeated := b.head.Length >= 0 && !(response && n == b.head.Length) // RFC 9110 section 8.6
+		// A second Content-Length is an error, unless a response repeats the same value (RFC 9110 section 8.6).
+		repeated := b.head.Length >= 0 && !(response && n == b.head.Length)
 		if !ok || repeated || b.kind == blockTrailers {
 			b.malformed("invalid content-length")
 			return

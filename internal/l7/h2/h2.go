@@ -64,7 +64,7 @@ type Config struct {
 	Client       bool   // this side is the client
 	Streams      uint32 // streams that the peer may open at the same time; default 100
 	StreamWindow uint32 // a busy stream's receive window; default 256 KiB, though each stream starts with 64 KiB
-	ConnWindow   uint32 // the connection's receive window, which paused streams use up; default 8 MiB
+	ConnWindow   uint32 // the connection's receive window; default 8 MiB. Data on paused streams counts against it
 	HeaderList   uint32 // decoded size of a header list, plus 32 bytes per field; default 64 KiB
 	Fields       int    // number of fields in a header list; default 100
 	Resets       int    // streams that may be reset for the peer's errors within 10 s; default 100
@@ -109,8 +109,8 @@ type StreamError struct {
 	Remote bool // the peer reset the stream, or closed the connection before processing the stream
 	// Unprocessed reports that the peer has not processed the request, so the request may be repeated.
 	Unprocessed     bool
-	Goaway          bool // a GOAWAY without an error excluded the stream
-	ConnectionFault bool // a GOAWAY with an error excluded the stream, which may itself have been the cause
+	Goaway          bool // the peer sent a graceful GOAWAY whose last stream ID is below this stream's
+	ConnectionFault bool // like Goaway, but the GOAWAY reported an error, possibly caused by this stream
 	Reason          string
 }
 
@@ -138,5 +138,5 @@ func (e *ConnError) Error() string { return "connection error " + e.Code.String(
 // because either side is going away.
 var ErrNoStream = errors.New("no stream available")
 
-// Now is a monotonic time of the owner's choice. Only differences matter.
+// Now is a reading of a monotonic clock. The caller may use any starting point, because only differences matter.
 type Now = time.Duration

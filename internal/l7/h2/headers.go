@@ -132,8 +132,8 @@ func (c *Conn) endBlock(id uint32) {
 	}
 }
 
-// refuse resets a stream that exceeds the stream limit. The refusal counts as a reset only once the peer has
-// acknowledged the limit in our SETTINGS.
+// refuse resets a stream that exceeds the limit on concurrent streams. This counts against Config.Resets only if the
+// peer has acknowledged our SETTINGS, and so must know the limit.
 func (c *Conn) refuse(id uint32) {
 	err := &StreamError{Code: RefusedStream, Reason: "too many streams"}
 	c.handler.Refused(id, &c.block.head, err)

@@ -15,7 +15,7 @@ type Priority struct {
 	offset     int8 // the urgency minus defaultUrgency
 	sequential bool
 
-	// These are set if the response has fixed that parameter, so that the client cannot change it.
+	// These are set if the response's Priority header gave that parameter. The client can then no longer change it.
 	fixedUrgency, fixedIncremental bool
 }
 
@@ -27,7 +27,7 @@ const (
 // Urgency returns 0 for the most urgent responses, and 7 for the least urgent ones.
 func (p Priority) Urgency() int8 { return defaultUrgency + p.offset }
 
-// Incremental reports whether the response alternates with others of its urgency.
+// Incremental reports whether the response is interleaved with other responses of the same urgency.
 func (p Priority) Incremental() bool { return !p.sequential }
 
 // ParsePriority parses a client's priority signal. Parameters that are missing or out of range get the RFC's defaults.
@@ -74,7 +74,8 @@ func (h *Head) Priority() Priority {
 	return p
 }
 
-// Updated returns p with a new signal from the client applied, except to the fixed parameters.
+// Updated applies a new priority from the client to p, and returns the result. Parameters that the response has set
+// stay unchanged.
 func (p Priority) Updated(signal Priority) Priority {
 	if !p.fixedUrgency {
 		p.offset = signal.offset

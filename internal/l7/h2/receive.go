@@ -145,7 +145,7 @@ func (c *Conn) countEmptyFrame() {
 	}
 }
 
-// countReset counts a stream against Config.Resets, after it ended early through the peer's fault.
+// countReset counts one stream against Config.Resets. It is called when the peer's error has ended a stream early.
 func (c *Conn) countReset() { c.countResets(1) }
 
 // CountReset counts a stream that the owner had to Reset because of the peer. Without this call, such streams would

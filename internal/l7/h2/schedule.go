@@ -55,11 +55,13 @@ func (c *Conn) nextSender() *Stream {
 	return c.mostUrgent()
 }
 
-// mostUrgent picks the next stream by RFC 9218, section 10. Among the most urgent streams, the incremental ones
-// alternate with each other and with the oldest sequential one. A stream that has only its end left to send goes first,
-// because sending the end costs nothing.
+// mostUrgent picks the next stream by RFC 9218, section 10. Of the most urgent streams, all incremental ones and the
+// oldest sequential one take turns. A stream with no data left, only END_STREAM, goes first, because that costs nothing
+// to send.
 func (c *Conn) mostUrgent() *Stream {
-	var incremental, sequential, first *Stream // first is whichever of the other two has waited longer
+	// Find the best incremental stream and the best sequential stream. The variable "first" is whichever of the two has
+	// waited longer.
+	var incremental, sequential, first *Stream
 	urgency := int8(maxUrgency)
 	for s := range c.eachSender {
 		if s.priority.Urgency() < urgency {
@@ -80,7 +82,7 @@ func (c *Conn) mostUrgent() *Stream {
 	return first
 }
 
-// senderWithoutData returns a stream that has only its end to send, or nil.
+// senderWithoutData returns a stream that has sent all its data and only needs to send END_STREAM, or nil.
 func (c *Conn) senderWithoutData() *Stream {
 	for s := range c.eachSender {
 		if s.queue.size == 0 {

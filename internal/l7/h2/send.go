@@ -6,16 +6,16 @@ import (
 )
 
 const (
-	// outTarget is how much DATA the output may hold. The rest waits on the streams, which
-	// share the connection.
+	// outTarget is how much DATA the connection's output buffer may hold. Further data waits in each stream's own
+	// queue, so that the streams can take turns.
 	outTarget = 64 << 10
 	// outLimit is the size of the output at which the connection is Congested.
 	outLimit = 256 << 10
 	// lowMark is the size of a stream's queue at which StreamWritable is called.
 	lowMark = 32 << 10
-	// Each DATA frame that is sent allows the peer more frames without content; see Budget. A frame smaller than
-	// smallFrame counts only if it empties the stream's queue. Without this rule, a peer could earn an unlimited
-	// allowance by granting a window of one byte at a time.
+	// Each DATA frame that we send raises the peer's allowance of frames without content; see Budget. A frame smaller
+	// than smallFrame does so only if it empties the stream's queue. Otherwise a peer could earn an unlimited allowance
+	// by opening its window one byte at a time.
 	smallFrame = 256
 	// A write of fewer than smallPiece bytes is worth an extra copy into the queue, where it can share a frame with
 	// later writes.
@@ -37,7 +37,7 @@ func (c *Conn) Output() []byte {
 	return c.output.b[c.outputWritten:]
 }
 
-// Advance reports that the first n bytes of Output were written.
+// Advance tells c that the caller has written the first n bytes that Output returned.
 func (c *Conn) Advance(n int) {
 	if n == 0 || c.transportFailed {
 		return
@@ -60,11 +60,11 @@ func (c *Conn) pending() int {
 	return len(c.output.b) - c.outputWritten
 }
 
-// Congested reports that the peer causes more output than it reads. The owner has to stop reading from the peer until
-// Congested returns false.
+// Congested reports whether too much output has piled up, because the peer is not reading it fast enough. The owner
+// must stop reading from the peer until Congested returns false.
 func (c *Conn) Congested() bool { return c.pending() >= outLimit }
 
-// sendQueued moves one frame of s, which has left the ring of senders, into the output.
+// sendQueued moves one frame from the queue of s into the output. The caller has already removed s from Conn.senders.
 func (c *Conn) sendQueued(s *Stream) {
 	n := c.fits(s, s.queue.size)
 	last := n == s.queue.size && s.has(endQueued) && !c.endsHeld
@@ -174,7 +174,7 @@ func (c *Conn) writeThrough(s *Stream, p []byte, end bool, target int) []byte {
 		}
 		if !c.extendFrame(s, n, last) {
 			if joinsLater {
-				break // the last frame cannot be extended, so let the queue join this piece with later ones
+				break // queue this small piece, so that it can share a frame with later writes
 			}
 			c.lastData, s.batch = int32(len(c.outputBuffer())), c.batch
 			c.output.b = appendFrame(c.output.b, n, frameData, endFlag(last), s.id)
@@ -205,7 +205,8 @@ func (c *Conn) extendFrame(s *Stream, n int, end bool) bool {
 	return true
 }
 
-// endBatch makes the frames in the output final, because the owner may write them.
+// endBatch stops extendFrame from growing the frames that are now in the output, because the owner may be about to
+// write them to the socket.
 func (c *Conn) endBatch() {
 	c.lastData = -1
 	c.batch++

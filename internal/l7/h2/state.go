@@ -2,8 +2,9 @@ package h2
 
 import "time"
 
-// State is a connection on its way to another process. Conn.Export creates the State, and Import continues the
-// connection from it. The JSON form is a contract between releases, so State mirrors no private type.
+// State is a snapshot of a connection, for handing it over to another process. Conn.Export creates it, and Import
+// resumes the connection from it. Its JSON form must stay compatible between releases, so it is independent of the
+// package's private types.
 type State struct {
 	Client   bool          `json:"client,omitempty"`
 	Settings SettingsState `json:"settings"`
@@ -27,9 +28,9 @@ type State struct {
 	// Output.
 	Output     []byte `json:"output,omitempty"` // not written yet; may begin inside a frame
 	SendWindow int64  `json:"send_window,omitempty"`
-	WindowDebt int64  `json:"window_debt,omitempty"` // bytes that the peer has not returned, counted for both windows
+	WindowDebt int64  `json:"window_debt,omitempty"` // see Conn.windowDebt
 
-	Overtaken       int32                `json:"overtaken,omitempty"`        // bytes that were sent ahead of the first stream
+	Overtaken       int32                `json:"overtaken,omitempty"`        // see Conn.overtaken
 	EqualShares     bool                 `json:"equal_shares,omitempty"`     // priorities are ignored
 	EarlyPriorities []EarlyPriorityState `json:"early_priorities,omitempty"` // the oldest first
 
@@ -83,7 +84,7 @@ type BudgetState struct {
 	SpanLeft   time.Duration `json:"span_left,omitempty"`   // time left in the period that Opened and Resets cover
 	Opened     int           `json:"opened,omitempty"`      // streams opened in that period
 	Resets     int           `json:"resets,omitempty"`      // streams reset in that period
-	CancelDebt time.Duration `json:"cancel_debt,omitempty"` // time until the hasty cancellations are paid off
+	CancelDebt time.Duration `json:"cancel_debt,omitempty"` // time left until Budget.cancelsPaidAt
 }
 
 // DecoderState is the dynamic table of the HPACK decoder.
@@ -102,9 +103,10 @@ type EncoderState struct {
 
 // StreamState is an open stream.
 type StreamState struct {
-	ID        uint32        `json:"id"`
-	Tunnel    bool          `json:"tunnel,omitempty"`
-	HastyLeft time.Duration `json:"hasty_left,omitempty"` // time until the stream is as old as Hasty
+	ID     uint32 `json:"id"`
+	Tunnel bool   `json:"tunnel,omitempty"`
+	// HastyLeft is for how much longer cancelling this stream would count towards a flood; see Hasty.
+	HastyLeft time.Duration `json:"hasty_left,omitempty"`
 
 	// Input.
 	HeadReceived bool   `json:"head_received,omitempty"`
@@ -124,18 +126,18 @@ type StreamState struct {
 	Sent        int64        `json:"sent,omitempty"`
 	SendWindow  int64        `json:"send_window,omitempty"`
 	Queue       []byte       `json:"queue,omitempty"`
-	EndQueued   bool         `json:"end_queued,omitempty"`   // the end follows Queue
-	HasTrailers bool         `json:"has_trailers,omitempty"` // the end is a trailer section, which may be empty
+	EndQueued   bool         `json:"end_queued,omitempty"`   // the message ends after the data in Queue
+	HasTrailers bool         `json:"has_trailers,omitempty"` // it ends with a trailer section, possibly empty
 	Trailers    []FieldState `json:"trailers,omitempty"`
 
 	Priority *PriorityState `json:"priority,omitempty"` // nil means urgency 3, incremental
 }
 
-// PriorityState is a Priority.
+// PriorityState is the serialised form of a Priority.
 type PriorityState struct {
 	Urgency          int8 `json:"urgency"`
 	Incremental      bool `json:"incremental,omitempty"`
-	FixedUrgency     bool `json:"fixed_urgency,omitempty"` // the response has fixed the urgency
+	FixedUrgency     bool `json:"fixed_urgency,omitempty"` // the response's Priority header set the urgency
 	FixedIncremental bool `json:"fixed_incremental,omitempty"`
 }
 

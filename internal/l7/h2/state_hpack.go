@@ -30,7 +30,8 @@ func exportDecoder(d *hpack.Decoder) DecoderState {
 	return s
 }
 
-// hasEntry decodes the entry i of the dynamic table, where 0 is the newest.
+// hasEntry reports whether d's dynamic table has an entry i, where 0 is the newest. It finds out by decoding a
+// reference to that entry, so d also emits the entry.
 func hasEntry(d *hpack.Decoder, i int, scratch []byte) bool {
 	_, err := d.Write(appendInt(scratch, 0x80, 7, uint64(staticLen+1+i)))
 	return err == nil
@@ -40,11 +41,12 @@ func hasEntry(d *hpack.Decoder, i int, scratch []byte) bool {
 // empties the table (section 4.4). A limit that is too small for any entry is reported as 0.
 func probeLimit(d *hpack.Decoder, scratch []byte) uint32 {
 	tooLarge := func(content int) bool {
-		b := appendInt(append(scratch, 0x40, 0), 0, 7, uint64(content)) // an empty name
+		// Insert an entry with an empty name and a value of the given length.
+		b := appendInt(append(scratch, 0x40, 0), 0, 7, uint64(content))
 		_, err := d.Write(append(b, make([]byte, content)...))
 		return err != nil || !hasEntry(d, 0, scratch)
 	}
-	if !tooLarge(tableSize - entryOverhead) { // few peers lower the limit
+	if !tooLarge(tableSize - entryOverhead) { // try the full size first, because few peers lower the limit
 		return tableSize
 	}
 	if content := sort.Search(tableSize-entryOverhead, tooLarge); content > 0 {
@@ -69,7 +71,7 @@ var staticField = []byte{0x82}
 
 // restore fills the table of a new decoder.
 func (s *DecoderState) restore(d *hpack.Decoder) error {
-	d.SetEmitEnabled(false) // until the next header section
+	d.SetEmitEnabled(false) // the next real header section turns emitting back on
 	d.SetMaxDynamicTableSize(s.Limit)
 	if _, err := d.Write(s.Table); err != nil {
 		return err
@@ -77,7 +79,8 @@ func (s *DecoderState) restore(d *hpack.Decoder) error {
 	if err := d.Close(); err != nil {
 		return err
 	}
-	_, _ = d.Write(staticField) // the decoder keeps a pointer to its last input, which must not be s.Table
+	// The decoder keeps a pointer to its last input. Give it a dummy field, so that it lets go of s.Table.
+	_, _ = d.Write(staticField)
 	return d.Close()
 }
 

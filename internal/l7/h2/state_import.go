@@ -1,7 +1,7 @@
 package h2
 
-// Import continues an exported connection, whose state has passed Check. It keeps no part of s
-// and does not call h. The owner then sets Stream.Owner, and writes Output.
+// Import resumes an exported connection. s must have passed Check. Import keeps no reference to s, and does not call h.
+// Afterwards the caller must set each Stream.Owner, and send whatever Conn.Output returns.
 func Import(s *State, h Handler, now Now) *Conn {
 	own, peer := &s.Settings, &s.Peer
 	c := newConn(&Config{Client: s.Client, Streams: own.Streams, StreamWindow: own.StreamWindow, ConnWindow: own.ConnWindow,
@@ -31,7 +31,7 @@ func Import(s *State, h Handler, now Now) *Conn {
 	c.data = data{stream: c.streams[s.Data.Stream], left: s.Data.Content, pad: s.Data.Padding, end: s.Data.End}
 	c.partialFrame, c.output = bufferWith(s.Frame), bufferWith(s.Output)
 	c.encoder.restore(s.Encoder)
-	_ = s.Decoder.restore(c.decoder) // Check has decoded the table
+	_ = s.Decoder.restore(c.decoder) // cannot fail: Check has already decoded this table
 	return c
 }
 

@@ -25,7 +25,7 @@ type Stream struct {
 	priority   Priority
 	batch      uint32 // Conn.batch when writeThrough last began a frame for this stream
 	queue      queue
-	trailers   []Field // sent after queue
+	trailers   []Field // sent after the queued data
 	next, prev *Stream // links in the ring Conn.senders
 }
 
@@ -41,7 +41,7 @@ const (
 	paused
 	noBody   // the response has no body, whatever its head says
 	sending  // in Conn.senders
-	finished // both directions have ended; Closed is due
+	finished // both directions have ended; Handler.Closed has yet to be called
 	removed  // no longer in Conn.streams
 	tunnel   // both directions end independently
 )
@@ -62,13 +62,13 @@ func (c *Conn) StreamBlocked(s *Stream) bool { return s.sendWindow <= 0 || c.Blo
 // Blocked reports whether the peer accepts no more data on any stream for now.
 func (c *Conn) Blocked() bool { return c.sendWindow <= 0 }
 
-// Received returns the bytes of the body that have arrived.
+// Received returns how many body bytes have arrived.
 func (s *Stream) Received() int64 { return s.received }
 
 // HasWindow reports whether the stream's own window permits data. The connection's window may still be closed.
 func (s *Stream) HasWindow() bool { return s.sendWindow > 0 }
 
-// SmallWindow reports whether the peer accepts hardly any data on s.
+// SmallWindow reports whether the send window of s is nearly or fully closed.
 func (s *Stream) SmallWindow() bool { return s.sendWindow < smallFrame }
 
 // Room returns how many more bytes can be sent on s now, leaving a fair share for other streams. transportRoom is what

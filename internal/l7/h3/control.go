@@ -62,7 +62,7 @@ func (c *Control) accept(kind frameType) (uint64, *Error) {
 		return maxControlFrame, nil
 	case !c.received:
 		return 0, connError(MissingSettings, "the control stream does not begin with SETTINGS")
-	case kind == frameGoaway || kind == frameMaxPushID: // the server pushes nothing
+	case kind == frameGoaway || kind == frameMaxPushID: // both only concern server push, which is not used
 		return 0, nil
 	case kind == frameRequestPriority:
 		return maxControlFrame, nil

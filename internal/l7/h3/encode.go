@@ -47,8 +47,8 @@ func (e *Encoder) AppendSection(b []byte) []byte {
 // AppendData appends the header of a DATA frame with n bytes, which must follow.
 func AppendData(b []byte, n int) []byte { return appendFrame(b, frameData, n) }
 
-// DataJoiner puts consecutive small pieces of a body into one DATA frame, as long as that frame is still unsent. The
-// zero value begins a new frame, so zero the joiner after any other output.
+// DataJoiner puts consecutive small pieces of a body into one DATA frame, as long as that frame is still unsent. After
+// writing any other frame, reset the DataJoiner to its zero value, so that the next piece starts a new frame.
 type DataJoiner struct{ length int } // length is the size of the last frame, or 0 if that frame cannot grow
 
 // These are the largest lengths that fit in one byte and in two (RFC 9000, section 16).
@@ -57,9 +57,9 @@ const (
 	maxJoined = 1<<14 - 1
 )
 
-// AppendHeader appends to b whatever must precede the next piece, which has n > 0 bytes. unsent is the part of the
-// earlier output that has not been sent, and must begin at a frame boundary. AppendHeader may modify the last frame in
-// it.
+// AppendHeader prepares for the next n > 0 body bytes, which the caller then appends to the result. It either appends a
+// new DATA frame header to b, or enlarges the last frame of the earlier output in place. The parameter "unsent" is the
+// part of that output that has not been sent yet, and must begin at a frame boundary.
 func (j *DataJoiner) AppendHeader(b, unsent []byte, n int) []byte {
 	if j.length == 0 || len(unsent) == 0 || j.length+n > maxJoined {
 		j.length = n
@@ -69,7 +69,8 @@ func (j *DataJoiner) AppendHeader(b, unsent []byte, n int) []byte {
 	lengthAt := payload - 1
 	if j.length > maxShort {
 		lengthAt--
-	} else if j.length+n > maxShort { // the length needs a second byte, so the payload moves
+	} else if j.length+n > maxShort {
+		// The length now needs two bytes. Shift the payload by one byte to make room; its last byte spills into b.
 		b = append(b, unsent[len(unsent)-1])
 		copy(unsent[payload+1:], unsent[payload:])
 	}

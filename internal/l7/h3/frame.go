@@ -31,7 +31,7 @@ type frames struct {
 	open      bool // a header was read, and its payload is not complete
 	kind      frameType
 	left      uint64 // payload bytes still to come
-	payload   []byte // the part of a collected payload that was received
+	payload   []byte // the payload so far, for a frame that is collected whole
 	empty     int    // frames without content so far: unknown ones, and DATA of length 0
 }
 

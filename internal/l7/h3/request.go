@@ -51,7 +51,7 @@ func withoutBase(section []byte) []byte {
 		return section
 	}
 	fields := section[2:]
-	if section[1] == 0x7f { // the integer continues
+	if section[1] == 0x7f { // Delta Base is longer than one byte, so skip the rest of it too
 		_, n := binary.Uvarint(fields)
 		if n <= 0 {
 			return section

@@ -28,7 +28,7 @@ type Exchange struct {
 	Timeout  Timeout   `json:"timeout"`
 	Trace    *Trace    `json:"trace,omitempty"`
 
-	BytesIn   int64  `json:"in,omitempty"` // body bytes so far, as is BytesOut
+	BytesIn   int64  `json:"in,omitempty"` // body bytes so far; BytesOut counts likewise
 	BytesOut  int64  `json:"out,omitempty"`
 	LogFields Fields `json:"log_fields,omitempty"` // log fields that filters added
 	Private   bool   `json:"private,omitempty"`    // see l7.Session.KeepPrivate
@@ -50,7 +50,8 @@ type Request struct {
 	Header  Fields     `json:"header,omitempty"`
 	Length  int64      `json:"length"` // -1 if unknown
 
-	GeneratedKey bool  `json:"generated_key,omitempty"` // the client of an extended CONNECT sent no Sec-WebSocket-Key
+	// GeneratedKey is set if the proxy made up the Sec-WebSocket-Key, because the client's extended CONNECT had none.
+	GeneratedKey bool  `json:"generated_key,omitempty"`
 	MaxBody      int64 `json:"max_body,omitempty"`
 	Complete     bool  `json:"complete,omitempty"` // the request has ended; in a tunnel, the client closed its side
 	Paused       bool  `json:"paused,omitempty"`
@@ -67,7 +68,7 @@ type Response struct {
 	Paused   bool       `json:"paused,omitempty"`
 }
 
-// Attempt is the attempt in progress, and what a retry needs.
+// Attempt describes the current attempt to get a response from a backend, and holds the data needed for a retry.
 type Attempt struct {
 	Number         int    `json:"number"`                // counts from 1
 	Unprocessed    int    `json:"unprocessed,omitempty"` // earlier attempts that no backend processed

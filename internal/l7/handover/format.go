@@ -50,7 +50,7 @@ func ParseFormats(names []string) Formats {
 	return f
 }
 
-// Has reports whether f includes all of these.
+// Has reports whether f includes all the given formats.
 func (f Formats) Has(these Formats) bool { return f&these == these }
 
 // needs returns the formats that a receiver must support to read g.
@@ -88,8 +88,8 @@ const (
 // ErrFormat reports a group that the receiver cannot read.
 var ErrFormat = errors.New("the new worker cannot read this kind of connection")
 
-// Encode returns the JSON of g for a receiver that reads these formats. It fails with ErrFormat, or if the result
-// exceeds MaxEncodedBytes.
+// Encode returns g as JSON. Its argument lists the formats that the receiver can read, and it returns ErrFormat if g
+// needs any other. It also fails if the result exceeds MaxEncodedBytes.
 func (g *Group) Encode(reads Formats) (text json.RawMessage, err error) {
 	err = Contain(func() (err error) {
 		text, err = g.encode(reads)

@@ -65,8 +65,8 @@ type Client struct {
 	Relay *Relay    `json:"relay,omitempty"`
 }
 
-// Counted records how a connection is counted against the node's connection limits. The counts belong to the sender
-// until the receiver serves the connection.
+// Counted records how a connection is counted against the node's connection limits. The old worker stays responsible
+// for these counts until the new worker starts to serve the connection.
 type Counted struct {
 	Total    quota.Use `json:"total"`
 	Listener quota.Use `json:"listener"`
@@ -75,7 +75,7 @@ type Counted struct {
 	Memory   uint64    `json:"memory"` // identifies the shared memory that holds the counts
 }
 
-// ClientH1 is the HTTP/1 side of a client.
+// ClientH1 is the HTTP/1 state of a client connection.
 type ClientH1 struct {
 	Requests uint32        `json:"requests,omitempty"`  // requests so far, including the current one
 	Unread   []byte        `json:"unread,omitempty"`    // input that is not parsed yet
@@ -133,7 +133,7 @@ type Backend struct {
 	H2      *BackendH2 `json:"h2,omitempty"`
 }
 
-// BackendH1 is the HTTP/1 side of a backend.
+// BackendH1 is the HTTP/1 state of a backend connection.
 type BackendH1 struct {
 	// Body is the state of the response body. It is nil before the response head, and in a tunnel.
 	Body       *h1.BodyState `json:"body,omitempty"`
@@ -184,8 +184,8 @@ func (g *Group) Close() {
 	}
 }
 
-// CheckTransport returns the obstacle that prevents detaching t now, or None. It also returns the formats that the
-// receiver must support to take over t.
+// CheckTransport returns the reason why t cannot be detached now, or None if it can. It also returns the formats that
+// the receiver must support to take over t.
 func CheckTransport(t loop.Transport) (Obstacle, Formats) {
 	switch t := t.(type) {
 	case *loop.Conn:

@@ -2,7 +2,7 @@ package handover
 
 import "github.com/cirque-lb/lb/internal/stats"
 
-// Obstacle is the reason why a connection stays in its worker.
+// Obstacle is the reason why a connection cannot be handed over to the new worker.
 type Obstacle uint8
 
 // The obstacles listed before HTTP3 are temporary, so the worker tries again later.
@@ -11,13 +11,13 @@ const (
 	Busy             // the connection is in a handshake, a queue or another short step, or its group exceeds MaxGroupBytes
 	Filter           // a filter transforms a body, runs off the loop, or has state for a later phase
 	Cache            // the cache sends the response
-	Shared           // its backend connection carries a request that cannot move, or is bound by NTLM or Negotiate
-	Removed          // the configuration no longer has its backend, or a route for its request
+	Shared           // its backend connection also carries a request that cannot move, or uses NTLM or Negotiate
+	Removed          // its backend or its request's route is no longer configured
 	Version          // the receiver cannot read its state
 
 	HTTP3           // the state is private to quic-go
 	TLS             // the connection uses crypto/tls, whose state cannot be exported
-	Node            // the client is another node, which reconnects
+	Node            // the client is another cluster node, which will simply reconnect
 	ListenerChanged // its listener is gone, has another protocol, or no longer accepts its certificate
 	Rejected        // the receiver rejected it, or a step of its handover failed
 	NoWorker        // there is no receiver
@@ -29,5 +29,5 @@ var obstacleNames = [...]string{"", "busy", "filter", "cache", "backend_connecti
 // String returns the reason code for operators.
 func (o Obstacle) String() string { return obstacleNames[o] }
 
-// IsLasting reports whether waiting does not help.
+// IsLasting reports whether the obstacle is permanent, so that trying again later is pointless.
 func (o Obstacle) IsLasting() bool { return o >= HTTP3 }

@@ -11,8 +11,8 @@ import (
 // memory that the live connection used.
 
 // MaxGroupBytes returns the largest estimated size that a group may have, given the worker's memory limit and current
-// use, all in bytes. While it is encoded into a message, a group takes up to ten times its size. That may raise memory
-// use to 80 % of the limit, where no client is affected yet. The bound is generous because shared backend connections
+// use, all in bytes. Encoding a group takes up to ten times its size in memory. The bound lets that raise memory use to
+// 80 % of the limit, a level that does not yet affect clients. It is this generous because shared backend connections
 // can join all of a thread's gRPC streams into one group.
 func MaxGroupBytes(limit, used int64) int {
 	free := limit/100*80 - used

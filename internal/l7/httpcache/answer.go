@@ -16,7 +16,7 @@ const MaxRanges = 8
 // ByteRange is a part of a body.
 type ByteRange struct{ Offset, Length int64 }
 
-// Answer is how a stored response answers a request.
+// Answer says which status and which byte ranges to send when a request is served from a stored response.
 type Answer struct {
 	// Status is the stored response's status, or 206, 304 or 416.
 	Status int
@@ -55,8 +55,8 @@ func (o *Object) Answer(q *Request, stored []h1.Field, length int64) (a Answer) 
 	return a
 }
 
-// AnswerUnstored is Answer for a response that is not stored. The backend has not evaluated the
-// conditions and the range of q, because AppendFetch removed them.
+// AnswerUnstored is like Object.Answer, for a fetched response that will not be stored. The cache must still evaluate
+// the conditions and the range of q itself, because AppendFetch removed them from the request to the backend.
 func AnswerUnstored(q *Request, r *Response) Answer {
 	if q.has&(hasIfNoneMatch|hasIfModifiedSince|hasRange) == 0 {
 		return Answer{Status: r.Status}
@@ -66,12 +66,13 @@ func AnswerUnstored(q *Request, r *Response) Answer {
 	if date, ok := parseDate(modified, r.Received); ok {
 		o.Modified = date
 	} else {
-		own.has &^= hasIfModifiedSince // RFC 9110 section 13.1.3
+		// Ignore If-Modified-Since, because there is no valid Last-Modified (RFC 9110 section 13.1.3).
+		own.has &^= hasIfModifiedSince
 	}
 	return o.Answer(&own, r.Fields, r.Length)
 }
 
-// notModified evaluates If-None-Match, or without it If-Modified-Since.
+// notModified reports whether q gets a 304. It evaluates If-None-Match if q has one, and otherwise If-Modified-Since.
 func (o *Object) notModified(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfNoneMatch != 0 {
 		etag, _ := lookup(stored, "etag")

@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// IsPersonal reports whether the backend may recognise a user by a part of the request that is not
-// in the key: a cookie, Authorization, Request.Identified, or a field whose name suggests a
-// credential, such as X-Api-Key. It reads all fields and allocates nothing.
+// IsPersonal reports whether the backend could identify the user from something that is not in the cache key. That
+// means a cookie, Authorization, Request.Identified, or a field whose name suggests a credential, such as X-Api-Key. It
+// reads all fields and allocates nothing.
 func (p *Policy) IsPersonal(q *Request) bool {
 	if q.identified() {
 		return true
@@ -26,7 +26,7 @@ func (p *Policy) IsPersonal(q *Request) bool {
 	return false
 }
 
-// hasOtherCookie reports whether the fields have a cookie that is not in the key.
+// hasOtherCookie reports whether the request sends a cookie that is not part of the cache key.
 func (p *Policy) hasOtherCookie(fields []h1.Field) bool {
 	for c := range httpfield.Cookies(fields) {
 		if c.Text != "" && !slices.Contains(p.KeyCookies, c.Name) {
@@ -58,8 +58,9 @@ func namesCredential(name string) bool {
 	return false
 }
 
-// isSigningScheme reports whether the value of Authorization is a signature of the request. It may
-// cover the method, the target, Range and the conditions, all of which a fetch changes.
+// isSigningScheme reports whether an Authorization value is a signature over the request. The cache's own request to
+// the backend could break such a signature, because it may change the method, the target, Range and the conditional
+// fields.
 func isSigningScheme(value string) bool {
 	scheme, _ := cutToken(value)
 	for _, family := range [...]string{"aws", "goog", "sharedkey", "oss"} {

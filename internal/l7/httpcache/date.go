@@ -49,7 +49,8 @@ func dateOf(day, month, year, clock string, now time.Time) (int64, bool) {
 		h > 23 || m > 59 || s > 60 {
 		return 0, false
 	}
-	if len(year) == 2 { // at most 50 years ahead
+	if len(year) == 2 {
+		// Assume the current century, or the previous one if the date would be more than 50 years in the future.
 		y += now.Year() / 100 * 100
 		if y > now.Year()+50 {
 			y -= 100

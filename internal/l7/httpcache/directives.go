@@ -39,12 +39,12 @@ func (d *directive) seconds() (int32, bool) {
 	return parseSeconds(d.value)
 }
 
-// control is what a response's Cache-Control or CDN-Cache-Control states. An absent time is -1. A malformed time is 0,
-// which makes the response stale (RFC 9111 section 4.2.1).
+// control holds the parsed directives of a response's Cache-Control or CDN-Cache-Control. A duration such as max-age is
+// -1 if absent. It is 0 if malformed, which makes the response stale (RFC 9111 section 4.2.1).
 type control struct {
 	noStore, noCache, private, public, mustUnderstand, immutable bool
 	mustRevalidate, proxyRevalidate                              bool
-	shared                                                       bool // a valid s-maxage
+	shared                                                       bool // the response has a valid s-maxage
 	fields                                                       bool // no-cache or private has a list of field names
 
 	maxAge, sharedMaxAge, staleRevalidate, staleError int32 // seconds

@@ -26,7 +26,7 @@ func AppendStored(dst, fields []h1.Field, received time.Time) []h1.Field {
 	return dst
 }
 
-// AppendUnshared appends Set-Cookie and the fields that no-cache="..." or private="..." lists. They
+// AppendUnshared appends Set-Cookie, and any fields named in a no-cache="..." or private="..." directive. These fields
 // are not stored: only the client whose request caused the fetch gets them.
 func AppendUnshared(dst, fields []h1.Field) []h1.Field {
 	h := readHead(fields)
@@ -42,8 +42,8 @@ func (h *head) isUnshared(fields []h1.Field, name string) bool {
 	return equalFold(name, "set-cookie") || h.forbids(fields, name)
 }
 
-// isEndToEnd reports whether a field of a response concerns all its recipients and does
-// not change on the way.
+// isEndToEnd reports whether the named response field is passed on unchanged. That excludes hop-by-hop fields, fields
+// listed in Connection, Content-Length and Age.
 func isEndToEnd(fields []h1.Field, name string) bool {
 	return !isHopByHop(name) && !equalFold(name, "content-length") && !equalFold(name, "age") && !isListed(fields, "connection", name)
 }
@@ -62,7 +62,7 @@ func isHopByHop(name string) bool {
 	return false
 }
 
-// isListed reports whether the list in field contains name.
+// isListed reports whether a comma-separated header field, such as Connection, has the given name among its members.
 func isListed(fields []h1.Field, field, name string) bool {
 	for i := range fields {
 		if equalFold(fields[i].Name, field) && hasMember(fields[i].Value, name) {

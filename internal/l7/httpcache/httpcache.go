@@ -7,8 +7,8 @@
 // A request goes through these functions:
 //
 //	q := NewRequest(method, fields)       // then set q.Identified and q.Reload
-//	q.Bypass(), IsSignedTarget(target)    // a reason: the cache takes no part
-//	AppendVariant(key, names, fields)     // names: the Vary of this URL's responses
+//	q.Bypass(), IsSignedTarget(target)    // whether the request must bypass the cache
+//	AppendVariant(key, names, fields)     // the names come from Vary in this URL's responses
 //	policy.IsPersonal(&q)                 // if so, an Anonymous object must not serve q
 //	object.Use(&q, now)                   // fresh, stale but usable, or to be validated
 //	object.Answer(&q, stored, length)     // 200, 206, 304 or 416
@@ -16,7 +16,7 @@
 // A fetch and its response go through these:
 //
 //	AppendFetch(nil, &q, stored)          // the fields of the backend's request
-//	policy.Store(&q, &response)           // the Object to store, or the reason against it
+//	policy.Store(&q, &response)           // the Object to store, or why it cannot be stored
 //	AppendStored(nil, fields, received)   // the fields to store
 //
 // Ranges of large bodies are fetched and stored in parts: see StorePart.
@@ -42,8 +42,8 @@ type Policy struct {
 	StaleRevalidate, StaleError time.Duration
 	// MaxObject is the largest body that is stored, in bytes. Zero means no limit.
 	MaxObject int64
-	// KeyFields and KeyCookies are the names of the request fields and cookies whose values are
-	// in the key. They do not make a request personal.
+	// KeyFields and KeyCookies name the request fields and cookies whose values are part of the cache key. IsPersonal
+	// ignores them.
 	KeyFields, KeyCookies []string
 }
 
@@ -60,13 +60,13 @@ const (
 	Method                   // the method is neither GET nor HEAD, or the response answers a HEAD
 	Condition                // If-Match or If-Unmodified-Since: only the origin evaluates them
 	Range                    // the response is a 206 or 416, which applies only to the requested range
-	Status                   // a status that describes the request, or an unknown one with must-understand
+	Status                   // a status specific to this request, such as 429, or an unknown one with must-understand
 	NoStore                  // Cache-Control: no-store
 	Private                  // Cache-Control: private
 	Authorization            // the user is identified, and the response is not public
 	SetCookie                // Set-Cookie without no-cache="set-cookie" or private="set-cookie"
 	Vary                     // Vary: *, or more names than MaxVary
-	Encoding                 // a body compressed with a dictionary of one client (RFC 9842)
+	Encoding                 // the body is compressed with a dictionary that other clients may lack (RFC 9842)
 	NoLifetime               // neither a lifetime nor a validator for later use
 	TooLarge                 // more bytes than Policy.MaxObject
 	Purged                   // a purge arrived after the fetch began
@@ -74,7 +74,7 @@ const (
 	UncacheableBefore        // the last response for this key could not be stored
 	EventStream              // the request accepts an event stream, or the response is one and states no lifetime
 	Credentials              // the request is personal, and the response is only for anonymous requests
-	Signed                   // the request has a signature, which a fetch would invalidate
+	Signed                   // the request is signed, and the cache's changes to it would break the signature
 )
 
 var reasonNames = [...]string{

@@ -44,9 +44,9 @@ func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Fi
 	return dst
 }
 
-// Destination returns the spellings of the target in a request's Destination field. MOVE and COPY overwrite that target
-// (RFC 4918 section 10.3). It is taken to be on the request's own host, because some backends ignore the host in the
-// field.
+// Destination returns the path and query from a request's Destination field, in each spelling under which they may be
+// cached. MOVE and COPY overwrite that resource (RFC 4918 section 10.3). It is assumed to be on the request's own host,
+// because some backends ignore the host in the field.
 func Destination(target string, fields []h1.Field) []string {
 	text, ok := lookup(fields, "destination")
 	if !ok {
@@ -63,8 +63,9 @@ func Destination(target string, fields []h1.Field) []string {
 	return spellings(u, text)
 }
 
-// spellings returns the target of a resolved reference, plus its original spelling if net/url has escaped it. Keys
-// contain the path as the client wrote it, and clients send characters such as "|" both escaped and unescaped.
+// spellings returns the path and query of a resolved URL. If net/url has added escapes, it returns the original
+// spelling too. Both may be cached, because cache keys contain the path as the client wrote it, and clients send
+// characters such as "|" both escaped and unescaped.
 func spellings(resolved *url.URL, text string) []string {
 	targets := []string{resolved.RequestURI()}
 	if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.RawPath, "/") && u.RawPath != u.EscapedPath() {
@@ -89,9 +90,9 @@ func port(u *url.URL) string {
 	return "80"
 }
 
-// AppendTags appends the tags of a response for later purges: the members of
-// Surrogate-Key and xkey (separated by spaces), Cache-Tag (by commas) and Cache-Groups
-// (RFC 9875). A group adds a second tag, GroupTag, since groups belong to one origin.
+// AppendTags appends the tags by which a response can be purged later. They come from Surrogate-Key and xkey (separated
+// by spaces), Cache-Tag (separated by commas) and Cache-Groups (RFC 9875). Cache groups are scoped to an origin, so
+// each group also gets a second tag that includes the origin; see GroupTag.
 func AppendTags(dst []string, origin string, fields []h1.Field) []string {
 	for i := range fields {
 		switch name, text := fields[i].Name, fields[i].Value; {
@@ -111,8 +112,7 @@ func AppendTags(dst []string, origin string, fields []h1.Field) []string {
 	return dst
 }
 
-// GroupTag returns the tag of a cache group of one origin, such as
-// "https://example.com".
+// GroupTag returns the purge tag for a cache group within an origin. The origin looks like "https://example.com".
 func GroupTag(origin, group string) string { return origin + " " + group }
 
 // AppendInvalidatedGroups appends the tags of the groups that a response lists in Cache-Group-Invalidation (RFC 9875
@@ -124,7 +124,7 @@ func AppendInvalidatedGroups(dst []string, origin string, fields []h1.Field) []s
 	return dst
 }
 
-// groups returns the members of a list of strings, or nil if the field is no such list.
+// groups parses the named field as a list of strings, as in Cache-Groups. It returns nil if the value has another form.
 func groups(fields []h1.Field, name string) []string {
 	var found []string
 	typed := true

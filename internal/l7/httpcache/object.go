@@ -73,7 +73,7 @@ type Use uint8
 
 // The uses.
 const (
-	Validate Use = iota // ask the backend first, which confirms or replaces it
+	Validate Use = iota // ask the backend to confirm or replace the response first
 	Stale               // serve it, and refresh it at the same time (stale-while-revalidate)
 	Fresh               // serve it
 )
@@ -103,7 +103,7 @@ func IsError(status int) bool {
 	return status == 500 || 502 <= status && status <= 504
 }
 
-// Expire makes the response stale from now on. Its windows of stale use begin.
+// Expire makes the response stale as of now. It may still be served during StaleRevalidate and StaleError.
 func (o *Object) Expire(now time.Time) {
 	o.Lifetime = int32(min(int64(o.Lifetime), o.age(now)/1000))
 }

@@ -15,9 +15,10 @@ type Part struct {
 	Total int64 // bytes of the whole body
 }
 
-// StorePart is Store for a 206. The Object, like the fields from AppendStoredPart, describes the whole response as a
-// 200, of which only one part is known. Parts are combined only if a strong validator proves that they belong to the
-// same version (RFC 9111 section 3.4). Without such a validator, or without the total length, the reason is Range.
+// StorePart is like Store, for a 206. Although only one part of the body is known, the returned Object describes the
+// whole response as a 200, and so do the fields from AppendStoredPart. Parts may be combined only if a strong validator
+// proves that they belong to the same version (RFC 9111 section 3.4). So a response that lacks a strong validator, or
+// the total length, is refused with the reason Range.
 func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason Reason) {
 	text, _ := lookup(r.Fields, "content-range")
 	part, ok := parseContentRange(text)
@@ -66,8 +67,8 @@ func (o *Object) AppendFetchPart(dst []h1.Field, q *Request, stored []h1.Field, 
 	return dst
 }
 
-// HasPart reports whether a 206 is the wanted part of the stored response, and not one of
-// another version or length.
+// HasPart reports whether the 206 response r carries the wanted range of the stored response. It returns false if r
+// belongs to another version, or gives a different total length.
 func (o *Object) HasPart(stored []h1.Field, total int64, r *Response, want ByteRange) bool {
 	text, _ := lookup(r.Fields, "content-range")
 	part, ok := parseContentRange(text)
@@ -83,7 +84,8 @@ func (o *Object) HasPart(stored []h1.Field, total int64, r *Response, want ByteR
 		etag, _ := lookup(r.Fields, "etag")
 		return etag == v
 	}
-	modified, present := lookup(r.Fields, "last-modified") // optional after If-Range (RFC 9110 section 15.3.7)
+	// Accept a missing Last-Modified, because a response to If-Range may omit it (RFC 9110 section 15.3.7).
+	modified, present := lookup(r.Fields, "last-modified")
 	return v != "" && (modified == v || !present)
 }
 
@@ -100,8 +102,8 @@ func (o *Object) SameBody(stored []h1.Field, other *Object, fields []h1.Field) b
 	return v != "" && v == other.validator(fields) && before == now && o.Status == other.Status
 }
 
-// SameDescription reports whether the head of the stored response is also right for the body of
-// another one: both have the same status, validators, digests and fields that begin with Content-.
+// SameDescription reports whether two responses have the same status, validators, digests and Content-* fields. If so,
+// the stored head also describes the other response's body correctly.
 func (o *Object) SameDescription(stored []h1.Field, other *Object, fields []h1.Field) bool {
 	return o.Status == other.Status && slices.EqualFunc(description(stored), description(fields), func(a, b h1.Field) bool {
 		return equalFold(a.Name, b.Name) && a.Value == b.Value

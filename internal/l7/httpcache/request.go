@@ -75,7 +75,7 @@ func NewRequest(method string, fields []h1.Field) Request {
 			q.mark(hasOriginCondition, name, "if-unmodified-since")
 		}
 	}
-	if pragma && !control { // RFC 9111 section 5.4
+	if pragma && !control { // Pragma counts only without Cache-Control (RFC 9111 section 5.4)
 		q.has |= hasNoCache
 	}
 	return q
@@ -111,8 +111,8 @@ func (q *Request) readControl(value string) {
 	}
 }
 
-// Bypass returns why the cache takes no part in a request: it is neither looked up
-// nor is its response stored. The caller checks bodies and upgrades itself.
+// Bypass returns the reason why a request must bypass the cache, or None. Such a request is not looked up, and its
+// response is not stored. The caller must check for request bodies and upgrades itself.
 func (q *Request) Bypass() Reason {
 	switch {
 	case q.Method != "GET" && q.Method != "HEAD":
@@ -137,7 +137,7 @@ func (q *Request) OnlyIfCached() bool { return q.has&hasOnlyIfCached != 0 }
 // 9110 section 14.2: only GET).
 func (q *Request) HasRange() bool { return q.has&hasRange != 0 && q.Method == "GET" }
 
-// identified reports whether RFC 9111 section 3.5 applies to the response.
+// identified reports whether the request is authenticated, which restricts storing its response (RFC 9111 section 3.5).
 func (q *Request) identified() bool { return q.Identified || q.has&hasAuthorization != 0 }
 
 // wantsValidation reports whether the client rejects a fresh response of this age in milliseconds. It is always false

@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h1"
 )
 
-// MayBeShared reports whether a response tells shared caches, such as a CDN in front, that they
-// may send it to other clients without asking its server again.
+// MayBeShared reports whether a response allows shared caches, such as a CDN in front of lbd, to serve it to other
+// clients without revalidation.
 func MayBeShared(fields []h1.Field, now time.Time) bool {
 	if c, ok := targetedControl(fields); ok && c.mayBeShared(false) {
 		return true

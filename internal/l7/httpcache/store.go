@@ -127,26 +127,26 @@ func isEventStream(r *Response) bool {
 
 const eventStreamType = "text/event-stream"
 
-// head is what one pass over a response's fields finds.
+// head holds the caching information from a response's header fields, collected in one pass.
 type head struct {
 	control
-	targeted bool // control comes from CDN-Cache-Control
+	targeted bool // the directives came from CDN-Cache-Control, not Cache-Control
 
-	date, modified, expires, age string // the first of several lines counts
+	date, modified, expires, age string // if a field is repeated, its first value
 	hasExpires                   bool
 	etag, cookie, dictionary     bool
 	pragma                       bool // Pragma: no-cache
 }
 
-// setsCookie reports whether a response has a Set-Cookie that neither no-cache nor private lists. Such a response is
-// unsafe to store even if it is marked "public". For example, session middleware may add a user's cookie to a static
-// file that the file server has marked public.
+// setsCookie reports whether a response has a Set-Cookie field, without no-cache="set-cookie" or private="set-cookie".
+// Such a response is unsafe to store even if it is marked "public". For example, session middleware may add a user's
+// cookie to a static file that the file server has marked public.
 func (h *head) setsCookie(fields []h1.Field) bool {
 	return h.cookie && !h.forbids(fields, "set-cookie")
 }
 
-// statesLifetime reports whether a response has s-maxage, max-age or an Expires that applies (RFC
-// 9213 section 2.2).
+// statesLifetime reports whether a response has s-maxage, max-age or Expires. Expires does not count if
+// CDN-Cache-Control is in use (RFC 9213 section 2.2).
 func (h *head) statesLifetime() bool {
 	return h.sharedMaxAge >= 0 || h.maxAge >= 0 || h.hasExpires && !h.targeted
 }
@@ -229,7 +229,7 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 	case h.maxAge >= 0:
 		o.Lifetime = h.maxAge
 		return true
-	case h.statesLifetime(): // by Expires
+	case h.statesLifetime(): // the lifetime comes from Expires
 		if end, ok := parseDate(h.expires, r.Received); ok {
 			o.Lifetime = int32(min(max(end-o.Date, 0), maxSeconds))
 		}
@@ -268,7 +268,7 @@ func wholeSeconds(d time.Duration) int32 {
 	return int32(min(max(d/time.Second, 0), maxSeconds))
 }
 
-// heuristicallyCacheable lists the statuses of RFC 9110 section 15.1 except 206.
+// heuristicallyCacheable reports whether a status is cacheable by default (RFC 9110 section 15.1). It excludes 206.
 func heuristicallyCacheable(status int) bool {
 	switch status {
 	case 200, 203, 204, 300, 301, 308, 404, 405, 410, 414, 501:

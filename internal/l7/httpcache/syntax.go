@@ -40,9 +40,9 @@ func quotedEnd(s string) int {
 	return -1
 }
 
-// members returns the members of a list (RFC 9110 section 5.6.1) without the whitespace
-// around them, including empty ones. Commas in quoted strings do not separate members.
-// A quote without an end is an ordinary byte, so that it hides no member.
+// members returns the members of a comma-separated list (RFC 9110 section 5.6.1), trimmed and including empty ones.
+// Commas in quoted strings do not separate members. An unclosed quote is treated as an ordinary byte, so that it cannot
+// hide the members after it.
 func members(list string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from, quotes := 0, true
@@ -66,7 +66,7 @@ func members(list string) iter.Seq[string] {
 	}
 }
 
-// hasMember reports whether a list has a member, apart from case.
+// hasMember reports whether a comma-separated list contains the given name, ignoring case.
 func hasMember(list, name string) bool {
 	for member := range members(list) {
 		if equalFold(member, name) {
@@ -129,8 +129,7 @@ func appendLower(dst []byte, s string) []byte {
 	return dst
 }
 
-// maxSeconds is the largest number of seconds that the rules distinguish (RFC 9111
-// section 1.2.2).
+// maxSeconds is the cap on values such as max-age (RFC 9111 section 1.2.2).
 const maxSeconds = 1<<31 - 1
 
 // parseSeconds reads digits. Larger values become maxSeconds.

@@ -69,13 +69,13 @@ func AppendVariant(dst []byte, names string, fields []h1.Field) []byte {
 		} else {
 			dst = appendValues(dst, name, fields, name == "accept-language")
 		}
-		dst = append(dst, '\n') // no field value contains it
+		dst = append(dst, '\n') // a safe delimiter, because no field value contains LF
 	}
 	return dst
 }
 
-// appendValues appends "=" and the members of all lines. An absent field appends
-// nothing, since it matches only absent fields (RFC 9111 section 4.1).
+// appendValues appends "=" and the values from all lines of the named field. For an absent field it appends nothing,
+// not even "=", because an absent field must not match an empty one (RFC 9111 section 4.1).
 func appendValues(dst []byte, name string, fields []h1.Field, fold bool) []byte {
 	separator := byte('=')
 	for i := range fields {
@@ -101,7 +101,7 @@ func appendValues(dst []byte, name string, fields []h1.Field, fold bool) []byte 
 	return dst
 }
 
-// appendWithoutSpace appends a member whose spaces and case have no meaning.
+// appendWithoutSpace appends a list member in lower case and without spaces.
 func appendWithoutSpace(dst []byte, member string) []byte {
 	for i := range len(member) {
 		if member[i] != ' ' && member[i] != '\t' {

@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h1"
 )
 
-// EqualFold compares two names without the case of ASCII letters. It starts at the end,
-// because different names of the same length usually differ there.
+// EqualFold reports whether two names are equal, ignoring ASCII case. It compares from the end, because different names
+// of the same length usually differ there.
 func EqualFold(a, b string) bool {
 	if len(a) != len(b) {
 		return false
@@ -22,10 +22,10 @@ func EqualFold(a, b string) bool {
 	return true
 }
 
-// MatchesCGI reports whether some backends would mistake the received name field for name. CGI turns hyphens into
-// underscores (RFC 3875, section 4.1.18), and lighttpd and PHP do the same with other punctuation. Comparing this way
-// stops a client from sending x_user or x.user alongside the x-user that a filter sets. Punctuation in name other than
-// a hyphen must match exactly.
+// MatchesCGI reports whether some backends would read the first argument, a received field name, as the second. CGI
+// turns hyphens into underscores (RFC 3875, section 4.1.18), and lighttpd and PHP do the same with other punctuation.
+// Comparing this way stops a client from sending x_user or x.user alongside the x-user that a filter sets. Any
+// punctuation in the second argument, other than a hyphen, must match exactly.
 func MatchesCGI(field, name string) bool {
 	if len(field) != len(name) {
 		return false
@@ -38,7 +38,8 @@ func MatchesCGI(field, name string) bool {
 	return true
 }
 
-// SameName reports whether two names have the same CGI variable. Unlike MatchesCGI, it is symmetric.
+// SameName reports whether two field names map to the same CGI variable, as X-User and x_user do. Unlike MatchesCGI, it
+// is symmetric.
 func SameName(a, b string) bool {
 	if len(a) != len(b) {
 		return false
@@ -136,8 +137,8 @@ func IsPlainName(name string) bool {
 //
 //   - address: gin, echo, chi (X-Real-IP, True-Client-IP), Rails (Client-IP), request-ip
 //     for Node, PHP applications, WebLogic (Proxy-Client-IP), and behind CDNs
-//   - certificate: RFC 9440 section 4 has proxies remove it; ASP.NET (X-ARR-ClientCert)
-//   - URL: Symfony, Laminas and IIS modules serve it instead of the request's path
+//   - certificate: the fields of RFC 9440, which proxies must remove (section 4); ASP.NET (X-ARR-ClientCert)
+//   - URL: Symfony, Laminas and IIS modules serve the URL in such a field instead of the request's path
 //   - Proxy: CGI programs take it for the variable HTTP_PROXY (CVE-2016-5385)
 var proxyFields = ByLength(
 	"x-real-ip", "true-client-ip", "client-ip", "x-client-ip", "x-cluster-client-ip", "cf-connecting-ip",
@@ -169,7 +170,7 @@ func ByLength(names ...string) (lists [longestProxyField + 1][]string) {
 	return lists
 }
 
-// IsFromProxy reports whether backends cannot distinguish name from one of proxyFields.
+// IsFromProxy reports whether a field name is in proxyFields, in any spelling that backends accept, such as X_Real_IP.
 func IsFromProxy(name string) bool {
 	if name == "" || len(name) > longestProxyField || proxyInitials[len(name)]>>(name[0]%32)&1 == 0 {
 		return false
@@ -203,7 +204,8 @@ func Size(h []h1.Field) (n int) {
 	return n
 }
 
-// Without removes the fields that backends cannot distinguish from name. It changes h in place and returns the shorter slice.
+// Without removes the named field in all spellings that backends accept, such as X_User for X-User. It changes h in
+// place and returns the shorter slice.
 func Without(h []h1.Field, name string) []h1.Field {
 	kept := h[:0]
 	for _, f := range h {
@@ -223,8 +225,8 @@ func WithoutDigests(h []h1.Field) []h1.Field {
 	return h
 }
 
-// ContinuesAuthentication reports whether a response has a challenge with a token, which the client must
-// answer on the same connection.
+// ContinuesAuthentication reports whether a response is a step in a multi-step login such as NTLM. Its challenge then
+// carries a token, and the client must answer on the same connection.
 func ContinuesAuthentication(status int, h []h1.Field) bool {
 	if status != 401 {
 		return false
@@ -246,7 +248,8 @@ func ContinuesAuthentication(status int, h []h1.Field) bool {
 // connection, such as NTLM. It ignores what follows the scheme's name, because backends accept different separators.
 func HasConnectionScheme(s string) bool {
 	s = strings.TrimLeft(s, " \t")
-	for _, scheme := range [...]string{"ntlm", "nego", "kerberos", "credssp", "pku2u", "gss"} { // also Negotiate, Nego2 and GSS-Negotiate
+	for _, scheme := range [...]string{"ntlm", "nego", "kerberos", "credssp", "pku2u", "gss"} {
+		// These are prefixes, so they also match Negotiate, Nego2 and GSS-Negotiate.
 		if len(s) >= len(scheme) && EqualFold(s[:len(scheme)], scheme) {
 			return true
 		}
@@ -254,7 +257,7 @@ func HasConnectionScheme(s string) bool {
 	return false
 }
 
-// Union appends the elements of more that are not in names.
+// Union appends to the first list those elements of the second that it lacks.
 func Union(names, more []string) []string {
 	for _, name := range more {
 		if !slices.Contains(names, name) {

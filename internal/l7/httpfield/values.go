@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// Part is a part of a request that has named values.
+// Part says where in a request to look for a named value: in the header, the cookies or the query.
 type Part uint8
 
 // The parts.
@@ -20,9 +20,9 @@ const (
 	InQueryWithSemicolons // the query, split at ";" as well as "&", as some backends do
 )
 
-// Values finds every value that some backend could read under name in this part of a request, and passes it to the
-// callback. h and target are the request's header and target. exact is false if the name is spelled in a way that only
-// some backends accept. Query parameters are not decoded.
+// Values calls the callback for every value that some backend could read under the given name, in this part of a
+// request. h and target are the request's header and target. The callback's "exact" argument is false if the name is
+// spelled in a way that only some backends accept. Query parameters are not decoded.
 func (p Part) Values(h []h1.Field, target, name string, see func(value string, exact bool)) {
 	switch p {
 	case InHeader:
@@ -50,7 +50,7 @@ func (p Part) Values(h []h1.Field, target, name string, see func(value string, e
 // Cookie is a cookie of a request.
 type Cookie struct {
 	Text        string // the whole name=value pair, without leading spaces
-	Name, Value string // without outer spaces, and the value without the quotes around it
+	Name, Value string // both trimmed; Value also has its surrounding quotes removed
 }
 
 // Cookies returns the cookies in all Cookie fields of a request.

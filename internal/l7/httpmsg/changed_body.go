@@ -7,9 +7,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// DescribeChanged corrects the fields of a response whose body a filter changes. The ETag
-// becomes weak, because a compressor's output may differ each time. Revalidation still
-// works, because backends compare If-None-Match weakly.
+// DescribeChanged updates a response's header when a filter changes the body. It makes the ETag weak, because a
+// compressor's output may differ each time. Revalidation still works, because backends compare If-None-Match weakly.
 func DescribeChanged(res *l7.Response) {
 	res.Length = -1
 	res.Header.Del("accept-ranges")
@@ -27,8 +26,8 @@ func weakenETag(h l7.Header) {
 }
 
 // HasWeakCopy reports whether the client has cached the weak form of a 304 response's ETag, for example W/"abc" for
-// "abc". That means that a filter changed the body. The 304 itself often does not show this, because it lacks the
-// Content-Type by which filters choose.
+// "abc". If so, a filter changed the body of the client's copy. The 304 alone often cannot reveal that: filters decide
+// by Content-Type whether to change a body, and a 304 usually has none.
 func HasWeakCopy(req *l7.Request, res *l7.Response) bool {
 	tag := res.Header.Get("etag")
 	if !strings.HasPrefix(tag, `"`) {

@@ -8,7 +8,7 @@ type DateCache struct {
 	text   string
 }
 
-// Text returns a time as a value of Date.
+// Text formats a time for the Date header field.
 func (c *DateCache) Text(now time.Time) string {
 	if s := now.Unix(); s != c.second {
 		c.second, c.text = s, now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")

@@ -20,11 +20,11 @@ type ForwardedFields struct {
 	By bool // add the "by" parameter to this proxy's element in Forwarded
 
 	client, proto, host, list string
-	reported                  netip.Addr // the client, if the proxy reports it in trusted.header
+	reported                  netip.Addr // the client's address, if it came from the field set in trusted.header
 }
 
-// Separate appends the fields of a cleaned request to header, except the forwarding fields that AppendTo rebuilds. It
-// stores those in f if they come from a trusted proxy.
+// Separate appends a request's fields to the given header, except the forwarding fields, which AppendTo rebuilds later.
+// It saves those in f if a trusted proxy sent them, and otherwise drops them. c must already have cleaned the request.
 func (f *ForwardedFields) Separate(header l7.Header, s *l7.Session, c *clientip.Cleaner) l7.Header {
 	in, trusted := s.Request, s.Trusted()
 	for i := range in.Header {
@@ -69,7 +69,7 @@ func (f *ForwardedFields) Add(field *l7.Field) {
 	}
 }
 
-// appendList joins the values of a list that has several fields.
+// appendList adds the value of a repeated field to a comma-separated list.
 func appendList(list, more string) string {
 	if list == "" {
 		return more
@@ -77,8 +77,8 @@ func appendList(list, more string) string {
 	return list + ", " + more
 }
 
-// AppendTo appends a request's X-Forwarded-* fields to h, and also Forwarded if standard is set. It overwrites the
-// buffer text with the field values, and returns the new header and buffer.
+// AppendTo appends a request's X-Forwarded-* fields to h, and also Forwarded if the argument "standard" is true. The
+// values are stored in the given buffer, overwriting its contents. It returns the new header and buffer.
 func (f *ForwardedFields) AppendTo(h l7.Header, text []byte, in *l7.Request, standard bool) (l7.Header, []byte) {
 	text = text[:0]
 	if f.client != "" {
@@ -170,10 +170,12 @@ func appendForwarded(b []byte, f *ForwardedFields, in *l7.Request) []byte {
 	switch {
 	case in.Host == "":
 		return b
-	case strings.ContainsAny(in.Host, ":[](),;=@"): // not allowed in a token; h1.CheckHost rejects quotes and backslashes
+	case strings.ContainsAny(in.Host, ":[](),;=@"):
+		// Quote the host, because a token cannot contain these characters. No escaping is needed, since h1.CheckHost
+		// rejects quotes and backslashes.
 		return append(append(append(b, `;host="`...), in.Host...), '"')
 	}
-	// Some backends do not remove quotes, such as the ProxyFixMiddleware of Hypercorn.
+	// Leave other hosts unquoted, because some backends, such as Hypercorn's ProxyFixMiddleware, do not strip quotes.
 	return append(append(b, ";host="...), in.Host...)
 }
 

@@ -44,7 +44,7 @@ type File struct {
 	tag     string
 }
 
-// NewFile returns a file whose entity tag is part of a digest of its content, and so the same on all nodes.
+// NewFile returns a File. Its entity tag is derived from the content's digest, so it is the same on all nodes.
 func NewFile(content []byte, digest [32]byte) *File {
 	return &File{content, `"` + hex.EncodeToString(digest[:12]) + `"`}
 }

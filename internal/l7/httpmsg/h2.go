@@ -49,7 +49,7 @@ func hopByHop(name string) bool {
 	return false
 }
 
-// TunnelH2 is the state of a stream that is or becomes a tunnel.
+// TunnelH2 says whether a stream is an open tunnel, has asked to become one, or neither.
 type TunnelH2 uint8
 
 const (
@@ -84,8 +84,8 @@ func HeadWeight(r *l7.Request) int {
 	return max(HeaderListSize(r), buffers*longest)
 }
 
-// HeaderListSize estimates the size of a request's header list (RFC 9113, section 6.5.2).
-// The names of pseudo-header fields count as ":path" each.
+// HeaderListSize estimates the size of a request's header list (RFC 9113, section 6.5.2). It assumes that every
+// pseudo-header name is as long as ":path".
 func HeaderListSize(r *l7.Request) int {
 	const overhead = 32
 	n := len(r.Method) + len(r.Scheme) + len(r.Host) + len(r.Target) + 4*(overhead+len(":path"))

@@ -52,7 +52,8 @@ func HasTwoAuthorizations(h l7.Header) bool {
 	return count > 1
 }
 
-// HasConnectionCredentials reports whether a request has credentials that authenticate a connection.
+// HasConnectionCredentials reports whether a request uses a scheme that authenticates the whole connection, such as
+// NTLM.
 func HasConnectionCredentials(h l7.Header) bool {
 	for i := range h {
 		if len(h[i].Name) == len("authorization") && httpfield.MatchesCGI(h[i].Name, "authorization") &&
@@ -98,7 +99,8 @@ func hashedValue(s *l7.Session, c *config.HashKey) string {
 		return ""
 	}
 	text, err := stock.Of(s).Expand(c.Template)
-	if err != nil || len(text) == c.Template.FixedLen() { // any backend can serve a request with an ambiguous key
+	if err != nil || len(text) == c.Template.FixedLen() {
+		// The key is ambiguous, or all its placeholders are empty. Return no key, so that any backend may be chosen.
 		return ""
 	}
 	return text

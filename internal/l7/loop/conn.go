@@ -18,9 +18,9 @@ var ErrSlow = errors.New("peer reads too slowly")
 const (
 	// stallTimeout is how long a write may be blocked without progress.
 	stallTimeout = 30 * time.Second
-	// directWrite is the size from which a write goes straight to the kernel. Smaller writes are collected in a buffer,
-	// which is sent at the end of the turn or when it exceeds maxCollected. The threshold is just above 16 KiB, the
-	// usual size of an HTTP/2 frame. One read can yield many such frames, and they should be forwarded with one write.
+	// Writes of at least directWrite bytes go straight to the kernel. Smaller writes are collected in a buffer, which
+	// is sent at the end of the turn or when it exceeds maxCollected. The threshold is just above 16 KiB, the usual
+	// size of an HTTP/2 frame. One read can yield many such frames, and they should be forwarded with one write.
 	directWrite  = 16<<10 + 1
 	maxCollected = 64 << 10
 	// writableMark is a threshold in bytes. If the buffered output has exceeded it, the user gets Writable once all of
@@ -65,7 +65,7 @@ type Conn struct {
 	dirty          bool // listed in loop.dirty
 	paused         bool
 	blocked        bool // the kernel accepts no more output for now
-	sendsFile      bool // the kernel buffers up to maxUnsentFile
+	sendsFile      bool // SendFile has set the socket's limit on unsent bytes to maxUnsentFile
 	notifyWritable bool // call Writable when all output is written
 	finReceived    bool
 	// shutdownPending shuts down writing after all output is written. If closePending is also set, the connection
@@ -76,7 +76,7 @@ type Conn struct {
 	deregistered    bool // epoll no longer watches the descriptor
 	watched         bool
 	origin          origin
-	splices         uint8 // how many of the next reads may be splices
+	splices         uint8 // how many more reads will try splice(2) first
 	// writeErrno is the errno of a failed write, or 0. EPIPE means that the write came after the peer's FIN.
 	writeErrno uint8
 }
@@ -188,7 +188,8 @@ func (c *Conn) read() bool {
 	case errno != 0:
 		c.fail(os.NewSyscallError("read", errno))
 		return false
-	case n == 0 && c.writeErrno != 0: // a RST: the failed write has already consumed the error
+	case n == 0 && c.writeErrno != 0:
+		// This is a reset, not a FIN. The read returned 0 only because an earlier write consumed the socket's error.
 		c.fail(os.NewSyscallError("read", unix.Errno(c.writeErrno)))
 		return false
 	case n == 0:
@@ -201,7 +202,8 @@ func (c *Conn) read() bool {
 	return n < span && c.isReading()
 }
 
-// noteRead adapts the next read's size and method, after a read of up to span bytes returned n.
+// noteRead decides how large the next read is, and whether it tries splice(2). The last read asked for span bytes and
+// got n.
 func (c *Conn) noteRead(n, span int) {
 	if n >= spliceFrom {
 		c.splices = splicesAhead
@@ -239,7 +241,7 @@ func (c *Conn) fail(err error) {
 	c.user.Ended(err)
 }
 
-// deregister removes a dead descriptor from epoll, which would report it in every turn.
+// deregister removes a dead descriptor from epoll. Otherwise epoll would report it again in every turn.
 func (c *Conn) deregister() {
 	if !c.deregistered {
 		c.deregistered = true
@@ -297,7 +299,7 @@ func (c *Conn) Close() {
 	if c.closePending && c.shutdownPending {
 		c.loop.flushing.Add(-1)
 	}
-	if c.fd < 0 { // Dial has queued the connection
+	if c.fd < 0 { // the dial is still queued, so there is no socket yet
 		c.loop.cancelQueuedDial()
 		return
 	}
@@ -361,7 +363,8 @@ func (c *Conn) Steal() int {
 	return int(c.fd)
 }
 
-// ForgetLater makes the next ForgetStolen call Forget. Any thread may call it. It does not wake the loop.
+// ForgetLater queues c, so that the next Loop.ForgetStolen removes it from the loop. Any thread may call it. It does
+// not wake the loop.
 func (c *Conn) ForgetLater() {
 	c.loop.mu.Lock()
 	defer c.loop.mu.Unlock()

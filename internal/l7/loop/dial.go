@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Dialer is a user that waits for its connection.
+// Dialer is a User that is also told the result of Conn.Dial.
 type Dialer interface {
 	User
 	// Connected reports the result of Dial. After an error the connection is closed.
@@ -156,8 +156,8 @@ func (r Remote) second() Remote {
 	return r
 }
 
-// bindFrom binds fd to a local address, but leaves the choice of the port to connect. Since connect knows the remote
-// address, it can use the same local port again for each different remote address.
+// bindFrom binds fd to a local address, but lets connect(2) choose the port later. By then the kernel knows the remote
+// address, so it can reuse one local port for different remote addresses.
 func bindFrom(fd int, from netip.Addr) error {
 	_, sa := sockaddr(netip.AddrPortFrom(from, 0), "")
 	_ = unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1) // without it bind would reserve a port

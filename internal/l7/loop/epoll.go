@@ -35,7 +35,7 @@ func (l *Loop) grow() {
 
 func (l *Loop) entry(index uint32) *entry { return &l.table[index/pageSize][index%pageSize] }
 
-// release frees an index. Events that epoll has already reported for it are ignored.
+// release frees an entry in l.table. Events that epoll has already reported for it are ignored.
 func (l *Loop) release(index uint32) {
 	e := l.entry(index)
 	e.generation++
@@ -111,12 +111,12 @@ func eventCount(n uintptr, errno syscall.Errno) (int, error) {
 	return 0, fmt.Errorf("wait for events: %w", errno)
 }
 
-// rawRead reads from a socket. It uses recv because read takes longer: it goes through the
-// file layer and its position lock.
+// rawRead reads from a socket. It uses recv(2), because read(2) goes through the file layer and its position lock,
+// which is slower.
 func rawRead(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_RECVFROM, fd, p) }
 
-// rawWrite writes to a descriptor. send would be faster, but BenchmarkEngine writes to a
-// file.
+// rawWrite writes to a descriptor with write(2). send(2) would be faster, but works only on sockets, and
+// BenchmarkEngine writes to a file.
 func rawWrite(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_WRITE, fd, p) }
 
 // rawWriteMore is like rawWrite, but makes the socket hold back a last incomplete segment until the next write or
@@ -130,7 +130,7 @@ func rawShutdown(fd int) {
 	_, _, _ = syscall.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)
 }
 
-// rawClose closes a socket. That does not block, because no socket lingers.
+// rawClose closes a socket. That never blocks, because no socket has a non-zero SO_LINGER timeout.
 func rawClose(fd int) { _, _, _ = syscall.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) }
 
 // rawReadable reports whether a read or accept would succeed. It also returns true if the kernel cannot tell.

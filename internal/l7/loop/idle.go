@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	// idleAfter is the time without events after which a loop is idle.
+	// A loop counts as idle once it has had no events for idleAfter.
 	idleAfter = time.Second
 	// idlePause is the longest that a Pacer waits while all loops are idle.
 	idlePause = 2 * time.Second
 )
 
-// sleepIdle replaces sleep for a loop that only runs timers, to save CPU time. Each blocking system call is costly,
-// because the Go runtime's monitor thread polls 60 times before it takes the processor away. sleep makes one such call
-// for every timer. sleepIdle instead lets another goroutine make a single blocking call, which lasts until the next
-// event. The loop waits for that goroutine or for a runtime timer.
+// sleepIdle is used instead of Loop.sleep while the loop has only timers to run, to save CPU time. Loop.sleep would
+// make one blocking system call per timer. Each such call is costly, because the Go runtime's monitor thread polls 60
+// times before it takes the processor away. Here, a helper goroutine makes a single blocking call that lasts until the
+// next event, and the loop waits for that goroutine or for a runtime timer.
 func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
 	l.idleSince.Store(int64(l.lastEvent))
 	l.idle.Store(true)
@@ -84,7 +84,7 @@ func (l *Loop) noteEvents() {
 	}
 }
 
-// Pacer paces a goroutine that has little to check while the loops are idle.
+// Pacer is a ticker for a background goroutine. It slows down while all loops are idle, when there is little to check.
 type Pacer struct {
 	loops []*Loop
 	woken chan struct{}

@@ -87,11 +87,14 @@ func (ln *Listener) ready(uint32) {
 			return
 		case unix.ECONNABORTED, unix.EINTR, unix.EPROTO, unix.EPERM:
 			// Only this connection failed, so try the next one.
-		default: // EMFILE, ENFILE, ENOBUFS, ENOMEM: epoll would report the listener in every turn
+		default:
+			// Out of descriptors or memory (EMFILE, ENFILE, ENOBUFS, ENOMEM). Pause the listener, or else epoll would
+			// report it again in every turn.
 			ln.pause()
 			return
 		}
-		if ln.closed || !rawReadable(ln.fd) { // poll first, because accept allocates a socket and a file before it finds the queue empty
+		if ln.closed || !rawReadable(ln.fd) {
+			// Poll before accepting again. On an empty queue, accept(2) would allocate a socket and a file for nothing.
 			return
 		}
 	}
@@ -109,7 +112,7 @@ func (ln *Listener) pause() {
 // Expired implements Expirer: it ends a pause.
 func (ln *Listener) Expired(*Timer) {
 	if err := ln.loop.control(unix.EPOLL_CTL_ADD, ln.fd, unix.EPOLLIN, ln.index, ln.generation); err != nil {
-		ln.pause() // the kernel has no memory
+		ln.pause() // the kernel is out of memory, so try again later
 	}
 }
 

@@ -39,7 +39,7 @@ const (
 	// maxSleep bounds a wait. LastTurn treats a sleeping loop as healthy until its wait should have ended. So a loop
 	// that fails to wake up goes unnoticed for at most this long.
 	maxSleep = 2 * time.Second
-	// slowTurn is the duration from which a turn counts as slow.
+	// A turn that takes longer than slowTurn counts as slow.
 	slowTurn = 10 * time.Millisecond
 )
 
@@ -47,7 +47,7 @@ const (
 type Loop struct {
 	epoll  int
 	wake   int
-	table  []*[pageSize]entry // pages, so that it grows without copying
+	table  []*[pageSize]entry // the targets of epoll events; split into pages to grow without copying
 	free   []uint32           // free indices of table
 	events [256]unix.EpollEvent
 	input  []byte // the buffer for all reads
@@ -70,7 +70,7 @@ type Loop struct {
 	spare    buffers
 
 	dialsStarted int // connections begun in this turn
-	// secondDials holds the fallback address for each connection being opened that has a Remote.Second.
+	// secondDials holds the fallback address (Remote.Second) of each dial in progress, if it has one.
 	secondDials    map[*Conn]Remote
 	queuedDials    []dial // connections to begin in a later turn
 	priorityDials  []dial // like queuedDials, for those with Remote.Priority
@@ -91,9 +91,9 @@ type Loop struct {
 	pacers  []chan<- struct{} // see Pacer; guarded by mu
 	posted  []func()          // functions posted by other threads; guarded by mu
 	stolen  []*Conn           // see ForgetLater; guarded by mu
-	running []func()          // swapped with posted, so that neither allocates
+	running []func()          // the posted functions being run; the two slices are swapped for reuse
 
-	lastTurn     atomic.Int64 // a copy of now for other threads; during a sleep, its planned end
+	lastTurn     atomic.Int64 // a copy of l.now for other threads; while asleep, the planned wake-up time
 	slowTurns    atomic.Uint64
 	acceptPauses atomic.Uint64
 	turns        atomic.Uint64
@@ -250,8 +250,8 @@ func (l *Loop) countSlowTurn(end time.Duration) {
 	l.slept = false
 }
 
-// dispatch handles n events. An outdated generation means that an earlier event of this
-// turn closed the descriptor.
+// dispatch handles the first n events in l.events. It skips an event whose generation is outdated, because an earlier
+// event in this turn has closed that descriptor.
 func (l *Loop) dispatch(n int) {
 	for i := range n {
 		e := &l.events[i]
@@ -290,7 +290,7 @@ func (l *Loop) flush() {
 	for i := range n {
 		c := l.dirty[i]
 		c.dirty = false
-		if !c.blocked { // otherwise EPOLLOUT leads to the flush
+		if !c.blocked { // a blocked connection is flushed when EPOLLOUT arrives
 			c.flush()
 		}
 	}
@@ -362,8 +362,8 @@ func goroutine() (n int64) {
 	return n
 }
 
-// SetMinRate sets the rate at which the peer of a blocked write has to read. Slower
-// connections are closed with ErrSlow. With 0 any progress is enough.
+// SetMinRate sets how fast a peer must read while writes to it are blocked. Slower connections are closed with ErrSlow.
+// If the rate is 0, any progress is enough.
 func (l *Loop) SetMinRate(bytesPerSecond int64) { l.minRate = bytesPerSecond }
 
 // StallTimeout returns how long a write may be blocked without progress.

@@ -25,8 +25,8 @@ const (
 	stalledAfter       = 100 * time.Millisecond // a peer counts as stalled after this long without progress
 	closeAfterModerate = time.Second            // time without progress before a connection is closed
 	closeAfterHigh     = 250 * time.Millisecond // the same, while the kernel is about to drop segments
-	// minClosed is how many connections one check may always close. The check may close a quarter or half of the
-	// blocked connections if that is more.
+	// One check closes at most a quarter of the blocked connections, or half under high pressure. That cap is never
+	// lower than minClosed.
 	minClosed          = 16
 	kernelReadInterval = time.Millisecond // the minimum time between two reads of the kernel's memory use
 	recentPeriod       = 5 * time.Second  // how long pressureRecent lasts after a shortage
@@ -37,12 +37,12 @@ var dialIntervals = [...]time.Duration{
 	pressureRecent: 2 * time.Millisecond, pressureModerate: 10 * time.Millisecond, pressureHigh: 100 * time.Millisecond,
 }
 
-// pressureLevel is how short kernel memory for TCP is.
+// pressureLevel says how severe the shortage of kernel TCP memory is.
 type pressureLevel uint8
 
 const (
 	pressureNone     pressureLevel = iota
-	pressureRecent                 // it was short until recently, and connections in progress will need more
+	pressureRecent                 // a shortage has just ended, but open connections will need more memory
 	pressureModerate               // use has reached half of tcpMemoryLimit
 	pressureHigh                   // use has reached tcpMemoryLimit
 )
@@ -73,7 +73,7 @@ func (s *memoryPressure) add(c *Conn) {
 	}
 }
 
-// remove reverts add.
+// remove takes c off the list of blocked connections.
 func (s *memoryPressure) remove(c *Conn) {
 	if c.origin != accepted {
 		return
@@ -86,8 +86,8 @@ func (s *memoryPressure) remove(c *Conn) {
 	s.blocked = s.blocked[:last]
 }
 
-// level returns the pressure that this loop has to react to. Moderate pressure only counts
-// if many of its connections are stalled.
+// level returns the pressure that this loop has to react to. Moderate pressure counts only if many of the loop's
+// connections are stalled.
 func (s *memoryPressure) level() pressureLevel {
 	if len(s.blocked) < minBlocked {
 		return pressureNone
@@ -123,7 +123,7 @@ func (s *memoryPressure) mayDial() bool {
 func (s *memoryPressure) Expired(*Timer) {
 	if len(s.blocked) < minBlocked {
 		s.stalled = 0
-		return // add sets the timer again
+		return // stop checking; s.add restarts the timer when needed
 	}
 	s.loop.Set(&s.timer, pressureInterval, s)
 	switch s.readKernel() {
@@ -155,7 +155,7 @@ func (s *memoryPressure) closeStalled(after time.Duration, maxClosed int) {
 	}
 	slices.SortFunc(stalled, func(a, b *Conn) int { return cmp.Compare(a.stall.markedAt, b.stall.markedAt) })
 	for _, c := range stalled[:min(len(stalled), max(minClosed, maxClosed))] {
-		if c.stall != nil { // an earlier close may have ended it
+		if c.stall != nil { // closing an earlier connection may have closed this one too
 			s.closed.Add(1)
 			c.failWrite(ErrMemoryPressure)
 		}

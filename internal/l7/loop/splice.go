@@ -12,15 +12,15 @@ const (
 	// spliceFrom is a threshold: after a read of at least this size, the next input is spliced. For smaller reads,
 	// copying costs less than using the pipe.
 	spliceFrom = 16 << 10
-	// splicesAhead is how many small reads in a row end the splicing. A single small read does not end it, because the
-	// last piece of a long message is often small.
+	// Splicing stops after splicesAhead small reads in a row. A single small read is not enough, because the last piece
+	// of a long message is often small.
 	splicesAhead = 3
 	// pipeRetry is how long a loop falls back to copying after it has failed to get a pipe.
 	pipeRetry = 10 * time.Second
 )
 
-// splicer is a user that forwards input unchanged to another connection on the same loop. The kernel can then pass
-// large input on without copying. Any input may still arrive through Received.
+// splicer is a User that forwards input unchanged to another connection on the same loop. That lets the loop move large
+// input with splice(2), without copying. The user must still be prepared to get any input through Received.
 type splicer interface {
 	// SpliceTarget returns where the next input goes, and up to how many bytes. If the limit is 0, or the transport is
 	// not a plain connection, the input goes to Received instead.
@@ -112,10 +112,11 @@ func (p *pipe) open(now time.Duration) bool {
 	return p.isOpen
 }
 
-// drain empties the pipe into b, whose length must equal the pipe's content.
+// drain empties the pipe into b. len(b) must equal the number of bytes in the pipe.
 func (p *pipe) drain(b []byte) []byte {
 	if n, errno := raw(unix.SYS_READ, p.out, b); n != len(b) {
-		panic("loop: short read from the pipe: " + errno.Error()) // the rest would reach another connection
+		// Do not carry on: the bytes left in the shared pipe would be sent to the wrong connection.
+		panic("loop: short read from the pipe: " + errno.Error())
 	}
 	return b
 }

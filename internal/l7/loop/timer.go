@@ -17,7 +17,7 @@ type Timer struct {
 	next, prev *Timer // links in a slot's list; nil if the timer is in no slot
 	owner      Expirer
 	when       time.Duration
-	slotTick   uint32 // low bits of the tick whose slot it is in
+	slotTick   uint32 // low 32 bits of the tick at which the loop will check this timer's slot
 	armed      bool
 }
 
@@ -43,7 +43,7 @@ func (l *Loop) Set(t *Timer, d time.Duration, owner Expirer) {
 	t.when, t.owner, t.armed = l.now+d, owner, true
 	if t.next != nil {
 		if l.wheel.ahead(t.tick()) >= int64(t.slotTick-uint32(l.wheel.lastTick)) {
-			return // it stays in its earlier slot, and is moved when the loop checks that
+			return // leave t in its current slot; the loop moves it when it checks that slot
 		}
 		l.wheel.unlink(t)
 	}
@@ -80,7 +80,7 @@ func (t *Timer) tick() int64 { return int64((t.when + Tick - 1) / Tick) }
 // revolution.
 func (w *wheel) ahead(tick int64) int64 { return min(max(tick-w.lastTick, 1), slots-1) }
 
-// link adds t to the slot in which it expires, or to the last slot of the next revolution.
+// link adds t to the slot for its expiry time. If that is a full revolution or more away, it uses the furthest slot.
 func (w *wheel) link(t *Timer) {
 	tick := w.lastTick + w.ahead(t.tick())
 	t.slotTick = uint32(tick)
@@ -103,7 +103,8 @@ func (w *wheel) unlink(t *Timer) {
 // advance calls the owners of all timers that have expired.
 func (w *wheel) advance(now time.Duration) {
 	tick := int64(now / Tick)
-	if tick-w.lastTick > slots { // after a long sleep one revolution checks all slots
+	if tick-w.lastTick > slots {
+		// After a long sleep, skip ahead. One revolution is enough to check every slot.
 		w.lastTick = tick - slots
 	}
 	for w.lastTick < tick {

@@ -15,10 +15,10 @@ const maxUnsent = 128 << 10
 // accepts. Without it a peer that does not read costs the kernel megabytes.
 func LimitUnsent(listener int) { limitUnsent(listener, maxUnsent) }
 
-// maxUnsentFile returns the limit on unsent bytes while SendFile sends. A high limit saves wake-ups, and so CPU time.
-// The limit can exceed maxUnsent because the kernel refers to the file's pages instead of copying them. Those pages
-// still count as TCP memory, so the limit is the whole send buffer (4 MiB by default) only while few connections are
-// blocked.
+// maxUnsentFile returns the limit on unsent bytes during SendFile. A high limit saves wake-ups, and so CPU time. It can
+// exceed maxUnsent because the kernel refers to the file's pages instead of copying them. While few connections are
+// blocked, the limit is the whole send buffer (4 MiB by default). Otherwise it is lower, because those pages still
+// count as TCP memory.
 func (l *Loop) maxUnsentFile() int {
 	if len(l.memoryPressure.blocked) < minBlocked {
 		return 8 << 20
@@ -27,7 +27,8 @@ func (l *Loop) maxUnsentFile() int {
 }
 
 func limitUnsent(fd, n int) {
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) // a unix socket does not support it
+	// The error is ignored, because Unix sockets do not support this option.
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n)
 }
 
 // A fast connection's limit on unsent bytes is what its peer reads in 5 to 10 ms, up to 1 MiB. The loop then needs
@@ -35,7 +36,7 @@ func limitUnsent(fd, n int) {
 // peer must first read at least twice that amount.
 const (
 	ratePeriod   = 40 * time.Millisecond
-	rateUnit     = 4 * maxUnsent // bytes that the peer must read per period to earn each maxUnsent of the limit
+	rateUnit     = 4 * maxUnsent // a peer that reads n*rateUnit bytes per period gets a limit of up to n*maxUnsent
 	maxDoublings = 3
 )
 
@@ -48,13 +49,15 @@ type outputRate struct {
 	period    uint8 // the period in which the measurement began
 	written   uint8 // bytes written by then, in units of rateUnit
 	doublings int8  // the limit is maxUnsent doubled this many times; only Pace makes it negative
-	// roomEnd is the output position, in units of roomUnit, up to which the kernel has reported room in this period.
+	// roomEnd caches the kernel's last report of free space in this period: Conn.written can grow to roomEnd*roomUnit
+	// before the socket is full.
 	roomEnd uint8
 }
 
 func (r *outputRate) limit() int { return MinUnsent << (maxHalvings + r.doublings) }
 
-// update reports whether the limit has changed. Only the first call in each period can change it.
+// update recalculates the limit on unsent bytes from the measured rate, at most once per ratePeriod. It reports whether
+// the limit has changed.
 func (r *outputRate) update(now time.Duration, written uint64) bool {
 	period, units := uint8(now/ratePeriod), uint8(written/rateUnit)
 	if period == r.period {
@@ -149,7 +152,7 @@ func (c *Conn) AwaitWritable() {
 	}
 }
 
-// SinceSent implements Transport. It returns the longest duration for a closed connection and for a unix socket.
+// SinceSent implements Transport. For a closed connection or a Unix socket, it returns math.MaxInt64.
 func (c *Conn) SinceSent() time.Duration {
 	if c.closed {
 		return math.MaxInt64
@@ -158,11 +161,13 @@ func (c *Conn) SinceSent() time.Duration {
 	if err != nil {
 		return math.MaxInt64
 	}
-	return time.Duration(max(info.Last_data_sent, info.Last_ack_recv)) * time.Millisecond // ignores retransmissions to a dead peer
+	// Use the time since the last ACK if that is longer, so that retransmissions to a dead peer do not count as
+	// sending.
+	return time.Duration(max(info.Last_data_sent, info.Last_ack_recv)) * time.Millisecond
 }
 
-// kernelRoom returns the room left under both the send buffer and the limit on unsent bytes. Backend connections have
-// no such limit.
+// kernelRoom returns how many more bytes fit without exceeding either the send buffer or the limit on unsent bytes. For
+// backend connections, only the send buffer counts.
 func (c *Conn) kernelRoom() int {
 	room := math.MaxInt
 	if c.origin == accepted {

@@ -43,7 +43,7 @@ func (c *Conn) Commit(out []byte) {
 	}
 }
 
-// write sends p now if direct is set and the kernel accepts output.
+// write sends or buffers p. It tries to send at once if the argument "direct" is true and the socket is writable.
 func (c *Conn) write(p []byte, direct bool) {
 	if len(p) == 0 || !c.beginWrite() {
 		return
@@ -112,7 +112,8 @@ func (c *Conn) writeNow(p []byte) (consumed int, blocked bool) {
 		if c.seesReadError() {
 			c.stopWriting(errno)
 		}
-		return 0, false // a later read reports the error, or else the flush at the end of the turn
+		// The user learns of the error later, from the next read or from the flush at the end of the turn.
+		return 0, false
 	}
 	blocked = n < min(len(waiting)+len(p), maxWrite)
 	c.written += uint64(n)
@@ -139,7 +140,7 @@ func (c *Conn) flush() {
 	}
 	send := rawWrite
 	if c.shutdownPending {
-		send = rawWriteMore // the FIN follows in the same segment
+		send = rawWriteMore // hold back the last segment, so that it can carry the FIN too
 	}
 	for int(c.sent) < len(c.out) {
 		n, errno := send(int(c.fd), c.out[c.sent:])
@@ -188,7 +189,7 @@ func (c *Conn) SendFile(fd int, offset int64, n int) int {
 	return accepted
 }
 
-// block waits until the kernel accepts more output.
+// block marks the output as blocked, and asks epoll to report when the socket is writable again.
 func (c *Conn) block() {
 	c.notifyWritable = true
 	c.shrink()
@@ -220,7 +221,7 @@ type stall struct {
 	acked uint64 // acked bytes at the last check
 
 	listIndex int           // in memoryPressure.blocked
-	ackedMark uint64        // acked bytes when the peer last was fast enough
+	ackedMark uint64        // bytes acknowledged at the last time that the peer met the minimum rate
 	markedAt  time.Duration // when ackedMark was taken
 }
 
@@ -243,7 +244,7 @@ func (c *Conn) Expired(*Timer) {
 	}
 }
 
-// releaseStall stops the measurement.
+// releaseStall stops measuring the progress of a blocked write.
 func (c *Conn) releaseStall() {
 	if c.stall != nil {
 		c.loop.memoryPressure.remove(c)
@@ -333,7 +334,7 @@ func (c *Conn) releaseOutput() {
 // Buffered returns how many written bytes the kernel has not accepted yet.
 func (c *Conn) Buffered() int { return len(c.out) - int(c.sent) }
 
-// Blocked reports whether the kernel accepts no more output for now. Writable follows.
+// Blocked reports whether the kernel accepts no more output for now. If so, User.Writable will be called later.
 func (c *Conn) Blocked() bool { return c.blocked }
 
 // Unacked returns how many written bytes, FIN included, the peer's kernel has not
@@ -397,8 +398,7 @@ func (c *Conn) Finish() {
 	c.scheduleFlush()
 }
 
-// probeAfter is the silence after which the kernel probes a peer, and the interval of the
-// probes, in seconds.
+// probeAfter is both the idle time before the first TCP keep-alive probe and the interval between probes, in seconds.
 const probeAfter = 15
 
 // Probe enables TCP keep-alive, so that Ended is called when a silent peer is gone. For example, the peer may have
@@ -406,7 +406,8 @@ const probeAfter = 15
 // default), and then answers the next probe with a RST.
 func (c *Conn) Probe() {
 	for option, value := range map[int]int{unix.TCP_KEEPIDLE: probeAfter, unix.TCP_KEEPINTVL: probeAfter, unix.TCP_KEEPCNT: 3} {
-		_ = unix.SetsockoptInt(int(c.fd), unix.IPPROTO_TCP, option, value) // a unix socket does not need it: its end is reported at once
+		// This fails on a Unix socket, which is harmless: there the kernel reports a vanished peer at once.
+		_ = unix.SetsockoptInt(int(c.fd), unix.IPPROTO_TCP, option, value)
 	}
 	_ = unix.SetsockoptInt(int(c.fd), unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
 }

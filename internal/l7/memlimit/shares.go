@@ -15,12 +15,12 @@ import (
 // largest networks. Above CeilingPercent of the limit it rejects all clients.
 const (
 	ClosePercent   = 110
-	CeilingPercent = 125     // with `auto`, 88 % of the memory of the host
-	MinLargeClient = 1 << 20 // estimated bytes; a browser holds less
-	closeShare     = 64      // a network with less than 1/64 of all estimated bytes loses no connection
+	CeilingPercent = 125     // with `limits.memory: auto`, this is 88 % of the host's memory
+	MinLargeClient = 1 << 20 // a network that uses fewer bytes never counts as large; a browser stays below this
+	closeShare     = 64      // connections are closed only for networks that use over 1/64 of the estimated total
 )
 
-// Shares is the immutable result of a usage scan.
+// Shares records which client networks were using too much memory at the last scan. It is immutable.
 type Shares struct {
 	Large   map[netip.Addr]bool
 	Ceiling bool // memory use is above CeilingPercent
@@ -35,7 +35,7 @@ func (m *Watcher) Rejects(client netip.Addr) bool {
 	return s == nil || s.Ceiling || s.Large[fairshare.Network(client)]
 }
 
-// CloseReason returns the reason for the log if a connection of a client is closed by force.
+// CloseReason returns the reason to log when one of this client's connections is closed by force.
 func (m *Watcher) CloseReason(client netip.Addr) lb.Reason {
 	if s := m.Shares.Load(); s != nil && s.Large[fairshare.Network(client)] {
 		return lb.MemoryLimit
@@ -84,8 +84,8 @@ func (held networkBytes) Large() map[netip.Addr]bool {
 	return large
 }
 
-// Victims selects holders that together account for the given fraction of all bytes, as far as the large networks hold
-// that much. It cuts those networks down to a common size, starting with their largest holders.
+// Victims selects the holders to close in order to free the given fraction of all bytes. It takes them only from large
+// networks, so it may free less. It cuts those networks down to a common size, starting with their largest holders.
 func (held networkBytes) Victims(holders []Holder, fraction float64) map[fairshare.Client]bool {
 	total, fair := held.total(), held.fairShare()
 	keep := max(MinLargeClient, total/closeShare, held.sizeAfterCut(int64(float64(total)*fraction)))

@@ -23,13 +23,12 @@ const (
 
 const (
 	Interval = 250 * time.Millisecond
-	// minFreeInterval is the minimum time between two calls of debug.FreeOSMemory. It
-	// doubles, up to maxFreeInterval, after each call that freed less than a quarter of a
-	// heap above largeHeap.
+	// minFreeInterval is the minimum time between two calls of debug.FreeOSMemory. If the heap exceeds largeHeap and a
+	// call frees less than a quarter of it, the interval doubles, up to maxFreeInterval.
 	minFreeInterval   = 10 * time.Second
 	maxFreeInterval   = 10 * time.Minute
 	largeHeap         = 64 << 20
-	minFreeable       = 8 << 20 // memory use below which the call is not worth its time
+	minFreeable       = 8 << 20 // below this memory use, debug.FreeOSMemory is not worth calling
 	defaultHostMemory = 1 << 30 // used if the memory of the host cannot be read
 )
 
@@ -38,7 +37,7 @@ type Watcher struct {
 	Level  atomic.Int32
 	Used   atomic.Int64
 	Limit  atomic.Int64
-	Shares atomic.Pointer[Shares] // nil below Exceeded
+	Shares atomic.Pointer[Shares] // nil unless Level is Exceeded
 
 	windows windows
 
@@ -73,8 +72,8 @@ func (m *Watcher) Read() int64 {
 	return used
 }
 
-// NextLevel computes the next level. Each level ends at a lower memory use than it begins
-// at, so that small changes do not switch it on and off.
+// NextLevel returns the new memory level, given the current one. It uses hysteresis so that the level does not flap.
+// For example, High begins at 85 % of the limit, but ends only below 78 %.
 func NextLevel(now int32, used, limit int64) int32 {
 	share := func(percent int64) int64 { return limit / 100 * percent }
 	switch {

@@ -10,7 +10,9 @@ import (
 // that.
 const (
 	windowsShare, networkShare = 8, 4
-	maxWindows                 = 1000 << 20 // a connection window cannot exceed 2 GiB, and a backend connection starts with 1 GiB
+	// maxWindows caps the total reservation, in bytes. It keeps a backend connection's window, which starts at 1 GiB,
+	// below the HTTP/2 maximum of 2 GiB.
+	maxWindows = 1000 << 20
 )
 
 type windows struct {

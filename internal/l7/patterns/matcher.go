@@ -19,8 +19,9 @@ type Matcher struct {
 	automaton atomic.Pointer[automaton]
 }
 
-// ranksPerCall converts a rank into a delay: the automaton is built after rank/ranksPerCall calls of MatchString. So a
-// request that tries every expression builds only about this many automata.
+// ranksPerCall staggers the building of automata. A Matcher builds its automaton after rank/ranksPerCall calls of
+// MatchString, where rank is the argument to Compile. So a request that tries every expression builds only about
+// ranksPerCall automata.
 const ranksPerCall = 4
 
 // Compile is like regexp.Compile. rank is roughly the number of expressions that precede this one. The higher the rank,
@@ -56,7 +57,7 @@ func (m *Matcher) MatchString(text string) bool {
 
 // automaton is the result of the subset construction (Aho et al., Compilers, section 3.7.1).
 type automaton struct {
-	classOf [utf8.RuneSelf]uint8 // bytes that no instruction tells apart have the same class
+	classOf [utf8.RuneSelf]uint8 // groups the bytes that the expression treats alike into classes
 	classes int
 	next    []uint8 // the next state, indexed by state*classes + class
 	accepts []bool  // for each state, whether a text that ends there matches
@@ -69,14 +70,14 @@ const (
 	start
 )
 
-// Bounds of the construction. It takes at most about 1 ms, on an event loop.
+// These limits keep the time to build an automaton within about 1 ms, because it is built on an event loop.
 const (
 	maxInstructions = 256
 	maxStates       = 128
 	maxSteps        = 50_000
 )
 
-// subset has a bit for each instruction of a program.
+// subset is a set of instructions in a compiled regexp program, with one bit per instruction.
 type subset [maxInstructions / 64]uint64
 
 func (s *subset) has(pc uint32) bool { return s[pc/64]>>(pc%64)&1 != 0 }
@@ -88,7 +89,8 @@ type construction struct {
 	steps int
 }
 
-// newAutomaton returns nil for an expression beyond the bounds. The expression must be valid.
+// newAutomaton builds the automaton for a valid expression. It returns nil if the expression is too large or is not
+// supported; see Matcher.
 func newAutomaton(expression string) *automaton {
 	c := newConstruction(expression)
 	if c == nil {
@@ -97,7 +99,8 @@ func newAutomaton(expression string) *automaton {
 	a := &automaton{accepts: []bool{failed: false, matched: true}}
 	readers := c.classify(a)
 	a.next = make([]uint8, start*a.classes)
-	// A state is the set of the instructions that follow the last byte. A match may also begin at each byte.
+	// Each state is the set of instructions at which the program can continue after the input so far. Every state
+	// includes the start instruction, because a match may begin at any byte.
 	var first subset
 	first.add(uint32(c.Start))
 	states, numbers := []subset{start: first}, map[subset]int{}
@@ -194,7 +197,8 @@ func (c *construction) closure(from subset, place syntax.EmptyOp) (waiting subse
 	return waiting, found
 }
 
-// advance adds to next the successors of the waiting instructions that read a class of bytes.
+// advance simulates reading one byte. The set "waiting" holds the instructions that need a byte, and "reader" holds
+// those that accept this byte. For each instruction in both, it adds the successor to "next", which it returns.
 func (c *construction) advance(next, waiting, reader subset) subset {
 	for i := range waiting {
 		waiting[i] &= reader[i]

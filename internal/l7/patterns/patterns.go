@@ -49,8 +49,7 @@ func New(expressions []string) (*Set, error) {
 	return s, nil
 }
 
-// fewExpressions is the number below which it is faster to check each expression than to
-// use a table.
+// With fewer than fewExpressions expressions, checking each one is faster than using a table.
 const fewExpressions = 8
 
 // Search iterates over the candidates for one text. It needs no heap memory.
@@ -58,7 +57,7 @@ type Search struct {
 	set     *Set
 	text    string
 	filed   []int32 // candidates that Next returns first
-	word    int     // index of the first word of present with unread bits
+	word    int     // index into the bitmap below at which Next resumes its scan
 	present [slots / 64]uint64
 }
 
@@ -101,7 +100,7 @@ func (q *Search) Next() int {
 // literal is a text that every match of an expression contains.
 type literal struct {
 	text  string
-	first bool // matches begin with it
+	first bool // the text must be at the start of the input
 }
 
 func (l *literal) in(text string) bool {

@@ -6,12 +6,12 @@ import (
 	"unicode/utf8"
 )
 
-// walk finds the trigrams that every match of a syntax tree contains.
+// walk traverses a regexp's syntax tree to find trigrams (three-byte sequences) that every match must contain.
 type walk struct {
 	seen   func(trigram) // called for each trigram; may be nil
-	counts *[slots]int   // number of expressions by trigram; nil until it is known
+	counts *[slots]int   // how many expressions contain each trigram; nil until counted
 	run    []byte        // current sequence of literal bytes, folded
-	best   []trigram     // best trigrams of the current concatenation
+	best   []trigram     // the rarest required trigrams so far in the current concatenation
 }
 
 // maxAlternatives limits the trigrams under which an expression is stored.
@@ -28,7 +28,7 @@ func (w *walk) required(tree *syntax.Regexp) []trigram {
 	return found
 }
 
-// add continues the concatenation with a tree.
+// add processes a subexpression as the next element of the current concatenation.
 func (w *walk) add(tree *syntax.Regexp) {
 	switch tree.Op {
 	case syntax.OpLiteral:
@@ -46,14 +46,14 @@ func (w *walk) add(tree *syntax.Regexp) {
 		w.run = nil
 		w.offer(w.anyOf(tree.Sub))
 	case syntax.OpEmptyMatch, syntax.OpBeginText, syntax.OpEndText, syntax.OpBeginLine, syntax.OpEndLine,
-		syntax.OpWordBoundary, syntax.OpNoWordBoundary: // they match between two bytes
+		syntax.OpWordBoundary, syntax.OpNoWordBoundary: // these consume no input, so w.run continues
 	default:
 		w.run = nil
 	}
 }
 
-// anyOf returns the trigrams of all alternatives, or none if an alternative requires
-// none.
+// anyOf handles an alternation such as abc|def. It returns the required trigrams of all branches together. It returns
+// nil if some branch has no required trigram, or if there are more than maxAlternatives.
 func (w *walk) anyOf(trees []*syntax.Regexp) []trigram {
 	var all []trigram
 	whole := true
@@ -94,7 +94,7 @@ func foldsToASCII(r rune) bool {
 	return true
 }
 
-// offer makes grams the best trigrams so far, if fewer expressions contain them than contain w.best.
+// offer replaces w.best with the given trigrams if they are rarer, meaning that fewer expressions contain them.
 func (w *walk) offer(grams []trigram) {
 	if len(grams) > 0 && (w.best == nil || w.weight(grams) < w.weight(w.best)) {
 		w.best = grams
@@ -112,8 +112,8 @@ func (w *walk) weight(grams []trigram) int {
 	return sum
 }
 
-// literalOf returns the text at the beginning of an anchored expression, or else the
-// longest literal text in its outer concatenation.
+// literalOf returns literal text that every match must contain. That is the text after a leading ^ if there is any, and
+// otherwise the longest literal at the top level of the expression.
 func literalOf(tree *syntax.Regexp) literal {
 	for tree.Op == syntax.OpCapture {
 		tree = tree.Sub[0]

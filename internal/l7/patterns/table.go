@@ -9,8 +9,8 @@ import (
 // keeps a bitmap of the slots on the stack.
 type table struct {
 	used   [slots / 64]uint64 // slots with expressions
-	before [slots / 64]uint16 // number of used slots in the words before this one
-	start  []int32            // index in filed at which each used slot begins, and the end of filed
+	before [slots / 64]uint16 // for each word of the bitmap above, how many bits are set in earlier words
+	start  []int32            // the i-th used slot holds the expressions filed[start[i]:start[i+1]]
 	filed  []int32            // expressions, in the order of their slots
 }
 
@@ -19,8 +19,7 @@ const (
 	slots    = 1 << slotBits
 )
 
-// trigram is the slot of three bytes. Upper-case and lower-case letters have the same
-// slot.
+// trigram is a case-insensitive hash of three consecutive bytes. It serves as a slot number in the table.
 type trigram uint16
 
 func hash(three uint32) trigram {
@@ -63,7 +62,7 @@ func newTable(trees []*syntax.Regexp) (t *table, always []int32) {
 	return t, always
 }
 
-// mark sets the bits of the used slots for all trigrams of a text.
+// mark looks up every trigram of a text, and sets its bit in the given bitmap if its slot holds any expressions.
 func (t *table) mark(text string, present *[slots / 64]uint64) {
 	if len(text) < 3 {
 		return

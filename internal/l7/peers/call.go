@@ -14,7 +14,7 @@ import (
 // CallWait is how long a message waits for the response of another node.
 const CallWait = time.Second
 
-// nodesHost is the host in requests between nodes that are not for a URL.
+// nodesHost is the dummy Host for messages between nodes that do not concern a particular URL.
 const nodesHost = "cache.invalid"
 
 // Field is the header that carries the content of requests and responses between nodes.
@@ -45,7 +45,7 @@ func Answer(x *engine.Exchange, text string) {
 	x.Respond(res)
 }
 
-// nodeCall is the downstream of a message to another node.
+// nodeCall receives another node's response to a Call. To the engine, it plays the part of the client.
 type nodeCall struct {
 	engine.Discard
 	then   func(answer string, ok bool)
@@ -64,9 +64,9 @@ func (c *nodeCall) Done() { c.then(c.answer, c.ok) }
 // still serve.
 const maxFailingTime = CallWait / 2
 
-// Delivery records failed messages to a node, for all threads. Failures are tied to a cursor, which is the number of
-// entries that the node has confirmed. A confirmation advances the cursor and so clears the failures, even if another
-// process received it.
+// Delivery tracks failures to send cache invalidations to a node. All threads share it. Each failure is recorded with a
+// cursor, which is the number of entries that the node had confirmed by then. Once the node confirms more entries, to
+// this process or another, the cursor advances and the old failures no longer count.
 type Delivery struct{ failures atomic.Pointer[failures] }
 
 type failures struct {

@@ -24,7 +24,8 @@ type Channel struct {
 	current  atomic.Pointer[Set]
 }
 
-// Handler responds to a request of another node. text is the value of its Field.
+// Handler responds to a request from another node. Its second argument is the value of the request's cirque-cache
+// header; see Field.
 type Handler func(x *engine.Exchange, text string)
 
 // New returns a channel without nodes. Call it before the engine runs.
@@ -39,10 +40,11 @@ func New(en *engine.Engine) *Channel {
 // Handle registers the handler for a method. Call it before the engine runs.
 func (c *Channel) Handle(method string, h Handler) { c.handlers[method] = h }
 
-// Nodes returns the current nodes, or nil if this node shares nothing.
+// Nodes returns the current nodes, or nil if this node shares neither its cache nor any limits with other nodes.
 func (c *Channel) Nodes() *Set { return c.current.Load() }
 
-// KeySecret returns the secret by which all nodes hash keys alike, or nil if this node shares nothing.
+// KeySecret returns the cluster-wide secret for hashing the keys of limits, so that all nodes compute the same hashes.
+// It returns nil if Nodes does.
 func (c *Channel) KeySecret() *[32]byte {
 	if s := c.Nodes(); s != nil {
 		return &s.tls.limits
@@ -50,8 +52,8 @@ func (c *Channel) KeySecret() *[32]byte {
 	return nil
 }
 
-// Update replaces the nodes by those of s, which may be nil, and reports whether they have changed. After an error the
-// node shares nothing. Calls must not overlap with each other or with changes of the engine.
+// Update replaces the current nodes with those in s, which may be nil, and reports whether they have changed. After an
+// error, sharing with other nodes is off. Calls must not overlap with each other or with changes to the engine.
 func (c *Channel) Update(s *state.CacheSharing) (changed bool, err error) {
 	old := c.Nodes()
 	if s == nil && old == nil || s != nil && old != nil && reflect.DeepEqual(old.sharing, *s) {
@@ -91,7 +93,7 @@ func (c *Channel) NewListener(bind netip.AddrPort) *engine.Listener {
 func (c *Channel) serve(x *engine.Exchange) {
 	req := x.Session.Request
 	h := c.handlers[req.Method]
-	if h == nil { // the nodes have different versions
+	if h == nil { // unknown method: the other node runs a different version
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NotImplemented})
 		return
 	}
@@ -99,10 +101,12 @@ func (c *Channel) serve(x *engine.Exchange) {
 	h(x, req.Header.Get(Field))
 }
 
-// maxPrewarmedNodes bounds the connections that each thread keeps open. In larger clusters requests open them.
+// maxPrewarmedNodes is the largest cluster in which each thread connects to the other nodes in advance. In larger
+// clusters, connections are opened on demand.
 const maxPrewarmedNodes = 32
 
-// prewarm keeps a connection to each owner, because requests wait only milliseconds for one.
+// prewarm keeps a connection open to each node that owns keys. A request waits only milliseconds for another node,
+// which leaves little time to connect first.
 func (c *Channel) prewarm(t *engine.Thread) {
 	s := c.Nodes()
 	if s == nil || len(s.Nodes) > maxPrewarmedNodes || t.Draining {

@@ -15,7 +15,7 @@ import (
 type Set struct {
 	sharing state.CacheSharing
 	Nodes   []*Node // the nodes that own keys, including this node
-	Peers   []*Node // the other nodes, also those that own nothing, and recent members
+	Peers   []*Node // all other nodes, including those that own no keys or have recently left
 	Owners  *balance.Rendezvous
 	tls     *nodeTLS
 	Former  []formerNodes // the owners before each recent change, latest first
@@ -27,14 +27,14 @@ type Node struct {
 	Backend  *engine.Backend // nil for this node
 	Delivery *Delivery       // tracks failures of the messages that every peer must get
 	late     atomic.Int32    // messages in a row without an answer, see NoteAnswer
-	until    time.Duration   // loop time until which a former member is a peer; 0 for a member
+	until    time.Duration   // if the node has left the cluster, the loop time when it leaves Set.Peers; else 0
 }
 
 const (
-	// formerPeerTime is how long a node stays a peer after it has left the members. A supervisor that has restarted
-	// needs some seconds to find the others again, and they serve meanwhile.
+	// formerPeerTime is how long a node stays in Set.Peers after it disappears from the cluster's member list. It may
+	// still be serving: a restarted supervisor needs a few seconds to find the other nodes again.
 	formerPeerTime = 30 * time.Second
-	// MaxFormerNodes is how many changes of the members a set remembers.
+	// MaxFormerNodes is how many earlier memberships Set.Former keeps.
 	MaxFormerNodes = 4
 	// After maxLateAnswers unanswered messages in a row, a node is avoided until its next retry is due.
 	maxLateAnswers = 3
@@ -91,11 +91,11 @@ func (c *Set) backends() (all []*engine.Backend) {
 	return all
 }
 
-// Reachability returns the record of the connections to another node.
+// Reachability returns the record of whether this node can connect to n.
 func (n *Node) Reachability() *engine.Reachability { return &n.Backend.Endpoint.Reachability }
 
-// keepDeliveries takes over what old knows about failed messages, so that a node that is down stays down when other
-// nodes join or leave. A node that has joined again, or has another address, gets a fresh start.
+// keepDeliveries copies each peer's Delivery from the previous set, so that a node that is down stays down when other
+// nodes join or leave. A node that has rejoined, or has a new address, gets a fresh start.
 func (c *Set) keepDeliveries(old *Set) {
 	if old == nil {
 		return
@@ -126,14 +126,14 @@ func (c *Set) keepFormerPeers(old *Set, now time.Duration) {
 
 func (n *Node) IsPeer(now time.Duration) bool { return n.until == 0 || now < n.until }
 
-// formerNodes are the nodes before a change.
+// formerNodes records which nodes owned the keys before a change in membership.
 type formerNodes struct {
 	Nodes   []*Node
 	Owners  *balance.Rendezvous
 	EndedAt time.Duration // loop time of the change
 }
 
-// formerNodes returns the nodes before the changes from old to c.
+// formerNodes returns the value for c.Former: the previous set's nodes, followed by that set's own history.
 func (c *Set) formerNodes(old *Set, now time.Duration) []formerNodes {
 	if old == nil { // the worker has just started
 		return nil

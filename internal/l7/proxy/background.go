@@ -132,7 +132,7 @@ func (r *backgroundRunner) replaced() map[*l7.Filter]int {
 	return all
 }
 
-// inUse returns the filters with a Run function that any of the thread's requests are using.
+// inUse returns the filters that the thread's requests are using, leaving out those without a Run function.
 func inUse(t *engine.Thread) (all []*l7.Filter) {
 	for _, x := range t.Active {
 		filters := x.Filters()

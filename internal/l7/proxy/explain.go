@@ -24,13 +24,13 @@ type Explanation struct {
 	// meet: "listener", "host", "sni", "path", "method", "client" or "not". For a named value, it is "header", "query"
 	// or "cookie", followed by the name.
 	Mismatches []string
-	// Applied and Skipped divide the listener's and the route's filters by the result of their conditions.
+	// Applied lists the listener's and the route's filters whose conditions the request meets. Skipped lists the rest.
 	Applied, Skipped []*config.FilterSpec
 }
 
-// Explain selects a request's route just as a proxy with this configuration would. The configuration must have been
-// parsed with its filters' checks, because that is when they declare their roles. files holds the contents of the files
-// that conditions name. Explain fails if the listener does not exist or a route is invalid.
+// Explain selects a request's route just as a proxy with this configuration would. The filters' checks must have run
+// when c was parsed, because that is when filters declare their roles. The map holds the contents of any files named in
+// conditions. Explain fails if the listener does not exist or a route is invalid.
 func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanation, error) {
 	out := Explanation{Mismatches: make([]string, len(c.Routes))}
 	l := c.Listener(r.Listener)
@@ -67,7 +67,8 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 		out.Refused = httpmsg.RequestError(err)
 	case rule != nil:
 		out.Route = rule.Config
-		out.Mismatches[rule.Position] = "" // Mismatch tested only the canonical path
+		// The selected route matches, even if Mismatch said otherwise. Mismatch tested only the canonical path.
+		out.Mismatches[rule.Position] = ""
 	}
 	if out.Refused == nil {
 		readings := route.ReadingsOf(s, host, l.Normalize)

@@ -6,24 +6,25 @@ import "github.com/cirque-lb/lb/internal/l7/handover"
 // includes TLS keys, so exactly one process may pass it to Import or Reclaim.
 type Handover = handover.Group
 
-// Formats is a set of the versioned parts of a Handover.
+// Formats is a set of wire formats. Each is one version of one part of a Handover, such as its TLS state.
 type Formats = handover.Formats
 
 // SupportedFormats are the formats that this build reads and writes.
 const SupportedFormats = handover.Supported
 
-// ParseFormats returns the formats that this build knows among the names that another build has sent.
+// ParseFormats parses the format names that another build has sent, ignoring any that this build does not know.
 func ParseFormats(names []string) Formats { return handover.ParseFormats(names) }
 
-// DecodeHandover is the inverse of Handover.Encode. The result takes ownership of the first descriptors in fds, and
-// sockets says how many. That number is returned even with an error.
+// DecodeHandover is the inverse of Handover.Encode. The Handover takes ownership of the first descriptors in fds. The
+// second result says how many, and is returned even with an error.
 func DecodeHandover(text []byte, fds []int) (h *Handover, sockets int, err error) {
 	return handover.Decode(text, fds)
 }
 
-// Export hands over the open connections by calling give for each group, as soon as that group can move. reads is the
-// set of formats that the receiver understands. While reads is 0, nothing is exported yet, but a drain already leaves
-// the connections open for a later export. give runs on the loops, must not block, and takes ownership of the sockets.
+// Export hands over the open connections, by passing each group to the callback as soon as that group can move. The
+// callback runs on the loops, must not block, and takes ownership of the sockets. The first argument lists the formats
+// that the receiver understands. If it is 0, nothing is exported yet, but a drain leaves the connections open for a
+// later export.
 //
 // The caller must call Transferred or Reclaim for each group. Until then the group counts as open. Exporting pauses
 // while 64 sockets or 4 MiB are waiting for such a call, and the remaining connections are still served here. Calling
@@ -45,7 +46,8 @@ func (p *Proxy) Reclaim(h *Handover, rejected bool) { p.server.Reclaim(h, reject
 // nor writes the sockets. After a success, the group counts as open until Import or Cancel, so that a drain cannot end
 // meanwhile.
 func (p *Proxy) Reserve(h *Handover) error {
-	// Lock out Commit, so that a configuration reaches the loops before any group that was bound to it.
+	// Wait for any Commit in progress. Otherwise the group could be bound to a new configuration, and reach the loops
+	// before that configuration does.
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.server.Reserve(h)

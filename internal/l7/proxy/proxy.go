@@ -211,7 +211,7 @@ func (p *Proxy) BanReport() stats.BanReport { return p.engine.Bans.TakeReport(ti
 func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }
 
 // Flush writes the buffered access log lines, and writes the last invalidations to the cache's disks. It also stops the
-// filters' background work, so call it only after a drain. It blocks for as long as the log file does.
+// filters' background work, so call it only after a drain. If writing to the log file blocks, so does Flush.
 func (p *Proxy) Flush() {
 	var flushing sync.WaitGroup
 	defer flushing.Wait()

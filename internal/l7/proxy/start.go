@@ -10,8 +10,8 @@ import (
 const StartTimeout = 30 * time.Second
 
 // start runs Options.Start if there is no configuration yet, and then the Start functions of the new filters in s. If
-// they succeed, their context stays valid, because client libraries for databases and identity providers often keep
-// using it.
+// they succeed, it does not cancel the context that they were given, because client libraries for databases and
+// identity providers often keep using that context.
 func (p *Proxy) start(s *Snapshot) (err error) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	limit := time.AfterFunc(StartTimeout, func() { cancel(fmt.Errorf("it did not return within %v", StartTimeout)) })

@@ -9,9 +9,10 @@ import (
 // ErrMemory ends a connection whose unread input takes too much memory, see Budget.
 var ErrMemory = errors.New("the unread input of the connection takes too much memory")
 
-// Budget bounds the memory for input that was received and not yet passed on, for all sockets that
-// share it. Above half of the limit, windows grow only for networks with little input. Above the
-// limit, the largest connection of the largest network ends. The zero value has no limit.
+// Budget limits the memory taken by input that has been received but not yet passed on. Several sockets can share one
+// Budget. Once half of the limit is used, receive windows grow only for client networks that use little memory. Above
+// the limit, the Budget finds the client network that uses the most, and closes that network's largest connection. The
+// zero value has no limit.
 type Budget struct {
 	mu       sync.Mutex
 	limit    int64
@@ -34,10 +35,10 @@ type charge struct {
 }
 
 const (
-	// maxCharge is the limit of one connection, in bytes. 250 paused uploads stay below it:
-	// each retains up to 136 KiB, and the frames of a full window take 144 MiB.
+	// maxCharge is the most memory that one connection may use, in bytes. It allows for 250 paused uploads: each
+	// retains up to 136 KiB, and the frames that fill the connection's receive window take another 144 MiB.
 	maxCharge = 180 << 20
-	// A network counts as having little input while its charge is below limit/smallNetwork.
+	// A client network that uses less than limit/smallNetwork bytes may always grow its receive windows.
 	smallNetwork = 16
 )
 
@@ -115,7 +116,7 @@ func (b *Budget) evict(c *charge) {
 	}
 }
 
-// largest returns the largest charge of the largest network.
+// largest finds the client network that uses the most memory, and returns its largest charge.
 func (b *Budget) largest() (largest *charge) {
 	var network *networkCharge
 	for _, n := range b.networks {
@@ -139,8 +140,9 @@ func (b *Budget) mayGrow(c *charge) bool {
 	return b.limit == 0 || b.total < b.limit/2 || n == nil || n.total < b.limit/smallNetwork
 }
 
-// streamWindow returns the largest window for the streams of a new connection, in bytes. An enlarged window is sized so
-// that pausedStreams full windows take at most a quarter of the limit.
+// streamWindow returns the maximum receive window for each stream of a new connection, in bytes. If memory is short, or
+// the client's network already uses a lot, that is the default size. Otherwise the size is chosen so that a connection
+// with pausedStreams full windows takes at most a quarter of the limit.
 func (b *Budget) streamWindow(network netip.Addr) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 // burst merges the writes of a fast download into fewer system calls. quic-go writes at most 20 KiB
 // at once, whereas GSO accepts 60 KiB. After a full write, the next one usually follows immediately.
 type burst struct {
-	to atomic.Pointer[net.UDPAddr] // nil if no data waits
+	to atomic.Pointer[net.UDPAddr] // destination of the buffered data; nil if there is none
 
 	mu            sync.Mutex
 	data, control []byte
@@ -39,7 +39,8 @@ func isFull(data, control []byte) bool {
 	return len(data)%segment == 0 && len(data)+segment > maxWrite
 }
 
-// sendJoined sends data within burstDelay, and keeps the order of a connection's packets.
+// sendJoined sends data, but may hold it back for up to burstDelay to merge it with the following writes. A
+// connection's packets stay in order.
 func (c *udpConn) sendJoined(data, control []byte, to *net.UDPAddr) error {
 	b, full := &c.burst, isFull(data, control)
 	if !full && b.to.Load() != to {
@@ -48,7 +49,9 @@ func (c *udpConn) sendJoined(data, control []byte, to *net.UDPAddr) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.to.Load() != to || !bytes.Equal(b.control, control) {
-		_ = c.flushBurst() // the next write of that connection gets the error again
+		// Send the buffered data first. Ignore any error: the connection that wrote the data will get the same error on
+		// its next write.
+		_ = c.flushBurst()
 		b.to.Store(to)
 		b.control = append(b.control[:0], control...)
 	}
@@ -66,7 +69,7 @@ func (c *udpConn) expireBurst() {
 	c.burst.mu.Lock()
 	defer c.burst.mu.Unlock()
 	c.burst.timer = nil
-	_ = c.flushBurst() // as in sendJoined
+	_ = c.flushBurst() // ignore errors: the connection's next write will fail in the same way
 }
 
 func (c *udpConn) flushBurst() (err error) {

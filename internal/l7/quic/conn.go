@@ -12,8 +12,8 @@ import (
 type ConnUser interface {
 	// Opened reports a stream that the client opened. It must call Stream.SetUser or Stream.Reset.
 	Opened(*Stream)
-	// Replayable reports whether a stream that begins with p may be served from early data, which an
-	// attacker can repeat. Other bidirectional streams are opened after the handshake.
+	// Replayable reports whether a stream that begins with p may be served from early data, which an attacker can
+	// repeat. If not, Opened is delayed until the handshake ends. Replayable is called only for bidirectional streams.
 	Replayable(p []byte) bool
 	// Closed reports the end of the connection, whichever side caused it. It also ends all streams
 	// that are still open. No other call follows.
@@ -38,7 +38,8 @@ type Conn struct {
 	leftovers   []leftover // short responses that may be unsent, oldest first
 }
 
-// start passes the connection to Options.Accepted. Unless it is refused there, start then begins to accept its streams.
+// start passes the connection to Options.Accepted. Unless that callback refuses the connection, start then begins
+// accepting streams.
 func (c *Conn) start() {
 	c.socket.options.Accepted(c)
 	if c.user == nil {
@@ -49,7 +50,7 @@ func (c *Conn) start() {
 	go c.runControl()
 }
 
-// SetUser sets the receiver of events. Accepted must call it.
+// SetUser sets the receiver of events. Options.Accepted must call it.
 func (c *Conn) SetUser(u ConnUser) { c.user = u }
 
 func (c *Conn) loop() Loop { return c.socket.options.Loop }
@@ -134,7 +135,7 @@ func (c *Conn) OpenControl() *Stream {
 	if err != nil {
 		return nil
 	}
-	promote(raw) // a GOAWAY must not wait for responses
+	promote(raw) // use top priority, so that a GOAWAY does not queue behind responses
 	return &Stream{conn: c, send: raw, priority: priority{0, true}}
 }
 

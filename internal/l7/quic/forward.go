@@ -30,7 +30,8 @@ type forwarder struct {
 }
 
 func newForwarder(c *udpConn, s siblings, o *Options) (*forwarder, error) {
-	interruptRead := func() { _ = c.SetReadDeadline(time.Unix(1, 0)) } // it fails only after Close
+	// interruptRead wakes a blocked read by setting a deadline in the past. That can fail only after Close.
+	interruptRead := func() { _ = c.SetReadDeadline(time.Unix(1, 0)) }
 	in, err := openInbox(s, interruptRead)
 	if err != nil {
 		return nil, err
@@ -49,8 +50,8 @@ func (f *forwarder) ReadBatch(messages []ipv4.Message, _ int) (int, error) {
 		}
 		p, err := f.read()
 		switch {
-		case errors.Is(err, os.ErrDeadlineExceeded): // the inbox has packets
-			_ = f.SetReadDeadline(time.Time{}) // the next read reports errors
+		case errors.Is(err, os.ErrDeadlineExceeded): // the inbox interrupted the read because it has packets
+			_ = f.SetReadDeadline(time.Time{}) // clear the deadline; if that fails, so will the next read
 		case err != nil:
 			for number := range f.links {
 				f.unlink(number)
@@ -63,8 +64,8 @@ func (f *forwarder) ReadBatch(messages []ipv4.Message, _ int) (int, error) {
 	}
 }
 
-// forward reports whether a packet belongs to a sibling, and sends it there. Packets of a sibling
-// that has ended stay here, and cause a stateless reset.
+// forward sends a packet to the sibling socket that owns it. It returns false if this socket should handle the packet
+// itself. That includes packets for a sibling that no longer exists, which then trigger a stateless reset.
 func (f *forwarder) forward(p packet) bool {
 	id, long := destinationID(p.data)
 	number, found := uint16(0), false
@@ -107,7 +108,7 @@ func destinationID(p []byte) (id []byte, longHeader bool) {
 // searchInterval is the minimum time between two searches for successors.
 const searchInterval = 250 * time.Millisecond
 
-// successor selects the sibling for a new connection by the ID that its client chose.
+// successor picks a sibling to serve a new connection, by hashing the connection ID that the client chose.
 func (f *forwarder) successor(id []byte) (uint16, bool) {
 	if len(f.successors) == 0 && time.Since(f.searched) >= searchInterval {
 		f.successors, f.searched = f.inbox.siblings.accepting(), time.Now()
@@ -119,7 +120,7 @@ func (f *forwarder) successor(id []byte) (uint16, bool) {
 		}
 		f.successors = slices.Delete(f.successors, at, at+1)
 		if len(f.successors) == 0 {
-			return f.successor(id) // all of them have left as well, so search again
+			return f.successor(id) // none of the known siblings still accepts connections, so search again
 		}
 	}
 	return 0, false

@@ -30,7 +30,7 @@ type Policy struct {
 	Retry     bool       // the client must prove its address even if the socket is not busy
 	EarlyData bool       // the client may send requests before the handshake ends (0-RTT)
 	Requests  int        // limit of concurrent bidirectional streams; 0 means 100
-	Client    netip.Addr // equal for addresses that share the limit of one client
+	Client    netip.Addr // key for per-client limits; several addresses may share one key
 }
 
 // Result is the outcome of an attempt to connect.
@@ -65,7 +65,7 @@ func (s *Socket) configFor(client *quicgo.ClientInfo) (*quicgo.Config, error) {
 	return c, nil
 }
 
-// Failure describes a handshake that TLS has ended.
+// Failure describes a handshake that failed with a TLS alert.
 type Failure struct {
 	Peer       netip.AddrPort
 	ServerName string // see NoteServerName
@@ -74,7 +74,7 @@ type Failure struct {
 	Err        error
 }
 
-// NoteServerName keeps the name in a ClientHello for the Failure of its handshake.
+// NoteServerName saves the server name from a ClientHello, so that Failure can report it if the handshake fails.
 func NoteServerName(hello *tls.ClientHelloInfo) {
 	if h, ok := hello.Context().Value(handshakeKey{}).(*handshake); ok {
 		h.serverName.Store(hello.ServerName)
@@ -130,9 +130,10 @@ func (s *Socket) endHandshake(h *handshake, r Result) {
 type handshake struct {
 	serverName atomic.Value // string
 	client     netip.Addr   // the zero Addr while the address is unproven and may be forged
-	stopWatch  func() bool  // returns false if the handshake was already counted as a failure
-	network    netip.Addr   // the client's network, which is charged once the handshake is complete
-	unread     *unread
+	// stopWatch cancels the callback that counts the handshake as failed. It returns false if it is too late.
+	stopWatch func() bool
+	network   netip.Addr // the client's network; the Budget charges it after the handshake
+	unread    *unread
 }
 
 type handshakeKey struct{}
@@ -150,8 +151,9 @@ func (s *Socket) runAccept(listener *quicgo.EarlyListener) {
 	}
 }
 
-// runHandshake passes a connection to the owner after its handshake. It does so at once for early
-// data, but only from a proven address, because filters and limits trust the address.
+// runHandshake waits for the handshake to finish, and then passes the connection to Options.Accepted. A connection with
+// early data (0-RTT) is passed on without waiting, but only if the client has proven its address, because filters and
+// limits trust that address.
 func (s *Socket) runHandshake(c *Conn) {
 	h := handshakeOf(c.raw.Context())
 	c.unread = h.unread

@@ -20,11 +20,13 @@ type inbox struct {
 	siblings siblings
 	number   uint16 // the socket number that connection IDs carry
 	listener *net.UnixListener
-	marker   net.PacketConn // its name exists while the socket accepts new connections
-	packets  chan packet
-	arrived  func() // called for each packet
-	end      context.CancelFunc
-	running  sync.WaitGroup
+	// marker is a Unix socket that stays bound while the UDP socket accepts new connections. Siblings test for its
+	// name.
+	marker  net.PacketConn
+	packets chan packet
+	arrived func() // called for each packet
+	end     context.CancelFunc
+	running sync.WaitGroup
 }
 
 const (
@@ -69,7 +71,7 @@ func (in *inbox) runAccept(ctx context.Context) {
 		link, err := in.listener.AcceptUnix()
 		if err == nil {
 			in.running.Go(func() { in.runLink(ctx, link) })
-		} else if ctx.Err() == nil { // no descriptor is free
+		} else if ctx.Err() == nil { // out of file descriptors, so wait before retrying
 			time.Sleep(acceptPause)
 		}
 	}
@@ -78,7 +80,8 @@ func (in *inbox) runAccept(ctx context.Context) {
 // runLink receives the packets of one sibling.
 func (in *inbox) runLink(ctx context.Context, link *net.UnixConn) {
 	defer link.Close()
-	defer context.AfterFunc(ctx, func() { _ = link.CloseRead() })() // fails only after Close
+	// Unblock the read when ctx ends. CloseRead can fail only if the link is already closed.
+	defer context.AfterFunc(ctx, func() { _ = link.CloseRead() })()
 	raw, err := link.SyscallConn()
 	if err != nil || raw.Control(func(fd uintptr) { err = checkUser(int(fd)) }) != nil || err != nil {
 		return
@@ -133,7 +136,7 @@ func parsePacket(b []byte) (packet, bool) {
 	return packet{sockaddr(b), b[head:end], b[end:]}, true
 }
 
-// siblings is the UDP address of a group of sockets.
+// siblings identifies a group of sockets by the UDP address that they share.
 type siblings string
 
 func (s siblings) inboxName(number uint16) string { return fmt.Sprintf("@lbd/quic/%s/%d", s, number) }
@@ -154,7 +157,7 @@ func (s siblings) dial(number uint16) (int, error) {
 	return fd, nil
 }
 
-// accepting returns the sockets of this user that accept new connections.
+// accepting returns the numbers of the sockets that accept new connections. It skips those of other Unix users.
 func (s siblings) accepting() (numbers []uint16) {
 	for number := range uint16(maxSiblings) {
 		if !s.accepts(number) {

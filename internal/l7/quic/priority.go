@@ -10,12 +10,12 @@ import (
 const (
 	promotedBytes = 16 << 10           // bytes that a stream may send while promoted
 	maxOvertaken  = 16 * promotedBytes // bytes that other streams may send before the longest waiting stream is promoted
-	shortOutput   = 1 << 10            // streams with at most this much output are promoted along with it
+	shortOutput   = 1 << 10            // streams with at most this many bytes to send are promoted at the same time
 )
 
-// quic-go accepts a short response at once, and does not report when it has actually sent it. So each such leftover is
-// promoted after leftoverAge, or once maxLeftovers newer ones exist. Promotion has no effect if the response was
-// already sent.
+// quic-go accepts a short response at once, and does not report when it has actually sent it. Such a response, called a
+// leftover here, might be stuck behind more urgent streams. So it is promoted after leftoverAge, or once there are
+// maxLeftovers newer leftovers. Promotion has no effect if the response was already sent.
 const (
 	leftoverAge  = 5 * time.Second
 	maxLeftovers = 128
@@ -34,7 +34,7 @@ type priority struct {
 
 var defaultPriority = priority{3, true} // quic-go's default
 
-// promote lets a stream alternate with the most urgent ones.
+// promote raises a stream to the highest urgency, where it takes turns with any other streams at that level.
 func promote(s sender) { s.SetPriority(0, true) }
 
 // SetPriority sets the urgency, from 0 (first) to 7, and whether the stream alternates with others of that urgency.
@@ -51,13 +51,13 @@ func (s *Stream) applyPriority() {
 	}
 }
 
-// MayBeOvertaken reports whether the stream's output may be waiting only because more urgent streams go first. If a
-// promoted stream waits, the client is the cause.
+// MayBeOvertaken reports whether the stream's output may be waiting only because more urgent streams go first. It
+// returns false for a promoted stream, which only the client can hold up.
 func (s *Stream) MayBeOvertaken() bool {
 	return s.conn.prioritized && s.writing > 0 && s.promoted.Load() <= 0
 }
 
-// outranked reports whether new output may have to wait for that of another stream.
+// outranked reports whether new output on s may have to wait behind another stream's output.
 func (s *Stream) outranked() bool {
 	return s.conn.prioritized && slices.ContainsFunc(s.conn.writers, func(w *Stream) bool {
 		return w.priority.urgency < s.priority.urgency || w.priority == s.priority && !s.priority.incremental
@@ -87,7 +87,8 @@ func (c *Conn) removeWriter(s *Stream, n int) {
 	c.overtake(n)
 }
 
-// overtake counts n bytes that were sent ahead of the first writer.
+// overtake records that n bytes were sent ahead of the longest-waiting stream. When the total reaches maxOvertaken, it
+// promotes that stream, along with streams that have little to send.
 func (c *Conn) overtake(n int) {
 	if !c.prioritized || len(c.writers) == 0 {
 		return

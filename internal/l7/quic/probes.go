@@ -12,8 +12,10 @@ import (
 // probeLimit bounds the packets that validate new paths (RFC 9000, section 8.2). They go to
 // addresses that may be forged. A probe above the limit is lost, and repeated later.
 type probeLimit struct {
-	mu   sync.Mutex
-	full [256]time.Time // token buckets, by a hash of the network: when each one is full again
+	mu sync.Mutex
+	// full holds the token buckets, indexed by a hash of the destination network. Each bucket is stored as the time at
+	// which it will be full again.
+	full [256]time.Time
 }
 
 // The limit for a /24 or /48 network. The burst allows for a NAT that rebinds all its clients at once.
@@ -42,8 +44,8 @@ func (l *probeLimit) allow(to net.IP, now time.Time) bool {
 
 const probeSize = 1200
 
-// isProbe recognizes a probe although it is encrypted: quic-go sends all other packets of this size
-// with a long header or an ECN codepoint.
+// isProbe reports whether a packet is a path probe. The content is encrypted, so isProbe relies on the size and the
+// headers: quic-go sends all other packets of this size with a long header or an ECN codepoint.
 func isProbe(data, control []byte) bool {
 	return len(data) == probeSize && data[0]&0x80 == 0 &&
 		controlValue(control, unix.SOL_IP, unix.IP_TOS) == nil && controlValue(control, unix.SOL_IPV6, unix.IPV6_TCLASS) == nil

@@ -34,23 +34,24 @@ type Options struct {
 	Budget *Budget
 	// Drops reports whether a packet from a source is dropped unread. It may be nil.
 	Drops func(source netip.Addr) bool
-	// Admit returns the policy for a client before its handshake. One attempt causes several calls.
+	// Admit returns the policy for a client before its handshake. It is called several times for each connection
+	// attempt.
 	Admit func(peer netip.AddrPort) Policy
 	// Accepted receives a connection after its handshake, or with its early data. It must call
 	// Conn.SetUser or Conn.Refuse.
 	Accepted func(*Conn)
 	// Count reports the result of each attempt to connect.
 	Count func(Result)
-	// Failed reports a handshake that TLS has ended.
+	// Failed is called when a handshake fails with a TLS alert.
 	Failed func(Failure)
-	// Evicted reports a connection that the Budget has ended, whether or not Accepted has received it.
+	// Evicted is called when the Budget has closed a connection, even one that was not yet passed to Accepted.
 	Evicted func()
 
 	Handshake time.Duration // limit for the handshake
-	Idle      time.Duration // connections without packets for this time end
+	Idle      time.Duration // a connection is closed after this long without packets
 
-	// Secret yields the keys of stateless resets and of the tokens that prove a client's address.
-	// Sockets with the same secret accept each other's tokens.
+	// Secret is used to derive the keys for stateless resets and for the tokens that prove a client's address. Sockets
+	// with the same secret accept each other's tokens.
 	Secret []byte
 	// Node distinguishes the hosts that have the same secret.
 	Node uint32
@@ -59,13 +60,15 @@ type Options struct {
 	// Generated reports whether NewID generated an ID for this socket. If it is nil, short packets get
 	// no stateless reset.
 	Generated func(id [IDLength]byte, socket uint16) bool
-	// Steered means that a BPF program delivers packets whose ID contains Number to this socket. Otherwise the sockets
-	// of an address choose their own numbers, and forward packets to each other.
+	// Steered is true if a BPF program steers packets by connection ID. This socket then gets the packets whose ID
+	// contains Options.Number. Otherwise the sockets that share an address choose their own numbers, and forward
+	// packets to each other.
 	Steered bool
 	Number  uint16
 	// SocketOf returns the socket number in a connection ID, or false if this node did not generate the ID.
 	SocketOf func(id [IDLength]byte) (uint16, bool)
-	// Forwarded counts a packet that belongs to another socket, and was sent there or dropped.
+	// Forwarded is called for each packet that belongs to another socket. sent is false if the packet was dropped
+	// rather than forwarded.
 	Forwarded func(sent bool)
 }
 
@@ -73,15 +76,15 @@ type Options struct {
 type Loop interface {
 	// Post runs a function on the loop, after earlier ones. It does not wait.
 	Post(func())
-	// Append appends p to b, which is nil or an earlier result. Recycle frees such a result.
+	// Append appends p to the buffer b, which must be nil or come from an earlier Append. Recycle frees the buffer.
 	Append(b, p []byte) []byte
 	Recycle(b []byte)
 	// Now returns a monotonic time.
 	Now() time.Duration
 }
 
-// Receive windows. They begin small, and grow while the owner reads fast and the Budget has room.
-// Paused streams use up the window of the connection: 24 of them do not block the others.
+// Receive windows. They begin small, and grow while the owner reads fast and the Budget has room. Unread data on paused
+// streams counts against the connection's window, which is large enough that 24 paused streams do not block the others.
 const (
 	firstStreamWindow = 32 << 10
 	streamWindow      = 256 << 10
@@ -106,7 +109,7 @@ type Socket struct {
 
 	handshakes handshakeCounts
 	refusing   atomic.Bool
-	leaving    sync.WaitGroup // connections that Conn.Close ends
+	leaving    sync.WaitGroup // goroutines started by Conn.Close
 	closing    sync.Once
 }
 
@@ -150,8 +153,9 @@ func Serve(fd int, o Options) (*Socket, error) {
 	return s, nil
 }
 
-// accepts reports whether a steered socket can serve a packet. Other packets are dropped, and the client
-// retransmits them. quic-go would end their connection by a stateless reset or CONNECTION_REFUSED.
+// accepts reports whether a packet that BPF steered to this socket can be served here. If not, the caller drops the
+// packet, and the client retransmits it. Passing it to quic-go would kill the connection, with a stateless reset or
+// CONNECTION_REFUSED.
 func (s *Socket) accepts(id []byte, longHeader bool) bool {
 	accepted := longHeader && !s.refusing.Load()
 	if len(id) == IDLength {
@@ -213,8 +217,8 @@ func (g generator) GenerateConnectionID() (quicgo.ConnectionID, error) {
 
 func (generator) ConnectionIDLen() int { return IDLength }
 
-// Leave passes new connections to the other sockets of the address, if one accepts them. For a
-// steered socket, the kernel does that.
+// Leave makes the socket forward new connections to other sockets on the same address, if any of those accepts
+// connections. With Options.Steered, the kernel redirects new connections instead.
 func (s *Socket) Leave() {
 	if f, ok := s.packets.(*forwarder); ok {
 		f.leave()

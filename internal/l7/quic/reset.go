@@ -18,11 +18,12 @@ const (
 // sends only short packets, so without a reset it would notice a crashed worker only at its idle timeout.
 type shortResets struct {
 	key   []byte                       // the reset key of quicgo.Transport, so the tokens are the same
-	owns  func(id [IDLength]byte) bool // nil if no resets are sent
+	owns  func(id [IDLength]byte) bool // reports whether this socket generated id; nil disables resets
 	limit probeLimit
 }
 
-// resetIfShort responds to a short packet whose connection ID is not from this socket.
+// resetIfShort sends a stateless reset if p has a connection ID that this socket did not generate, and is so small that
+// quic-go would ignore it.
 func (c *udpConn) resetIfShort(p packet) {
 	r := &c.resets
 	if len(p.data) > maxIgnored || len(p.data) <= minReset || r.owns == nil {
@@ -36,7 +37,8 @@ func (c *udpConn) resetIfShort(p packet) {
 	if !r.limit.allow(to.IP, time.Now()) {
 		return
 	}
-	reset := make([]byte, len(p.data)-1) // shorter, so that two servers cannot loop
+	// Make the reset shorter than the packet, so that two servers cannot answer each other's resets forever.
+	reset := make([]byte, len(p.data)-1)
 	rand.Read(reset)
 	reset[0] = 0x40 | reset[0]&0x3f
 	copy(reset[len(reset)-resetTokenSize:], deriveKey(r.key, string(id)))

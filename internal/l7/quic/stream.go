@@ -36,23 +36,24 @@ type Stream struct {
 	early  bool
 	over   bool // the stream's user gets no further calls
 
-	// Input. runRead sets the first two fields before it posts deliver, and then waits for resume.
+	// Input. runRead stores each read's result in input and inputErr, schedules Stream.deliver on the loop, and then
+	// waits on the resume channel.
 	input    []byte
 	inputErr error // io.EOF if input is the last part
 	resume   chan struct{}
 	paused   bool
 	retained int  // see Retain
-	held     bool // runRead waits until the stream is not paused
+	held     bool // runRead is blocked until Resume is called
 
 	// Output.
 	output     []byte // data that waits for Flush
 	direct     int    // bytes that Flush passed to quic-go since the last runWrite
 	writing    int    // size of the runWrite in progress, or 0 if there is none
-	sentAt     int64  // value of sent when runWrite began
+	sentAt     int64  // value of Stream.sent when runWrite began
 	writeBegan time.Duration
 	fast       bool // the last runWrite was large and finished quickly
-	closing    bool // the output ends after these bytes
-	closed     bool // the end was sent
+	closing    bool // CloseWrite was called, so a FIN follows the pending output
+	closed     bool // the FIN has been passed to quic-go
 	sent       atomic.Int64
 	priority   priority
 	promoted   atomic.Int32 // bytes the stream may still send regardless of its priority
@@ -97,7 +98,8 @@ func (s *Stream) runRead() {
 		s.conn.unread.consumed(s.receive.StreamID(), n)
 		if err != nil {
 			if err != io.EOF {
-				s.receive.CancelRead(0) // further frames are discarded; the client gets no STOP_SENDING
+				// Make quic-go discard further frames. After a read error, this does not send STOP_SENDING.
+				s.receive.CancelRead(0)
 			}
 			s.conn.unread.finished(s.receive)
 		}
@@ -115,7 +117,8 @@ func (s *Stream) runRead() {
 			return
 		}
 		var next [1]byte
-		_, _ = s.receive.Peek(next[:]) // waits without a buffer; Read returns its error again
+		// Wait for more data without tying up a buffer. If Peek fails, the next Read returns the same error.
+		_, _ = s.receive.Peek(next[:])
 	}
 }
 
@@ -162,7 +165,7 @@ func (s *Stream) postpone() bool {
 // Early reports that the stream was opened before the end of the handshake, and may be a replay.
 func (s *Stream) Early() bool { return s.early }
 
-// silent reports that no user gets the events of the stream.
+// silent reports whether the stream's events are discarded, because it has ended or has no user.
 func (s *Stream) silent() bool { return s.over || s.conn.closed || s.user == nil }
 
 // open passes a new stream to the user of its connection.
@@ -235,13 +238,14 @@ func (s *Stream) Write(p []byte) {
 	s.conn.content += uint64(len(p))
 }
 
-// Unflushed returns the end of the output that quic-go does not have yet. The caller may change its bytes.
+// Unflushed returns the output that has not been passed to quic-go yet. The caller may modify these bytes.
 func (s *Stream) Unflushed() []byte { return s.output }
 
 // Each runWrite wakes several goroutines, so streams to fast clients write more at once. Streams to slow clients write
 // less, so that they tie up less memory.
 const (
-	slowRoom  = 63 << 10 // 1 KiB less than a buffer of the loop, for frame headers; likewise fastRoom
+	// Both sizes are 1 KiB less than an event loop buffer size, to leave space for frame headers.
+	slowRoom  = 63 << 10
 	fastRoom  = 255 << 10
 	fastWrite = 20 * time.Millisecond
 )
@@ -352,5 +356,5 @@ func (s *Stream) unwatch() {
 	}
 }
 
-// Release returns the credit of this stream (MAX_STREAMS) to the client, as soon as the stream has ended.
+// Release allows the client to open another stream in place of this one (MAX_STREAMS), once this one has ended.
 func (s *Stream) Release() { s.receive.ReleaseStreamCredit() }

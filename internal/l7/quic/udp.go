@@ -26,8 +26,8 @@ type udpConn struct {
 	probes probeLimit
 	resets shortResets
 	burst  burst
-	// accepts decides whether to keep a packet that GRO has merged behind a packet with a different connection ID. It
-	// may be nil.
+	// accepts decides whether to keep a packet that may have reached the wrong socket; see udpConn.misrouted. It may be
+	// nil.
 	accepts func(id []byte, longHeader bool) bool
 	drops   func(source netip.Addr) bool // may be nil
 
@@ -43,7 +43,7 @@ type packet struct {
 	control, data []byte
 }
 
-// openUDP uses a duplicate of a bound socket.
+// openUDP creates a udpConn from a duplicate of the bound socket fd.
 func openUDP(fd int) (*udpConn, error) {
 	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 3)
 	if err != nil {
@@ -86,7 +86,7 @@ func (c *udpConn) misrouted(p packet) bool {
 	return !bytes.Equal(id, c.batch.firstID) && c.accepts != nil && !c.accepts(id, long)
 }
 
-// fill passes a packet that no other socket will serve to quic-go.
+// fill copies p into m for quic-go. It may send a stateless reset, so p must not belong to another live socket.
 func (c *udpConn) fill(m *ipv4.Message, p packet) {
 	c.resetIfShort(p)
 	if p.from != c.lastFrom {
@@ -172,8 +172,8 @@ func describe(h *unix.Msghdr, vector *unix.Iovec, peer *sockaddr, data, control 
 
 const (
 	batchSize  = 8        // messages per system call
-	maxMessage = 64 << 10 // bytes of the packets that GRO joins
-	maxControl = 128      // bytes; an IPv4 packet on an IPv6 socket has the most, 120
+	maxMessage = 64 << 10 // maximum size in bytes of a message that GRO merges from several packets
+	maxControl = 128      // bytes of control messages; the worst case is 120, for IPv4 on an IPv6 socket
 )
 
 // batch holds the result of one recvmmsg call. Idle sockets hold no batch.
@@ -203,7 +203,7 @@ func (b *batch) receive(fd uintptr) bool {
 	}
 	n, _, errno := syscall.RawSyscall6(unix.SYS_RECVMMSG, fd, uintptr(unsafe.Pointer(&b.headers)), batchSize, unix.MSG_DONTWAIT, 0, 0)
 	b.count, b.at = int(n), 0
-	return errno == 0 // a socket that is not connected reports no errors of the network
+	return errno == 0 // treat any error as "no packets": unconnected sockets do not report network errors
 }
 
 func (b *batch) next() packet {
@@ -233,7 +233,7 @@ func segmentSize(control []byte) int {
 // controlValue returns the data of a control message, or nil.
 func controlValue(control []byte, level, kind int32) []byte {
 	for len(control) >= unix.SizeofCmsghdr {
-		h, value, rest, _ := unix.ParseOneSocketControlMessage(control) // an error leaves no rest
+		h, value, rest, _ := unix.ParseOneSocketControlMessage(control) // on error, rest is empty and the loop ends
 		if h.Level == level && h.Type == kind {
 			return value
 		}
@@ -242,7 +242,7 @@ func controlValue(control []byte, level, kind int32) []byte {
 	return nil
 }
 
-// sockaddr is a struct sockaddr_in or sockaddr_in6. Zones are the numbers of interfaces.
+// sockaddr is a struct sockaddr_in or sockaddr_in6. An IPv6 zone is written as an interface index, not as a name.
 type sockaddr [unix.SizeofSockaddrInet6]byte
 
 func newSockaddr(a *net.UDPAddr, ipv6 bool) (s sockaddr) {
@@ -255,7 +255,7 @@ func newSockaddr(a *net.UDPAddr, ipv6 bool) (s sockaddr) {
 	binary.NativeEndian.PutUint16(s[:], unix.AF_INET6)
 	copy(s[8:], a.IP.To16())
 	if a.Zone != "" {
-		zone, _ := strconv.Atoi(a.Zone) // udpAddr wrote it
+		zone, _ := strconv.Atoi(a.Zone) // cannot fail: sockaddr.udpAddr formatted the zone as a number
 		binary.NativeEndian.PutUint32(s[24:], uint32(zone))
 	}
 	return s

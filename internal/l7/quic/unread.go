@@ -18,7 +18,8 @@ import (
 type unread struct {
 	budget *Budget
 	charge charge
-	// inFlight counts the sent bytes that await an acknowledgement. Only the trace reports that, too.
+	// inFlight counts the sent bytes that await an acknowledgement. It is kept here because quic-go reports it only
+	// through the qlog trace.
 	inFlight atomic.Int64
 
 	mu      sync.Mutex
@@ -37,7 +38,7 @@ type unreadStream struct {
 	first         [4]unreadFrames // backing array for blocks, large enough for most streams
 	frames, peak  int64
 	bytes         int64
-	read, highest int64 // offsets
+	read, highest int64 // stream offsets: how far it has been read, and the highest received
 }
 
 type unreadFrames struct{ frames, bytes int32 }
@@ -45,11 +46,11 @@ type unreadFrames struct{ frames, bytes int32 }
 // Memory in bytes, rounded up.
 const (
 	streamCost  = 8 << 10 // the goroutine that reads, and its first buffer
-	entryCost   = 128     // a frame in the index of a stream, which does not shrink
-	smallFrame  = 128     // a shorter frame costs its length plus frameCost; any other costs packetCost
+	entryCost   = 128     // one entry in quic-go's index of a stream's frames; the index never shrinks
+	smallFrame  = 128     // a frame below this size costs its length plus frameCost, others cost packetCost
 	frameCost   = 96
 	packetCost  = 1664
-	chargeStep  = 64 << 10 // smaller changes do not reach the budget, so most requests take no common lock
+	chargeStep  = 64 << 10 // the Budget is updated in steps of this size, so most requests never take its lock
 	minLeftover = 4 << 10  // a finished stream stays charged only if it holds at least this much
 
 	unreadBlock = 16 << 10
@@ -82,7 +83,7 @@ func (u *unread) received(id quicgo.StreamID, end, length int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.streams[id] == nil && id < u.nextID[id>>1&1] {
-		return // quic-go discards it
+		return // the stream has finished, so quic-go discards the frame
 	}
 	s := u.stream(id)
 	if end <= s.read {
@@ -119,7 +120,8 @@ func (u *unread) stream(id quicgo.StreamID) *unreadStream {
 	return s
 }
 
-// accepted counts a stream whose reader starts. Streams of a kind are accepted in their order.
+// accepted records that a stream was accepted. Bidirectional streams are accepted in order of their IDs, and so are
+// unidirectional ones.
 func (u *unread) accepted(id quicgo.StreamID) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -146,9 +148,8 @@ func (u *unread) consumed(id quicgo.StreamID, n int) {
 	u.change(s.cost() - before)
 }
 
-// finished stops tracking a stream that will get no more frames. Its unread frames stay in memory for as long as
-// quic-go's stream does, and that may still be waiting for the client. So they stay charged until that stream is
-// garbage collected.
+// finished stops tracking a stream that will get no more frames. Its unread frames stay charged until quic-go's stream
+// object is garbage collected. That object keeps the frames in memory, and may live on while it waits for the client.
 func (u *unread) finished(r receiver) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -176,7 +177,7 @@ func (u *unread) change(n int64) {
 	}
 }
 
-// end releases the charge of a connection that has ended, and the reference to it.
+// end releases an ended connection's charge, and drops the charge's reference to the connection.
 func (u *unread) end() {
 	u.mu.Lock()
 	defer u.mu.Unlock()

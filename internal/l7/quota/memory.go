@@ -58,17 +58,17 @@ const lockFormat = maxProcesses
 type Table struct {
 	file      *os.File
 	header    *header
-	processes []atomic.Uint32 // 1 if that process's counts in owns may be non-zero
+	processes []atomic.Uint32 // 1 if that process may have non-zero counts in Table.owns
 	rates     []rate
 	uses      []atomic.Uint64
 	counters  []counter
 	visits    []atomic.Uint32
-	owns      []atomic.Uint32 // each process's share of every count in uses
-	own       []atomic.Uint32 // this process's part of owns
+	owns      []atomic.Uint32 // how much each process contributes to each count in Table.uses
+	own       []atomic.Uint32 // this process's part of Table.owns
 	process   int             // index in processes; -1 before join
 
 	started time.Time     // reference point on Go's monotonic clock
-	clock   time.Duration // the kernel's monotonic clock, which all processes share, at started
+	clock   time.Duration // CLOCK_MONOTONIC, which all processes share, at the time Table.started
 }
 
 // Create returns a new shared memory file.
@@ -79,7 +79,7 @@ func Create() (*os.File, error) {
 	}
 	f := os.NewFile(uintptr(fd), "lbd-limits")
 	err = f.Truncate(size)
-	if err == nil { // processes map the memory and must never access a truncated part
+	if err == nil { // seal the size, so that nobody can truncate memory that others have mapped
 		_, err = unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL)
 	}
 	if err != nil {
@@ -143,8 +143,8 @@ func (t *Table) attach() error {
 	return t.join()
 }
 
-// readClock notes the times of both clocks. The kernel may interrupt the process between the two
-// readings, so it takes the best of several.
+// readClock records the same instant on Go's clock and on the kernel's monotonic clock. The process may be preempted
+// between the two readings, so it tries several times and keeps the pair that was read closest together.
 func (t *Table) readClock() error {
 	shortest := time.Duration(-1)
 	for range 5 {
@@ -188,13 +188,13 @@ func (t *Table) format() error {
 	return errors.New("another process has not finished writing the header")
 }
 
-// lock takes a lock of the kernel, which releases it when the process ends in any way. It reports
-// false if another process holds the lock.
+// lock locks one byte of the file, at the given offset. It returns false if another process holds that lock. The kernel
+// releases the lock when the process exits, even after a crash.
 func (t *Table) lock(at int) bool { return t.setLock(at, unix.F_WRLCK) == nil }
 
 func (t *Table) unlock(at int) { _ = t.setLock(at, unix.F_UNLCK) }
 
-// setLock may run during Close, so it keeps the descriptor open while it uses it.
+// setLock sets or clears a file lock. It may race with Close, so it uses Control to keep the descriptor open.
 func (t *Table) setLock(at int, kind int16) error {
 	raw, err := t.file.SyscallConn()
 	if err != nil {
@@ -206,7 +206,7 @@ func (t *Table) setLock(at int, kind int16) error {
 	return errors.Join(closed, err)
 }
 
-// join claims a free entry in processes, after releasing the uses of killed processes.
+// join claims a free entry in t.processes. First it releases whatever killed processes had acquired.
 func (t *Table) join() error {
 	t.process = -1
 	t.Collect()
@@ -214,7 +214,7 @@ func (t *Table) join() error {
 		if t.processes[i].Load() != 0 || !t.lock(i) {
 			continue
 		}
-		t.bury(i) // another process may have lived and died here since Collect
+		t.bury(i) // clean up, in case another process took this entry and died since Collect
 		t.process, t.own = i, t.ownOf(i)
 		t.processes[i].Store(1)
 		return nil
@@ -222,8 +222,8 @@ func (t *Table) join() error {
 	return fmt.Errorf("all %d process entries are in use", maxProcesses)
 }
 
-// Collect releases the uses of all processes that were killed. If none was, it costs one system call for each live
-// process.
+// Collect releases whatever killed processes had acquired. If no process was killed, it costs one system call for each
+// live process.
 func (t *Table) Collect() {
 	for i := range t.processes {
 		if i != t.process && t.processes[i].Load() != 0 && t.lock(i) {
@@ -233,7 +233,7 @@ func (t *Table) Collect() {
 	}
 }
 
-// bury releases the uses of a process that has stopped. The caller holds its lock.
+// bury releases whatever a stopped process had acquired. The caller must hold that process's file lock.
 func (t *Table) bury(process int) {
 	if t.processes[process].Load() == 0 {
 		return
@@ -253,8 +253,8 @@ func (t *Table) ownOf(process int) []atomic.Uint32 {
 	return t.owns[process*useCount : (process+1)*useCount]
 }
 
-// Seed returns the key for the hashes of keys. It is the same in all processes, and unpredictable, so
-// that clients cannot select keys that share an entry.
+// Seed returns the secret seed for hashing table keys. It is the same in all processes, and unpredictable, so that
+// clients cannot select keys that share an entry.
 func (t *Table) Seed() [16]byte { return t.header.seed }
 
 // untouched returns how many leading elements of counts lie in pages that were never written, so that the caller can
@@ -271,8 +271,8 @@ func (t *Table) untouched(counts []atomic.Uint32) int {
 	return min(len(counts), int(data-start)/4)
 }
 
-// Close ends the uses of this process. The memory stays mapped until the process ends, because
-// a filter that runs off the event loops may still use it.
+// Close releases everything that this process has acquired. The memory stays mapped until the process ends, because a
+// filter that runs off the event loops may still use it.
 func (t *Table) Close() {
 	if t.own != nil {
 		t.bury(t.process)

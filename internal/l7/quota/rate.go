@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// rate is the state of a key with a limited rate. Writers set key before arrival, and readers
-// read arrival before key. So a reader that sees a new arrival also sees its key.
+// rate is the state of one rate-limited key. Writers store rate.key before rate.arrival, and readers load them in the
+// opposite order. So a reader that sees a new arrival time also sees the key that goes with it.
 type rate struct {
 	key     atomic.Uint64
 	arrival atomic.Int64 // theoretical arrival time of the next request, by the kernel's monotonic clock

@@ -24,8 +24,8 @@ func (t *Table) Acquire(key uint64, limit int) (use Use, ok bool) {
 		if i < 0 {
 			return 0, true
 		}
-		// Record the use for this process first. If the process is killed in between, the shared count then cannot keep
-		// a use that nobody will release.
+		// Increment this process's own count before the shared count. In the other order, a process killed between the
+		// two steps would leave a use in the shared count that nobody ever releases.
 		t.own[i].Add(1)
 		entry := t.uses[i].Load()
 		count := entry & countMask
@@ -44,7 +44,7 @@ func (t *Table) Acquire(key uint64, limit int) (use Use, ok bool) {
 	}
 }
 
-// Release ends a use. The entry still belongs to its key, because the use is counted there.
+// Release ends a use. It needs no key, because an entry is never given to another key while its count is above 0.
 func (t *Table) Release(use Use) {
 	if use != 0 {
 		t.decrement(use.entry())

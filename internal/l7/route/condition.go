@@ -32,7 +32,9 @@ type listenerMatcher struct {
 // filter Applies returns an error, as Select does.
 func (c *Condition) Applies(r *Readings) (bool, error) {
 	if method := r.session.Request.Method; c.role.Has(config.Caches) && method != "GET" && method != "HEAD" {
-		return true, nil // the cache stores nothing for this request, but must invalidate other clients' responses
+		// Always run a cache for methods such as POST. It stores nothing, but must invalidate the responses that it has
+		// cached for other clients.
+		return true, nil
 	}
 	switch applies := c.holds(&r.lookup); {
 	case r.agree(c, applies):
@@ -64,7 +66,7 @@ func (c *Condition) AppliesToConnection(listener string, client netip.AddrPort) 
 }
 
 func (m *listenerMatcher) isOn(listener string) bool {
-	written, _, _ := strings.Cut(listener, ":") // see config.Listener.WrittenName
+	written, _, _ := strings.Cut(listener, ":") // the name as configured, such as "web" for "web:8080"
 	return len(m.config.Listener) == 0 || slices.Contains(m.config.Listener, written)
 }
 
@@ -143,8 +145,9 @@ func (r *Readings) agree(c *Condition, want bool) bool {
 	return true
 }
 
-// holdsForOtherValues reports whether c also evaluates to want for the other readings of repeated values.
-// Table.withValueReadings makes the same check for routes.
+// holdsForOtherValues reports whether c also evaluates to want for the other ways in which backends read repeated
+// values, such as taking only the first or the last in ?a=1&a=2. Table.withValueReadings makes the same check for
+// routes.
 func (c *Condition) holdsForOtherValues(k *lookup, want bool) bool {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
 	if !k.repeats && !k.spellings && !semicolons {

@@ -146,7 +146,7 @@ func (s *search) group(g *routeGroup) {
 	}
 	if g.hasQueries {
 		for p := range urlquery.Parameters(r.Query(), s.values.semicolons) {
-			name := strings.TrimLeft(urlquery.Decode(p.Name), " ") // see Parameter.HasName
+			name := strings.TrimLeft(urlquery.Decode(p.Name), " ") // PHP ignores leading spaces; see Parameter.HasName
 			left -= s.named(g, conditionOf(byQuery, name, urlquery.Decode(p.Value)))
 			if left < 0 {
 				break
@@ -166,8 +166,8 @@ func (s *search) group(g *routeGroup) {
 	}
 }
 
-// named searches the routes that require the name in c, either with c's value or with any value. It returns how many
-// routes it compared.
+// named searches the routes that have a condition on c's name: those that require c's value, and those indexed by the
+// name alone. It returns how many routes it compared.
 func (s *search) named(g *routeGroup, c condition) (compared int) {
 	compared = s.list(g.byCondition[c])
 	if g.hasNames {

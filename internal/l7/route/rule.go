@@ -120,7 +120,7 @@ func newMatcher(m *config.Conditions, not []config.Conditions, position int, fil
 	return out, err
 }
 
-// ownRare returns rare conditions that no other matcher shares.
+// ownRare returns m's rareConditions for modification. If m still shares noConditions, it first allocates a new value.
 func (m *matcher) ownRare() *rareConditions {
 	if m.rareConditions == &noConditions {
 		m.rareConditions = new(rareConditions)

@@ -19,8 +19,8 @@ type lookup struct {
 	port      uint16 // 0 if the client sent none
 	path      string // canonical, or as some backend reads it
 	values    valueReading
-	repeats   bool // a condition found its name more than once in the request
-	spellings bool // a condition found its name in a spelling that only some backends accept
+	repeats   bool // a header, parameter or cookie that a condition tests occurs more than once
+	spellings bool // a tested name has a spelling that only some backends accept, such as X.Role for X-Role
 	namedHost Host // set by firstMatch
 
 	unknownMethod bool // assume a backend that does not read "get" as GET
@@ -136,9 +136,9 @@ func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	return route
 }
 
-// stricterOf returns r if r covers the other route. It returns the other route if that one covers r and both name the
-// same, non-empty pool, so that switching routes never changes the request's pool. In all remaining cases, including a
-// nil argument, it returns nil.
+// stricterOf returns the stricter of two routes, as defined by Rule.covers. It prefers r. It returns the other route
+// only if both name the same, non-empty pool, so that switching routes never changes the request's pool. It returns nil
+// if neither route qualifies, or if the argument is nil.
 func (r *Rule) stricterOf(other *Rule) *Rule {
 	switch {
 	case other == r || other != nil && r.covers(other):

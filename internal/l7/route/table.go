@@ -35,14 +35,14 @@ type hostPath struct {
 // hostRoutes holds the routes for one host name, one wildcard, or any host.
 type hostRoutes struct {
 	anyPath     routeGroup
-	longestPath int // length of the longest path in exact and prefixes
+	longestPath int // length of this host's longest path in Table.exact and Table.prefixes
 	regexps     *regexpRoutes
 }
 
 // patternHosts holds the routes whose hosts are regular expressions.
 type patternHosts struct {
 	byText  map[string]*patternHost
-	ordered []*patternHost // in the same order as set
+	ordered []*patternHost // in the same order as the patterns in the set field
 	set     *patterns.Set
 }
 
@@ -221,7 +221,7 @@ func (x *Table) firstMatch(k *lookup, from int) int {
 	if x.hostPatterns != nil {
 		s.patternHosts(x.hostPatterns)
 	}
-	// A wildcard matches at least one character.
+	// Try the "prefix.*" wildcards. Stop before the last character, because "*" must match at least one.
 	for i := range min(len(k.host)-1, x.longestPrefix) {
 		if k.host[i] == '.' {
 			s.hostNamed(k.host[:i+1])

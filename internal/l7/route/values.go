@@ -31,9 +31,9 @@ const (
 	lastValue                    // PHP, Rails and Django
 )
 
-// otherReadings lists all readings except the zero value, which selects the route. The readings with spellings set are
-// needed only if the request has a misspelt name. They come last, because any of the other readings may be the first to
-// find such a name.
+// otherReadings lists every valueReading except the zero value, which the first route lookup uses. Those with spellings
+// == true are needed only if the request has a misspelt name. They come last, because such a name may only be
+// discovered while trying one of the earlier readings.
 var otherReadings = func() (all []valueReading) {
 	for _, spellings := range [...]bool{false, true} {
 		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {

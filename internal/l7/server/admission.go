@@ -47,7 +47,7 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 	}
 	allowed := connectionLimits{limits.Connections, l.Config.Connections, v.ClientLimit(peer.Addr()), l.ForNodes()}
 	if l.ForNodes() || expectsProxyHeader(l, peer.Addr()) {
-		allowed.client = 0 // each client behind the proxy is counted separately
+		allowed.client = 0 // no per-client limit here: the peer carries many clients, which are counted separately
 	}
 	uses, reason := p.counts.acquire(a.key, v.ClientNetwork(peer.Addr()), allowed)
 	if reason != "" {
@@ -87,7 +87,8 @@ func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer 
 	entry := telemetry.Record{Start: t.Loop.Time(), Client: peer, Listener: name, Reason: reason}
 	if l.Config.Protocol == config.ListenHTTP {
 		entry.Status, entry.Generated = 503, true
-		_, _ = unix.Read(fd, t.Loop.Input()[:16<<10]) // a close with unread bytes would send a RST, and the client could lose the response
+		// Discard the request. Closing with unread input would send an RST, and the client could lose the response.
+		_, _ = unix.Read(fd, t.Loop.Input()[:16<<10])
 		_, _ = unix.Write(fd, rejection(reason))
 	}
 	unix.Close(fd)
@@ -179,7 +180,7 @@ func newConnectionCounts(t *quota.Table, clients *quota.Counts) connectionCounts
 	return c
 }
 
-// connectionUses holds the permits by which one connection is counted in connectionCounts.
+// connectionUses records where one connection is counted in connectionCounts, so that the counts can be released.
 type connectionUses struct{ total, listener, client quota.Use }
 
 // connectionLimits holds the limits for a new connection. 0 means no limit.

@@ -68,7 +68,8 @@ func estimateConnection(c ClientConn) int64 {
 	case *ServerH1:
 		n += c.Transport.Buffered()
 	case *ServerH2:
-		n += c.transport.Buffered() + c.conn.Streams()*engine.RequestBytes // a stream with unsent bytes outlives its exchange
+		// Count the streams too, because a stream with unsent data still takes memory after its exchange has ended.
+		n += c.transport.Buffered() + c.conn.Streams()*engine.RequestBytes
 	case *tcpProxy:
 		n += engine.ConnectionBytes + c.clientEnd.transport.Buffered() + c.backendEnd.transport.Buffered()
 	}

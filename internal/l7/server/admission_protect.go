@@ -125,7 +125,7 @@ func (p *protection) rejects(source netip.Addr, r sourceRate) lb.Reason {
 func (p *protection) lookUp(source netip.Addr) (blocked, listed bool) {
 	source = source.Unmap()
 	for _, bits := range p.lengths {
-		prefix, _ := source.Prefix(bits) // invalid if it is too long for IPv4
+		prefix, _ := source.Prefix(bits) // an IPv6 length on an IPv4 address gives an invalid prefix: no match
 		blocked, listed = p.blocked[prefix]
 		if listed {
 			return blocked, true

@@ -9,7 +9,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// admits applies certs.Server.Admits to a connection. l is nil if the connection's listener was removed.
+// admits returns an error if the listener's TLS settings do not allow a connection; see certs.Server.Admits. l is nil
+// if the connection's listener was removed.
 func admits(l *engine.Listener, security *tlsconn.Security, isRelay bool) error {
 	var secure *certs.Server
 	switch {
@@ -55,9 +56,9 @@ type candidate struct {
 // connection costs a signature check.
 const readmitAtOnce = 10 * time.Millisecond
 
-// readmit closes the connections that their listeners no longer admit. If the only cause is that a listener or its
-// client_ca was removed, no client has been revoked. Clients with a certificate then get drain.timeout to finish first.
-// isOverdue is set once that time is over.
+// readmit checks connections again after a configuration change, and closes those that their listener no longer admits.
+// If the only problem is that the listener or its client_ca was removed, the client's certificate has not been revoked,
+// so the client gets drain.timeout to finish. readmit then runs again, with isOverdue set, and closes the connection.
 func (t *Thread) readmit(all []candidate, isOverdue bool) {
 	rejected := map[*Client]error{}
 	var draining []candidate

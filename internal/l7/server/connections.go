@@ -42,7 +42,7 @@ func oldestFirst(a, b selected) int {
 }
 
 func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connections) {
-	var first []selected // sorted, up to q.Limit
+	var first []selected // the best matches so far, sorted; at most q.Limit
 	var closing []ClientConn
 	now := t.Loop.Time().UnixNano()
 	t.Clients.Each(func(c ClientConn) {

@@ -48,8 +48,8 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 	})
 }
 
-// drainMoved drains a connection that is listed in state.State.Moved, or whose listener has changed. It does so only
-// once, because a second drain would restart the connection's timers.
+// drainMoved drains a connection that now belongs to another node (state.State.Moved), or whose listener has changed.
+// It does so only once, because a second drain would restart the connection's timers.
 func drainMoved(c ClientConn) {
 	if info := c.clientInfo(); !info.moved {
 		info.moved = true
@@ -174,7 +174,7 @@ func (srv *Server) finishAfterWrites() {
 	var left atomic.Int64
 	left.Store(int64(len(srv.Threads)))
 	srv.OnEachThread(func(t *Thread) {
-		t.Loop.Post(func() { // in the next iteration
+		t.Loop.Post(func() { // post again, so that this runs in the loop's next iteration
 			if left.Add(-1) == 0 {
 				go srv.FinishAfterSends(joined)
 			}
@@ -188,7 +188,7 @@ func (srv *Server) FinishAfterSends(joined int) {
 	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
 		select {
 		case <-time.After(unsentCheckInterval):
-		case <-srv.done: // the time of the drain is over
+		case <-srv.done: // the drain has reached its deadline
 			return
 		}
 	}

@@ -29,10 +29,10 @@ type ServerH1 struct {
 
 	lingerBudget *lingerBudget // nil until lingering begins
 	RequestCount uint32
-	lingerRounds uint16 // how often lingering was extended for unacknowledged bytes
+	lingerRounds uint16 // how many times lingering was extended because output was unacknowledged
 
 	state              serverState
-	consuming          bool // consume is running, so new input goes to pipeline
+	consuming          bool // ServerH1.consume is running, so new input is queued in the pipeline field
 	bodyPaused         bool
 	pipelineFull       bool
 	noPreface          bool // the connection does not begin with an HTTP/2 preface
@@ -78,7 +78,7 @@ type requestState struct {
 // Reset clears the request state, but keeps the buffers unless they are large.
 func (req *requestState) Reset() {
 	if cap(req.head) > engine.MaxKeptHead {
-		*req = requestState{} // drop both, because the parser's spare fields point into the buffer
+		*req = requestState{} // drop the parser along with the large buffer, because it still points into it
 		return
 	}
 	req.parser.Reset()
@@ -116,7 +116,7 @@ func (s *ServerH1) Received(p []byte) {
 	s.consume(p)
 }
 
-// consume parses what the state allows and queues the rest.
+// consume parses p until the connection has to wait for a response to be sent, and queues the remaining bytes.
 func (s *ServerH1) consume(p []byte) {
 	s.consuming = true
 	for len(p) > 0 && s.state != serverResponse && s.state != serverClosed && !s.backlogged() {
@@ -146,8 +146,8 @@ func (s *ServerH1) queueInput(p []byte) {
 	}
 }
 
-// RunLater implements loop.Runner. If an upgrade is waiting for the connection, RunLater hands the connection over.
-// Otherwise it parses the pipelined bytes.
+// RunLater implements loop.Runner. During a handover, it tries to pass the connection to the new worker. Otherwise it
+// parses the pipelined bytes.
 func (s *ServerH1) RunLater() {
 	if s.state == serverClosed || s.thread.offer(s) {
 		return
@@ -354,7 +354,8 @@ func (s *ServerH1) Done() {
 	switch {
 	case s.unwritable:
 		s.closeNow()
-	case s.truncated && untilClose: // a FIN would make the response look complete
+	case s.truncated && untilClose:
+		// The body ends when the connection closes, so a FIN would make it look complete. Reset instead.
 		s.Reset()
 	case tunnel || s.truncated:
 		s.finish()

@@ -123,7 +123,7 @@ func (s *ServerH1) handleFIN() {
 		s.finReceived = false
 		s.Req.exchange.RequestBody(nil, true)
 	case s.state == serverBody || s.Req.exchange.QueueEntry.Queue != nil || !s.servesHalfClosed():
-		s.truncated = true // responses to earlier requests are still sent
+		s.truncated = true // abandon this request, but still flush earlier responses before closing
 		s.Req.exchange.ClientGone(io.EOF)
 	default:
 		s.Transport.Probe()
@@ -157,7 +157,7 @@ func (s *ServerH1) Expired(*loop.Timer) {
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 	case s.state == serverLinger && s.thread.keepLingering(s.Transport, &s.lingerRounds):
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
-	case s.state == serverHead && s.Transport.HasInput(): // the request arrived in time, but the loop is late
+	case s.state == serverHead && s.Transport.HasInput(): // the request arrived in time, but is still unread
 		s.thread.Loop.Set(&s.timer, loop.Tick, s)
 	default:
 		s.closeNow()

@@ -71,9 +71,9 @@ func (c *ServerH2) goawayDue() time.Duration {
 	return min(c.goawayBy, c.idleSince+c.thread.idleGrace())
 }
 
-// drainBusy handles a draining connection that has never been without streams. It starts withholding the ends of
-// responses. But if one response is taking very long, withholding would only delay the others, so drainBusy sends
-// GOAWAY at once.
+// drainBusy handles a draining connection that has had open streams throughout the drain. It starts withholding the
+// ends of responses. But if one response is taking very long, withholding would only delay the others, so drainBusy
+// sends GOAWAY at once.
 func (c *ServerH2) drainBusy(now time.Duration) {
 	maxDelay, delayed := c.thread.maxEndDelay(), c.EndsHeldUntil > 0
 	c.conn.Each(func(s *h2.Stream) {

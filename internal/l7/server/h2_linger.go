@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 )
 
-// MaxLingeringStreams is how many streams of a connection may linger. The other streams are
-// free for new requests.
+// MaxLingeringStreams is how many of a connection's streams may linger, that is, keep discarding a request body after
+// the response is complete. The limit leaves the other streams free for new requests.
 const MaxLingeringStreams = 50
 
 // linger discards the rest of a request whose response is complete. The client gets flow control credit for the

@@ -26,9 +26,9 @@ type ServerH2 struct {
 	listIndex int // position in Thread.Clients
 
 	state          serverState // serverOpen, serverLinger or serverClosed
-	flushScheduled bool        // RunLater is due
+	flushScheduled bool        // a call to RunLater is already scheduled
 	readPaused     bool
-	awaitsRefill   bool          // see StreamWritable
+	awaitsRefill   bool          // sending waits one loop iteration for a stream's backend; see StreamWritable
 	goawayFirst    bool          // GOAWAY must precede the ends of responses, see h2_drain.go
 	idleSince      time.Duration // when the last stream ended
 	goawayBy       time.Duration // when GOAWAY is due; 0 unless the connection is draining
@@ -39,21 +39,22 @@ type ServerH2 struct {
 	partialSince     time.Duration
 	droppedBytes     int32
 	unacked          int32  // the transport's unacknowledged bytes at the last call to newlyAcked
-	lingerRounds     uint16 // how often lingering was extended for unacknowledged bytes
+	lingerRounds     uint16 // how many times lingering was extended because output was unacknowledged
 	dataRead         uint32 // body bytes in the last read
 	sentByEnded      int64  // bytes sent since the last check by streams that have now ended
-	noWindowStreams  int    // streams that began without a window
+	noWindowStreams  int    // streams that began with a zero flow control window
 	stalledStreams   int    // streams that made no progress between the last two checks
 	reportedStalled  int    // what this connection adds to Thread.StalledStreams
 	lingeringStreams int    // streams that discard the rest of a request
 	responseRead     bool   // the client has received a whole response
-	activeRequests   int    // requests whose exchange has not ended, Log phases included
-	unreportedResets int    // cancelled requests not yet reported to conn
+	activeRequests   int    // requests still in progress, including those running filters' Log phases
+	unreportedResets int    // cancelled requests not yet counted against the codec's limit on resets
 }
 
-// maxActiveRequests bounds a connection's exchanges. An exchange can outlive its stream, because its Log phases may
-// still be running. A new request is rejected only if it exceeds this bound and more than maxActiveRequests/2 exchanges
-// have outlived their streams. So open streams alone may exceed the bound.
+// maxActiveRequests keeps exchanges from piling up on a connection after their streams have closed, which happens while
+// filters' Log phases are still running. A new request is rejected only if there are more than maxActiveRequests
+// exchanges, and more than maxActiveRequests/2 of them no longer have a stream. So this does not limit the number of
+// open streams.
 const maxActiveRequests = 200
 
 // maxReadH2 bounds the size of a read, because parsing thousands of small frames would delay other connections. Body
@@ -162,8 +163,9 @@ func (c *ServerH2) flush() {
 	}
 }
 
-// pace renews the codec's send allowance if the allowance does not cover n bytes. The allowance releases only as much
-// data as the kernel will send soon. The rest stays in the streams, where more urgent data can still overtake it.
+// pace asks the transport how many bytes the kernel will send soon, and allows the codec to emit that many. It does
+// nothing if the codec may already emit n bytes. Data beyond the allowance stays queued in the streams, where more
+// urgent data can still overtake it.
 func (c *ServerH2) pace(n int) {
 	if !c.conn.Allows(n) && !c.awaitsRefill {
 		c.conn.Allow(c.transport.Pace())
@@ -384,7 +386,7 @@ func (c *ServerH2) stillReads() bool {
 // shares divides the connection's progress since the last check evenly among the streams that are waiting to send.
 // sentShare is each stream's share of the bytes that all streams have sent.
 //
-// For ackedShare, it takes the bytes that the client has read out of the kernel's buffer (newlyAcked), and subtracts the
+// ackedShare is each stream's share of the amount by which the kernel's send buffer has shrunk (newlyAcked), minus the
 // bytes sent. Without that subtraction, the random shrinking of the buffer during a download would count as progress.
 func (c *ServerH2) shares() (sentShare, ackedShare int64) {
 	sent, waiting := c.sentByEnded, int64(0)
@@ -411,7 +413,9 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
 		share := ackedShare
-		if s.HasWindow() { // the stream may be waiting behind more urgent streams
+		if s.HasWindow() {
+			// The stream may only be waiting behind more urgent ones, so credit it with a fair share of what the
+			// connection sent.
 			share += max(0, sentShare-(s.Sent()-st.lastSent))
 		}
 		st.progressMark -= share

@@ -20,7 +20,7 @@ type StreamH2 struct {
 	exchange *engine.Exchange // nil after the exchange has ended
 	streamRequest
 
-	progressMark int64 // stream.Sent() when the stream was last fast enough
+	progressMark int64 // stream.Sent() when the client last met the minimum read rate
 	lastSent     int64 // stream.Sent() at the last check
 	stalledSince time.Duration
 	noWindow     bool // the stream began without a flow control window
@@ -107,7 +107,7 @@ func (st *StreamH2) SendBody(p []byte, end bool) {
 	if s == nil {
 		return
 	}
-	if s.Buffered() == 0 && !c.conn.HasSenders() { // otherwise p is queued in any case
+	if s.Buffered() == 0 && !c.conn.HasSenders() { // pacing matters only if p can be sent without queueing
 		c.pace(len(p))
 	}
 	c.thread.WriteH2(c.transport, c.conn, s, p, end)
@@ -172,7 +172,8 @@ func (st *StreamH2) CountAsReset() {
 // Abort implements engine.Downstream.
 func (st *StreamH2) Abort(*l7.Error) { st.resetStream(h2.InternalError) }
 
-// RefuseStream lets the client repeat the request with any method (RFC 9113, section 8.7).
+// RefuseStream tells the client that the request was not processed, so that it can retry even a POST (RFC 9113, section
+// 8.7).
 func (st *StreamH2) RefuseStream() bool {
 	st.resetStream(h2.RefusedStream)
 	return true

@@ -37,7 +37,7 @@ func (t *Thread) overStalledLimit(n int) bool {
 	return n >= MaxStalledPerClient && t.StalledStreams >= MaxStalledStreams
 }
 
-// noteWindow counts a stream that begins without a window.
+// noteWindow counts the stream as stalled if it begins with a zero flow control window.
 func (st *StreamH2) noteWindow() {
 	if st.stream.SmallWindow() {
 		st.noWindow = true

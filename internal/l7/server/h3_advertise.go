@@ -16,7 +16,7 @@ import (
 type alternatives struct {
 	texts atomic.Pointer[map[string]string] // maps each listener to its Alt-Svc value; nil if there are none
 
-	mu      sync.Mutex // guards the fields below, and changes of texts
+	mu      sync.Mutex // guards the fields below, and serialises writes to the texts field
 	sockets map[string]int
 }
 
@@ -44,8 +44,8 @@ func (a *alternatives) add(listener string, port uint16) {
 	a.set(listener, `h3=":`+strconv.Itoa(int(port))+`"; ma=`+strconv.Itoa(int(advertiseTime/time.Second)))
 }
 
-// remove counts the end of a socket. withdrawn is set if the configuration no longer enables HTTP/3. Clients are then
-// told to forget the earlier Alt-Svc value.
+// remove records that a socket has stopped accepting connections. withdrawn is set if the configuration no longer
+// enables HTTP/3. Clients are then told to forget the earlier Alt-Svc value.
 func (a *alternatives) remove(listener string, withdrawn bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

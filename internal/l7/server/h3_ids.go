@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/quicid"
 )
 
-// idKey masks the connection IDs of this node.
+// idKey is the key that hides the node and socket numbers in this node's connection IDs.
 type idKey struct {
 	quicid.Key
 	node uint32

@@ -27,12 +27,12 @@ type ServerH3 struct {
 	listIndex int // position in Thread.Clients
 
 	Streams          []*streamH3
-	nextID           uint64 // no request has this stream ID or a higher one
+	nextID           uint64 // greater than the stream ID of every request so far
 	budget           h2.Budget
 	pacer            engine.Pacer
 	controls         uint8 // bit i is set once the client has opened its critical stream of type i
 	State            stateH3
-	unreportedResets int           // cancelled requests not yet counted in budget
+	unreportedResets int           // cancelled requests not yet counted against the limit on resets
 	stalledStreams   int           // streams that made no progress between the last two checks
 	idleSince        time.Duration // when the last request ended
 	Packets, content uint64        // the results of quic.Conn.Traffic at the last check
@@ -42,7 +42,7 @@ type ServerH3 struct {
 	responseRead     bool          // the client has received a whole response
 
 	equalShares     bool // priorities are ignored
-	hasExpired      bool // expirePriorities last found a stream whose priority had expired
+	hasExpired      bool // the last call to expirePriorities found an expired priority
 	earlyPriorities h2.EarlyPriorities
 	sentByEnded     int64 // bytes sent since the last check by streams that have now ended
 }
@@ -59,7 +59,7 @@ const (
 // These limits on a client match those for HTTP/2.
 const (
 	MaxResetsH3  = 100  // malformed or rejected streams within 10 s
-	MaxControlH3 = 1000 // burst of frames without content; a tenth of the burst is refilled per second
+	MaxControlH3 = 1000 // burst limit for frames that carry no content; refills by a tenth per second
 	// Each request allows the client this many more frames without content, because browsers use such frames to set and
 	// change priorities.
 	controlPerRequestH3 = 4
@@ -88,7 +88,9 @@ func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 func (c *ServerH3) Opened(s *quic.Stream) {
 	if s.Unidirectional() {
 		s.SetUser(&ControlH3{Conn: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
-		c.countResets(1) // a client needs only three unidirectional streams; the server cancels any others
+		// Count each unidirectional stream against the limit on resets. A client needs only three, and the server
+		// cancels any others.
+		c.countResets(1)
 		return
 	}
 	now := c.thread.Loop.Now()
@@ -240,8 +242,9 @@ const (
 )
 
 // maxClientWaitH3 limits how long a draining worker waits for a client to close a connection without requests. Chromium
-// leaves it open, so most upgrades take this long. With a minute, idle connections would make a worker count as
-// lingering, and the supervisor would evict older workers that still serve downloads.
+// leaves such connections open, so most upgrades take this long. If the limit were a minute, idle connections alone
+// would make the supervisor count this worker as lingering. The supervisor would then evict older workers that are
+// still serving downloads.
 const maxClientWaitH3 = 15 * time.Second
 
 // waitsForClient reports whether a draining worker still leaves it to the client to close the connection. Only the client
@@ -408,7 +411,7 @@ type ControlH3 struct {
 	stream *quic.Stream
 	kind   uint64
 	head   []byte // the bytes of the stream type received so far
-	Typed  bool   // kind is known
+	Typed  bool   // the stream type has been read
 	parser h3.Control
 
 	cancellations h3.Cancellations
@@ -419,7 +422,7 @@ func (s *ControlH3) Received(p []byte, end bool) {
 	if !s.Typed {
 		p = s.readType(p)
 		if !s.Typed {
-			if end { // a stream may end before its type (RFC 9114, section 6.2)
+			if end { // a stream may end before its type is sent (RFC 9114, section 6.2)
 				s.stream.Release()
 			}
 			return
@@ -459,7 +462,7 @@ func (s *ControlH3) readType(p []byte) []byte {
 		s.Conn.fail(&h3.Error{Code: h3.StreamCreationError, Reason: "unexpected type of a unidirectional stream"})
 		return nil
 	}
-	if !s.critical() { // an extension
+	if !s.critical() { // an extension stream, which this server does not support
 		s.stream.StopReading(uint64(h3.StreamCreationError))
 		s.stream.Release()
 		return nil

@@ -33,7 +33,7 @@ type streamH3 struct {
 	Delayed        bool // the stream's exchange has not been started yet; see mayEndSoon
 	inputEnded     bool
 	outputEnded    bool // the response is complete, but may not be sent yet
-	flushScheduled bool // RunLater is due
+	flushScheduled bool // a call to RunLater is already scheduled
 	outputWaited   bool // output was waiting at the last check
 	stalled        bool // the stream counts in ServerH3.stalledStreams
 
@@ -69,10 +69,10 @@ func (st *streamH3) Received(p []byte, end bool) {
 			return
 		case e.Kind == h3.Head:
 			st.begin(e.Head, e.End)
-			st.conn.countResets(decoder.Cost()) // decoding an oversized section is wasted work
+			st.conn.countResets(decoder.Cost()) // count oversized header sections as resets, since they waste CPU
 		case st.Delayed:
 			st.startDelayed(e)
-		case st.exchange == nil: // the response is complete, and the client stops sending soon
+		case st.exchange == nil: // discard: the response is complete, and the client will soon stop sending
 		case e.Kind == h3.Data:
 			st.receiveBody(e.Data, e.End)
 		case e.Kind == h3.Trailers:
@@ -374,7 +374,8 @@ func (st *streamH3) check(now time.Duration, share int64) {
 	st.fail(streamError(cause))
 }
 
-// checkStalled counts a stream whose output has waited since the last check, see h2_stalled.go.
+// checkStalled marks the stream as stalled if it had output waiting at both this check and the last, and sent nothing
+// in between. See h2_stalled.go.
 func (st *streamH3) checkStalled(sent int64) {
 	waits := st.stream.Buffered() > 0
 	st.setStalled(st.outputWaited && waits && sent == 0)
@@ -493,7 +494,8 @@ func (st *streamH3) CountAsReset() {
 
 func (st *streamH3) Abort(*l7.Error) { st.reset(h3.InternalError) }
 
-// RefuseStream lets the client repeat the request with any method (RFC 9114, section 4.1.1).
+// RefuseStream tells the client that the request was not processed, so that it can retry even a POST (RFC 9114, section
+// 4.1.1).
 func (st *streamH3) RefuseStream() bool {
 	st.reset(h3.RequestRejected)
 	return true

@@ -11,9 +11,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// limitSignatures makes each handshake that uses c hold a permit from slots while the signature is computed, because
-// hundreds of runnable handshakes would delay the loops. Engine.Handshakes is not used for this, because forged packets
-// could fill its queue and lock out TCP clients. Package quic bounds the number of waiting handshakes.
+// limitSignatures changes c so that the gate limits how many handshakes compute a signature at once. Otherwise hundreds
+// of runnable handshakes would delay the loops. Engine.Handshakes is not used for this, because forged packets could
+// fill its queue and lock out TCP clients. Package quic bounds the number of waiting handshakes.
 func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
 	find := c.GetCertificate
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {

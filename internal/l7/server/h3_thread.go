@@ -51,7 +51,7 @@ type TimeoutsH3 struct {
 	Check time.Duration
 	// Stall is the time within which a client must read some of the output that is waiting for it.
 	Stall time.Duration
-	// LateEnd is how long a request without a length waits, after its head, for its body or its end.
+	// LateEnd is how long to hold back a request without a Content-Length, to see whether a body follows its head.
 	LateEnd time.Duration
 	// GoawayDelay is the time between the first GOAWAY, which still allows new requests, and the final one.
 	GoawayDelay time.Duration

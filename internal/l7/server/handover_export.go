@@ -33,12 +33,14 @@ type boundClient struct {
 	released bool
 }
 
-// move passes a client's group to the receiver, and returns the group. A group that has an obstacle is not passed on.
-// All steps that depend on a configuration or a filter run before anything is changed, so the group is still intact if
-// such a step panics.
+// move passes a client's group to the receiver, and returns the group. If something prevents the move, the group stays
+// here and g.obstacle says why. All steps that depend on a configuration or a filter run before anything is changed, so
+// the group is still intact if such a step panics.
 func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 	t := s.thread
-	if t.followed != t.Engine.View.Load().Snapshot { // the clients may be assigned to other listeners in the next loop iteration
+	if t.followed != t.Engine.View.Load().Snapshot {
+		// Try again later. This thread has not applied the newest configuration yet, which may assign the clients to
+		// other listeners.
 		return &group{obstacle: handover.Busy}
 	}
 	var out *handover.Group
@@ -147,7 +149,7 @@ func (s *ServerH1) export(c *handover.Client) {
 		}
 	case req != nil:
 		h.Unread = slices.Clone(req.head)
-	case !s.client.isReleased(): // keep the idle time left, unless the drain has shortened it
+	case !s.client.isReleased(): // pass on the remaining idle timeout, unless the drain has shortened it
 		h.IdleLeft = max(time.Nanosecond, s.thread.Loop.Left(&s.timer))
 	}
 	if s.pipeline != nil {

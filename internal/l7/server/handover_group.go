@@ -148,7 +148,9 @@ func (g *group) addBackend(t *Thread, b engine.BackendConn) handover.Obstacle {
 			o = cmp.Or(o, handover.Shared)
 		}
 	})
-	if o.IsLasting() { // for the client, a backend's obstacle lasts only as long as the request
+	if o.IsLasting() {
+		// Report a temporary obstacle. Even if the backend connection can never move, the client can move once this
+		// request ends.
 		return handover.Shared
 	}
 	return o
@@ -169,8 +171,8 @@ func clientOf(x *engine.Exchange) movable {
 
 func (g *group) blame(x *engine.Exchange) { g.culprits = append(g.culprits, culprit{x, x.Serial}) }
 
-// isHeld reports whether culprits are holding back at least one other exchange in the group, which could move without
-// them.
+// isHeld reports whether the group has both exchanges that prevent the move (g.culprits) and exchanges that do not.
+// Aborting the former could then let the latter move.
 func (g *group) isHeld() bool {
 	return len(g.culprits) > 0 && slices.ContainsFunc(g.links, func(l link) bool {
 		return !slices.Contains(g.culprits, culprit{l.exchange, l.exchange.Serial})
@@ -179,7 +181,7 @@ func (g *group) isHeld() bool {
 
 func (g *group) cutCulprits() {
 	for _, c := range g.culprits {
-		if c.exchange.Serial == c.serial { // ending one exchange can end others
+		if c.exchange.Serial == c.serial { // skip exchanges that ended when an earlier one was cut
 			c.exchange.Cut()
 		}
 	}

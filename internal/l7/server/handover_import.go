@@ -156,7 +156,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 			h.resume()
 		}
 		switch c := conn.clientInfo(); {
-		case err != nil: // the group cannot be returned, because the sender no longer has it
+		case err != nil: // close it: the sender has already let go of the group, and cannot take it back
 			conn.ForceClose()
 		case t.Draining && !c.isReleased() && (o.IsLasting() || t.scan.give == nil):
 			t.release(conn)
@@ -164,7 +164,7 @@ func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 			conn.Drain()
 		}
 	}
-	// The listeners changed while the group was in transit.
+	// Apply any changes that were made to the listeners while the group was in transit.
 	if changes := compareListeners(bound.followed, t.followed); err == nil && changes != nil {
 		var affected []candidate
 		for _, conn := range clients {

@@ -32,7 +32,8 @@ func (srv *Server) handoverProgress() stats.Handover {
 	if time.Since(*srv.progress.firstReport.Load()) >= shortRequest {
 		h = srv.countLingering()
 	}
-	open := srv.Connections.Load() - int64(srv.socketsH3.Load()) // each leaving UDP socket counts as a connection
+	// srv.Connections includes one for each UDP socket that is waiting to close, so subtract those.
+	open := srv.Connections.Load() - int64(srv.socketsH3.Load())
 	return h.Plus(stats.Handover{
 		Moved: int(srv.progress.moved.Load()), Pending: max(0, int(open)-stats.Total(h.Lingering)),
 		Ended: map[string]int{"closed": int(srv.progress.closed.Load()), "lost": int(srv.progress.lost.Load())},

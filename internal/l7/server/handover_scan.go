@@ -13,9 +13,9 @@ import (
 // while the process has fewer than maxInTransit sockets in transit. All other clients are served meanwhile. Each thread
 // walks through its clients, and repeats the walk at growing intervals for the clients that could not move.
 //
-// The worker's drain spares a client that may still move. The scan "releases" a client, which means that the drain
-// applies to it, if the client has a lasting obstacle or when half of the drain time is over. A released client can
-// still move.
+// A client that may still move is not drained at first. The scan starts to drain it once it is clear that waiting will
+// not help, or when half of the drain time is over. This is called releasing the client. A released client can still
+// move.
 
 const (
 	maxInTransit      = 64      // sockets; the last group may exceed it
@@ -39,16 +39,16 @@ type scan struct {
 	interval time.Duration         // the pause before the next pass
 	timer    loop.Timer
 	waits    atomic.Bool // the scan is waiting until fewer sockets are in transit
-	retires  bool        // this pass is the first one after retireAfter
-	retired  bool        // the pass that retires backend connections is over
+	retires  bool        // this pass stops reusing backend connections that block a move; see retireAfter
+	retired  bool        // that has been done by an earlier pass
 
 	// blocked holds the backend connections whose group could not move in this pass. It keeps the scan from exploring a
 	// large group again from each of the group's clients.
 	blocked map[engine.BackendConn]bool
 }
 
-// standing packs two values into one byte, because Client has no room for more. The values are the obstacle from the
-// last attempt to move the client, and the flag named released.
+// standing is a client's handover state. It holds the obstacle from the last attempt to move the client, and the
+// "released" bit below. Both are packed into one byte, because Client has no room for more.
 type standing uint8
 
 // released is set once the worker's drain applies to the client.
@@ -74,7 +74,8 @@ func (srv *Server) Export(reads handover.Formats, give func(*handover.Group)) {
 		}
 		s.thread, s.give, s.reads, s.interval = t, give, reads, loop.Tick
 		if reads != 0 {
-			t.Clients.Each(func(c ClientConn) { c.clientInfo().setObstacle(handover.None) }) // another receiver may accept them
+			// Forget earlier obstacles, because this receiver may accept clients that the previous one rejected.
+			t.Clients.Each(func(c ClientConn) { c.clientInfo().setObstacle(handover.None) })
 		}
 		s.Expired(nil)
 	})
@@ -180,8 +181,9 @@ func (srv *Server) isLastCall() bool {
 	return end != 0 && time.Until(time.Unix(0, end)) < lastCall
 }
 
-// offer moves an HTTP/1 connection between two requests if there is room in transit, and reports whether it did. This
-// is needed because a pass may never catch a busy connection between requests.
+// offer tries to hand over an HTTP/1 connection that is between two requests, and reports whether it did. It does
+// nothing if too many sockets are already in transit. This is needed because a pass may never catch a busy connection
+// between requests.
 func (t *Thread) offer(h *ServerH1) bool {
 	s := &t.scan
 	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.exchange != nil || h.client.obstacle().IsLasting() ||
@@ -195,7 +197,7 @@ func (srv *Server) hasRoomInTransit() bool {
 	return srv.inTransit.Load() < maxInTransit && srv.bytesInTransit.Load() < maxBytesInTransit
 }
 
-// endTransit counts the end of a group's transit, and continues the scans that were waiting for room.
+// endTransit records that a group is no longer in transit, and resumes the scans that had paused at the limit.
 func (srv *Server) endTransit(g *handover.Group) {
 	srv.inTransit.Add(-int64(len(g.Sockets())))
 	srv.bytesInTransit.Add(-g.Binding.(*binding).bytes)

@@ -127,7 +127,7 @@ func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *Lis
 		info.local, _ = loop.LocalAddr(fd)
 	}
 	if a.info == nil || *a.info != info {
-		shared := info // info itself would escape to the heap for every client
+		shared := info // copy here: taking &info would allocate for every client
 		a.info = &shared
 	}
 	return a.info
@@ -144,9 +144,9 @@ type ListenerInfo struct {
 	// connection's address.
 	bind netip.AddrPort
 
-	// total and ofListener identify the entries for the total and for this listener in the node-wide connection counts.
-	// All clients can use the same two values, because an entry stays the same as long as it counts at least one open
-	// connection.
+	// These two fields identify entries in the node-wide connection counts: one for all connections, and one for this
+	// listener's. All clients can use the same two values, because an entry stays the same as long as it counts at
+	// least one open connection.
 	total, ofListener quota.Use
 }
 

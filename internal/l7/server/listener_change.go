@@ -25,10 +25,10 @@ func (srv *Server) FollowListeners(now *engine.Snapshot) {
 		if changes == nil {
 			return
 		}
-		for _, a := range t.listeners { // the old sockets keep accepting until the worker replaces them
+		for _, a := range t.listeners { // update old sockets too: they accept until the worker replaces them
 			a.follow(changes)
 		}
-		for _, a := range t.H3.Listeners { // these complete their handshakes even after they are replaced
+		for _, a := range t.H3.Listeners { // likewise UDP sockets, which finish handshakes even after replacement
 			a.follow(changes)
 		}
 		var affected []candidate
@@ -92,7 +92,9 @@ func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok 
 		return change, false
 	case next.Config.Name != name || next.Config.Bind != old.Config.Bind:
 		change.successor = next.Config.Name
-	default: // a client can present a certificate only on a new connection
+	default:
+		// Same name and address. Drain only if the listener has started to verify clients, because a client can present
+		// a certificate only on a new connection.
 		change.drains = verifiesClients(next.Config) && !verifiesClients(old.Config)
 	}
 	return change, true
@@ -102,7 +104,7 @@ func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok 
 // listener. Clients of the same wildcard listener can get different results.
 func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *engine.Listener {
 	c := conn.clientInfo()
-	if old.Config.ProxyProtocol != nil { // the header has replaced the local address
+	if old.Config.ProxyProtocol != nil { // c.local comes from the PROXY header, so use the bind address instead
 		return d.ownerOfSocket(old.Config)
 	}
 	if d.oldOwners.ownerOf(c.local) != old {
@@ -110,10 +112,11 @@ func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *
 		if l := d.now.Listeners[c.Listener]; l != nil && c.moved {
 			return l
 		}
-		return d.ownerOfSocket(old.Config) // the socket's address differs from bind, as with port 0
+		return d.ownerOfSocket(old.Config) // the real address differs from the configured one, as with port 0
 	}
 	owner := d.owners.ownerOf(c.local)
-	// A listener without HTTP/3 takes over only the wildcard's TCP traffic.
+	// If the address's new owner does not serve HTTP/3, it takes only TCP traffic away from a wildcard listener. So
+	// HTTP/3 connections stay with whichever listener has the old socket.
 	if _, isH3 := conn.(*ServerH3); isH3 && owner != nil && !owner.Config.HTTP3 {
 		return d.ownerOfSocket(old.Config)
 	}
@@ -174,7 +177,7 @@ func followListener(conn ClientConn, changes *listenerChanges, affected []candid
 		bind = o.Config.Bind
 	}
 	if change.successor != c.Listener || bind != c.bind {
-		info := *c.ListenerInfo // copy it, so that the connection stays in the same counts
+		info := *c.ListenerInfo // the info is shared, so change a copy; the connection stays in its old counters
 		info.Listener, info.bind = change.successor, bind
 		c.ListenerInfo = &info
 	}
@@ -207,7 +210,7 @@ func checkAddress(v *engine.View, c *handover.Client) error {
 		return l.Bind == c.Local || l.Bind.Addr().IsUnspecified() && l.Bind.Port() == c.Local.Port()
 	}
 	own := v.Listeners[c.Listener].Config
-	// The last two conditions cannot be checked with the PROXY protocol, because the header has replaced c.Local.
+	// With the PROXY protocol, skip the address checks, because c.Local comes from the header and not from the socket.
 	if c.Drains || own.ProxyProtocol != nil || binds(own) || !slices.ContainsFunc(v.Config.Listeners, binds) {
 		return nil
 	}

@@ -28,7 +28,7 @@ func hideSecrets(head []byte) {
 	for line := range bytes.Lines(head) {
 		name, value, found := bytes.Cut(line, []byte(":"))
 		if line[0] == ' ' || line[0] == '\t' {
-			value, found = line, true // continues the value of the previous line
+			value, found = line, true // a folded line, which continues the previous line's value
 		} else {
 			secret = isSecret(strings.TrimSpace(string(name)))
 		}

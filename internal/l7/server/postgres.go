@@ -20,7 +20,7 @@ import (
 // connection has one postgresConn before the TLS handshake, and another after the handshake. The first lets the client
 // negotiate TLS. Either may receive a cancel request.
 type postgresConn struct {
-	transport loop.Transport // plain or secure
+	transport loop.Transport // the plain field before the handshake, the secure field after it
 	plain     loop.Conn
 	secure    *tlsconn.Conn // nil before the handshake
 	received  []byte
@@ -33,7 +33,7 @@ type postgresConn struct {
 
 	declinedGSS bool
 	cancels     []cancelConn
-	pending     int // open connections in cancels
+	pending     int // how many cancelConns are still open
 }
 
 // A client's first message begins with its length, followed by one of these codes or the protocol version.
@@ -86,7 +86,8 @@ func (p *postgresConn) Received(b []byte) {
 		return
 	}
 	length, code := binary.BigEndian.Uint32(p.received), binary.BigEndian.Uint32(p.received[4:])
-	// The message must arrive alone. Any further bytes would be unencrypted, because the handshake has not begun.
+	// A request for TLS or GSS encryption is valid only if nothing follows it. Any further bytes would be unencrypted,
+	// because the handshake has not begun.
 	alone := length == postgresHead && len(p.received) == postgresHead
 	switch {
 	case code == cancelRequest && minCancel <= length && length <= maxCancel:
@@ -113,10 +114,10 @@ func (p *postgresConn) Received(b []byte) {
 	}
 }
 
-// reply writes one byte straight to the socket, because Release would discard the connection's buffer. The socket is
-// new, so its send buffer has room.
+// reply writes one byte straight to the socket, because the caller may call loop.Conn.Release next, which discards
+// buffered output. The socket is new, so its send buffer has room.
 func (p *postgresConn) reply(b byte) {
-	_, _ = unix.Write(p.plain.FD(), []byte{b}) // the next read reports a broken connection
+	_, _ = unix.Write(p.plain.FD(), []byte{b}) // ignore errors: the next read reports a broken connection
 }
 
 // cancel sends a cancel request to every backend that may have the session. The right backend is unknown, because the
@@ -141,8 +142,9 @@ func (p *postgresConn) cancel(request []byte) {
 	p.thread.Loop.Set(&p.timer, backends[0].Pool.Config.Connections.ConnectTimeout, p)
 }
 
-// candidates returns the backends of the pool that the server name selects. A request without TLS has no server name, so
-// it goes to all pools of the listener. Fallbacks, and backends that are down or drained, may have sessions too.
+// candidates returns the backends of the pool that the server name selects. A request without TLS has no server name,
+// so it goes to all pools of the listener. The result includes fallback pools, and backends that are down or drained,
+// because they may have sessions too.
 func (p *postgresConn) candidates() (all []*engine.Backend) {
 	v := p.thread.Engine.View.Load()
 	l := v.Listeners[p.client.Listener]
@@ -226,7 +228,7 @@ func (p *postgresConn) unregister() {
 
 func (p *postgresConn) Writable() {}
 
-func (p *postgresConn) Drain() {} // the connection is about to be forwarded or closed
+func (p *postgresConn) Drain() {} // nothing to do: the connection is about to be forwarded or closed
 
 func (p *postgresConn) clientAddr() netip.AddrPort { return p.client.peer() }
 

@@ -10,9 +10,9 @@ import (
 // because it carries the requests of many clients, and one client must not delay the others.
 func (c *Client) needsEqualShares() bool { return c.Server.View.Load().Trusts(c.addr.Unmap()) }
 
-// responsePriority applies to p any changes that a backend or a filter has made in the response's Priority header, and
-// returns the result. Unless that header says otherwise, a download gets the lowest priority. The streams of a client
-// that sends no priorities keep their equal shares.
+// responsePriority returns the priority for sending a response. It starts from the request's priority p, and applies
+// the response's Priority header, which a backend or a filter may have set. Unless that header says otherwise, a
+// download gets the lowest priority. If the client sends no priorities, its streams keep sharing the bandwidth equally.
 func responsePriority(p h2.Priority, res *l7.Response) h2.Priority {
 	if p != (h2.Priority{}) && (res.Length < 0 || res.Length > shortResponse) && isDownload(p, res) {
 		p = p.Overridden("u=7, i")

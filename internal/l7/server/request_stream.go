@@ -20,7 +20,7 @@ type streamRequest struct {
 	generatedKey bool // the client sent no Sec-WebSocket-Key
 }
 
-// build builds the exchange's request from a head that client sent.
+// build builds the exchange's request from the head h.
 func (st *streamRequest) build(h *h2.Head, version l7.Version, client *Client) *l7.Error {
 	r := &st.request
 	header := r.Header[:0]

@@ -62,7 +62,7 @@ type Thread struct {
 	Server *Server
 
 	Clients clientList
-	// followed is the configuration that the clients' listener names refer to. It lags behind the view by up to one
+	// followed is the configuration that the clients' listener names refer to. It lags behind Engine.View by up to one
 	// loop iteration.
 	followed       *engine.Snapshot
 	listeners      map[int]*acceptor // keyed by file descriptor

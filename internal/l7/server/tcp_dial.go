@@ -42,7 +42,7 @@ type tcpDial struct {
 
 // dialUser is the owner of a tcpDial.
 type dialUser interface {
-	// Dial starts to connect. The user then calls established or failed.
+	// Dial starts to connect. The implementation later calls tcpDial.established or tcpDial.failed.
 	Dial(loop.Remote) error
 	// CancelDial closes a socket that is still connecting, or in its TLS handshake.
 	CancelDial()
@@ -197,7 +197,8 @@ func (d *tcpDial) dial() *l7.Error {
 	return nil
 }
 
-// TryBackend implements the waiter of Thread.Enqueue, as does Reselect.
+// TryBackend tries to dial b for a queued client. TryBackend and Reselect implement the interface that Thread.Enqueue
+// needs.
 func (d *tcpDial) TryBackend(b *engine.Backend) bool {
 	d.useState(d.thread.Engine.View.Load())
 	if !b.ReserveDial(d.thread) {
@@ -289,7 +290,7 @@ func (d *tcpDial) Fence(current *engine.View, reason lb.Reason) {
 
 func (d *tcpDial) PermitHolder() engine.PermitHolder {
 	h := engine.PermitHolder{Since: d.startedAt, Loss: engine.LossOfWork, Preempt: func() { d.Abort(lb.Overload) }}
-	if !d.view.Trusts(d.client.Addr().Unmap()) { // a trusted proxy carries the connections of many clients
+	if !d.view.Trusts(d.client.Addr().Unmap()) { // leave it unset for a trusted proxy, which carries many clients
 		h.Network = fairshare.Network(d.client.Addr())
 	}
 	return h

@@ -45,7 +45,7 @@ type tcpEnd struct {
 	received   int64 // total bytes received from this side
 	readClosed bool  // this side has sent FIN, or failed
 
-	timer        loop.Timer // retries close
+	timer        loop.Timer // schedules the next call to tcpEnd.close
 	lingerRounds int
 }
 
@@ -77,7 +77,7 @@ func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client, received []byte
 	v := t.Engine.View.Load()
 	l := v.Listeners[c.Listener]
 	var pool *engine.Pool
-	if l != nil { // a new configuration may have removed it
+	if l != nil { // a reload may have removed the listener
 		pool = v.ByName[l.Config.PoolFor(c.security.ServerName)]
 	}
 	if pool == nil {
@@ -202,7 +202,8 @@ func (e *tcpEnd) forwarded(n int) {
 	e.proxy.restartIdleTimer()
 }
 
-// isFull reports whether the other side has to wait for Writable.
+// isFull reports whether this side cannot take more output. Reading from the other side must then pause until Writable
+// is called.
 func (e *tcpEnd) isFull() bool {
 	return e.transport.Blocked() || e.transport.Buffered() > engine.HighWater
 }
@@ -289,9 +290,11 @@ func (e *tcpEnd) close(failed bool) {
 
 // These limit how long a side may take to acknowledge its data before it gets a RST.
 const (
-	tcpLinger         = 100 * time.Millisecond
-	tcpLingers        = 50
-	tcpBackendLingers = 300 // longer, because write-only clients often close without close_notify and cannot resend their data
+	tcpLinger  = 100 * time.Millisecond
+	tcpLingers = 50
+	// Backends get longer. A client that only writes often closes without close_notify, which counts as a failure. It
+	// cannot resend its data, so the backend must get time to receive it all.
+	tcpBackendLingers = 300
 )
 
 func (e *tcpEnd) maxLingerRounds() int {
@@ -301,7 +304,7 @@ func (e *tcpEnd) maxLingerRounds() int {
 	return tcpLingers
 }
 
-// Expired implements loop.Expirer: it tries close again.
+// Expired implements loop.Expirer: it calls tcpEnd.close again.
 func (e *tcpEnd) Expired(*loop.Timer) {
 	if !e.transport.Closed() {
 		e.close(true)

@@ -64,10 +64,10 @@ func failureReason(err error) string {
 var untypedFailures = []struct{ text, reason string }{
 	{tlsconn.ErrTooManyHandshakes.Error(), string(lb.Overload)}, // from a QUIC handshake's signer
 	{"didn't provide a certificate", "certificate"},
-	{"no certificates configured", "server_name"}, // strict_sni
+	{"no certificates configured", "server_name"}, // strict_sni rejected the name
 	{"unsupported versions", "version"},
 	{"unsupported SSLv2", "version"},
-	{"supported by both client and server", "cipher"}, // suite or key exchange
+	{"supported by both client and server", "cipher"}, // no common cipher suite or key exchange
 	{"signature algorithms", "cipher"},
 	{"unsupported application protocols", "alpn"},
 }
@@ -79,7 +79,7 @@ func alertReason(alert tls.AlertError) string {
 		return "unknown_ca"
 	case 45:
 		return "expired"
-	case 42, 43, 44, 46: // bad, unsupported, revoked, unknown
+	case 42, 43, 44, 46: // bad_certificate, unsupported_certificate, certificate_revoked, certificate_unknown
 		return "distrusted"
 	}
 	return "alert"

@@ -17,7 +17,7 @@ import (
 // whether a pool gets the connection without decryption.
 type helloConn struct {
 	conn      loop.Conn
-	received  []byte // the part received so far of a ClientHello that arrives in several pieces
+	received  []byte // the ClientHello so far, if it arrives in several pieces
 	thread    *Thread
 	client    *Client
 	listener  *engine.Listener
@@ -128,7 +128,8 @@ func (h *helloConn) ForceClose() {
 
 func (h *helloConn) Writable() {}
 
-func (h *helloConn) Drain() {} // the connection is about to be forwarded, or to get a response that closes it
+// Drain does nothing. The connection is about to be forwarded, or will close after its first response.
+func (h *helloConn) Drain() {}
 
 func (h *helloConn) clientAddr() netip.AddrPort { return h.client.peer() }
 

@@ -9,8 +9,8 @@ import (
 // CacheSettings make a Filter the HTTP cache of its route.
 type CacheSettings struct {
 	// TTL is the freshness lifetime of responses that state no lifetime. If TTL is 0, such a response is stored only
-	// with Cache-Control: public. TTL applies neither to event streams nor to requests with cookies or credentials that
-	// are not in the key.
+	// with Cache-Control: public. TTL does not apply to event streams. Nor does it apply to requests with cookies or
+	// credentials, unless those are part of the cache key.
 	TTL time.Duration
 	// Heuristic derives the lifetime from Last-Modified if a response states none (RFC 9111 section 4.2.2).
 	Heuristic bool
@@ -30,8 +30,9 @@ type CacheSettings struct {
 	WithoutQuery []string
 	// Headers and Cookies list, in lower case, the names whose values are part of the key.
 	Headers, Cookies []string
-	// DropsCookies reports whether the Upstream phase removes a request's cookies that are not listed in Cookies. If
-	// so, the response is not allowed to replace the removed cookies. DropsCookies may be nil.
+	// DropsCookies reports whether the Upstream phase strips this request of all cookies except those listed in
+	// Cookies. If so, the cache removes Set-Cookie fields that would overwrite the stripped cookies. DropsCookies may
+	// be nil.
 	DropsCookies func(*l7.Request) bool
 }
 

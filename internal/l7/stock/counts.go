@@ -36,7 +36,7 @@ func (r *Rate) Enforce(s *l7.Session, filter string, delay time.Duration, reject
 		r.noteLimit(s)
 		return rejection
 	default:
-		r.noteLimit(s) // needed if the proxy rejects the request instead of delaying it
+		r.noteLimit(s) // record r.Shared here too, in case the proxy rejects the request instead of delaying it
 		s.Count(filter, "delayed")
 		s.Delay(delay)
 	}

@@ -25,9 +25,9 @@ type Extras struct {
 	// that are accepted from a trusted proxy, and fields that clients send on their own behalf (see Identity).
 	Discards []string
 
-	// Sets names request fields that this filter sets or adds for the backend. If the filter's conditions select
-	// certain clients by address, header, cookie or parameter, the proxy removes these fields from all incoming
-	// requests, like the fields in Identity.
+	// Sets names request fields that this filter sets or adds for the backend. The filter may apply only to certain
+	// clients, selected by address, header, cookie or parameter. In that case the proxy removes these fields from all
+	// incoming requests, like the fields in Identity.
 	Sets []string
 
 	// Copies names the request fields whose values this filter puts into other fields.

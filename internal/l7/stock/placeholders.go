@@ -83,7 +83,7 @@ func finish(into placeholder.Destination, text string) (string, error) {
 			return "", errNoHost
 		}
 	case into.IsPath():
-		// "//name" would be read as a host.
+		// Make the path begin with exactly one slash, because "//name" would be read as a host.
 		if into != placeholder.Replacement && (!strings.HasPrefix(text, "/") || strings.HasPrefix(text, "//")) {
 			text = "/" + strings.TrimLeft(text, "/")
 		}
@@ -130,8 +130,8 @@ func (s *Session) value(v placeholder.Value, into placeholder.Destination, memor
 	return unsafe.String(unsafe.SliceData(memory), len(memory)), nil
 }
 
-// certificates encodes certificates as a list of byte sequences (RFC 9440, section 2). The result is valid until the
-// next call.
+// certificates encodes certificates in the form ":base64:, :base64:" (RFC 9440, section 2). The result is valid until
+// the next call.
 func (s *Session) certificates(all []*x509.Certificate) string {
 	s.encoded = s.encoded[:0]
 	for i, c := range all {
@@ -143,7 +143,7 @@ func (s *Session) certificates(all []*x509.Certificate) string {
 	return unsafe.String(unsafe.SliceData(s.encoded), len(s.encoded))
 }
 
-// fact returns a value that is the same for all destinations.
+// fact returns the value of a placeholder that is the same wherever it is inserted.
 func (s *Session) fact(kind placeholder.Kind) string {
 	switch r := s.Request; {
 	case kind == placeholder.Scheme:
@@ -181,7 +181,7 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	case into == placeholder.Key:
 		return l7.CanonicalPath(path)
 	case into.IsPath():
-		path, _ = l7.Resolve(path) // the function finish rejects any remaining dot segments
+		path, _ = l7.Resolve(path) // finish() rejects any remaining dot segments later
 	}
 	return path
 }

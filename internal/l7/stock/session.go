@@ -29,7 +29,7 @@ type Session struct {
 	text    []byte // holds the results of Expand
 	encoded []byte // holds certificates for Expand
 	match   pathMatch
-	copies  []string // the memory blocks that the function keep has copied strings into
+	copies  []string // blocks of strings that keep() has copied; see WithOwnStrings
 }
 
 // Route adds the configuration to an l7.Route.

@@ -15,7 +15,7 @@ import (
 type Clients struct {
 	mu      sync.Mutex // guards the fields below; only a report contends for it
 	minutes *[3]clientMinute
-	seed    uint64 // odd, and secret, so that a client cannot select its bucket
+	seed    uint64 // hash seed; odd, and secret so that a client cannot choose its bucket
 }
 
 // clientMinute ranks one minute's addresses and networks, each by requests, by errors and by bytes.

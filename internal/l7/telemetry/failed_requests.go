@@ -89,8 +89,8 @@ func (groups *failureGroups) groupOf(route *config.Route, r *stats.FailedRequest
 	return g
 }
 
-// leastNeeded returns the group to replace: the oldest group of the most frequent type. For example, a scanner that
-// gets a 404 on every route creates many groups, but they replace only other groups of 404s.
+// leastNeeded returns the group to replace: the oldest group of the failure type that has the most groups. For example,
+// a scanner that gets a 404 on every route creates many groups, but they replace only other groups of 404s.
 func (groups failureGroups) leastNeeded() *failureGroup {
 	type tally struct {
 		of     stats.FailureType

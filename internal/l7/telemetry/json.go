@@ -56,8 +56,7 @@ func appendEscaped(dst []byte, s string) []byte {
 	return append(dst, s[from:]...)
 }
 
-// isPlainText reports whether all bytes are plain. It checks eight at a time, and may
-// return false for a plain byte next to a special one.
+// isPlainText reports whether s can go into a JSON string without escaping. It checks eight bytes at a time.
 func isPlainText(s string) bool {
 	const each = 0x0101010101010101
 	b := unsafe.Slice(unsafe.StringData(s), len(s))

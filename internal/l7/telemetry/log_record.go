@@ -87,12 +87,12 @@ type AccessLog struct {
 	out      io.Writer
 	isPipe   bool // out is a pipe, socket or terminal
 
-	writing    sync.Mutex    // guards out, the spare buffers and the two fields below
-	sender     syslog.Sender // replaces out if a syslog server is configured
+	writing    sync.Mutex    // guards AccessLog.out, the spare buffers and the two fields below
+	sender     syslog.Sender // used instead of AccessLog.out if a syslog server is configured
 	reportedAt time.Time     // when a write error was last logged
 
 	Combined atomic.Bool
-	syslog   atomic.Pointer[syslog.Options] // for sender
+	syslog   atomic.Pointer[syslog.Options] // options for AccessLog.sender
 }
 
 // buffer holds one thread's lines that have not been written yet.
@@ -354,7 +354,7 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 	req.Target = o.Redact.Text(&b.masked, target)
 	start, separator := len(dst), `,"fields":{"`
 	for _, t := range o.Fields {
-		if text, _ := stock.Of(o.Session).Expand(t); text != "" { // Expand cannot fail, because it rejects no value for a log
+		if text, _ := stock.Of(o.Session).Expand(t); text != "" { // Expand never fails for a log template
 			dst = appendEscaped(append(dst, separator...), t.Use.Field)
 			dst, separator = appendMember(dst, `":`, b.mask(o, text)), `,"`
 		}

@@ -357,7 +357,7 @@ func CachedSamples(tallies []*Tally) []stats.Sample {
 	return append(requests, bytes...)
 }
 
-// AddCanaries adds the outcomes of the thread to s.
+// AddCanaries adds this thread's request outcomes for each canary to s.
 func (t *Tally) AddCanaries(s *stats.Stats) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -366,7 +366,8 @@ func (t *Tally) AddCanaries(s *stats.Stats) {
 	}
 }
 
-// Canary counts a request of the canary with this ID, or of its stable pool.
+// Canary counts a request for the canary rollout with this ID. isCanary says whether the request went to the canary
+// pool or to the stable pool.
 func (t *Tally) Canary(id string, isCanary bool, took time.Duration, failed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

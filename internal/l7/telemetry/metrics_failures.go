@@ -23,7 +23,9 @@ func (o *Record) Cause() (c stats.Cause, failed bool) {
 		return c, false
 	case !blamesClient && stats.IsError(stats.CodeClasses[classOf(o)]):
 		return c, !isConfigured
-	case o.Reason != "" && o.Source == l7.FromUpstream: // the response broke off, which is a usual end for a WebSocket
+	case o.Reason != "" && o.Source == l7.FromUpstream:
+		// The backend cut the response short. That counts as a failure, except for a WebSocket, which often ends that
+		// way.
 		return c, o.Status != 101
 	}
 	c.Rejected = o.Status >= 400 || c.GRPC != 0 || o.Status == 0 && (o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied)

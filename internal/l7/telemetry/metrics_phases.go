@@ -53,7 +53,7 @@ func PhaseSamples(filters map[string]*PhaseTimes) (out []stats.Sample) {
 	return out
 }
 
-// Record counts a sampled call that began at a time. Call it with defer.
+// Record counts a sampled call to phase p, given the call's start time. Call it with defer.
 func (t *PhaseTimes) Record(p Phase, began time.Time) {
 	t[p].calls.Add(TimeEvery)
 	t[p].nanoseconds.Add(TimeEvery * int64(time.Since(began)))

@@ -31,7 +31,7 @@ func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
 	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency)
 }
 
-// The table uses linear probing. probes is how many slots, starting at a key's hash, may hold that key.
+// The table uses linear probing. The constant "probes" is how many consecutive slots are tried for a key.
 const (
 	slotBits  = 11
 	slotCount = 1 << slotBits
@@ -137,7 +137,7 @@ func (s *slots[K]) moveTo(sums map[string]*stats.Series, nameOf func(*K, []byte)
 
 // Breakdowns counts the requests of all threads of a worker by route and by host.
 type Breakdowns struct {
-	mu            sync.Mutex // guards the fields below, and admits one reader to the slots
+	mu            sync.Mutex // guards the fields below, and ensures that only one goroutine collects the slots
 	routes, hosts stats.Breakdown
 }
 

@@ -13,7 +13,7 @@ import (
 //
 // A Redactor never changes, and may be used concurrently. Start at Redactor.Text.
 
-// mask replaces a secret, as in the conventions of OpenTelemetry.
+// mask is the text that replaces a secret. It follows OpenTelemetry's convention.
 const mask = "REDACTED"
 
 // defaultSecrets are the parameter names that "default" stands for in log.redact. They cover OAuth, SAML, CAS, signed
@@ -37,9 +37,9 @@ func NewRedactor(patterns []string) Redactor {
 // Text masks the secrets in text. If text has any secrets, the result is appended to *memory, and stays valid until
 // *memory is overwritten. A text without a query costs one search for "?".
 //
-// A query runs from a "?" to the end of its line. A parameter name also starts after separators that only some backends
-// accept, and after the escaped separators of a URL inside a value, as in next=%2Fa%3Ftoken%3D1. A secret ends only at
-// "&" or at white space.
+// A query runs from a "?" to the end of its line. Text looks for parameter names after every separator, even one that
+// only some backends accept. It also looks inside escaped URLs, so it finds the token in next=%2Fa%3Ftoken%3D1. A
+// secret ends only at "&" or at white space.
 func (n Redactor) Text(memory *[]byte, text string) string {
 	at := strings.IndexByte(text, '?')
 	if at < 0 || n.list == nil {

@@ -25,7 +25,7 @@ func appendSpanName(dst []byte, method, pattern string) []byte {
 	return appendAttribute(append(dst, "}}"...), "http.request.method_original", original)
 }
 
-// appendSpanEnd appends the result, and closes attributes and span.
+// appendSpanEnd appends the request's outcome, and closes the JSON attribute list and the span object.
 func appendSpanEnd(dst []byte, status int, e *l7.Error, failed bool) []byte {
 	dst = appendNumberAttribute(dst, "http.response.status_code", int64(status))
 	if e != nil {

@@ -36,7 +36,8 @@ func FindTraceparent(h l7.Header) (c TraceContext, valid bool) {
 	return c, false
 }
 
-// parseTraceparent reads version 00, and the same parts of later versions (section 3.2.4).
+// parseTraceparent parses version 00 of the header. In later versions, it reads only the fields that version 00 defines
+// (section 3.2.4).
 func parseTraceparent(s string) (c TraceContext, valid bool) {
 	if len(s) < TraceparentLength || s[2] != '-' || s[35] != '-' || s[52] != '-' {
 		return c, false

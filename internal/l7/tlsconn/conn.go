@@ -18,9 +18,9 @@ import (
 // Conn is a transport that runs TLS on top of a loop.Conn.
 //
 // The handshake runs on its own goroutine and blocks on Wire's buffers. After handshakeDone everything runs on the
-// loop, and output is collected and encrypted at the end of each turn. If the record layer (package tlsrecord) has
-// taken over, that layer encrypts and decrypts. Otherwise input from the socket goes into Wire, and crypto/tls reads
-// from Wire until no input is left.
+// loop, and output is collected and encrypted at the end of each loop iteration. If the record layer (package
+// tlsrecord) has taken over, that layer encrypts and decrypts. Otherwise input from the socket goes into Wire, and
+// crypto/tls reads from Wire until no input is left.
 type Conn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
@@ -36,13 +36,13 @@ type Conn struct {
 	// These fields are used by the record layer.
 	layer         *tlsrecord.Layer // nil while crypto/tls handles the connection
 	session       session
-	input         []byte     // stored records, undelivered from inputAt on; nil or a buffer from the loop's pool
-	ticket        []byte     // see withholdTicket
-	readErr       error      // ends the input once the stored records are delivered
-	shrinker      loop.Timer // see useKeys
+	input         []byte     // buffered ciphertext; input[inputAt:] is undelivered; nil or from the loop's pool
+	ticket        []byte     // session ticket to send before the next output; see withholdTicket
+	readErr       error      // reported to the user after the buffered records have been delivered
+	shrinker      loop.Timer // frees the cipher's key schedules when idle; see useKeys
 	inputAt       uint32
-	keysUsed      bool // the keys were used since shrinker was set
-	keysRebuilt   bool // the keys were rebuilt after firstShrink dropped them
+	keysUsed      bool // a record was encrypted or decrypted since that timer was set
+	keysRebuilt   bool // the key schedules were dropped once and rebuilt; see firstShrink
 	closeReceived bool // close_notify was received
 	closeSent     bool
 	failed        bool // a fatal alert was sent or received
@@ -52,8 +52,8 @@ type Conn struct {
 	readAhead     []byte         // application data read during a renegotiation and not yet delivered
 
 	paused       bool
-	inputPending bool // input may be buffered for which epoll reports no event
-	runScheduled bool // RunLater is due
+	inputPending bool // there may be buffered input, which epoll will not report
+	runScheduled bool // a call to RunLater is already scheduled
 	reading      bool
 }
 
@@ -174,7 +174,7 @@ func (c *Conn) handshakeDone(err error) {
 	c.readLater() // the first records may already be buffered
 }
 
-// readLater calls readAvailable later in this turn.
+// readLater calls readAvailable later in this loop iteration.
 func (c *Conn) readLater() {
 	c.inputPending = true
 	c.schedule()
@@ -202,8 +202,9 @@ func (c *Conn) RunLater() {
 	c.notifyIdle()
 }
 
-// idleUser is a user that offers its idle connection to other threads. TransportIdle tells the user that this thread
-// has nothing left to do for the connection. No other call for that connection follows in the same turn.
+// idleUser is implemented by a loop.User that lets other threads take its connection while it is idle. TransportIdle
+// tells the user that this thread has nothing left to do for the connection. The user gets no other call for that
+// connection in the same loop iteration.
 type idleUser interface{ TransportIdle() }
 
 func (c *Conn) notifyIdle() {
@@ -319,8 +320,8 @@ func (c *Conn) SetUser(u loop.User) {
 	}
 }
 
-// Write collects small pieces, which are encrypted as one record at the end of the turn. Once the collected output
-// reaches the size of a record, Write encrypts it at once and hands it to the socket.
+// Write collects small pieces, which are encrypted as one record at the end of the loop iteration. Once the collected
+// output reaches the size of a record, Write encrypts it at once and hands it to the socket.
 //
 // Large output must not stay in the Conn. A caller that sees a large Buffered pauses until Writable, and the socket
 // calls Writable only for output in its own buffer.
@@ -458,7 +459,7 @@ func (c *Conn) Finish() {
 }
 
 func (c *Conn) sendCloseNotify() {
-	if c.state == tlsOpen || c.state == tlsEnded { // after the end of the input the client may still read
+	if c.state == tlsOpen || c.state == tlsEnded { // tlsEnded too: a peer that has stopped sending may still read
 		c.flushPlaintext()
 		if c.layer != nil {
 			c.sealCloseNotify()

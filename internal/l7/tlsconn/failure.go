@@ -36,7 +36,7 @@ func (w *Wire) trueCause(err error) error {
 		return RemoteAlert(last[6])
 	}
 	for code := 0; e.Op == "remote error" && code < 256; code++ {
-		if tls.AlertError(code).Error() == e.Err.Error() { // the type of e.Err is not exported
+		if tls.AlertError(code).Error() == e.Err.Error() { // compare the texts, because e.Err's type is not exported
 			return RemoteAlert(uint8(code))
 		}
 	}

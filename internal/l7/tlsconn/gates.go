@@ -21,7 +21,7 @@ import (
 type Gates struct {
 	Full    *fairshare.Gate // new clients, from their ClientHello to the signature
 	Resumed *fairshare.Gate // clients that may resume a session, until it turns out that they need a signature
-	Begun   *fairshare.Gate // later steps, and handshakes with backends; it rejects nobody
+	Begun   *fairshare.Gate // for later steps of admitted handshakes, and for handshakes with backends; never rejects
 }
 
 const (
@@ -126,9 +126,9 @@ func (w *Wire) ReleaseSlot() {
 	}
 }
 
-// LimitSignature returns a copy of c that signs only while holding a slot at the Full gate, and only if the client is
-// still connected. Without it, a new client could avoid the Full gate by offering an invalid ticket, which admits the
-// client through the Resumed gate.
+// LimitSignature returns a copy of c that signs only while holding a slot at Gates.Full, and only if the client is
+// still connected. Otherwise a new client could bypass that gate: offering an invalid ticket gets it in through
+// Gates.Resumed.
 func (w *Wire) LimitSignature(c *tls.Certificate) *tls.Certificate {
 	signer, ok := c.PrivateKey.(crypto.Signer)
 	if !ok {

@@ -68,7 +68,8 @@ func (c *Conn) openRecords(p []byte) {
 	}
 	if c.state != tlsOpen {
 		c.dropInput()
-		// If the peer is not reading, the KeyUpdate goes out with the next data.
+		// The next branch answers a pending KeyUpdate request, unless output is backed up. In that case the answer goes
+		// out with the next data.
 	} else if c.layer.UpdateDue() && c.raw.Buffered() == 0 && c.beginOutput() {
 		c.raw.Write(c.layer.AppendUpdate(nil))
 	}
@@ -80,7 +81,7 @@ func (c *Conn) openRecords(p []byte) {
 // completeInput moves bytes from p to the stored input until the stored input ends with a whole record. It returns the
 // rest of p.
 func (c *Conn) completeInput(p []byte) []byte {
-	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // whole records have been waiting since a pause
+	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // whole records are still buffered from a pause, so queue all of p
 		c.storeInput(p)
 		return nil
 	}
@@ -139,7 +140,7 @@ func (c *Conn) deliver(p []byte) []byte {
 	return p
 }
 
-// decryptStored is decrypt for the stored input.
+// decryptStored calls Conn.decrypt on the buffered input.
 func (c *Conn) decryptStored(data []byte) ([]byte, error) {
 	data, rest, err := c.decrypt(data, c.input[c.inputAt:])
 	c.inputAt = uint32(len(c.input) - len(rest))
@@ -240,8 +241,8 @@ const (
 	shrinkEvery = 2 * time.Second
 )
 
-// useKeys must be called before each record. It starts the shrink timer. A connection that other threads may take gets
-// no timer, because a timer is tied to this loop.
+// useKeys must be called before each record. It starts the timer that frees idle key schedules. It skips the timer if
+// the connection may move to another thread, because a timer is tied to this loop.
 func (c *Conn) useKeys() {
 	c.keysUsed = true
 	if !c.shrinker.Armed() && c.idleUser == nil {

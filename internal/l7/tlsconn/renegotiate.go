@@ -72,7 +72,7 @@ func (c *Conn) renegotiate() {
 	go func() {
 		early := make([]byte, recordSize)
 		c.Wire.AcquireSlot()
-		n, _ := c.conn.Read(early) // an error is returned again by the next read
+		n, _ := c.conn.Read(early) // ignore errors: the next read returns the same one
 		c.Wire.ReleaseSlot()
 		c.loop.Post(func() { c.renegotiated(early[:n]) })
 	}()
@@ -87,8 +87,8 @@ func (c *Conn) feedHandshake(p []byte) {
 	c.Wire.addInput(p, finished && c.state == tlsRenegotiating)
 }
 
-// renegotiated handles the end of renegotiate on the loop. early is data that was read
-// after the handshake. An error of the handshake is reported by the next Read.
+// renegotiated runs on the loop when the second handshake has ended. Its argument holds any application data that was
+// read after the handshake. If the handshake failed, the next Read reports the error.
 func (c *Conn) renegotiated(early []byte) {
 	if c.state == tlsClosed {
 		return

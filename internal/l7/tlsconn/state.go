@@ -110,7 +110,7 @@ func Attach(l *loop.Loop, raw *loop.Conn, s *State) *Conn {
 		c.readErr = io.EOF
 	}
 	if s.CloseSent {
-		raw.CloseWrite() // the FIN may have waited behind the unsent output
+		raw.CloseWrite() // the old process may not have sent the FIN yet, if output was still queued
 	}
 	c.readLater()
 	return c
@@ -141,7 +141,7 @@ func (s *State) parseCertificates() error {
 	if s.peer != nil || len(s.Certificates) == 0 && len(s.Chains) == 0 {
 		return nil
 	}
-	parsed := map[string]*x509.Certificate{} // the chains repeat certificates
+	parsed := map[string]*x509.Certificate{} // parse each certificate once, even if several chains contain it
 	var all [][]*x509.Certificate
 	for _, list := range slices.Concat([][][]byte{s.Certificates}, s.Chains) {
 		if len(list) == 0 || !slices.Equal(list[0], s.Certificates[0]) {

@@ -25,10 +25,12 @@ type Wire struct {
 	gates      *Gates
 	slot       *fairshare.Gate // the gate at which the handshake holds a slot, or nil
 	admittedBy *fairshare.Gate // nil until Admit
-	rejected   error           // why a gate ended the handshake; crypto/tls keeps only the text of a signer's error
+	// rejected is the error with which a gate ended the handshake. It is saved here because crypto/tls keeps only the
+	// text of an error from a signer.
+	rejected error
 
 	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
-	config   *tls.Config        // the configuration passed to Accept; see capturing
+	config   *tls.Config        // the configuration passed to Accept; see the variable "capturing"
 	fallback tlsrecord.Fallback
 	// muted is set once the record layer has taken over. Writes by crypto/tls are then dropped, because they would
 	// reuse a nonce of the record layer.
@@ -107,7 +109,7 @@ func (w *Wire) readHandshake(p []byte) (int, error) {
 			w.ready.Wait()
 		}
 		w.Mu.Unlock()
-		if !w.isServer || w.admittedBy != nil { // parsing a ClientHello needs no slot
+		if !w.isServer || w.admittedBy != nil { // take a slot again, unless still reading the ClientHello
 			w.AcquireSlot()
 		}
 		w.Mu.Lock()
@@ -225,7 +227,7 @@ func (w *Wire) failReads(err error) {
 	w.ready.Signal()
 }
 
-// borrow makes p readable until copyBorrowed.
+// borrow lets Read use p without a copy, until copyBorrowed is called.
 func (w *Wire) borrow(p []byte) { w.borrowed = p }
 
 // copyBorrowed copies the part of the borrowed bytes that was not read.

@@ -27,8 +27,8 @@ const (
 type Capture struct {
 	client bool
 
-	// These secrets come from the key log. Each connection has its own log, because lines are labelled with a random
-	// value that the client chooses.
+	// These secrets come from the key log (tls.Config.KeyLogWriter). Each connection has its own log. In a shared log,
+	// only the client's random value would identify the connection, and the client can choose that freely.
 	clientSecret, serverSecret []byte // TLS 1.3
 	master                     []byte // TLS 1.2; in a resumption it comes from the session
 
@@ -155,7 +155,7 @@ func (c *Capture) Received(p []byte) int {
 	return n
 }
 
-// Sent notes what crypto/tls has written, whether or not it has left yet.
+// Sent records bytes that crypto/tls has written, even if they have not reached the socket yet.
 func (c *Capture) Sent(p []byte) { c.sent = append(c.sent, p...) }
 
 // These offsets locate the Random field of a ClientHello or ServerHello, which follows the header and the version.
@@ -215,7 +215,7 @@ func (c *Capture) Discard() {
 	*c = Capture{}
 }
 
-// secrets returns the first secret of each side, or nil.
+// secrets returns the initial traffic secrets of the client and the server, or nil if they were not captured.
 func (c *Capture) secrets(s *suite) (client, server []byte) {
 	if s.tls13 {
 		return c.clientSecret, c.serverSecret

@@ -70,7 +70,7 @@ func (s *suite) explicitNonce() int {
 	return explicitNonceSize
 }
 
-// secretSize returns the used length of direction.secret.
+// secretSize returns how many bytes of direction.secret this suite uses.
 func (s *suite) secretSize() int {
 	if s.tls13 {
 		return s.hashSize

@@ -37,8 +37,8 @@ func (l *Layer) readMessages(p []byte) error {
 	return nil
 }
 
-// keyUpdateHeader is the header of a KeyUpdate message. It is the only header that stays in Layer.message once
-// complete.
+// keyUpdateHeader is the header of a KeyUpdate message. If Layer.message holds a complete header between records, it
+// must be this one: other headers are consumed or rejected at once.
 var keyUpdateHeader = [messageHeaderSize]byte{messageKeyUpdate, 0, 0, 1}
 
 // beginMessage checks the header of a message once it is complete.
@@ -58,10 +58,11 @@ func (l *Layer) beginMessage() error {
 	return l.countUseless()
 }
 
-// readKeyUpdate handles the rest of the record that has the body of a KeyUpdate (RFC 8446, section 4.6.3).
+// readKeyUpdate handles a KeyUpdate message (RFC 8446, section 4.6.3). body is everything in the record after the
+// message's header.
 func (l *Layer) readKeyUpdate(body []byte) error {
 	switch {
-	case len(body) > 1: // a change of keys must end its record
+	case len(body) > 1: // a KeyUpdate must be the last message in its record
 		return reject(unexpectedMessage)
 	case body[0] > 1:
 		return reject(decodeError)

@@ -29,9 +29,10 @@ const (
 	// with TCP timestamps.
 	segmentData = 1280 - 40 - 32 - HeaderSize - explicitNonceSize - tagSize
 
-	// updateAfter is how many records one key of TLS 1.3 seals. RFC 8446, section 5.5, permits 2^24.5.
+	// updateAfter is how many records are encrypted with one TLS 1.3 key before it is replaced. RFC 8446, section 5.5,
+	// permits 2^24.5.
 	updateAfter = 1 << 24
-	// maxUseless is how many records or messages without data may follow each other, as in crypto/tls.
+	// maxUseless limits consecutive records or messages that carry no application data, as in crypto/tls.
 	maxUseless = 16
 )
 
@@ -67,8 +68,8 @@ type Layer struct {
 
 	skip        uint32                  // bytes of a session ticket that are still to come
 	message     [messageHeaderSize]byte // header of an incomplete handshake message
-	messageSize uint8                   // length of message
-	useless     uint8                   // records and messages since the last data
+	messageSize uint8                   // bytes used in Layer.message
+	useless     uint8                   // consecutive records and messages without application data
 	client      bool
 	updateDue   bool // the peer has requested a KeyUpdate
 
@@ -124,7 +125,7 @@ func (l *Layer) seal(dst []byte, kind byte, content []byte) []byte {
 		inner[len(content)] = saved
 	case l.suite.tls13:
 		body := len(dst)
-		dst = append(append(dst, content...), kind) // no bytes move if content is in place
+		dst = append(append(dst, content...), kind) // copies nothing when encrypting in place
 		dst = aead.Seal(dst[:body], l.nonce[:], dst[body:], additional)
 	default:
 		dst = append(dst, l.nonce[nonceSize-l.suite.explicitNonce():]...)
@@ -162,7 +163,8 @@ const localOp, remoteOp = "local error", "remote error"
 
 func reject(alert tls.AlertError) error { return &net.OpError{Op: localOp, Err: alert} }
 
-// Missing returns how many bytes p lacks to complete its first header, or else its first record.
+// Missing returns how many more bytes are needed to complete the first record in p. If even the header is incomplete,
+// it counts only the missing header bytes.
 func Missing(p []byte) int {
 	if len(p) < HeaderSize {
 		return HeaderSize - len(p)
@@ -259,7 +261,7 @@ func (l *Layer) readAlert(alert []byte) error {
 	case description == closeNotify:
 		return io.EOF
 	case l.suite.tls13 && description == userCanceled, !l.suite.tls13 && level == levelWarning:
-		return l.countUseless() // Java sends user_canceled before close_notify
+		return l.countUseless() // ignore the alert; for example, Java sends user_canceled before close_notify
 	case l.suite.tls13, level == levelFatal:
 		return &net.OpError{Op: remoteOp, Err: tls.AlertError(description)}
 	}

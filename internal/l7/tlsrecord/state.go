@@ -20,7 +20,7 @@ type State struct {
 	UpdateDue bool   `json:"update_due,omitempty"` // the peer has requested a KeyUpdate
 	Message   []byte `json:"message,omitempty"`    // the header of an incomplete handshake message, or its beginning
 	Skip      uint32 `json:"skip,omitempty"`       // bytes of a session ticket that are still to come
-	Useless   uint8  `json:"useless,omitempty"`    // records and messages since the last data
+	Useless   uint8  `json:"useless,omitempty"`    // consecutive records and messages without application data
 }
 
 // Keys is the state of one direction.
@@ -49,7 +49,7 @@ func (l *Layer) Detach() State {
 	return s
 }
 
-// maxSequence is so far from the end of uint64 that no connection lives until its sequence number wraps.
+// maxSequence bounds the sequence numbers in a State. It leaves so much room that they can never wrap around.
 const maxSequence = 1 << 63
 
 // Check reports whether Attach accepts s.

@@ -61,17 +61,17 @@ func Readings(path string) ([]string, error) {
 	return all, nil
 }
 
-// decodeUnambiguous decodes a path except for the escapes that one of the readingSteps
-// decodes.
+// decodeUnambiguous decodes the escapes that all servers treat alike. It leaves the others, such as %2F, to
+// readingSteps.
 func decodeUnambiguous(path string) string {
 	path = DecodeEscapes(path, func(c byte) bool { return Visible(c) && c != '\\' && c != ';' && c != '.' })
 	if plain := strings.ReplaceAll(path, "%2E", "."); !HasDotSegments(plain) {
-		return plain // in nearly all paths a dot is part of a name
+		return plain // decoding %2E creates no dot segment, as in nearly all paths
 	}
 	return path
 }
 
-// separators has the texts at which one of the readingSteps ends a segment.
+// separators replaces everything that some server treats as the end of a segment by a plain "/" or ";".
 var separators = strings.NewReplacer("%2F", "/", "%5C", "/", `\`, "/", "%3B", ";", "%00", "/", "%0A", "/")
 
 // HasDotSegments reports whether some server finds "." or ".." among the segments.
@@ -126,9 +126,8 @@ func WithoutDotSegments(path string) string {
 	return string(out)
 }
 
-// withoutHost removes a host: "//name/x" is a reference to another host (RFC 3986,
-// section 4.2), and `new URL(target, base)` of the WHATWG URL standard returns the path
-// /x for it.
+// withoutHost turns "//name/x" into "/x". Some servers take "name" for a host (RFC 3986, section 4.2), as `new
+// URL(target, base)` does in the WHATWG URL standard.
 func withoutHost(path string) string {
 	if !strings.HasPrefix(path, "//") {
 		return path
@@ -181,9 +180,9 @@ func OfTarget(target string) (path string, unambiguous bool) {
 // .git, rather than a dot segment.
 func beginsName(c byte) bool { return c != '.' && Unreserved(c) }
 
-// DecodeEscapes decodes the escapes of the characters for which plain returns true, and
-// writes the other escapes with upper-case digits. A "%" that begins no escape becomes
-// %25. Otherwise it could form one with decoded characters after it.
+// DecodeEscapes decodes the escapes of the characters for which plain returns true, and writes the other escapes with
+// upper-case digits. A "%" that begins no escape becomes %25. Otherwise it could combine with decoded characters into a
+// new escape: "%%32F" would turn into "%2F".
 func DecodeEscapes(path string, plain func(byte) bool) string {
 	if !strings.Contains(path, "%") {
 		return path

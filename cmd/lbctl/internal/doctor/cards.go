@@ -11,11 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// detachFirst starts the text of a fix that needs the XDP program to be attached again. A restart alone keeps the
-// program attached, because detaching it takes the link down on many cards.
+// detachFirst is the prefix for suggested fixes that require reattaching the XDP program. Restarting lbd is not enough:
+// lbd leaves the program attached, because detaching it takes the link down on many cards.
 const detachFirst = "stop lbd; lbd detach; "
 
-// cardsOf returns the cards at or below an interface; none if the kernel does not list them.
+// cardsOf returns the network cards behind an interface: the interface itself or, for example, the members of a bond.
+// It returns nil if it cannot look up the interface.
 func cardsOf(l netlink.Link) (cards []netdev.Card) {
 	host, err := netdev.Read(new(netlink.Handle))
 	if err != nil || host.At(l.Attrs().Index) == nil {

@@ -1,6 +1,6 @@
-// Package doctor finds settings of a host that make lbd fail or lose packets without an error message, such as an
-// old kernel or a wrong sysctl. Each check of `lbctl doctor` names its fix, and works without a running lbd. The
-// command calls Examine and prints the results.
+// Package doctor finds problems on a host that make lbd fail or silently lose packets, such as an old kernel or a wrong
+// sysctl. Each check suggests a fix, and works without a running lbd. `lbctl doctor` calls Examine and prints the
+// results.
 package doctor
 
 import (
@@ -16,11 +16,13 @@ import (
 
 // Options select what Examine checks.
 type Options struct {
-	File         string   // the configuration
-	FileRequired bool     // the operator named File, so it must exist and overrides the running lbd's file
+	File string // path of the configuration file
+	// FileRequired is set if the operator chose File explicitly. The file must then exist, and is checked instead of
+	// the file that the running lbd uses.
+	FileRequired bool
 	Interfaces   []string // checked for XDP; defaults to fastpath.interfaces
 
-	Socket string                                      // lbd's admin socket, for messages
+	Socket string                                      // path of lbd's admin socket, to show in messages
 	Status func(context.Context) (admin.Status, error) // queries lbd
 }
 
@@ -43,7 +45,7 @@ func bad(check, found, fix string) Finding {
 	return Finding{Check: check, Result: "fail", Found: found, Fix: fix}
 }
 
-// Announcement describes how packets find a VIP, or why lbd does not announce it.
+// Announcement describes how a VIP is announced to the network, or why lbd does not announce it.
 func Announcement(r steering.Reach, routers []api.BGPPeer) (how string, announced bool) {
 	switch {
 	case len(r.Nodes) > 0 && r.VIP.Is6():

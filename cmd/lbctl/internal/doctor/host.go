@@ -33,8 +33,8 @@ func Examine(ctx context.Context, o Options) []Finding {
 	p := &checkedHost{interfaces: o.Interfaces}
 	daemon := p.callDaemon(ctx, o)
 	if p.daemon != nil && !o.FileRequired {
-		// Check the file that the running lbd uses, if it exists here. It does not if the configuration is compiled
-		// into a Go program, or if lbd runs in a container and sees other paths.
+		// Check the configuration file that the running lbd uses, if it exists. It may be missing because the
+		// configuration is compiled into a Go program, or because lbd runs in a container and sees other paths.
 		if _, err := os.Stat(p.daemon.File); err == nil {
 			o.File = p.daemon.File
 		}
@@ -120,8 +120,8 @@ func (p *checkedHost) files() Finding {
 	return ok("open files", fmt.Sprintf("the limit is %d", l.Max))
 }
 
-// clock checks whether the kernel considers its clock synchronized. Certificates and logs
-// need the time, and the cluster does not.
+// clock checks whether the kernel considers its clock synchronised. Certificates and logs depend on the correct time;
+// the cluster protocol does not.
 func (p *checkedHost) clock() Finding {
 	var t unix.Timex
 	state, err := unix.Adjtimex(&t)
@@ -149,7 +149,7 @@ func (p *checkedHost) user() Finding {
 	return ok("worker user", name)
 }
 
-// ports tries to bind every address of the configuration, unless lbd runs and has bound it.
+// ports tries to bind each configured address, except those that a running lbd has already bound.
 func (p *checkedHost) ports() []Finding {
 	if p.config == nil {
 		return nil
@@ -183,7 +183,8 @@ func tryBind(check string, l *config.Listener) Finding {
 		// Set FREEBIND, because the address may be a VIP, which is not assigned to any interface.
 		return c.Control(func(fd uintptr) {
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1) // fails on a socket of IPv4
+			// This call fails harmlessly on an IPv4 socket.
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1)
 		})
 	}}
 	s, err := lc.Listen(context.Background(), "tcp", l.Bind.String())

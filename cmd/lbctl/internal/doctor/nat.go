@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// fewSourcePorts is the number of flows per backend below which doctor warns.
+// fewSourcePorts is a warning threshold. A NAT service should have enough source ports for this many flows per backend.
 const fewSourcePorts = 8192
 
-// nat checks the source ports of the daemon's NAT services, and the route of their replies.
+// nat checks that each NAT service has enough source ports, and that its replies can be routed to the clients.
 func (p *checkedHost) nat() (found []Finding) {
 	if p.daemon == nil {
 		return nil

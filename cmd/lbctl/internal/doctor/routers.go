@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// Ports of other routing daemons on this host.
+// The standard BGP and BFD ports, which another routing daemon on this host may already be using.
 const (
 	bgpPort         = 179
 	bfdPort         = 3784

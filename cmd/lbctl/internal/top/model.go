@@ -25,9 +25,9 @@ type model struct {
 	sort       int // index into columns
 	reverse    bool
 	selected   string // name of a backend
-	first      int    // the first backend shown
+	first      int    // scroll position: index of the first backend shown
 	filter     string
-	typing     bool   // keys go to filter
+	typing     bool   // the user is typing the filter text
 	confirming string // the pending question, which the y key confirms
 	paused     bool
 	message    string
@@ -45,7 +45,7 @@ type rate struct {
 	in, out             float64 // bytes per second
 	cacheable, cached   float64 // requests per second
 	p50, p90, p99       time.Duration
-	timed               bool // there are percentiles
+	timed               bool // latency percentiles are available
 	packets             float64
 }
 
@@ -110,7 +110,7 @@ func (m *model) learn(t admin.Traffic) {
 	}
 }
 
-// memory is how many samples the curves keep.
+// memory is the number of samples kept for the graphs.
 const memory = 300
 
 func (m *model) remember() {
@@ -134,7 +134,7 @@ func (m *model) all() (sum rate) {
 	return sum
 }
 
-// per returns the rate between two values of a counter; 0 if the counter was reset.
+// per returns a counter's increase per second between two readings, or 0 if the counter was reset.
 func (m *model) per(before, now float64) float64 {
 	if m.since <= 0 || now < before {
 		return 0
@@ -214,7 +214,8 @@ func (r rate) latency(d time.Duration) string {
 	return fmt.Sprintf("%.0fus", d.Seconds()*1e6)
 }
 
-// hitRatio is the share of the requests on routes with a cache that caused no request to a backend.
+// hitRatio formats the share of requests that were answered without contacting a backend. Only routes with a cache
+// count.
 func (r rate) hitRatio() string {
 	if r.cacheable == 0 {
 		return "-"
@@ -299,7 +300,7 @@ func (m *model) key(k string) (quit bool) {
 	return false
 }
 
-// typed edits the filter.
+// typed applies a key press to the filter text.
 func (m *model) typed(k string) {
 	switch {
 	case k == "\r" || k == "\n":
@@ -338,7 +339,7 @@ func (m *model) confirmed(k string) {
 	if k == "y" || k == "Y" {
 		drain := m.confirming == "drain"
 		m.override = &api.BackendOverride{Drain: &drain}
-		_ = m.override.ID.UnmarshalText([]byte(m.selected)) // the node sent this ID
+		_ = m.override.ID.UnmarshalText([]byte(m.selected)) // cannot fail, because the ID came from lbd
 	}
 	m.confirming = ""
 }

@@ -19,7 +19,7 @@ type screen struct {
 	blocks  bool // the terminal shows Unicode block characters
 	keys    chan string
 	done    chan struct{}
-	read    chan struct{} // closed when the reader of the keys ends
+	read    chan struct{} // closed when runKeys returns
 }
 
 // Escape sequences of terminals.
@@ -32,7 +32,7 @@ const (
 func openScreen(in, out *os.File) (*screen, error) {
 	restore, err := tty.Change(in, func(mode *unix.Termios) {
 		mode.Lflag &^= unix.ICANON | unix.ECHO
-		mode.Cc[unix.VSUSP] = tty.NoKey                // a suspended program would leave the terminal in raw mode
+		mode.Cc[unix.VSUSP] = tty.NoKey                // disable Ctrl-Z, which would leave the terminal in raw mode
 		mode.Cc[unix.VMIN], mode.Cc[unix.VTIME] = 0, 1 // a read returns after 100 ms
 	})
 	if err != nil {

@@ -30,7 +30,7 @@ type Client interface {
 type Viewer struct {
 	Client  Client
 	Timeout time.Duration // time limit for each request
-	Every   time.Duration // between two updates; it must be positive
+	Every   time.Duration // interval between updates; must be positive
 }
 
 func (v Viewer) traffic(ctx context.Context) (admin.Traffic, error) {
@@ -60,7 +60,7 @@ func (v Viewer) Print(ctx context.Context, out io.Writer, count int, asJSON bool
 			if i+1 == count {
 				return nil
 			}
-		case i > 0: // rates need two samples
+		case i > 0: // print from the second sample on, because a rate needs two
 			for _, line := range m.lines(0, 0) {
 				fmt.Fprintln(out, line.text)
 			}
@@ -83,7 +83,7 @@ func (v Viewer) Run(ctx context.Context, in, out *os.File) error {
 	m := newModel()
 	first, err := v.traffic(ctx)
 	if err != nil {
-		return err // the terminal is still unchanged
+		return err // nothing to restore: the terminal's mode has not been changed yet
 	}
 	m.learn(first)
 	s, err := openScreen(in, out)
@@ -114,7 +114,7 @@ func (v Viewer) Run(ctx context.Context, in, out *os.File) error {
 			}
 			t, err := v.traffic(ctx)
 			if err != nil {
-				m.message = err.Error() // lbd may respond again later
+				m.message = err.Error() // show the error and carry on, because lbd may recover
 				continue
 			}
 			m.learn(t)

@@ -42,7 +42,7 @@ func (m *model) lines(width, height int) []line {
 	}
 	out = append(out, m.backendLines(width, max(room, 1))...)
 	if height > 0 {
-		for len(out)+len(foot) < height { // the help for the keys is at the bottom
+		for len(out)+len(foot) < height { // pad with empty lines to keep the footer at the bottom
 			out = append(out, line{})
 		}
 	}
@@ -50,7 +50,7 @@ func (m *model) lines(width, height int) []line {
 	for i := range out {
 		out[i].text = fit(out[i].text, width)
 		if n := len([]rune(out[i].text)); out[i].look == inverse && n < width {
-			out[i].text += strings.Repeat(" ", width-n) // the background of a bar fills the line
+			out[i].text += strings.Repeat(" ", width-n) // pad, so that the highlight spans the whole line
 		}
 	}
 	return out
@@ -96,7 +96,7 @@ func (m *model) curves(width, height int) []line {
 	return []line{{text: text, alarm: [2]int{at, at + room}}, {}}
 }
 
-// curve draws the last numbers, scaled from zero to the greatest one.
+// curve draws a graph of the most recent numbers, scaled from zero to their maximum.
 func curve(numbers []float64, room int) string {
 	numbers = numbers[max(0, len(numbers)-room):]
 	most := 0.0

@@ -1,8 +1,8 @@
-// Package tty lets lbctl hide a typed password and react to single keys; by default, a terminal echoes its input
-// and delivers whole lines. The password prompt and the live view change its mode, and restore it when they end.
+// Package tty changes a terminal's mode, so that lbctl can hide a typed password and react to single keys. By default,
+// a terminal echoes its input and delivers whole lines.
 //
-// Both need Ctrl-C to keep working and reads that can be abandoned, which golang.org/x/term does not offer. Linux
-// and macOS name the calls differently.
+// The password prompt and the live view need Ctrl-C to keep working, and must be able to abandon a read.
+// golang.org/x/term does not offer that. The ioctls have different names on Linux and macOS.
 package tty
 
 import (
@@ -17,7 +17,8 @@ func Is(f *os.File) bool {
 	return err == nil
 }
 
-// Change applies edit to the mode of f until the call of restore. It fails if f is no terminal.
+// Change calls edit to modify the terminal mode of f, and returns a function that restores the old mode. It fails if f
+// is not a terminal.
 func Change(f *os.File, edit func(*unix.Termios)) (restore func(), err error) {
 	before, err := unix.IoctlGetTermios(int(f.Fd()), getMode)
 	if err != nil {

@@ -29,8 +29,8 @@ import (
 
 // CA is a running pebble, and pebble-challtestsrv as its DNS server.
 type CA struct {
-	Directory string // URL
-	File      string // PEM file with the CA of the directory's server
+	Directory string // URL of the ACME directory
+	File      string // PEM file that clients must trust to connect to the directory
 	Log       *Log
 	Admin     string // address of the DNS server's API
 	Resolver  string // address of the DNS server
@@ -44,16 +44,16 @@ type CA struct {
 	manage  string // URL of pebble's own API
 }
 
-// Ports are those to which pebble connects for validations.
+// Ports holds the ports that pebble connects to when it validates challenges.
 type Ports struct {
 	HTTP, TLS int
 	DNS       string // address of another DNS server; defaults to pebble-challtestsrv
-	// More has further settings of pebble's configuration file.
+	// More holds extra settings for pebble's configuration file.
 	More map[string]any
 }
 
-// Start runs a CA until the end of the test. All domains have the address 127.0.0.1. env has
-// settings of pebble, such as PEBBLE_WFE_NONCEREJECT=50. Both programs are tools in go.mod.
+// Start runs a CA until the end of the test. All domains resolve to 127.0.0.1. env holds environment variables for
+// pebble, such as PEBBLE_WFE_NONCEREJECT=50. pebble and pebble-challtestsrv are declared as tools in go.mod.
 func Start(t testing.TB, ports Ports, env ...string) *CA {
 	t.Helper()
 	dir := t.TempDir()
@@ -69,7 +69,8 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 		"listenAddress": c.address, "managementListenAddress": c.manage[len("https://"):], "certificate": c.File,
 		"privateKey": filepath.Join(dir, "ca.key"),
 		"httpPort":   ports.HTTP, "tlsPort": ports.TLS,
-		"keyAlgorithm": testenv.Amount("rsa", "ecdsa"), // each start generates two keys
+		// pebble generates two keys at every start, so use slow RSA only in the thorough test run.
+		"keyAlgorithm": testenv.Amount("rsa", "ecdsa"),
 	}
 	maps.Copy(settings, ports.More)
 	text, err := json.Marshal(map[string]any{"pebble": settings})
@@ -127,7 +128,7 @@ func (c *CA) until(program string, responds func() bool) {
 func (c *CA) Stop() {
 	if c.running != nil {
 		_ = c.running.Process.Kill()
-		_ = c.running.Wait() // it reports the kill
+		_ = c.running.Wait() // the error only says that the process was killed
 		c.running = nil
 	}
 }
@@ -142,11 +143,11 @@ func (c *CA) run(program string, arguments ...string) *exec.Cmd {
 		cancel()
 		c.t.Fatal(err)
 	}
-	c.t.Cleanup(func() { cancel(); _ = p.Wait() }) // Wait reports the kill
+	c.t.Cleanup(func() { cancel(); _ = p.Wait() }) // the error only says that the process was killed
 	return p
 }
 
-// Roots returns the CA that signed the certificates which pebble issues.
+// Roots returns the root certificates needed to verify the certificates that pebble issues.
 func (c *CA) Roots() *x509.CertPool {
 	c.t.Helper()
 	r, err := c.client.Get(c.manage + "/roots/0")
@@ -204,7 +205,7 @@ func (l *Log) Count(text string) int {
 	return bytes.Count(l.text.Bytes(), []byte(text))
 }
 
-// Suggest sets the time in which the CA suggests to renew a certificate (RFC 9773).
+// Suggest sets the renewal window that the CA suggests for a certificate (RFC 9773).
 func (c *CA) Suggest(certificate string, start, end time.Time) {
 	c.t.Helper()
 	info, err := json.Marshal(map[string]any{"suggestedWindow": map[string]any{"start": start, "end": end}})
