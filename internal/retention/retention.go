@@ -95,13 +95,12 @@ func (l *Ledger) isFresh(digest uint64, now time.Time) bool {
 }
 
 // isNeeded reports whether the earlier epoch e must be kept: one of its members still needs e, or has not yet published
-// a record that says otherwise. Members with weight 0 are ignored, because e gave them no connections, apart from
-// the few of a trial (see steering.Member.Trial).
+// a record that says otherwise. Members without any rows in e are ignored, because e gave them no connections.
 func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) bool {
 	digest := e.Digest()
 	return slices.ContainsFunc(e.Members, func(m steering.Member) bool {
 		r := l.records[m.Name]
-		return m.Weight > 0 && !gone(m) && (r.Knows.compare(e) <= 0 || slices.Contains(r.Epochs, digest))
+		return m.Share() > 0 && !gone(m) && (r.Knows.compare(e) <= 0 || slices.Contains(r.Epochs, digest))
 	})
 }
 

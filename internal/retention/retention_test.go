@@ -86,6 +86,20 @@ func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
 	}
 }
 
+func TestAnEpochIsKeptForAMemberOnTrial(t *testing.T) {
+	g := new(board)
+	trial := steering.Epoch{Counter: 5, Members: []steering.Member{a, {Name: "c", Trial: 1}}}
+	self := g.node(t, "a", current, trial)
+	self.publish(nil, later)
+	if got := self.forgets(later); got != nil {
+		t.Error("the epoch is forgotten before the member has published its connections")
+	}
+	g.node(t, "c", current, trial).publish(nil, later)
+	if got := self.forgets(later); got == nil {
+		t.Error("the epoch is kept although the member has no connections")
+	}
+}
+
 func TestAMemberStaysListedUntilItIsGone(t *testing.T) {
 	g, alone := new(board), steering.Epoch{Counter: 6, Members: []steering.Member{a}}
 	epochs := []steering.Epoch{alone, {Counter: 5, Members: []steering.Member{a, c}}, {Counter: 4, Members: []steering.Member{a, c}}}
