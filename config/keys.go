@@ -16,9 +16,9 @@ type Config struct {
 	Node NodeSettings `key:"node"`
 	// Worker processes, which serve the listeners.
 	Workers WorkerSettings `key:"workers"`
-	// Packet steering by eBPF programs in the kernel.
+	// The fast path: eBPF programs in the kernel that direct packets to a node, a worker or a backend.
 	Fastpath FastpathSettings `key:"fastpath"`
-	// How the network delivers packets to VIPs.
+	// How this node tells the network to send it the packets for virtual IP addresses (VIPs).
 	Announce AnnounceSettings `key:"announce"`
 	// Block lists and rate limits by source address, for all listeners and services. After `lbctl config adopt`, this
 	// section is part of the configuration that all nodes share. If that configuration has no `protect` section, each
@@ -47,8 +47,8 @@ type Config struct {
 	// How lbd obtains and renews certificates from a CA. To request a certificate, set
 	// `listeners.NAME.tls.certificates.acme`.
 	ACME ACMESettings `key:"acme"`
-	// Addresses that the workers serve, by name. An address that is not assigned to any of the host's interfaces (other
-	// than `lo`) is a VIP, which all nodes of the cluster serve.
+	// Addresses on which lbd accepts connections, by name. An address that is not assigned to any of the host's
+	// interfaces (other than `lo`) is a virtual IP address (VIP). All nodes of the cluster serve a VIP.
 	Listeners map[string]Listener `key:"listeners"`
 	// Rules that assign HTTP requests to pools. The first route that matches applies.
 	Routes []Route `key:"routes"`
@@ -110,8 +110,8 @@ func (Body) FilterName() string { return "body" }
 // Cache is the stock filter `cache`.
 // Store responses and reuse them for later requests (HTTP cache).
 type Cache struct {
-	// Lifetime of responses that do not state their own. If it is 0, such a response is stored only if it has
-	// `Cache-Control: public`. This lifetime does not apply to event streams, or to requests with cookies or
+	// How long a response stays fresh if its headers specify no lifetime. With 0, such a response is stored only if it
+	// has `Cache-Control: public`. This lifetime does not apply to event streams, or to requests with cookies or
 	// credentials that are not in `key`.
 	// From 0s to 720h.
 	TTL time.Duration `key:"ttl"`
@@ -129,9 +129,9 @@ type Cache struct {
 	// Parts of a request that make up the cache key, in addition to the scheme, host, path and query.
 	Key CacheKey `key:"key"`
 	// What happens to cookies that are not in `key`. With `drop`, lbd removes them from GET and HEAD requests to the
-	// backend. `ttl`, which normally excludes requests with cookies, then applies to them too. The backend's response
-	// cannot overwrite the removed cookies in the browser. Other methods and WebSockets keep their cookies. Use
-	// `unless` to let logged-in users bypass the cache.
+	// backend. These requests then count as having no such cookies, so `ttl` can apply to their responses. The
+	// backend's response cannot overwrite the removed cookies in the browser. Other methods and WebSockets keep their
+	// cookies. Use `unless` to let logged-in users bypass the cache.
 	// Values: keep, drop. Default: keep.
 	Cookies string `key:"cookies"`
 	// Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request.
@@ -269,10 +269,10 @@ type JWT struct {
 	Keys string `key:"keys"`
 	// Pool that serves the URL in `keys`. The pool needs `tls` if the URL begins with https.
 	Pool string `key:"pool"`
-	// Claims to pass to the backend, as a map from request header name to claim name. Clients cannot set these headers
-	// on any route. A dotted name, such as `realm_access.roles`, selects a nested claim. A list is sent with commas
-	// between its elements, and an object is sent as JSON. Commas within an element, control characters, and leading
-	// and trailing spaces are percent-encoded.
+	// Claims to pass to the backend in request headers. For example, `x-user: sub` puts the `sub` claim in the header
+	// x-user. Clients cannot set these headers on any route. A dotted name, such as `realm_access.roles`, selects a
+	// nested claim. A list is sent with commas between its elements, and an object is sent as JSON. Commas within an
+	// element, control characters, and leading and trailing spaces are percent-encoded.
 	Claims map[string]string `key:"claims"`
 	// Tolerated difference between this node's clock and the issuer's clock.
 	// From 0s to 5m. Default: 30s.
@@ -320,10 +320,10 @@ type RateLimit struct {
 	// Default: client.
 	By string `key:"by"`
 	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
-	// applies to all nodes together: each key (see `by`) has an owner node, which counts its requests. If the owner
-	// does not answer within 5 ms, the asking node checks one request for that key against its own share of the limit,
-	// while further requests wait. After another 200 ms without an answer, it checks all requests against that share.
-	// The nodes connect to each other on the port of `cluster.bind` plus one.
+	// applies to all nodes together. One node then keeps the count for each client (or other value of `by`), and the
+	// other nodes ask it. If a node gets no answer within 5 ms, it decides on one request by itself, using its own
+	// share of the limit. The client's other requests keep waiting. After another 200 ms without an answer, the node
+	// decides on all requests by itself. The nodes connect to each other on the port of `cluster.bind` plus one.
 	// Values: node, cluster. Default: node.
 	Over string `key:"over"`
 	// Name of a shared limit. Filters with the same name count their requests together, on any listener or route. They
@@ -343,7 +343,7 @@ type RequestID struct {
 	// Header that carries the ID, both in the request to the backend and in the response.
 	// Default: x-request-id.
 	Header string `key:"header"`
-	// Which requests keep the ID that they arrive with. With `trusted`, only requests from trusted proxies keep it.
+	// Whether lbd keeps an ID that a request already has. With `trusted`, it keeps only IDs from trusted proxies.
 	// Values: trusted, always, never. Default: trusted.
 	Keep string `key:"keep"`
 }
@@ -405,13 +405,13 @@ type WorkerSettings struct {
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
 	// if that user exists, else UID 65534.
 	User string `key:"user"`
-	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections keep using
+	// Use lbd's own TLS code to encrypt and decrypt data after the handshake. With `false`, new connections keep using
 	// Go's crypto/tls. They then need more memory, and cannot move to a new worker in an upgrade.
 	// Default: true.
 	RecordLayer *bool `key:"record_layer"`
 	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
-	// nodes, and selects each connection's thread by the network card's queue that received the connection. lbd uses
-	// each of these two techniques only if the host's layout gives every process or thread an equal share.
+	// nodes, and assigns each connection to a thread according to its receive queue on the network card. lbd uses each
+	// of these two techniques only if the host's layout gives every process or thread an equal share.
 	// Default: true.
 	Locality *bool `key:"locality"`
 }
@@ -424,9 +424,10 @@ type FastpathSettings struct {
 	Mode string `key:"mode"`
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `key:"required"`
-	// Network interfaces that receive packets to VIPs. If there are none, no XDP program is attached, and the kernel
-	// only assigns connections to workers. lbd adds the interface that carries the tunnel between nodes. Default:
-	// `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp` if all of them are unnumbered.
+	// Network interfaces that receive packets to VIPs. lbd attaches its packet-forwarding program (XDP) to them.
+	// Without any interfaces, the fast path only assigns connections to workers. lbd adds the interface that carries
+	// the tunnel between nodes. Default: `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp`
+	// if all of them are unnumbered.
 	Interfaces []string `key:"interfaces"`
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:
 	// /sys/fs/bpf/lbd/NODE.
@@ -439,8 +440,9 @@ type FastpathSettings struct {
 
 // AnnounceSettings selects how the network learns which node receives the packets to VIPs.
 type AnnounceSettings struct {
-	// Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them. For each VIP, one
-	// node answers and so receives the packets. That node spreads the connections over all nodes. Default: off.
+	// Answer ARP and neighbour discovery for VIPs, for networks whose router cannot spread traffic over the nodes. For
+	// each VIP, one node answers and so receives the packets. That node spreads the connections over all nodes.
+	// Default: off.
 	L2 *L2Settings `key:"l2"`
 	// Announce a route for each VIP to routers by BGP while this node is ready. Default: off.
 	BGP *BGPSettings `key:"bgp"`
@@ -455,8 +457,8 @@ type ProtectSettings struct {
 	// Source networks that are exempt from rate limits and bans. They also override a larger network in `block`. For
 	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16.
 	Allow []string `key:"allow"`
-	// Rules that ban clients on all nodes, by name. They never ban networks in `allow`, trusted proxies, nodes or
-	// backends.
+	// Named rules that ban a client after it has received too many responses with certain statuses, such as 401. Their
+	// bans apply on all nodes. The rules never ban networks in `allow`, trusted proxies, nodes or backends.
 	Ban map[string]BanRule `key:"ban"`
 	// Prefix length of the IPv6 networks that count as one client. For example, many home connections get a /56, and
 	// can use any address in it. The setting applies to this section, to `limits.per_client` and to `rate_limit`. An
@@ -470,9 +472,10 @@ type ProtectSettings struct {
 	// New connections (TCP SYNs and QUIC handshakes) per second that one client may open. 0 means no limit.
 	// From 0 to 100000000.
 	SYNsPerSecond int `key:"syns_per_second"`
-	// Packets of unknown flows that each CPU may forward to other nodes per second. After nodes join or leave, a node
-	// forwards packets for which it has no connection to the flow's previous owner. The limit prevents an ACK scan from
-	// flooding the nodes. 0 means no limit.
+	// Maximum number of packets of unknown connections that each CPU forwards to other nodes per second. After nodes
+	// join or leave, a node can receive a packet for a connection that it does not have. It forwards the packet to the
+	// node that was responsible before the change. The limit prevents an ACK scan from flooding the nodes. 0 means no
+	// limit.
 	// From 0 to 100000000. Default: 1000000.
 	UnknownFlowsPerSecond *int `key:"unknown_flows_per_second"`
 }
@@ -482,7 +485,7 @@ type ClusterSettings struct {
 	// Name of the cluster. Nodes ignore gossip from clusters with a different name.
 	// Default: lbd.
 	Name string `key:"name"`
-	// Address and port for gossip, over UDP and TCP.
+	// Address and port on which this node exchanges status messages with the other nodes (gossip), over UDP and TCP.
 	// Required.
 	Bind string `key:"bind"`
 	// Addresses (host:port) of other nodes, which this node contacts to join the cluster.
@@ -527,8 +530,8 @@ type TraceSettings struct {
 	// Share of new traces that are sampled. A request that continues a trace keeps the client's sampling decision.
 	// Default: 1%.
 	Share *setting.Share `key:"share"`
-	// Which requests keep the trace that they arrive with. With `trusted`, only requests from trusted proxies do, so
-	// that other clients cannot force sampling.
+	// Whether lbd continues the trace in a request's traceparent header. With `trusted`, it does so only for trusted
+	// proxies, so that other clients cannot force sampling.
 	// Values: always, trusted, never. Default: always.
 	Keep string `key:"keep"`
 	// Name of lbd in traces (`service.name`).
@@ -576,8 +579,8 @@ type DrainSettings struct {
 	Timeout *time.Duration `key:"timeout"`
 	// How long an old worker keeps serving the connections that cannot move to a new worker. The time starts with an
 	// upgrade or `lbctl worker drain`, and is never shorter than `timeout`. The oldest workers exit earlier if more
-	// than 3 sets of old workers are still running, or if all workers together use more memory than `limits.memory`
-	// times `workers.processes`.
+	// than 3 sets of old workers are still running, for example after 4 upgrades in quick succession. They also exit
+	// earlier if all workers together use more memory than `limits.memory` times `workers.processes`.
 	// From 0s to 24h. Default: 1h.
 	Linger *time.Duration `key:"linger"`
 }
@@ -610,9 +613,9 @@ type Limits struct {
 	// duration of the route's `timeout.idle`. With `off`, only a client that transfers nothing is disconnected.
 	// From 0B to 1MiB. 0B means `off`. Default: 256B.
 	BodyRate *setting.Bytes `key:"body_rate"`
-	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
-	// before reading still receive the response. lbd stops earlier after 5 s of silence, or when connections or memory
-	// run short.
+	// How long lbd reads and discards the rest of a rejected upload. Some clients read nothing until they have sent the
+	// whole request, and would otherwise miss the response. lbd stops earlier after 5 s of silence, or when connections
+	// or memory run short.
 	// From 0s to 24h. Default: 5m.
 	Linger *time.Duration `key:"linger"`
 }
@@ -627,8 +630,9 @@ type CacheSettings struct {
 	// Files that extend the cache beyond memory, one per device. They hold responses that were requested more than
 	// once, and survive a reboot. A full, slow or broken device does not fail any request.
 	Disk []CacheDisk `key:"disk"`
-	// Share one cache with the other nodes of the cluster that set this. Each response is owned by one node, which
-	// fetches it for all of them. The nodes connect to each other over TLS, at the port of `cluster.bind` plus one.
+	// Share one cache with the other nodes of the cluster that set this. For each response, one node asks the backend,
+	// and the other nodes ask that node. The nodes connect to each other over TLS, at the port of `cluster.bind` plus
+	// one.
 	Share bool `key:"share"`
 }
 
@@ -665,8 +669,8 @@ type ACMESettings struct {
 	// `shortlived` for IP addresses at Let's Encrypt.
 	Profile string `key:"profile"`
 	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this. For
-	// other domains, lbd tries DNS first, and falls back to a challenge on port 80 or 443. For on-demand domains, it
-	// tries them in the opposite order. Default: the CA connects to port 80 or 443.
+	// other domains, lbd tries DNS first, and falls back to a challenge on port 80 or 443. For `on_demand` domains, it
+	// tries DNS last. Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `key:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
 	// orders a certificate when the first client requests the domain. Default: off.
@@ -699,9 +703,9 @@ type Listener struct {
 	// but Java's HttpClient fails them. A new value applies only to new connections.
 	// From 1 to 10000. Default: 250.
 	Streams int `key:"streams"`
-	// Whether a draining HTTP/2 connection sends GOAWAY before or after its last responses. Most clients need `last`,
-	// but `fetch` in Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or
-	// `Accept-Language: *`.
+	// When lbd sends GOAWAY on an HTTP/2 connection that it is closing gracefully. `first` sends it before the
+	// remaining responses, and `last` sends it after them. Most clients need `last`, but `fetch` in Node.js needs
+	// `first`. `auto` selects `first` for requests with `User-Agent: node` or `Accept-Language: *`.
 	// Values: auto, first, last. Default: auto.
 	Goaway string `key:"goaway"`
 	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. This key applies to
@@ -713,12 +717,13 @@ type Listener struct {
 	ProxyProtocol *ProxyProtocol `key:"proxy_protocol"`
 	// Pool that receives the connections, for protocols `tcp` and `tls`.
 	Pool string `key:"pool"`
-	// Pool for each server name (SNI) that clients send, for protocol `tls`. `*.db.example` matches all names below
-	// db.example. Other connections go to `pool`, or are closed if that is not set.
+	// Map from server names (SNI) to pools, for protocol `tls`. lbd decrypts a connection, and forwards it to the pool
+	// for the name that the client sent. `*.db.example` matches all names below db.example. Other connections go to
+	// `pool`, or are closed if that is not set.
 	ServerNames map[string]string `key:"server_names"`
-	// Pool for each server name (SNI) whose connections are forwarded without decryption. This key applies to `https`
-	// and `tls` listeners. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no
-	// `tls` section decrypts nothing, and sends all other connections to `pool`.
+	// Map from server names (SNI) to pools. lbd forwards connections for these names without decrypting them. This key
+	// applies to `https` and `tls` listeners. `*.vpn.example` matches all names below vpn.example. A listener with
+	// protocol `tls` but no `tls` section decrypts nothing, and sends all other connections to `pool`.
 	Passthrough map[string]string `key:"passthrough"`
 	// Maximum number of open connections to each of the listener's addresses on this node. `limits.connections` applies
 	// as well.
@@ -760,8 +765,8 @@ type Listener struct {
 
 // Route selects requests and the response to them.
 type Route struct {
-	// Name of the route in logs, metrics and problems. Several routes may share one. Default: the route's line number
-	// in logs, and its conditions elsewhere.
+	// Name of the route in logs, metrics and problem reports. Several routes may have the same name. Default: the
+	// route's line number in logs, and its conditions elsewhere.
 	Name string `key:"name"`
 	// Conditions on the request; all of them must hold. Default: every request matches.
 	Match Match `key:"match"`
@@ -815,16 +820,18 @@ type Pool struct {
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	// From 0s to 1h.
 	SlowStart time.Duration `key:"slow_start"`
-	// Share of the backends that must be healthy for lbd to use only those. For example, with `50%` and 10 backends,
-	// lbd also uses the backups once fewer than 5 backends are healthy. If no backup is healthy, it uses all 10
-	// backends, healthy or not. This protects the remaining healthy backends from overload.
+	// If the share of healthy backends falls below this value, lbd spreads the traffic over more backends. For example,
+	// with `50%` and 10 backends, lbd also uses the backups once fewer than 5 backends are healthy. If no backup is
+	// healthy, it uses all 10 backends, healthy or not. This protects the remaining healthy backends from overload.
 	// 0% means `off`.
 	Panic setting.Share `key:"panic"`
 	// Active health check. Default: none, and every backend counts as healthy.
 	Check *Check `key:"check"`
-	// Ejection of backends that fail more requests than the others (passive health checks). `outlier: off` ejects none.
+	// Passive health checks: lbd temporarily stops using (ejects) a backend that fails more requests than the others.
+	// `outlier: off` ejects none.
 	Outlier OutlierPolicy `key:"outlier"`
-	// Backends of the pool.
+	// Backends of the pool. Each entry can be just an address or a host name, with its port: `["10.0.1.1:8080",
+	// "app2:8080"]`.
 	Backends []Backend `key:"backends"`
 	// Source of additional backends: DNS, a file, an HTTP server or a registry.
 	Discover *Discovery `key:"discover"`
@@ -848,8 +855,9 @@ type Service struct {
 	// Values: tcp, udp. Default: tcp.
 	Protocol string `key:"protocol"`
 	// How packets reach the backends. `gue` encapsulates them in UDP, and `ipip` in IP. `l2` sends them without
-	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need not
-	// run `lbd agent`, but they see a node's address instead of the client's, and reply through that node.
+	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead. With `nat`, backends
+	// need not run `lbd agent`. However, they see a node's address instead of the client's, and reply through that
+	// node.
 	// Values: ipip, gue, l2, nat. Default: gue.
 	Forward string `key:"forward"`
 	// With `client`, all flows from one client address go to the same backend. Default: each flow is assigned by its
@@ -976,8 +984,8 @@ type BanRule struct {
 	// From 1s to 720h. Default: 10m.
 	For time.Duration `key:"for"`
 	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
-	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. At least 5 clients must
-	// exceed the limit before the rule pauses. With 100%, it never pauses.
+	// fault probably lies with the site and not with the clients. The rule then lifts its recent bans and pauses for 10
+	// minutes. At least 5 clients must exceed the limit before the rule pauses. With 100%, it never pauses.
 	// Default: 25%.
 	MaxBanned *setting.Share `key:"max_banned"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
@@ -1044,9 +1052,9 @@ type ACMEOnDemand struct {
 	Ask string `key:"ask"`
 	// Domains that may get a certificate. `*.apps.example` permits a.apps.example, but not a.b.apps.example.
 	Domains []string `key:"domains"`
-	// Maximum number of new domains per hour, on all nodes together. Because clients can request any name, a single
-	// client may use only half of the orders that other clients have left unused. For example, with a limit of 100 and
-	// no other clients, a client can cause 50 orders.
+	// Maximum number of new domains per hour, on all nodes together. Clients can request any name, so lbd also limits
+	// each client. One client may use at most half of what the other clients have left of this limit. For example, with
+	// a limit of 100 and no other clients, a client can cause 50 orders.
 	// From 1 to 10000. Default: 50.
 	PerHour int `key:"per_hour"`
 }
@@ -1083,13 +1091,13 @@ type ServerTLS struct {
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// How long lbd waits for the response headers in the last attempt, counted from the end of the request. If you omit
-	// the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and requests for event
-	// streams.
+	// How long lbd waits for the backend's response headers when no retry can follow. The time starts at the end of the
+	// request. If you omit the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and
+	// requests for event streams.
 	// From 1ms to 24h. Default: 60s.
 	Request time.Duration `key:"request"`
 	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
-	// still be retried, and `retry.on` must contain `timeout`. Default: same as `request`.
+	// still be retried and `retry.on` contains `timeout`. Default: same as `request`.
 	// From 1ms to 24h.
 	Attempt time.Duration `key:"attempt"`
 	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
@@ -1099,8 +1107,8 @@ type RouteTimeout struct {
 	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
 	// From 1s to 720h. Default: 1h.
 	Tunnel time.Duration `key:"tunnel"`
-	// Time from the request headers to the end of the response, including all attempts. Upgraded connections have no
-	// such limit.
+	// Maximum time from the request headers to the end of the response, including all attempts. Upgraded connections
+	// have no such limit.
 	// From 1ms to 720h. Default: 24h.
 	Total time.Duration `key:"total"`
 }
@@ -1110,8 +1118,8 @@ type QUIC struct {
 	// Serve GET, HEAD and OPTIONS requests from returning clients one round trip earlier (0-RTT). An attacker can
 	// replay such a request, so backends get it with `Early-Data: 1`, and may respond with 425.
 	EarlyData bool `key:"early_data"`
-	// When new clients must prove their address, which costs one round trip. With `auto`, they must do so while a
-	// thread has at least 512 unfinished handshakes.
+	// When lbd sends new clients a QUIC Retry, to verify that their address is not forged. This costs one round trip.
+	// With `auto`, lbd does so while a thread has at least 512 unfinished handshakes.
 	// Values: auto, always. Default: auto.
 	Retry string `key:"retry"`
 }
@@ -1125,22 +1133,22 @@ type ProxyProtocol struct {
 
 // Match is a set of conditions that must all hold. An empty field matches all requests.
 type Match struct {
-	// Names of listeners, one of which must receive the request.
+	// The request must arrive at one of these listeners.
 	Listener []string `key:"listener"`
-	// Networks, one of which must contain the client's address. Behind a proxy in `trusted`, this is the address that
-	// the proxy reports. `{ file: office.lst }` stands for the networks in a file.
+	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
+	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `key:"client"`
-	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example
+	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.
 	Host []string `key:"host"`
-	// Server names, one of which the client must have sent in the TLS handshake. They are written as in `host`. A
+	// The client must have sent one of these server names in the TLS handshake. They are written as in `host`. A
 	// connection without a server name never matches.
 	SNI []string `key:"sni"`
 	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
 	// is a regular expression (RE2). If you list several paths, one match is enough.
 	Path []string `key:"path"`
-	// Request methods, one of which the request must have.
+	// The request must use one of these methods.
 	Method []string `key:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
 	// alternatives, `true` (present) or `false` (absent).
@@ -1184,9 +1192,9 @@ type Promote struct {
 	// Name of the release that the canary runs. Changing it restarts the steps. If no name is set, the steps restart
 	// when the canary's `backends` or `discover` changes.
 	Release string `key:"release"`
-	// Shares of the requests that the canary gets, step by step, on its way to 100%. The canary starts with the share
-	// that its weight in the split gives it, and takes only the steps above that share. For example, a canary that
-	// starts at 20% skips a step of 10%.
+	// Shares of the requests that the canary gets, step by step, on its way to 100%. The canary's weight in `split`
+	// sets its initial share. Only the steps above that share apply. For example, a canary that starts at 20% skips a
+	// step of 10%.
 	// Default: 10%,25%,50%.
 	Steps []setting.Share `key:"steps"`
 	// Minimum duration of a step.
@@ -1195,7 +1203,8 @@ type Promote struct {
 	// Minimum number of requests to each pool in a step, on all nodes together.
 	// From 1 to 1000000000. Default: 1000.
 	Requests int `key:"requests"`
-	// Percentage points by which the canary's share of failed requests may exceed the stable pool's.
+	// Percentage points by which the canary's share of failed requests may exceed the stable pool's. For example, with
+	// `+1%`, the canary may fail 3% of its requests if the stable pool fails 2%.
 	// Default: +1%.
 	Errors *setting.Share `key:"errors"`
 	// Factor by which the canary's latency may exceed the stable pool's. It applies to both the median and the 95th
@@ -1234,8 +1243,8 @@ type Respond struct {
 	Status int `key:"status"`
 	// Response body, sent exactly as written. A response has at most one of body, text and file.
 	Body string `key:"body"`
-	// Response body with placeholders, such as `{client}`. Clients control their values, so the content type is always
-	// text/plain.
+	// Response body with placeholders, such as `{client}`. Clients control the values of placeholders, so the content
+	// type is always text/plain.
 	Text string `key:"text"`
 	// File with the response body, up to 1 MiB. Its extension selects the content type, unless `headers` sets one. The
 	// response has an ETag. Changes to the file take effect at once.
@@ -1282,8 +1291,8 @@ type HashKey struct {
 	Cookie string `key:"cookie"`
 	// Select the backend by the client's address.
 	Client bool `key:"client"`
-	// Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`.
-	// Requests in which all placeholders are empty are spread at random.
+	// Text whose value selects the backend. It contains placeholders, as in `{path}` or
+	// `{query.token|header.authorization}`. Requests in which all placeholders are empty are spread at random.
 	Key string `key:"key"`
 	// Regular expression (RE2) with one group, which selects the part of the value to hash. If it does not match, the
 	// whole value is hashed.
@@ -1308,13 +1317,13 @@ type Sticky struct {
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
 	// Maximum number of open connections per backend, summed over all worker processes of a node. With `http2` and
-	// `grpc`, each thread can always open one connection, even above the limit. If you omit the key, the limit is
-	// looser: the default applies to each process separately, and does not count tunnels, TCP connections or responses
-	// of unknown length, such as event streams.
+	// `grpc`, each thread can always open one connection, even above the limit. If you omit the key, the default
+	// applies to each process separately. The default also does not count tunnels, TCP connections or responses of
+	// unknown length, such as event streams.
 	// From 1 to 1000000. Default: 1024.
 	PerBackend int `key:"per_backend"`
-	// How long a request waits when a limit is reached, before it gets a 503. During an outage, requests also wait for
-	// a backend to return, but only until the outage has lasted this long. For example, with `5s`, a request that
+	// How long a request waits when a limit is reached, before it gets a 503. Requests also wait during an outage, in
+	// case a backend returns. The time then counts from the start of the outage. For example, with `5s`, a request that
 	// arrives 3 s into an outage waits for at most 2 s.
 	// From 0s to 5m. Default: 10s.
 	Wait *time.Duration `key:"wait"`
@@ -1400,8 +1409,8 @@ type Check struct {
 	// Time between two checks of a backend, with 10 % jitter.
 	// From 100ms to 1h. Default: 2s.
 	Interval time.Duration `key:"interval"`
-	// Time between two checks while a backend is changing state, such as after its first failed check. Default: a
-	// quarter of `interval`, at least 100ms.
+	// Time between two checks while lbd confirms a change in a backend's health, such as after its first failed check.
+	// Default: a quarter of `interval`, at least 100ms.
 	// From 100ms to 1h.
 	Fast time.Duration `key:"fast"`
 	// Time after which a check without a result fails. A backend that accepted the connection before the timeout counts
@@ -1574,20 +1583,20 @@ type CertificateFiles struct {
 
 // Conditions are the parts of a Match that do not depend on the listener.
 type Conditions struct {
-	// Networks, one of which must contain the client's address. Behind a proxy in `trusted`, this is the address that
-	// the proxy reports. `{ file: office.lst }` stands for the networks in a file.
+	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
+	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `key:"client"`
-	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example
+	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.
 	Host []string `key:"host"`
-	// Server names, one of which the client must have sent in the TLS handshake. They are written as in `host`. A
+	// The client must have sent one of these server names in the TLS handshake. They are written as in `host`. A
 	// connection without a server name never matches.
 	SNI []string `key:"sni"`
 	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
 	// is a regular expression (RE2). If you list several paths, one match is enough.
 	Path []string `key:"path"`
-	// Request methods, one of which the request must have.
+	// The request must use one of these methods.
 	Method []string `key:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
 	// alternatives, `true` (present) or `false` (absent).

@@ -29,8 +29,10 @@ func newAgent() *cobra.Command {
 		Long: `Make this host a backend of L4 services. The host decapsulates the packets of the
 load balancer's nodes (forward: ipip and gue), accepts packets for the VIPs, and does
 not answer ARP requests for them. The server must listen on all addresses or on the
-VIP, which becomes an address of lo, and replies to clients directly. The host sends back
-segments of TCP connections that it does not have, so the node can find the right backend.
+VIP, which becomes an address of lo, and replies to clients directly.
+
+If the host receives a TCP segment for a connection that it does not know, it returns
+the segment to the node. The node can then find the right backend.
 
 The command configures the kernel and exits. The settings last until --remove or a
 reboot. Run it again with other flags to change them. The unit lbd-agent.service runs

@@ -200,15 +200,18 @@ func (r *reference) row(path string) *row {
 func referencePage(r *reference) string {
 	var page strings.Builder
 	page.WriteString("# The configuration file\n\n<!-- " + madeFrom + " -->\n\n" +
-		"[examples/full.yaml](../../examples/full.yaml) has every key in its place. `lbd validate -c FILE` reports all errors of a file, " +
-		"and `lbd validate --schema` prints a JSON Schema, with which editors complete and describe keys.\n\n" + notation + "\n")
+		"This page lists the keys in the YAML file that configures `lbd`, Cirque's daemon. A node is one running `lbd`. " +
+		"A pool is a group of backends, like an `upstream` in nginx. " +
+		"[Placeholders](placeholders.md), such as `{client}`, are like variables in nginx.\n\n" +
+		"[examples/full.yaml](../../examples/full.yaml) shows where each key goes. `lbd validate -c FILE` reports all errors in a file. " +
+		"`lbd validate --schema` prints a JSON Schema, which editors can use to complete and describe keys.\n\n" + notation + "\n")
 	for _, s := range r.sections() {
 		if s.head == nil {
 			page.WriteString("\n## Top level\n")
 		} else {
 			fmt.Fprintf(&page, "\n## `%s`\n\n%s\n", strings.TrimSuffix(s.prefix, "."), s.head.text)
 			if guide := guides[strings.TrimSuffix(s.prefix, ".")]; guide != "" {
-				fmt.Fprintf(&page, "\nThe [guide](../guides/%s) shows its use.\n", guide)
+				fmt.Fprintf(&page, "\nThe [guide](../guides/%s) shows how to use these keys.\n", guide)
 			}
 		}
 		page.WriteString("\n| key | value | default | meaning |\n|---|---|---|---|\n")
@@ -225,7 +228,7 @@ func referencePage(r *reference) string {
 }
 
 const notation = "`NAME` stands for a name that you choose, and `[]` for each item of a list. A list with one item can be written without brackets. " +
-	"Durations have a unit (`500ms`, `30s`, `5m`, `1h`, `7d`), and so have sizes (`64KiB`, `1MiB`)."
+	"Durations need a unit (`500ms`, `30s`, `5m`, `1h`, `7d`). Sizes also have a unit (`64KiB`, `1MiB`)."
 
 func referenceManual(t *testing.T, r *reference) string {
 	small, err := os.ReadFile("../examples/quickstart.yaml")

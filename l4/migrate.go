@@ -135,7 +135,8 @@ var notCopied = []string{tableSlots, "clock", "scratch", "message", "accounts", 
 // little is lost before the new programs run.
 var programMaps = []string{"counters", "traffic", "flows"}
 
-// begin copies the maps that are in neither programMaps nor notCopied, unless some links have moved already.
+// begin copies the old maps to the new layout, except those listed in programMaps or notCopied. It does nothing if some
+// BPF links already point to the new programs.
 func (m *migration) begin(k *kernel) error {
 	if m == nil || m.moved {
 		return nil

@@ -128,9 +128,11 @@ func (c *ctl) backendSet() *cobra.Command {
 	var override, node string
 	cmd := &cobra.Command{
 		Use: "set POOL/ADDRESS", Short: "Change a backend's weight or role", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend,
-		Long: `Change the weight or role of a backend in the configuration (--weight, --backup),
-or override its weight on all nodes without changing the configuration (--override-weight N).
---override-weight none removes the override.`,
+		Long: `Change a backend's weight (--weight) or make it a backup (--backup). Both flags edit
+the configuration.
+
+To change the weight on all nodes without editing the configuration, use
+--override-weight N. To return to the configured weight, use --override-weight none.`,
 	}
 	cmd.Flags().IntVar(&w, "weight", 1, "share of the requests, 0 to 1000, relative to the pool's other backends")
 	cmd.Flags().BoolVar(&backup, "backup", false, "use the backend only if no other is up")

@@ -12,19 +12,20 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-const backendDrainHelp = `Stop new requests to a backend, on all nodes. When the command returns, every worker of
-every live node has applied the drain, and the backend gets no new request, except
-those of sticky sessions. If a worker or a node does not respond, the command names it
-after 5 seconds and exits with code 4. Unreachable nodes cause a warning; they apply
-the drain when they are back.
+const backendDrainHelp = `Stop new requests to a backend, on all nodes. Once the command has succeeded, the
+reachable nodes send the backend new requests only for existing sticky sessions.
+
+If a worker or a node does not respond, the command names it after 5 seconds and
+exits with code 4. Unreachable nodes cause a warning; they apply the drain when they
+are back.
 
 Sticky sessions continue for the pool's sticky.drain_timeout, then their clients move to
 other backends. After that, requests in progress can finish until drain.timeout; any that
 remain are aborted. The drain survives restarts and reloads, and ends when the backend
 is removed.
 
-Draining the last usable backend of a pool needs --force, unless a fallback or
-another pool of a split takes its traffic.`
+To drain the last usable backend of a pool, you need --force. You do not need it if
+the traffic can go to the pool's fallback, or to another pool in the route's split.`
 
 const nodeFlagHelp = "limit the change to the node with this `name`"
 
@@ -35,7 +36,7 @@ func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Comman
 	cmd := command(drainable{
 		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend, forcible: true,
 		drain: "Stop new requests to a backend; those in progress can finish", long: backendDrainHelp,
-		undrain: "Cancel a drain or disable", empty: "is empty", undrained: "gets new requests",
+		undrain: "Put a drained or disabled backend back into service", empty: "is empty", undrained: "gets new requests",
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
 		qualify: func(predicate string) string {
 			if len(unreachable) > 0 {

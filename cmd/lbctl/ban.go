@@ -22,11 +22,12 @@ func (c *ctl) banAdd() *cobra.Command {
 its connections. The ban needs no quorum, and survives restarts. Banning the same
 network again replaces the duration and the reason.
 
-When the command returns, every node with the result "done" enforces the ban. If a
-node is unreachable or fails, the exit code is 8.
+When the command succeeds, every node enforces the ban. If a node is unreachable or
+fails, the command names it and exits with code 8. The other nodes enforce the ban.
 
 A ban must not cover a node, a backend or a trusted proxy, and must not lie within
-protect.allow. Networks in protect.allow that lie within the ban stay permitted.`,
+protect.allow. If you ban a larger network that contains an entry of protect.allow,
+the addresses of that entry can still connect.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b.Network = args[0]
 			return c.sendBan(cmd, b)

@@ -16,9 +16,11 @@ import (
 func (c *ctl) cache() *cobra.Command {
 	cmd := noun("cache", "Show the memory and the hit ratio of the HTTP cache", c.cacheShow(), c.cacheWhy(), c.cachePurge(), c.cacheWarm())
 	cmd.Long = `Show the memory of this node's HTTP cache, the results of requests by listener and
-pool, and the reasons why responses are not stored. RATIO is the share of requests
-that caused no request to a backend: hit, stale and joined. The counters survive
-restarts of workers.`
+pool, and the reasons why responses are not stored.
+
+RATIO is the share of requests that needed no backend request of their own. These
+have the result hit, stale or joined. "joined" means that the request waited for a
+response that was already being fetched. The counters survive restarts of workers.`
 	unknown := cmd.Args
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -98,11 +100,15 @@ func (c *ctl) cachePurge() *cobra.Command {
 		Short: "Remove stored responses from the caches of all nodes", Args: cobra.NoArgs,
 		Long: `Remove stored responses from the HTTP caches of all nodes in the cluster.
 
-When the command returns, no worker of a node with the result "done" serves them any
-more. This includes responses that were being fetched. The command waits 5 s for the
-other nodes. If one is unreachable, fails or times out, the exit code is 8, and that
-node removes the responses when it is back. Backends set tags in the response headers
-Surrogate-Key, Cache-Tag, xkey and Cache-Groups.
+The command prints a result for each node. "done" means that the node has stopped
+serving the purged responses, including any that it was still fetching.
+
+The command waits 5 s for the other nodes. If a node is unreachable, fails or times
+out, the exit code is 8. That node removes the responses when it is back.
+
+To purge a group of related responses, use --tag. A backend tags a response with the
+header Surrogate-Key, Cache-Tag, xkey or Cache-Groups. For example, --tag news
+removes the responses that had "Cache-Tag: news".
 
 "lbctl node leave --dead NAME" removes a node that will not return.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

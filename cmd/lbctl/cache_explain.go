@@ -14,10 +14,13 @@ import (
 
 func (c *ctl) cacheShow() *cobra.Command {
 	return c.cacheRequest("show URL", "List the stored responses for a URL",
-		`List the responses that this node stores for a URL: one for each combination of the
-request headers in VARY. HITS counts requests up to 3, and decreases when the
-response survives an eviction. STORED shows how much of the body is in the cache.
-The exit code is 5 if nothing is stored.`,
+		`List the responses that this node stores for a URL. There can be several, such as one
+for each value of Accept-Encoding. VARY shows the request headers that distinguish
+them.
+
+HITS is not a total: it counts requests only up to 3. It goes down when the cache
+needs room but decides to keep this response. STORED shows how much of the body is in
+the cache. The exit code is 5 if nothing is stored.`,
 		func(e admin.CacheExplanation, url string) error {
 			if len(e.Stored) == 0 {
 				return &admin.Error{Status: 404, Code: admin.CodeNotFound, Detail: fmt.Sprintf("no response is stored for %s", url),

@@ -51,7 +51,10 @@ func (c *ctl) cacheWarm() *cobra.Command {
 	cmd := &cobra.Command{Use: "warm [URL...]", Short: "Request URLs, so that the cache stores their responses",
 		Long: `Request URLs from this node's own listeners, so that the cache stores the responses.
 Without arguments, lbctl reads the URLs from stdin, one per line. It follows no
-redirects. Responses that vary are stored for the given headers only: browsers send
+redirects.
+
+If a response has a Vary header, only the variant for the headers that you send is
+stored. For example, to store the variant that browsers ask for, add
 --header 'accept-encoding=gzip, deflate, br, zstd'.
 
 The exit code is 1 if a URL got an incomplete response or a status of 400 or above.`,

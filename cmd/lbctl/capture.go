@@ -21,12 +21,13 @@ func (c *ctl) capture() *cobra.Command {
 		Use:   "capture [[tcp|udp] [ADDRESS:PORT] [>] ADDRESS:PORT]",
 		Short: "Capture packets of the fast path, with their verdicts",
 		Long: `Write packets to a pcapng file, which Wireshark and tcpdump read. Packets are
-captured as they arrive, before the fast path changes them. Each packet has its
-verdict, and the reason as a comment.
+captured as they arrive, before the fast path changes them. The file records what the
+fast path did with each packet (its verdict, such as drop or pass), and gives the
+reason in a comment.
 
-One address selects the packets of a VIP, two addresses select a flow; port 0
-matches any port. Tunnelled packets are matched on the inner packet. ICMP to the
-VIP is included. A node runs one capture at a time, limited by --packets and
+Give one address to capture the packets of a VIP, or two to capture a single flow.
+Port 0 matches any port. Tunnelled packets are matched on the inner packet. ICMP to
+the VIP is included. A node runs one capture at a time, limited by --packets and
 --seconds.`,
 		Example: `  lbctl capture 192.0.2.10:80 -w web.pcapng
   lbctl capture tcp 198.51.100.7:40000 192.0.2.10:80 -w flow.pcapng

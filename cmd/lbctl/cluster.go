@@ -86,9 +86,9 @@ func (c *ctl) keyAdd() *cobra.Command {
 	cmd := &cobra.Command{Use: "add -f FILE", Short: "Add a key that the node accepts but does not sign with yet", Args: cobra.NoArgs,
 		Long: `Add a key to this node's cluster.key_file, without a restart.
 
-To rotate a key, run these commands on every node, one after the other: first add
-the new key everywhere, then use it everywhere, then remove the old key everywhere.
-lbctl cluster key list shows the progress.
+To rotate a key, first run "key add" with the new key on every node. Then run "key
+use" on every node. Finally, run "key remove" for the old key on every node. lbctl
+cluster key list shows the progress.
 
 lbctl reads the key from a file, or from stdin with -f -, because other users of
 the host can see command-line arguments.`,

@@ -98,17 +98,23 @@ func (c *ctl) configApply() *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use: "apply -f FILE", Short: "Replace the configuration of listeners, routes, pools and services", Args: cobra.NoArgs,
-		Long: `Replace the listeners, routes, pools and services of the shared configuration. lbd validates it,
-and every worker prepares it, before any worker uses it. After an error the running
-configuration stays unchanged. If the configuration file owns these objects, edit
-the file and run lbctl config reload instead. FILE can be the whole file of this
-node; its other settings take effect with the next reload.
+		Long: `Replace the listeners, routes, pools and services of the shared configuration. lbd
+validates it, and every worker prepares it, before any worker uses it. After an error
+the running configuration stays unchanged.
+
+If the node takes these sections from its configuration file (see lbctl config
+adopt), edit that file and run lbctl config reload instead.
+
+FILE can be this node's whole configuration file. Its other settings take effect only
+with the next reload.
 
 lbctl reads the certificates, lists and pages that the file refers to, with your
-permissions, and sends them to all nodes. It looks for a relative name beside FILE, then
-beside the node's configuration file (except over ssh). If a file is missing here, the
-shared configuration keeps its own copy. Otherwise your file replaces that copy; the
-command fails if yours is an older certificate or revocation list.
+permissions, and sends them to all nodes. It looks for a relative name beside FILE,
+then beside the node's configuration file (except over ssh).
+
+Each file that lbctl finds replaces the copy in the shared configuration. If lbctl
+does not find a file, the shared copy stays. The command fails if your certificate or
+revocation list is older than the shared copy.
 
 With --confirm 60s, lbd reverts the change after that time unless you run lbctl
 config confirm. A change that cuts off your access is therefore undone, even if
@@ -265,11 +271,15 @@ changes, and the exit code is 8.`, "preparing the configuration in the workers",
 func (c *ctl) configAdopt() *cobra.Command {
 	var a api.ChangeOptions
 	cmd := &cobra.Command{Use: "adopt", Short: "Move listeners, routes, pools and services from the file to lbctl", Args: cobra.NoArgs,
-		Long: `Copy listeners, routes, pools, services, acme and protect from the configuration file, with
-the contents of their certificates, lists and pages, to a shared configuration in
-data_dir, which lbctl edits from then on. The file keeps the node's own settings.
-A reload fails if the file still has objects that differ from the shared ones.
-lbctl config release reverses this for one node.
+		Long: `Switch from editing the configuration file to editing a shared configuration with
+lbctl. To switch a node back, run lbctl config release.
+
+The command copies the sections listeners, routes, pools, services, acme and protect
+from the file to data_dir. It also copies the certificates, lists and pages that they
+refer to.
+
+The node's own settings still come from the file. If you leave the copied sections in
+the file, a reload fails when they differ from the shared configuration.
 
 In a cluster, one command switches all nodes to the objects in this node's file, and
 starts the store (etcd) that puts edits in order. If the cluster already has a shared
@@ -328,10 +338,12 @@ func (c *ctl) configRollback() *cobra.Command {
 	var a api.ChangeOptions
 	return confirmFlags(&cobra.Command{Use: "rollback [GENERATION]", Short: "Restore the objects of an earlier generation",
 		Args: cobra.MaximumNArgs(1),
-		Long: `Restore the text of an earlier generation, such as 42@edge-1, as a new generation.
-Without an argument, lbctl undoes the last edit of the text; a second rollback undoes
-the first. Certificates, lists and pages keep their current contents. lbctl config
-history lists the generations.`,
+		Long: `Undo the last edit of the configuration's text. To go further back, name a generation
+(a version of the configuration), such as 42@edge-1.
+
+A rollback creates a new generation, so a second rollback undoes the first.
+Certificates, lists and pages keep their current contents. lbctl config history lists
+the generations.`,
 		ValidArgsFunction: c.completeGeneration,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var o admin.RollbackRequest

@@ -53,9 +53,11 @@ request is waiting for. Flows of L4 services bypass the workers, so they are not
 func (c *ctl) connectionClose() *cobra.Command {
 	cmd := &cobra.Command{Use: "close", Short: "Close the selected client connections immediately", Args: cobra.NoArgs,
 		Long: `Close the connections that lbctl connection list shows with the same flags. You must
-give at least one flag that selects connections. All their requests end with the reason
-operator_closed, including HTTP/2 and HTTP/3 requests that do not match the flags.
-Clients can connect again.`,
+give at least one flag that selects connections.
+
+Every request on a closed connection ends with the reason operator_closed. With
+HTTP/2 and HTTP/3, this can include requests that do not match the flags, because
+they share the connection. Clients can connect again.`,
 		Example: `  lbctl connection close --client 203.0.113.66
   lbctl connection close --backend shop/10.0.1.1:8080 --request-age 5m`}
 	c.nodeFlag(cmd, &c.onlyNode, "close them only on the node with this `name`, instead of the whole cluster")

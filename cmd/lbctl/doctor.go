@@ -18,8 +18,8 @@ func (c *ctl) doctor() *cobra.Command {
 limits. The checks also work before lbd is started. If lbd is running, they include
 its listeners and VIPs, and read its configuration file unless -c names another.
 
-The exit code is 6 if a privilege or kernel feature is missing that the
-configuration requires, and 1 if another check fails.`,
+The exit code is 6 if the configuration needs a privilege or kernel feature that is
+missing. It is 1 if another check fails.`,
 	}
 	cmd.Flags().StringVarP(&file, "config", "c", "/etc/lbd/lbd.yaml", "check the requirements of this configuration file")
 	cmd.Flags().StringSliceVar(&interfaces, "interface", nil, "network interfaces to check for XDP (default: fastpath.interfaces)")

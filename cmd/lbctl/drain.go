@@ -32,8 +32,8 @@ type drainable struct {
 	// report returns the result of --wait as an object and as text. If report is nil, lbctl prints the override and the
 	// phrase in drainable.empty.
 	report func(name string) (result any, text string)
-	// until tells the reader of --wait's help what the flag waits for. The default is built from drainable.noun and
-	// drainable.empty.
+	// The help text of --wait uses this phrase to say what the flag waits for. The default is built from drainable.noun
+	// and drainable.empty.
 	until string
 
 	// send asks lbd to drain or undrain an object, and returns the override that it sent. It also returns the object's

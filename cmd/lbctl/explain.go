@@ -26,9 +26,14 @@ func (c *ctl) explain() *cobra.Command {
 		Use:   "explain URL | [tcp] ADDRESS:PORT [>] ADDRESS:PORT | --quic-id HEX",
 		Short: "Show how a request or a packet is routed, and why",
 		Long: `For a URL, show the listener, route, filters, pool and backends that the request
-would use, and why the others do not match. For a flow, show the VIP, the row of
-the forwarding table, its owners and the socket slot. With --from, a URL shows
-both. For tls://NAME:PORT, show the pool that the server name selects. For a QUIC
+would use, and why the others do not match.
+
+For a flow (a client address and a destination address), show the path of its
+packets: the VIP, the row of the forwarding table, the nodes that own that row, and
+the listening socket (slot). To see this path for a URL too, give the client's
+address with --from.
+
+For tls://NAME:PORT, show the pool that the server name selects. For a QUIC
 connection ID, show its node, socket and worker.
 
 For a flow, the node runs its XDP program on a made-up first packet, so the result

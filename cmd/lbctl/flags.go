@@ -8,7 +8,7 @@ import (
 
 // ifMatchFlag adds the flag --if-match to a command that changes the node.
 func ifMatchFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
-	cmd.Flags().StringVar(&a.Match, "if-match", "", "fail unless this generation is running")
+	cmd.Flags().StringVar(&a.Match, "if-match", "", "fail unless this generation (configuration version) is running, such as 42@edge-1")
 	return cmd
 }
 

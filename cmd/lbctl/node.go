@@ -23,9 +23,11 @@ func (c *ctl) nodeReady() *cobra.Command {
 	return &cobra.Command{
 		Use:   "ready",
 		Short: "Exit with 0 if this node is ready for traffic",
-		Long: `Exit with 0 if this node is ready for traffic, as /readyz reports it. This is the health
-check of the container image. Unlike lbctl status, it does not fail because a backend
-is down, which a restart of lbd would not repair.`,
+		Long: `Exit with 0 if this node is ready for traffic, as /readyz reports it. This is the
+health check of the container image.
+
+Unlike lbctl status, this command still succeeds when a backend is down, because
+restarting lbd would not repair the backend.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := withTimeout(cmd)

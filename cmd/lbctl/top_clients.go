@@ -14,12 +14,14 @@ func (c *ctl) topClients() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "clients", Short: "Show the busiest client addresses and networks in the last few minutes", Args: cobra.NoArgs,
 		Long: `Show the clients with the most requests, errors or bytes in the last two to three
-minutes: IPv4 addresses and IPv6 /64, then IPv4 /24 and IPv6 /48. Behind a trusted
-proxy, the client is the address that the proxy reports.
+minutes. The first table lists IPv4 addresses and IPv6 /64 networks. The second
+groups them into IPv4 /24 and IPv6 /48 networks. Behind a trusted proxy, the client
+is the address that the proxy reports.
 
 --by errors sorts by the 4XX+5XX column. A request is counted when it ends, and a
 connection to a TCP listener counts as one request. L4 services are not counted. The
-workers count in fixed memory, so with many clients the numbers are lower bounds.`,
+workers count in fixed memory, so with many clients the true numbers can be higher
+than those shown.`,
 	}
 	cmd.Flags().StringVar(&by, "by", "requests", "sort by requests, errors or bytes")
 	cmd.Flags().IntVar(&limit, "limit", 10, fmt.Sprint("rows in each table, at most ", stats.TopClients))

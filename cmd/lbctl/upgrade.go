@@ -29,15 +29,16 @@ keep serving and the command reports the reason.
 The command returns once the new supervisor is running and the other nodes see this
 node as serving, so you can then upgrade the next node.
 
-With --wait, the command finally prints how many connections moved, are lingering or
-ended. It does not wait for lingering connections to end.
+With --wait, the command also waits for the connections to move. It then prints how
+many have moved, how many have ended, and how many remain in the old workers
+("lingering"). It does not wait for the remaining connections to end.
 
 The binary runs as lbd's user. Therefore the file, its parent directories and any
 links in the path must belong to root or to that user, and other users must not
 have write permission.`,
 	}
 	cmd.Flags().StringVar(&o.Binary, "binary", "", "path of the new lbd (default: the path of the running lbd)")
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until no more connections are about to move; exit with code 4 after --timeout")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until all movable connections have moved; exit with code 4 after --timeout")
 	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "timeout for the new supervisor to start, and for --wait")
 	cmd.MarkFlagFilename("binary")
 	ifMatchFlag(cmd, &a)

@@ -70,7 +70,7 @@ in lbctl route list, or its conditions as lbctl status quotes them.`}
 func (c *ctl) listingFailures(
 	cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string,
 ) *cobra.Command {
-	last := cmd.Flags().UintP("last", "n", shownFailures, "number of failures to print, taken from each cause in turn")
+	last := cmd.Flags().UintP("last", "n", shownFailures, "number of failures to print, shared among the causes")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()

@@ -38,7 +38,7 @@ The other workers accept the new connections and take over open connections wher
 possible. The rest stay in this worker until they end, for drain.linger at most.
 Then the process exits. No process replaces the worker until lbctl worker undrain
 or an upgrade. The last serving worker cannot be drained.`,
-		until:   "no more connections are about to move",
+		until:   "all movable connections have moved",
 		undrain: "Start a new process in place of a drained worker", undrained: "is starting",
 		send: func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (any, string, error) {
 			o := admin.DrainRequest{Name: name, Drain: drain}

@@ -128,7 +128,7 @@ var helps = map[string]string{
 	"lbd_trace_spans_total": "Sampled spans, by result: sent, dropped because the queue was full, " +
 		"or failed at the collector.",
 	"lbd_upstream_queued_requests_total": "Requests that waited for a backend, by result; " +
-		"outage counts those that waited for a restart.",
+		"the outcome outage means that the request waited for a backend to restart.",
 	"lbd_upstream_connections_opened_total":     "Connections opened to backends.",
 	"lbd_upstream_connections_reused_total":     "Requests that were sent on an idle connection.",
 	"lbd_upstream_connections_stale_total":      "Idle connections that the backend had closed before lbd reused them.",
@@ -145,7 +145,7 @@ var helps = map[string]string{
 	"lbd_backend_up":                    "1 if the backend is healthy or its health is not known yet; 0 if it is down or busy.",
 	"lbd_build_info":                    "Version of the running lbd; the value is always 1.",
 	"lbd_cluster_dropped_total":         "Gossip messages and events that were dropped because a queue was full.",
-	"lbd_cluster_epoch_counter":         "Number of the current epoch.",
+	"lbd_cluster_epoch_counter":         "Number of the current epoch (agreed list of cluster members).",
 	"lbd_cluster_epochs":                "Epochs that this node stores.",
 	"lbd_cluster_epochs_removed_total":  "Epochs that this node removed because no connection needed them.",
 	"lbd_cluster_epochs_received_total": "Epochs received from other nodes.",
@@ -161,12 +161,12 @@ var helps = map[string]string{
 		"which is needed to edit the shared configuration.",
 	"lbd_store_voters":                         "Voters of the embedded store, by whether they are running.",
 	"lbd_cluster_weight":                       "Weight that this node requests for the next epoch; 0 while it drains.",
-	"lbd_config_generation":                    "Number of the running generation.",
+	"lbd_config_generation":                    "Number of the running generation (configuration version).",
 	"lbd_config_last_reload_successful":        "1 if the last reload of the configuration file succeeded.",
 	"lbd_config_last_reload_timestamp_seconds": "Time of the last reload of the configuration file.",
 	"lbd_config_unconfirmed":                   "1 while the running generation waits for lbctl config confirm.",
 	"lbd_discovery_backends":                   "Backends in the last valid result of a discovery source.",
-	"lbd_bfd_session_up":                       "1 if BFD detects failures between this node and a router.",
+	"lbd_bfd_session_up":                       "1 while the BFD session with a router is up.",
 	"lbd_canary_share":                         "Fraction of its routes' requests that a canary gets, from 0 to 1.",
 	"lbd_canary_failed": "1 if lbd has rolled a canary back, " +
 		"until an operator confirms that or restarts the canary.",
@@ -194,7 +194,7 @@ var helps = map[string]string{
 	"lbd_service_connections_total": "TCP SYNs that an L4 service sent to a backend; with NAT, new TCP and UDP flows.",
 	"lbd_service_packets_total":     "Packets that an L4 service sent to a backend.",
 	"lbd_service_flows":             "Open flows of a NAT service that this node translates.",
-	"lbd_pinned_flows": "Connections whose rows have moved to another node: pinned, " +
+	"lbd_pinned_flows": "Connections whose row of the forwarding table has moved to another node, by state: pinned, " +
 		"or over the limit for pinned flows.",
 	"lbd_nat_flows":             "Flows in the NAT flow table, including recently closed connections.",
 	"lbd_nat_flows_limit":       "Capacity of the NAT flow table, in flows.",
@@ -228,7 +228,7 @@ var helps = map[string]string{
 	"lbd_quic_packets_lost_total":      "Packets to clients that were lost, counted when an HTTP/3 connection ends.",
 	"lbd_quic_address_changes_total":   "HTTP/3 connections that continued after the client's address changed.",
 	"lbd_tcp_handshakes_total":         "TCP connections that workers took from the kernel, including rejected ones, by listener.",
-	"lbd_tls_fallbacks_total":          "TLS connections that stay with crypto/tls and cannot move at an upgrade, by reason.",
+	"lbd_tls_fallbacks_total":          "TLS connections that cannot move to a new worker because they use crypto/tls, by reason.",
 	"lbd_tls_handshake_failures_total": "Failed TLS handshakes with clients, by reason.",
 	"lbd_worker_goroutines":            "Goroutines of the workers.",
 }

@@ -37,9 +37,9 @@ type Config struct {
 	Node NodeSettings `yaml:"node"`
 	// Worker processes, which serve the listeners.
 	Workers WorkerSettings `yaml:"workers"`
-	// Packet steering by eBPF programs in the kernel.
+	// The fast path: eBPF programs in the kernel that direct packets to a node, a worker or a backend.
 	Fastpath FastpathSettings `yaml:"fastpath"`
-	// How the network delivers packets to VIPs.
+	// How this node tells the network to send it the packets for virtual IP addresses (VIPs).
 	Announce AnnounceSettings `yaml:"announce"`
 	// Block lists and rate limits by source address, for all listeners and services. After `lbctl config adopt`, this
 	// section is part of the configuration that all nodes share. If that configuration has no `protect` section, each
@@ -71,11 +71,11 @@ type Config struct {
 	ACME ACMESettings `yaml:"acme"`
 
 	// Files with more listeners, routes, pools and services, such as `sites/*.yaml`. Their routes come before the
-	// routes in this file, ordered by pattern and then by file name. Relative paths are resolved against the directory
-	// of this file, even inside the included files.
+	// routes in this file. lbd reads the patterns in the order of this list, and the files of each pattern in the order
+	// of their names. Relative paths are resolved against the directory of this file, even inside the included files.
 	Include []string `yaml:"include" range:"0..1000"`
-	// Addresses that the workers serve, by name. An address that is not assigned to any of the host's interfaces (other
-	// than `lo`) is a VIP, which all nodes of the cluster serve.
+	// Addresses on which lbd accepts connections, by name. An address that is not assigned to any of the host's
+	// interfaces (other than `lo`) is a virtual IP address (VIP). All nodes of the cluster serve a VIP.
 	Listeners []*Listener `yaml:"listeners" by:"Name"`
 	// Rules that assign HTTP requests to pools. The first route that matches applies.
 	Routes []*Route `yaml:"routes" range:"0..100000"`
@@ -117,12 +117,12 @@ type WorkerSettings struct {
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
 	// if that user exists, else UID 65534.
 	User string `yaml:"user"`
-	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections keep using
+	// Use lbd's own TLS code to encrypt and decrypt data after the handshake. With `false`, new connections keep using
 	// Go's crypto/tls. They then need more memory, and cannot move to a new worker in an upgrade.
 	RecordLayer bool `yaml:"record_layer" default:"true"`
 	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
-	// nodes, and selects each connection's thread by the network card's queue that received the connection. lbd uses
-	// each of these two techniques only if the host's layout gives every process or thread an equal share.
+	// nodes, and assigns each connection to a thread according to its receive queue on the network card. lbd uses each
+	// of these two techniques only if the host's layout gives every process or thread an equal share.
 	Locality bool `yaml:"locality" default:"true"`
 }
 
@@ -133,9 +133,10 @@ type FastpathSettings struct {
 	Mode lb.FastpathMode `yaml:"mode" default:"auto" one:"auto|native|generic|off"`
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `yaml:"required"`
-	// Network interfaces that receive packets to VIPs. If there are none, no XDP program is attached, and the kernel
-	// only assigns connections to workers. lbd adds the interface that carries the tunnel between nodes. Default:
-	// `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp` if all of them are unnumbered.
+	// Network interfaces that receive packets to VIPs. lbd attaches its packet-forwarding program (XDP) to them.
+	// Without any interfaces, the fast path only assigns connections to workers. lbd adds the interface that carries
+	// the tunnel between nodes. Default: `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp`
+	// if all of them are unnumbered.
 	Interfaces []string `yaml:"interfaces"`
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:
 	// /sys/fs/bpf/lbd/NODE.
@@ -154,8 +155,8 @@ type ProtectSettings struct {
 	// Source networks that are exempt from rate limits and bans. They also override a larger network in `block`. For
 	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16.
 	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
-	// Rules that ban clients on all nodes, by name. They never ban networks in `allow`, trusted proxies, nodes or
-	// backends.
+	// Named rules that ban a client after it has received too many responses with certain statuses, such as 401. Their
+	// bans apply on all nodes. The rules never ban networks in `allow`, trusted proxies, nodes or backends.
 	Ban []*BanRule `yaml:"ban" by:"Name" range:"0..16"`
 	// Prefix length of the IPv6 networks that count as one client. For example, many home connections get a /56, and
 	// can use any address in it. The setting applies to this section, to `limits.per_client` and to `rate_limit`. An
@@ -166,9 +167,10 @@ type ProtectSettings struct {
 	PacketsPerSecond int `yaml:"packets_per_second" range:"0..100000000"`
 	// New connections (TCP SYNs and QUIC handshakes) per second that one client may open. 0 means no limit.
 	SYNsPerSecond int `yaml:"syns_per_second" range:"0..100000000"`
-	// Packets of unknown flows that each CPU may forward to other nodes per second. After nodes join or leave, a node
-	// forwards packets for which it has no connection to the flow's previous owner. The limit prevents an ACK scan from
-	// flooding the nodes. 0 means no limit.
+	// Maximum number of packets of unknown connections that each CPU forwards to other nodes per second. After nodes
+	// join or leave, a node can receive a packet for a connection that it does not have. It forwards the packet to the
+	// node that was responsible before the change. The limit prevents an ACK scan from flooding the nodes. 0 means no
+	// limit.
 	UnknownFlowsPerSecond int `yaml:"unknown_flows_per_second" default:"1000000" range:"0..100000000"`
 }
 
@@ -181,7 +183,7 @@ func (p ProtectSettings) LimitsSources() bool {
 type ClusterSettings struct {
 	// Name of the cluster. Nodes ignore gossip from clusters with a different name.
 	Name string `yaml:"name" default:"lbd"`
-	// Address and port for gossip, over UDP and TCP.
+	// Address and port on which this node exchanges status messages with the other nodes (gossip), over UDP and TCP.
 	Bind netip.AddrPort `yaml:"bind" need:"true"`
 	// Addresses (host:port) of other nodes, which this node contacts to join the cluster.
 	Join []string `yaml:"join"`
@@ -253,8 +255,8 @@ type DrainSettings struct {
 	Timeout time.Duration `yaml:"timeout" default:"30s" range:"0s..24h"`
 	// How long an old worker keeps serving the connections that cannot move to a new worker. The time starts with an
 	// upgrade or `lbctl worker drain`, and is never shorter than `timeout`. The oldest workers exit earlier if more
-	// than 3 sets of old workers are still running, or if all workers together use more memory than `limits.memory`
-	// times `workers.processes`.
+	// than 3 sets of old workers are still running, for example after 4 upgrades in quick succession. They also exit
+	// earlier if all workers together use more memory than `limits.memory` times `workers.processes`.
 	Linger time.Duration `yaml:"linger" default:"1h" range:"0s..24h"`
 }
 
@@ -279,9 +281,9 @@ type Limits struct {
 	// response more slowly than this for 30 s. It also disconnects a client that uploads more slowly than this for the
 	// duration of the route's `timeout.idle`. With `off`, only a client that transfers nothing is disconnected.
 	BodyRate Bytes `yaml:"body_rate" default:"256B" words:"off=0B" range:"0B..1MiB"`
-	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
-	// before reading still receive the response. lbd stops earlier after 5 s of silence, or when connections or memory
-	// run short.
+	// How long lbd reads and discards the rest of a rejected upload. Some clients read nothing until they have sent the
+	// whole request, and would otherwise miss the response. lbd stops earlier after 5 s of silence, or when connections
+	// or memory run short.
 	Linger time.Duration `yaml:"linger" default:"5m" range:"0s..24h"`
 }
 
@@ -294,8 +296,9 @@ type CacheSettings struct {
 	// Files that extend the cache beyond memory, one per device. They hold responses that were requested more than
 	// once, and survive a reboot. A full, slow or broken device does not fail any request.
 	Disk []CacheDisk `yaml:"disk" range:"0..8"`
-	// Share one cache with the other nodes of the cluster that set this. Each response is owned by one node, which
-	// fetches it for all of them. The nodes connect to each other over TLS, at the port of `cluster.bind` plus one.
+	// Share one cache with the other nodes of the cluster that set this. For each response, one node asks the backend,
+	// and the other nodes ask that node. The nodes connect to each other over TLS, at the port of `cluster.bind` plus
+	// one.
 	Share bool `yaml:"share"`
 }
 

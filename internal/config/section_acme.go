@@ -26,8 +26,8 @@ type ACMESettings struct {
 	// `shortlived` for IP addresses at Let's Encrypt.
 	Profile string `yaml:"profile"`
 	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this. For
-	// other domains, lbd tries DNS first, and falls back to a challenge on port 80 or 443. For on-demand domains, it
-	// tries them in the opposite order. Default: the CA connects to port 80 or 443.
+	// other domains, lbd tries DNS first, and falls back to a challenge on port 80 or 443. For `on_demand` domains, it
+	// tries DNS last. Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `yaml:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
 	// orders a certificate when the first client requests the domain. Default: off.
@@ -42,9 +42,9 @@ type ACMEOnDemand struct {
 	Ask string `yaml:"ask"`
 	// Domains that may get a certificate. `*.apps.example` permits a.apps.example, but not a.b.apps.example.
 	Domains []string `yaml:"domains" range:"1..1000"`
-	// Maximum number of new domains per hour, on all nodes together. Because clients can request any name, a single
-	// client may use only half of the orders that other clients have left unused. For example, with a limit of 100 and
-	// no other clients, a client can cause 50 orders.
+	// Maximum number of new domains per hour, on all nodes together. Clients can request any name, so lbd also limits
+	// each client. One client may use at most half of what the other clients have left of this limit. For example, with
+	// a limit of 100 and no other clients, a client can cause 50 orders.
 	PerHour int `yaml:"per_hour" default:"50" range:"1..10000"`
 }
 

@@ -4,8 +4,9 @@ import "slices"
 
 // AnnounceSettings selects how the network learns which node receives the packets to VIPs.
 type AnnounceSettings struct {
-	// Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them. For each VIP, one
-	// node answers and so receives the packets. That node spreads the connections over all nodes. Default: off.
+	// Answer ARP and neighbour discovery for VIPs, for networks whose router cannot spread traffic over the nodes. For
+	// each VIP, one node answers and so receives the packets. That node spreads the connections over all nodes.
+	// Default: off.
 	L2 *L2Settings `yaml:"l2"`
 	// Announce a route for each VIP to routers by BGP while this node is ready. Default: off.
 	BGP *BGPSettings `yaml:"bgp"`

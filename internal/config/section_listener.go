@@ -49,9 +49,9 @@ type Listener struct {
 	// Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection. Most clients queue further requests,
 	// but Java's HttpClient fails them. A new value applies only to new connections.
 	Streams int `yaml:"streams" default:"250" range:"1..10000"`
-	// Whether a draining HTTP/2 connection sends GOAWAY before or after its last responses. Most clients need `last`,
-	// but `fetch` in Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or
-	// `Accept-Language: *`.
+	// When lbd sends GOAWAY on an HTTP/2 connection that it is closing gracefully. `first` sends it before the
+	// remaining responses, and `last` sends it after them. Most clients need `last`, but `fetch` in Node.js needs
+	// `first`. `auto` selects `first` for requests with `User-Agent: node` or `Accept-Language: *`.
 	Goaway Goaway `yaml:"goaway" default:"auto" one:"auto|first|last"`
 	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. This key applies to
 	// `https` listeners.
@@ -62,12 +62,13 @@ type Listener struct {
 	ProxyProtocol *ProxyProtocol `yaml:"proxy_protocol"`
 	// Pool that receives the connections, for protocols `tcp` and `tls`.
 	Pool string `yaml:"pool"`
-	// Pool for each server name (SNI) that clients send, for protocol `tls`. `*.db.example` matches all names below
-	// db.example. Other connections go to `pool`, or are closed if that is not set.
+	// Map from server names (SNI) to pools, for protocol `tls`. lbd decrypts a connection, and forwards it to the pool
+	// for the name that the client sent. `*.db.example` matches all names below db.example. Other connections go to
+	// `pool`, or are closed if that is not set.
 	ServerNames map[string]string `yaml:"server_names" range:"1..100000"`
-	// Pool for each server name (SNI) whose connections are forwarded without decryption. This key applies to `https`
-	// and `tls` listeners. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no
-	// `tls` section decrypts nothing, and sends all other connections to `pool`.
+	// Map from server names (SNI) to pools. lbd forwards connections for these names without decrypting them. This key
+	// applies to `https` and `tls` listeners. `*.vpn.example` matches all names below vpn.example. A listener with
+	// protocol `tls` but no `tls` section decrypts nothing, and sends all other connections to `pool`.
 	Passthrough map[string]string `yaml:"passthrough" range:"1..100000"`
 	// Maximum number of open connections to each of the listener's addresses on this node. `limits.connections` applies
 	// as well.
@@ -207,8 +208,8 @@ type QUIC struct {
 	// Serve GET, HEAD and OPTIONS requests from returning clients one round trip earlier (0-RTT). An attacker can
 	// replay such a request, so backends get it with `Early-Data: 1`, and may respond with 425.
 	EarlyData bool `yaml:"early_data"`
-	// When new clients must prove their address, which costs one round trip. With `auto`, they must do so while a
-	// thread has at least 512 unfinished handshakes.
+	// When lbd sends new clients a QUIC Retry, to verify that their address is not forged. This costs one round trip.
+	// With `auto`, lbd does so while a thread has at least 512 unfinished handshakes.
 	Retry QUICRetry `yaml:"retry" default:"auto" one:"auto|always"`
 }
 
@@ -237,8 +238,9 @@ type Service struct {
 	// Transport protocol.
 	Protocol string `yaml:"protocol" default:"tcp" one:"tcp|udp"`
 	// How packets reach the backends. `gue` encapsulates them in UDP, and `ipip` in IP. `l2` sends them without
-	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need not
-	// run `lbd agent`, but they see a node's address instead of the client's, and reply through that node.
+	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead. With `nat`, backends
+	// need not run `lbd agent`. However, they see a node's address instead of the client's, and reply through that
+	// node.
 	Forward string `yaml:"forward" default:"gue" one:"ipip|gue|l2|nat"`
 	// With `client`, all flows from one client address go to the same backend. Default: each flow is assigned by its
 	// addresses and ports.

@@ -46,15 +46,17 @@ type Pool struct {
 	Connections PoolLimits `yaml:"connections"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	SlowStart time.Duration `yaml:"slow_start" range:"0s..1h"`
-	// Share of the backends that must be healthy for lbd to use only those. For example, with `50%` and 10 backends,
-	// lbd also uses the backups once fewer than 5 backends are healthy. If no backup is healthy, it uses all 10
-	// backends, healthy or not. This protects the remaining healthy backends from overload.
+	// If the share of healthy backends falls below this value, lbd spreads the traffic over more backends. For example,
+	// with `50%` and 10 backends, lbd also uses the backups once fewer than 5 backends are healthy. If no backup is
+	// healthy, it uses all 10 backends, healthy or not. This protects the remaining healthy backends from overload.
 	Panic Share `yaml:"panic" words:"off=0%"`
 	// Active health check. Default: none, and every backend counts as healthy.
 	Check *Check `yaml:"check"`
-	// Ejection of backends that fail more requests than the others (passive health checks). `outlier: off` ejects none.
+	// Passive health checks: lbd temporarily stops using (ejects) a backend that fails more requests than the others.
+	// `outlier: off` ejects none.
 	Outlier OutlierPolicy `yaml:"outlier"`
-	// Backends of the pool. An address or host name alone is enough for each: `["10.0.1.1:8080", "app2:8080"]`.
+	// Backends of the pool. Each entry can be just an address or a host name, with its port: `["10.0.1.1:8080",
+	// "app2:8080"]`.
 	Backends []*Backend `yaml:"backends" range:"0..10000"`
 	// Source of additional backends: DNS, a file, an HTTP server or a registry.
 	Discover *Discovery `yaml:"discover"`
@@ -101,8 +103,8 @@ type HashKey struct {
 	Cookie string `yaml:"cookie"`
 	// Select the backend by the client's address.
 	Client bool `yaml:"client"`
-	// Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`.
-	// Requests in which all placeholders are empty are spread at random.
+	// Text whose value selects the backend. It contains placeholders, as in `{path}` or
+	// `{query.token|header.authorization}`. Requests in which all placeholders are empty are spread at random.
 	Key string `yaml:"key"`
 	// Regular expression (RE2) with one group, which selects the part of the value to hash. If it does not match, the
 	// whole value is hashed.
@@ -127,12 +129,12 @@ type Sticky struct {
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
 	// Maximum number of open connections per backend, summed over all worker processes of a node. With `http2` and
-	// `grpc`, each thread can always open one connection, even above the limit. If you omit the key, the limit is
-	// looser: the default applies to each process separately, and does not count tunnels, TCP connections or responses
-	// of unknown length, such as event streams.
+	// `grpc`, each thread can always open one connection, even above the limit. If you omit the key, the default
+	// applies to each process separately. The default also does not count tunnels, TCP connections or responses of
+	// unknown length, such as event streams.
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
-	// How long a request waits when a limit is reached, before it gets a 503. During an outage, requests also wait for
-	// a backend to return, but only until the outage has lasted this long. For example, with `5s`, a request that
+	// How long a request waits when a limit is reached, before it gets a 503. Requests also wait during an outage, in
+	// case a backend returns. The time then counts from the start of the outage. For example, with `5s`, a request that
 	// arrives 3 s into an outage waits for at most 2 s.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
 	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
@@ -208,8 +210,8 @@ type Check struct {
 	Certificate time.Duration `yaml:"certificate" range:"1m..720h"`
 	// Time between two checks of a backend, with 10 % jitter.
 	Interval time.Duration `yaml:"interval" default:"2s" range:"100ms..1h"`
-	// Time between two checks while a backend is changing state, such as after its first failed check. Default: a
-	// quarter of `interval`, at least 100ms.
+	// Time between two checks while lbd confirms a change in a backend's health, such as after its first failed check.
+	// Default: a quarter of `interval`, at least 100ms.
 	Fast time.Duration `yaml:"fast" range:"100ms..1h"`
 	// Time after which a check without a result fails. A backend that accepted the connection before the timeout counts
 	// as busy instead of down. A busy backend keeps its connections, but gets new requests only if no backend is

@@ -19,15 +19,16 @@ type Promote struct {
 	// Name of the release that the canary runs. Changing it restarts the steps. If no name is set, the steps restart
 	// when the canary's `backends` or `discover` changes.
 	Release string `yaml:"release" range:"0..256"`
-	// Shares of the requests that the canary gets, step by step, on its way to 100%. The canary starts with the share
-	// that its weight in the split gives it, and takes only the steps above that share. For example, a canary that
-	// starts at 20% skips a step of 10%.
+	// Shares of the requests that the canary gets, step by step, on its way to 100%. The canary's weight in `split`
+	// sets its initial share. Only the steps above that share apply. For example, a canary that starts at 20% skips a
+	// step of 10%.
 	Steps []Share `yaml:"steps" default:"10%,25%,50%" range:"0..100"`
 	// Minimum duration of a step.
 	After time.Duration `yaml:"after" default:"10m" range:"1s..720h"`
 	// Minimum number of requests to each pool in a step, on all nodes together.
 	Requests int `yaml:"requests" default:"1000" range:"1..1000000000"`
-	// Percentage points by which the canary's share of failed requests may exceed the stable pool's.
+	// Percentage points by which the canary's share of failed requests may exceed the stable pool's. For example, with
+	// `+1%`, the canary may fail 3% of its requests if the stable pool fails 2%.
 	Errors Share `yaml:"errors" default:"+1%"`
 	// Factor by which the canary's latency may exceed the stable pool's. It applies to both the median and the 95th
 	// percentile of the time until the response headers arrive.

@@ -52,8 +52,8 @@ type BanRule struct {
 	// Duration of the ban.
 	For time.Duration `yaml:"for" default:"10m" range:"1s..720h"`
 	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
-	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. At least 5 clients must
-	// exceed the limit before the rule pauses. With 100%, it never pauses.
+	// fault probably lies with the site and not with the clients. The rule then lifts its recent bans and pauses for 10
+	// minutes. At least 5 clients must exceed the limit before the rule pauses. With 100%, it never pauses.
 	MaxBanned Share `yaml:"max_banned" default:"25%"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
 	DryRun bool `yaml:"dry_run"`

@@ -14,8 +14,8 @@ import (
 // Route selects requests and determines the response to them. A route has exactly one of Pool, Split, Redirect, Respond
 // and Files, unless a filter picks the route's backends.
 type Route struct {
-	// Name of the route in logs, metrics and problems. Several routes may share one. Default: the route's line number
-	// in logs, and its conditions elsewhere.
+	// Name of the route in logs, metrics and problem reports. Several routes may have the same name. Default: the
+	// route's line number in logs, and its conditions elsewhere.
 	Name string `yaml:"name"`
 	// Conditions on the request; all of them must hold. Default: every request matches.
 	Match Match `yaml:"match"`
@@ -121,7 +121,7 @@ func mayPick(f FilterSpec) bool { return picks(f) || !f.checked }
 
 // Match is a set of conditions that must all hold. An empty field matches all requests.
 type Match struct {
-	// Names of listeners, one of which must receive the request.
+	// The request must arrive at one of these listeners.
 	Listener []string `yaml:"listener"`
 	Conditions
 	// Conditions that exclude requests from the match. A request is excluded if it meets all the conditions in at least
@@ -131,20 +131,20 @@ type Match struct {
 
 // Conditions are the parts of a Match that do not depend on the listener.
 type Conditions struct {
-	// Networks, one of which must contain the client's address. Behind a proxy in `trusted`, this is the address that
-	// the proxy reports. `{ file: office.lst }` stands for the networks in a file.
+	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
+	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `yaml:"client" range:"0..1000"`
-	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example
+	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.
 	Host []string `yaml:"host"`
-	// Server names, one of which the client must have sent in the TLS handshake. They are written as in `host`. A
+	// The client must have sent one of these server names in the TLS handshake. They are written as in `host`. A
 	// connection without a server name never matches.
 	SNI []string `yaml:"sni"`
 	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
 	// is a regular expression (RE2). If you list several paths, one match is enough.
 	Path []string `yaml:"path"`
-	// Request methods, one of which the request must have.
+	// The request must use one of these methods.
 	Method []string `yaml:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
 	// alternatives, `true` (present) or `false` (absent).
@@ -202,20 +202,20 @@ func (c *FilterConditions) IsConditional() bool { return len(c.When)+len(c.Unles
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// How long lbd waits for the response headers in the last attempt, counted from the end of the request. If you omit
-	// the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and requests for event
-	// streams.
+	// How long lbd waits for the backend's response headers when no retry can follow. The time starts at the end of the
+	// request. If you omit the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and
+	// requests for event streams.
 	Request time.Duration `yaml:"request" default:"60s" range:"1ms..24h"`
 	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
-	// still be retried, and `retry.on` must contain `timeout`. Default: same as `request`.
+	// still be retried and `retry.on` contains `timeout`. Default: same as `request`.
 	Attempt time.Duration `yaml:"attempt" range:"1ms..24h"`
 	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
 	// stream, can pause for 10m.
 	Idle time.Duration `yaml:"idle" default:"30s" range:"1ms..24h"`
 	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
 	Tunnel time.Duration `yaml:"tunnel" default:"1h" range:"1s..720h"`
-	// Time from the request headers to the end of the response, including all attempts. Upgraded connections have no
-	// such limit.
+	// Maximum time from the request headers to the end of the response, including all attempts. Upgraded connections
+	// have no such limit.
 	Total time.Duration `yaml:"total" default:"24h" range:"1ms..720h"`
 
 	DefaultRequest, DefaultIdle, DefaultTunnel, DefaultTotal bool `yaml:"-"` // set if the document omits the key
@@ -302,8 +302,8 @@ type Respond struct {
 	Status int `yaml:"status" default:"200" range:"200..599"`
 	// Response body, sent exactly as written. A response has at most one of body, text and file.
 	Body string `yaml:"body" range:"0..64KiB"`
-	// Response body with placeholders, such as `{client}`. Clients control their values, so the content type is always
-	// text/plain.
+	// Response body with placeholders, such as `{client}`. Clients control the values of placeholders, so the content
+	// type is always text/plain.
 	Text string `yaml:"text" range:"0..64KiB"`
 	// File with the response body, up to 1 MiB. Its extension selects the content type, unless `headers` sets one. The
 	// response has an ETag. Changes to the file take effect at once.

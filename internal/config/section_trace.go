@@ -8,8 +8,8 @@ type TraceSettings struct {
 	To string `yaml:"to" need:"true" short:"true"`
 	// Share of new traces that are sampled. A request that continues a trace keeps the client's sampling decision.
 	Share Share `yaml:"share" default:"1%"`
-	// Which requests keep the trace that they arrive with. With `trusted`, only requests from trusted proxies do, so
-	// that other clients cannot force sampling.
+	// Whether lbd continues the trace in a request's traceparent header. With `trusted`, it does so only for trusted
+	// proxies, so that other clients cannot force sampling.
 	Keep string `yaml:"keep" default:"always" one:"always|trusted|never"`
 	// Name of lbd in traces (`service.name`).
 	Service string `yaml:"service" default:"lbd" range:"1..255"`

@@ -85,7 +85,7 @@ type Connection struct {
 	State    string         `json:"state"`             // the event that Request is waiting for, if there is a request
 	Backend  string         `json:"backend,omitempty"` // POOL/ADDRESS that serves Request or the TCP connection
 	Requests int            `json:"requests"`          // in progress
-	Request  *OpenRequest   `json:"request,omitempty"` // the oldest one that the selector matches
+	Request  *OpenRequest   `json:"request,omitempty"` // the oldest request in progress that matches the query
 }
 
 func (c Connection) requestAge() time.Duration {

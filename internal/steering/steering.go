@@ -170,7 +170,7 @@ type Steering struct {
 	// Binds lists the listeners that sk_lookup serves. New connections go to live slots, or
 	// to all slots if none is live.
 	Binds []SteeredBind
-	// Services lists the L4 services. A service's VIP also appears in VIPs only if the service uses NAT.
+	// Services lists the L4 services. NAT services have an entry in the VIPs field too; other services do not.
 	Services []SteeredService
 	// Sources lists the properties of client networks.
 	Sources []SteeredSource

@@ -122,8 +122,8 @@ func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	if len(names) == 0 && !lost {
-		// Another thread has just received the confirmation. Do not send an empty message: if it failed, there would be
-		// no later message to clear that failure.
+		// Another thread has just received the confirmation. Do not send an empty message. A failure stays on record until
+		// the node confirms more invalidations, and at present there are none to confirm.
 		return
 	}
 	text := allNames

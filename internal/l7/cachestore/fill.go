@@ -130,9 +130,9 @@ func (f *Fill) Partial(head []byte, m Meta, offset int64) (o Object, slice *Fill
 	return o, slice, err
 }
 
-// Keep ends a refresh whose response was 304: the body stays, with its version, and gets a new
-// head. Meta.Length is ignored. It returns the new object, which the caller releases. After an
-// error the old object stays as it is.
+// Keep is called when the backend has answered a refresh with 304. It stores the old body with a new head, and returns
+// the new object, which the caller must release. The object keeps its length and version number, so Meta.Length is
+// ignored. After an error, the old object is unchanged.
 func (f *Fill) Keep(head []byte, m Meta) (Object, error) {
 	body := f.old.body()
 	// Resume purge checks where the old object left off, because a purge may have arrived between Find and Refresh.

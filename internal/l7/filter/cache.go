@@ -13,8 +13,8 @@ import (
 
 // Store responses and reuse them for later requests (HTTP cache).
 type cacheSettings struct {
-	// Lifetime of responses that do not state their own. If it is 0, such a response is stored only if it has
-	// `Cache-Control: public`. This lifetime does not apply to event streams, or to requests with cookies or
+	// How long a response stays fresh if its headers specify no lifetime. With 0, such a response is stored only if it
+	// has `Cache-Control: public`. This lifetime does not apply to event streams, or to requests with cookies or
 	// credentials that are not in `key`.
 	TTL time.Duration `yaml:"ttl" range:"0s..720h"`
 	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
@@ -30,9 +30,9 @@ type cacheSettings struct {
 	// Parts of a request that make up the cache key, in addition to the scheme, host, path and query.
 	Key keySettings `yaml:"key"`
 	// What happens to cookies that are not in `key`. With `drop`, lbd removes them from GET and HEAD requests to the
-	// backend. `ttl`, which normally excludes requests with cookies, then applies to them too. The backend's response
-	// cannot overwrite the removed cookies in the browser. Other methods and WebSockets keep their cookies. Use
-	// `unless` to let logged-in users bypass the cache.
+	// backend. These requests then count as having no such cookies, so `ttl` can apply to their responses. The
+	// backend's response cannot overwrite the removed cookies in the browser. Other methods and WebSockets keep their
+	// cookies. Use `unless` to let logged-in users bypass the cache.
 	Cookies string `yaml:"cookies" default:"keep" one:"keep|drop"`
 	// Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request.
 	Status bool `yaml:"status" default:"true"`

@@ -28,10 +28,10 @@ type jwtSettings struct {
 	Keys config.Source `yaml:"keys" need:"true"`
 	// Pool that serves the URL in `keys`. The pool needs `tls` if the URL begins with https.
 	Pool config.PoolRef `yaml:"pool"`
-	// Claims to pass to the backend, as a map from request header name to claim name. Clients cannot set these headers
-	// on any route. A dotted name, such as `realm_access.roles`, selects a nested claim. A list is sent with commas
-	// between its elements, and an object is sent as JSON. Commas within an element, control characters, and leading
-	// and trailing spaces are percent-encoded.
+	// Claims to pass to the backend in request headers. For example, `x-user: sub` puts the `sub` claim in the header
+	// x-user. Clients cannot set these headers on any route. A dotted name, such as `realm_access.roles`, selects a
+	// nested claim. A list is sent with commas between its elements, and an object is sent as JSON. Commas within an
+	// element, control characters, and leading and trailing spaces are percent-encoded.
 	Claims map[string]string `yaml:"claims" range:"0..64"`
 	// Tolerated difference between this node's clock and the issuer's clock.
 	Leeway time.Duration `yaml:"leeway" default:"30s" range:"0s..5m"`

@@ -33,10 +33,10 @@ type rateLimitSettings struct {
 	// share one limit; use `when` to exempt them.
 	By string `yaml:"by" default:"client"`
 	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
-	// applies to all nodes together: each key (see `by`) has an owner node, which counts its requests. If the owner
-	// does not answer within 5 ms, the asking node checks one request for that key against its own share of the limit,
-	// while further requests wait. After another 200 ms without an answer, it checks all requests against that share.
-	// The nodes connect to each other on the port of `cluster.bind` plus one.
+	// applies to all nodes together. One node then keeps the count for each client (or other value of `by`), and the
+	// other nodes ask it. If a node gets no answer within 5 ms, it decides on one request by itself, using its own
+	// share of the limit. The client's other requests keep waiting. After another 200 ms without an answer, the node
+	// decides on all requests by itself. The nodes connect to each other on the port of `cluster.bind` plus one.
 	Over string `yaml:"over" default:"node" one:"node|cluster"`
 	// Name of a shared limit. Filters with the same name count their requests together, on any listener or route. They
 	// must have the same `per_second`, `by` and `over`. Default: the filter counts on its own.

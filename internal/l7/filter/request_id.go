@@ -16,7 +16,7 @@ import (
 type requestIDSettings struct {
 	// Header that carries the ID, both in the request to the backend and in the response.
 	Header string `yaml:"header" default:"x-request-id"`
-	// Which requests keep the ID that they arrive with. With `trusted`, only requests from trusted proxies keep it.
+	// Whether lbd keeps an ID that a request already has. With `trusted`, it keeps only IDs from trusted proxies.
 	Keep string `yaml:"keep" default:"trusted" one:"trusted|always|never"`
 }
 
