@@ -18,7 +18,7 @@ const moduleRoot = "../.."
 
 var (
 	metricName  = regexp.MustCompile(`"(lbd_[a-z0-9_]*[a-z0-9])"(.*)`)
-	metricLabel = regexp.MustCompile(`"([a-z]+)", `)
+	metricLabel = regexp.MustCompile(`"([a-z]+)", ("[^"]*")?`) // a constant value is matched too, so that it is not taken for a label
 )
 
 // metricLabels finds every metric that the product's code names, with its labels.
@@ -36,7 +36,8 @@ func metricLabels(t *testing.T) map[string][]string {
 		"lbd_filter_calls_total": {"filter", "phase"}, "lbd_filter_seconds_total": {"filter", "phase"},
 		"lbd_service_packets_total": {"service", "backend"}, "lbd_service_bytes_total": {"service", "backend"},
 		"lbd_service_connections_total": {"service", "backend"}, "lbd_service_share": {"service", "backend"},
-		"lbd_service_flows": {"service", "backend"},
+		"lbd_service_flows": {"service", "backend"}, "lbd_backend_requests_total": {"pool", "backend"},
+		"lbd_backend_failures_total": {"pool", "backend"}, "lbd_backend_first_byte_seconds": {"pool", "backend"},
 	}
 	err := filepath.WalkDir(moduleRoot, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -83,7 +84,7 @@ func metricLabels(t *testing.T) map[string][]string {
 
 func kindOf(name string) string {
 	switch {
-	case strings.HasSuffix(name, "_request_duration_seconds") || name == "lbd_upstream_first_byte_seconds" || name == "lbd_filter_values":
+	case strings.HasSuffix(name, "_request_duration_seconds"), strings.HasSuffix(name, "_first_byte_seconds"), name == "lbd_filter_values":
 		return "histogram"
 	case strings.HasSuffix(name, "_total"):
 		return "counter"
