@@ -117,7 +117,7 @@ const (
 	XDPNATFull     Reason = "xdp_nat_full"     // drop: a new flow exceeds fastpath.nat_flows
 	XDPQuery       Reason = "xdp_query"        // send: a query to a backend that may have the segment's connection
 	XDPReturned    Reason = "xdp_returned"     // send: a backend returns a segment for which it has no connection, or answers a query
-	XDPSearchEnded Reason = "xdp_search_ended" // drop: a search could not carry the packet, or a backend does not answer; the client retransmits it
+	XDPSearchEnded Reason = "xdp_search_ended" // drop: a search found no backend for the packet, or the packet was too large to travel with it
 	XDPSearchLimit Reason = "xdp_search_limit" // drop: a segment needs a search, but the query budget is used up
 
 	XDPBeacon Reason = "xdp_beacon" // drop: a beacon from a node that has lost contact with its peers; it was recorded

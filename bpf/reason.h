@@ -57,7 +57,7 @@ enum reason {
 	REASON_NAT_FULL,	/* drop: a new flow exceeds fastpath.nat_flows */
 	REASON_QUERY,	/* send: a query to a backend that may have the segment's connection */
 	REASON_RETURNED,	/* send: a backend returns a segment for which it has no connection, or answers a query */
-	REASON_SEARCH_ENDED,	/* drop: a search could not carry the packet, or a backend does not answer; the client retransmits it */
+	REASON_SEARCH_ENDED,	/* drop: a search found no backend for the packet, or the packet was too large to travel with it */
 	REASON_SEARCH_LIMIT,	/* drop: a segment needs a search, but the query budget is used up */
 	REASON_BEACON,	/* drop: a beacon from a node that has lost contact with its peers; it was recorded */
 	REASONS,

@@ -199,6 +199,12 @@ INLINE __u32 end_search(struct flow *f, struct query *q, const struct order *ord
 	}
 	if (order->incomplete)
 		return DROP_FOR(REASON_SEARCH_ENDED);
+	/*
+	 * A backend forgets an adopted connection when its kernel sends the reset. An RST or an ICMP error gets no reset, so
+	 * its entry would stay, and the backend could claim a later connection from the same port.
+	 */
+	if (!flags_of(&q->segment.tcp) || flags_of(&q->segment.tcp) & RST)
+		return DROP_FOR(REASON_SEARCH_ENDED);
 	if (b->flags & BACKEND_HERE) {
 		adopt(&q->segment);
 		return selected;

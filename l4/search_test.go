@@ -186,6 +186,29 @@ func TestOnlyASegmentThatAllBackendsDenyIsReset(t *testing.T) {
 	}
 }
 
+// A backend forgets an adopted connection when its kernel sends the reset. The kernel answers neither an RST nor an ICMP
+// error, so a backend that adopted one would claim a later connection from the same port.
+func TestAStrayResetDoesNotMisleadALaterSearch(t *testing.T) {
+	t.Parallel()
+	f, node := newFarm(t, b1, b2), newRig(t, edge1)
+	vip := web4.Addr.String()
+	quoted := frame(ip4(vip, client4, layers.IPProtocolTCP), tcp(8443, 2, "A"))
+	for port, stray := range map[int][]byte{
+		1: to(web4, 1, "R"),
+		2: frame(eth(v4), ip4("203.0.113.1", vip, layers.IPProtocolICMPv4),
+			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, gopacket.Payload(quoted)),
+	} {
+		f.serve(node, 0)
+		f.send(node, stray)
+		f.serve(node, 1)
+		f.open(node, port)
+		f.serve(node, 0)
+		if host, _, reason := f.send(node, to(web4, port, "PA")); host != 1 {
+			t.Errorf("port %d: the segment reached host %d (%s), which lacks the connection", port, host, reason)
+		}
+	}
+}
+
 func TestStraySegmentsOfAClientLeaveOthersTheirSearches(t *testing.T) {
 	t.Parallel()
 	f, node := newFarm(t, b1, b2), newRig(t, edge1)
