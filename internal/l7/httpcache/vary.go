@@ -135,9 +135,9 @@ func appendCodings(dst []byte, fields []h1.Field) []byte {
 			}
 			refused := isZeroWeight(weight)
 			switch {
-			case coding == "*" && refused:
-				coding = "*;q=0"
 			case coding == "*":
+				// A wildcard changes the defaults, so every entry matters, as in "*, gzip;q=0".
+				return appendValues(dst, "accept-encoding", fields, true)
 			case equalFold(coding, "identity") != refused:
 				// Skip entries that only restate the default: identity is accepted, and other codings are refused.
 				continue

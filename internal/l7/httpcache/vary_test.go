@@ -69,6 +69,8 @@ func TestRequestsShareAResponseWhenTheirValuesMeanTheSame(t *testing.T) {
 		{"9110 12.5.3: a refused identity", "accept-encoding", "Accept-Encoding: gzip, identity;q=0", "Accept-Encoding: gzip", false},
 		{"9110 12.5.3: any coding", "accept-encoding", "Accept-Encoding: gzip, *", "Accept-Encoding: gzip", false},
 		{"9110 12.5.3: no other coding", "accept-encoding", "Accept-Encoding: gzip, *;q=0", "Accept-Encoding: gzip, *", false},
+		{"9110 12.5.3: any coding but one", "accept-encoding", "Accept-Encoding: *, gzip;q=0", "Accept-Encoding: *", false},
+		{"9110 12.5.3: only identity", "accept-encoding", "Accept-Encoding: identity, *;q=0", "Accept-Encoding: *;q=0", false},
 		{"9110 12.5.3: absent", "accept-encoding", "", "Accept-Encoding:", false},
 		{"9842 6.2: dictionaries are never in stored responses", "accept-encoding", "Accept-Encoding: gzip, dcb, dcz",
 			"Accept-Encoding: gzip", true},
