@@ -7,7 +7,7 @@ type Reason string
 // Reasons that the proxy reports for requests and connections. Each comment begins with the status that the client
 // gets, if any. An empty reason means that nothing unusual happened.
 const (
-	NoRoute          Reason = "no_route"           // 404: no route matches; TLS: no pool for the server name
+	NoRoute          Reason = "no_route"           // 404: no route matches; or the TLS server name has no pool
 	NoHealthyBackend Reason = "no_healthy_backend" // 503: every backend is down or drained
 	ConnectFailed    Reason = "connect_failed"     // 502: the backend refused the connection or is unreachable
 	ConnectTimeout   Reason = "connect_timeout"    // 504: no connection within connect_timeout
@@ -40,7 +40,7 @@ const (
 	Overload        Reason = "overload"         // 503: a pool has no free connection, or another limit of lbd is reached
 	ConnectionLimit Reason = "connection_limit" // the connection limit of the node or the listener is reached
 	ClientLimit     Reason = "client_limit"     // limits.per_client is reached
-	SourceBlocked   Reason = "source_blocked"   // protect.block or a ban contains the source; 403 behind a trusted proxy
+	SourceBlocked   Reason = "source_blocked"   // the client is in protect.block or banned (403 behind a trusted proxy)
 	SourceLimited   Reason = "source_limited"   // the source exceeds protect.syns_per_second or protect.packets_per_second
 	MemoryLimit     Reason = "memory_limit"     // 503: limits.memory is reached; 408: kernel TCP memory is short and the client is not reading
 	NoDescriptors   Reason = "no_descriptors"   // 503: no file descriptor is left for a connection to a backend

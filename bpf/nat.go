@@ -32,8 +32,10 @@ type NATTuple struct {
 	Query        uint16 // ID of a DNS query in network order, or 0
 }
 
-// NATEntry is a value in the flow table. A flow normally has one entry per direction, and the entry for replies uses
-// only Other and Expires. A DNS query has just the entry for replies, which then holds all the state.
+// NATEntry is a value in the flow table. A flow normally has two entries, one for each direction. The client-to-VIP
+// entry holds the flow's state, and the backend-to-node entry uses only the fields Other and Expires.
+//
+// A DNS query is an exception. It has only a backend-to-node entry, so that entry holds the state.
 type NATEntry struct {
 	Other         NATTuple // key of the other direction
 	Expires       uint64   // monotonic ns
@@ -88,8 +90,8 @@ func (o *NATObjects) Close() error {
 	return errors.Join(o.Translate.Close(), o.Services.Close(), o.Ports.Close())
 }
 
-// NATSpec returns the compiled NAT program. When loading it, replace each map that also exists in Objects with the map
-// from Objects.
+// NATSpec returns the compiled NAT program. The program shares some maps with the main programs (see Objects). When you
+// load it, pass in those existing maps as replacements.
 func NATSpec() (*ebpf.CollectionSpec, error) {
 	return ebpf.LoadCollectionSpecFromReader(bytes.NewReader(natCompiled))
 }

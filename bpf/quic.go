@@ -30,7 +30,7 @@ type QUICBind struct {
 // QUICKey holds what is needed to decode the connection IDs made with one key.
 type QUICKey struct {
 	Hash [2]uint64
-	Node uint64 // this node's number in those IDs
+	Node uint64 // the number that identifies this node in connection IDs
 }
 
 // ServedQUIC is the Served flag for a port whose packets are steered to nodes by their QUIC connection ID.
@@ -42,7 +42,8 @@ type QUICSettings struct {
 	Longest uint64 // longest IP packet that fits into the tunnel to every peer; 0 means no limit
 }
 
-// QUICCopy returns the index and value under which the quic_copies map caches an entry of the quic_nodes map.
+// QUICCopy builds an entry for the BPF array quic_copies, which is a cache in front of the quic_nodes map. The entry
+// maps a node number from a connection ID to a peer. Store the returned value at index `place`.
 func QUICCopy(number, peer uint32) (place uint32, value uint64) {
 	const copies = 4096
 	return number % copies, uint64(number)<<32 | uint64(peer)

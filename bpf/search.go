@@ -56,8 +56,9 @@ type Segment struct {
 const (
 	QueryWords = 0x20 | 15 // first GUE byte: a control message with 15 more 32-bit words
 	QueryAsk   = 17        // the type of a node's query
-	QueryAlive = 20        // message type that the XDP program writes into the answer to a probe
-	QueryProbe = 1         // set in Query.Flags if the query is a probe
+	// QueryAlive is the type of an answer to a probe. The node's XDP program sets this type when it sees the answer.
+	QueryAlive = 20
+	QueryProbe = 1 // set in Query.Flags if the query is a probe
 )
 
 // Roles of an Agent.

@@ -17,15 +17,21 @@ const (
 // Flags of a Service.
 const (
 	ServiceByClient = 1 << iota // all flows of a client go to one backend
-	ServiceTracks               // record every connection in the flow table, because a backend answers no queries
-	ServiceShared               // l2 service with a backend on this node, so other nodes send frames here
+	// ServiceTracks makes the node record every connection in the flow table. It is set if a search could miss a
+	// connection, for example because a backend is silent.
+	ServiceTracks
+	// ServiceShared is set if the service uses l2 forwarding and one of its backends runs on this node. Frames may then
+	// arrive from other nodes that have already selected that backend.
+	ServiceShared
 )
 
 // Service is an L4 service.
 type Service struct {
 	Forward uint8
 	Flags   uint8
-	Timeout uint16 // idle timeout of a UDP session or client, in FlowTicks; 0 means none
+	// Timeout is how long an idle UDP session keeps its backend, in FlowTicks. With ServiceByClient, it applies to an
+	// idle client instead. 0 means no timeout.
+	Timeout uint16
 }
 
 // Host identifies a machine that runs a backend for the given service. If Service is 0, the entry applies to all
@@ -52,7 +58,7 @@ const (
 // Source holds the flags of a prefix.
 type Source struct{ Flags uint32 }
 
-// Limits bounds the packets and SYNs per source and second. 0 means no limit.
+// Limits holds the number of packets and of SYNs that one source may send per second. 0 means no limit.
 type Limits struct {
 	Packets, SYNs uint32
 	IPv6Mask      Address // IPv6 addresses that agree in these bits are one source
@@ -85,7 +91,7 @@ type Backend struct {
 	Ifindex    uint32
 	MTU        uint16
 	Flags      uint16
-	MACs       [2][6]byte // next hop, own interface
+	MACs       [2][6]byte // MAC addresses: first the next hop's, then that of this node's interface
 	Service    uint16
 	Life       uint16
 }

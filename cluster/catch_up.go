@@ -8,8 +8,8 @@ import (
 // catchUpEvery is the interval at which CatchUp checks the records.
 const catchUpEvery = 5 * time.Millisecond
 
-// CatchUp waits until this node has fetched all records that its first peer offered. It stops waiting if no peer
-// responds, or when ctx ends. Run must be running.
+// CatchUp waits until this node has fetched all records offered by the first peer that it met. The wait also ends if no
+// peer responds, or when ctx ends. Start Cluster.Run before calling CatchUp.
 func (c *Cluster) CatchUp(ctx context.Context) {
 	again := time.NewTicker(catchUpEvery)
 	defer again.Stop()

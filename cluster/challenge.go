@@ -15,8 +15,9 @@ import (
 // one challenge in each round.
 const maxChallenges = 10
 
-// contest records that the node at the given address claims a name that is already tied to another key. It returns how
-// long the name has been unused. The caller holds mu.
+// contest is called when the node at the given address claims a name that is tied to another key. It returns how long
+// the name's owner has been gone. If the owner still seems alive at that same address, contest starts the challenges
+// and returns 0. After maxChallenges go unanswered, it returns c.reclaim, which releases the name. The caller holds mu.
 func (c *Cluster) contest(name string, at netip.AddrPort) (free time.Duration) {
 	p, known := c.view.peers[name]
 	if !known || !p.alive() || p.gossip != at {

@@ -54,8 +54,8 @@ type Options struct {
 	// IdentityFile stores the key with which this node signs its records, and the public keys of the other nodes. The
 	// file belongs in data_dir, like the node's name. If IdentityFile is "", the node creates a new key at every start.
 	IdentityFile string
-	// Heartbeats returns, by peer address, whether that peer's kernel, event loops and supervisor are running. If
-	// Heartbeats is nil, memberlist alone decides which peers are dead.
+	// Heartbeats returns the heartbeat result for each peer address. A result shows whether the peer's kernel, event
+	// loops and supervisor are running. If this function is nil, memberlist alone decides which peers are dead.
 	Heartbeats func() map[netip.Addr]steering.Heartbeat
 	// Reaches lets tests simulate a partition. If it returns false for an address, messages to that address are
 	// dropped. If Reaches is nil, nothing is dropped.
@@ -156,7 +156,8 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 	if err != nil {
 		o.Log.Warn("a new identity", "error", err)
 	}
-	// newIdentity has counted this start, so the identity file must be saved again.
+	// The identity file stores how often this node has started. newIdentity has incremented that number, so the file
+	// needs saving.
 	c.pinsChanged = true
 	c.view.seed = o.seed()
 	records := c.load()

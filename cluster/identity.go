@@ -21,12 +21,14 @@ import (
 )
 
 // Every node that has the cluster key can publish records, but only in its own name. To enforce this, each member signs
-// its records with its own signing key. When a peer first sees that key, it pins the key, that is, it ties the key to
-// the member's name. Signatures are used instead of a MAC because most records are relayed by other nodes. Every
-// receiver would need the MAC's secret, and could then forge records.
+// its records with its own signing key. When a peer first sees that key, it ties the key to the member's name. This is
+// called pinning the key.
 //
-// The key pinned to a name can be replaced, as after a host is reinstalled, only once the name has been unused for the
-// reclaim time.
+// A MAC would not do, because most records are relayed by other nodes. Every receiver would need the MAC's secret, and
+// could then forge records.
+//
+// A reinstalled host comes back with its old name but a new key. Peers accept the new key only after the name has been
+// unused for a while (Cluster.reclaim).
 
 // identity holds this node's signing key and sequence number, and the keys that it has pinned for its peers.
 type identity struct {
@@ -43,8 +45,9 @@ type pin struct {
 	Key []byte `json:"key"`
 	// Seq is the highest sequence number seen in the peer's signed metadata. Metadata with a lower number is a replay.
 	Seq uint64 `json:"-"`
-	// Member is true unless the peer has left the cluster. Missed is the time of this node's first restart since it
-	// last heard from the peer. Roster uses both fields to list peers that have not reappeared.
+	// After this node restarts, Roster uses the next two fields to list peers that have not reappeared. Member is true
+	// until the peer leaves the cluster. Missed is the time since which the peer has been missing. It is set when this
+	// node starts, is kept across further restarts, and is cleared when the peer reappears.
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
 	Life   uint64    `json:"life,omitempty"` // how many times the peer had started when it was last heard from
@@ -62,7 +65,9 @@ type savedIdentity struct {
 	Pins map[string]pin `json:"pins"`
 }
 
-const lifeBits = 24 // the other 40 bits of a sequence number count the node's starts
+// lifeBits is how many low bits of a sequence number count signatures. The upper 40 bits count how often the node has
+// started.
+const lifeBits = 24
 
 // newIdentity reads the identity file and increments the number of starts. If the file is unusable, the error says why,
 // and the returned identity has a new key.
@@ -102,8 +107,9 @@ func newIdentity(file string) (*identity, error) {
 	return id, errors.Join(err, id.begin())
 }
 
-// begin saves the new number of starts before the first signature is made. It does not wait for the write to reach the
-// disk. If a power failure loses the write, the node learns its highest sequence number from its peers.
+// begin writes the identity file, to record that this node has started once more. Call it before signing anything. The
+// file is not synced, so a power failure may lose the write. The node then learns its highest sequence number from its
+// peers.
 func (id *identity) begin() error {
 	if id.file == "" {
 		return nil
@@ -250,12 +256,13 @@ func (c *Cluster) freeFor(name string) time.Duration {
 	return time.Since(since)
 }
 
-// withoutForged filters out epochs with which one member could redirect another member's flows. A new epoch counts as
-// forged if it lists a live member at an address that differs from that member's signed metadata.
+// withoutForged returns the epochs that are not forged. A new epoch counts as forged if it lists a live member at the
+// wrong address, that is, not at the address in the member's signed metadata. Such an epoch could redirect the member's
+// flows.
 //
-// An epoch is not forged if it changes another member's weight, or adds or removes that member. Such changes are safe,
-// because the affected member can correct its own entry in the next epoch. This node does the same if its own entry is
-// wrong: it accepts the epoch, and then creates a corrected epoch.
+// Other changes are allowed: a node may add a member, remove it, or change its weight. This is safe because the
+// affected member can correct its entry in the next epoch. Likewise, if an epoch has a wrong entry for this node, this
+// node accepts the epoch and then creates a corrected one.
 func (c *Cluster) withoutForged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -15,9 +15,11 @@ const isolatedAfter = 100
 
 func (e evidence) isIsolated() bool { return e.isolated >= isolatedAfter }
 
-// isMajority reports whether a group is more than half of the running nodes. The group consists of the peers for which
-// includes returns true, plus this node if withSelf is set. An isolated peer counts as running for as long as its
-// kernel replies, so a group cannot become a majority by removing that peer.
+// isMajority reports whether a group is more than half of the running nodes. The function `includes` selects the peers
+// in the group, and withSelf adds this node.
+//
+// An isolated peer counts towards the total while its kernel replies, even after the peer has been removed. Otherwise a
+// group could become a majority just by removing peers.
 func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 	count, all := 0, 1
 	if withSelf {
@@ -34,11 +36,12 @@ func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 	return 2*count > all
 }
 
-// updateExcluded sets v.excluded if a majority of the nodes has moved on without this node. That is the case if this
-// node cannot gossip with them, and their heartbeats all carry the same epoch digest, which differs from this node's.
+// updateExcluded sets v.excluded if a majority of the nodes has moved on without this node. There are two conditions.
+// First, this node cannot gossip with those nodes. Second, their heartbeats show that they agree on the epochs, and
+// that this node has different ones.
 //
-// The flag stays set until the isolation ends, and the digests are not compared again. The majority's digests disagree
-// for a moment after every change, so comparing them again would keep clearing the flag.
+// Once set, the flag stays set until gossip works again. The second condition is not rechecked, because those nodes
+// briefly disagree after every new epoch, which would make the flag flap.
 func (v *view) updateExcluded() {
 	if !v.isMajority(peer.isIsolated, false) {
 		v.excluded = false

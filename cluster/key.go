@@ -188,7 +188,7 @@ func (k Key) TicketSecret() []byte { return derive(k[:], "lb session tickets", 3
 func derive(secret []byte, use string, n int) []byte {
 	out, err := hkdf.Key(sha256.New, secret, nil, use, n)
 	if err != nil {
-		panic(err) // only for lengths beyond 255 hashes
+		panic(err) // HKDF fails only if n exceeds 255 times the hash size
 	}
 	return out
 }

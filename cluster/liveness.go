@@ -21,8 +21,8 @@ const (
 	// deadAfter is the number of rounds without an objection after which a doubted peer is dead. Rounds are counted
 	// instead of time, so that a node does not declare its peers dead after it has been paused itself.
 	deadAfter = 8
-	// stalledAfter replaces deadAfter where the evidence is weaker (see evidence.lost). These rounds take just under 3
-	// s, which is how long the peer's own supervisor would wait for stalled event loops.
+	// stalledAfter is a longer wait, in rounds, for cases in which a peer's death is less certain (see evidence.lost).
+	// It amounts to just under 3 s. The peer's own supervisor waits about as long for stalled event loops.
 	stalledAfter = 25
 	witnesses    = 3 // how many other peers are asked in each round
 	maxDoubted   = 8 // how many names a message may carry, so that it fits into a datagram
@@ -36,21 +36,20 @@ type evidence struct {
 	probed    bool               // this node has sent heartbeats to the peer while the peer was a member
 	beating   bool               // the heartbeats of the last round succeeded
 	heartbeat steering.Heartbeat // what the heartbeats of the last round showed
-	// excused is set if the peer's supervisor has been heard from since the heartbeats failed. This node then need not
-	// remove the peer, because a running supervisor can withdraw its own node.
+	// excused is set if the peer's heartbeats have failed, but its supervisor has sent a message since. A running
+	// supervisor can withdraw its own node, so this node does not need to remove the peer.
 	excused    bool
 	unattended bool // the peer was not answering gossip at the time of its last good heartbeat
 	doubts     int  // rounds since the last good heartbeat or objection
 	isolated   int  // consecutive rounds in which the peer's supervisor ran but answered no gossip
 }
 
-// lost reports whether the heartbeats show that the peer is dead. If the peer's kernel still replies, the host may only
-// be short of CPU time, so memberlist must also consider the peer dead.
+// lost reports whether the heartbeats show that the peer is dead. That normally takes deadAfter failed rounds. If the
+// peer's kernel still replies, the host may just be short of CPU time, so memberlist must confirm the death.
 //
-// Two cases have weaker evidence, and so wait for stalledAfter rounds:
-//   - memberlist already considered the peer dead before the peer's event loops stopped, so its verdict adds no
-//     evidence.
-//   - The peer has never replied, so it may simply not have learnt of this node yet.
+// In two cases the death is less certain, and takes stalledAfter rounds. In the first, the peer has never answered a
+// heartbeat, so it may just not know this node yet. In the second, the kernel still replies, and gossip was already
+// failing while the peer was serving. memberlist's confirmation then proves nothing.
 func (e evidence) lost() bool {
 	if (!e.watched || e.unattended && !e.heartbeat.Silent) && e.doubts < stalledAfter {
 		return false
@@ -79,8 +78,8 @@ func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 	} else if !e.isIsolated() {
 		e.isolated = 0
 	}
-	// The peer's kernel has just stopped replying, so it no longer matters that its supervisor was heard from earlier.
-	// A host that was only stalled then may have crashed now.
+	// If the peer's kernel has just stopped replying, the host may have crashed. An earlier message from its supervisor
+	// no longer proves that the peer is alive.
 	if p.Silent && !e.heartbeat.Silent {
 		e.excused = false
 	}
@@ -93,9 +92,9 @@ func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 	return e
 }
 
-// afterObjection resets the count of doubts, because a node has replied that the peer is alive. If the peer itself
-// replied, the count stays at zero until the peer's heartbeats recover and fail again, or until memberlist declares the
-// peer dead.
+// afterObjection returns the evidence after some node has replied that the peer is alive. The count of doubts goes back
+// to zero. If the reply came from the peer itself, counting is also suspended (see the excused field). It resumes when
+// the peer's heartbeats recover, when its kernel stops replying, or when memberlist declares it dead.
 func (e evidence) afterObjection(byPeer bool) evidence {
 	e.doubts = 0
 	if byPeer {
@@ -114,9 +113,9 @@ func (e evidence) afterReport(state api.PeerState) evidence {
 	return e
 }
 
-// doubted reports whether to ask other nodes in this round whether the peer is alive. This node asks when the peer's
-// heartbeats fail. It also asks in the last seconds before the peer would count as isolated, because gossip may only be
-// failing on a saturated link. It stops asking when memberlist agrees that the peer is dead.
+// doubted reports whether this node should now ask other nodes if the peer is alive. There are two reasons to ask. One
+// is that the peer's heartbeats are failing. The other is that the peer is about to count as isolated, although the
+// cause might just be a saturated link. Once both this node and memberlist consider the peer dead, the asking stops.
 func (e evidence) doubted() bool {
 	return (e.doubts > 0 || e.isolated > isolatedAfter/2 && !e.isIsolated()) && (e.reported == api.PeerAlive || e.verdict().Serves())
 }

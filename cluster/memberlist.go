@@ -17,20 +17,21 @@ import (
 
 // timing sets the speed of gossip. Tests use shorter intervals than production.
 type timing struct {
-	// suspicion is the number of probe intervals that a suspected node has to prove that it is alive. In a cluster of
-	// 100 nodes, that time is twice as long. The value 0 selects memberlist's default.
+	// suspicion is how long memberlist waits before it declares a suspected node dead, in probe intervals. The wait
+	// grows with the cluster, and doubles at 100 nodes. The value 0 selects memberlist's default.
 	suspicion int
 
 	probe, probeTimeout, gossip, pushPull, stream, redial, reclaim time.Duration
 }
 
-// production is the timing outside tests. A cluster of three nodes detects a dead supervisor within seven probe
-// intervals, or about 2 s. Up to three intervals pass until the next probe, one until that probe fails, and three while
-// the suspect may refute the suspicion.
+// production is the timing used outside tests. With it, a cluster of three nodes detects a dead supervisor within seven
+// probe intervals, or about 2 s. It takes up to three intervals until the dead node is probed, and one more until the
+// probe fails. The node is then a suspect, and gets three intervals to respond.
 //
-// If no second node confirms the suspicion, the suspect gets six times as long to refute it, so that a slow node cannot
-// declare healthy nodes dead. The probe timeout is less than half the interval, which leaves time for indirect probes
-// through other peers.
+// If only one node suspects it, that last wait is six times as long. This keeps a slow node from declaring healthy
+// nodes dead.
+//
+// The probe timeout is less than half the interval, which leaves time for indirect probes through other peers.
 var production = timing{
 	suspicion: 3, probe: 250 * time.Millisecond, probeTimeout: 100 * time.Millisecond,
 	gossip: 100 * time.Millisecond, pushPull: 10 * time.Second,
@@ -132,8 +133,8 @@ func (g *gossiper) config(o Options, t timing) *memberlist.Config {
 	}
 	m.EnableCompression = false // the messages are small, and without compression there are no decompression bombs
 	m.Delegate, m.Events, m.Conflict, m.Alive = g, g, g, g
-	// memberlist rejects a join, before it merges any state, unless each node supports the version that all the others
-	// speak.
+	// Tell memberlist which protocol version this node speaks, and which versions it accepts. If any two nodes are
+	// incompatible, memberlist rejects the join before it merges any state.
 	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = oldestVersion, oldestVersion, protocolVersion
 	if len(o.Keys) > 0 {
 		var keys [][]byte

@@ -225,8 +225,8 @@ func (g *gossiper) receiveGoodBye(body []byte) error {
 	return nil
 }
 
-// leaves reports whether a node has announced that it is leaving the cluster. The announcement no longer counts if
-// newer metadata shows that the node has come back.
+// leaves reports whether a node has announced that it is leaving the cluster. If newer metadata shows that the node has
+// come back, the result is false.
 func (c *Cluster) leaves(name string, a signedMetadata) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

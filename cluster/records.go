@@ -64,8 +64,8 @@ type recordID struct {
 type recordRequest struct {
 	From string     `json:"f"`
 	Want []recordID `json:"w"`
-	// At is the requester's gossip address. The request includes the address because a reinstalled node needs the
-	// records before its peers have accepted it.
+	// At is the gossip address to which the reply can be sent. The receiver may not know this address, because a
+	// reinstalled node requests records before its peers have accepted it.
 	At netip.AddrPort `json:"a,omitzero"`
 }
 
@@ -254,8 +254,9 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	return nil
 }
 
-// republishAll signs all of this node's records again, with sequence numbers above theirs.Seq. It is called when this
-// node has lost track of its sequence number: a peer holds one of its records with a higher number than it remembers.
+// republishAll recovers after this node has lost track of its sequence number. The argument is a record that this node
+// once signed, and that a peer has sent back with an unexpectedly high number. republishAll signs all of this node's
+// records again, with still higher numbers.
 func (c *Cluster) republishAll(theirs record) {
 	c.identity.raiseAbove(theirs.Seq)
 	c.pinsChanged = true

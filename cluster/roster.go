@@ -14,10 +14,12 @@ import (
 // exists because the member may have left while this node was down, or be lost for good.
 const missedFor = 24 * time.Hour
 
-// Roster returns the nodes that may be serving traffic, sorted by name. These are the Peers, plus the remembered
-// members. A remembered member is one that this node knew before its restart, and has not met since. Such a member
-// counts as alive until the first contact with the seeds, and as dead afterwards. Without the remembered members, a
-// node that restarts during a partition would mistake its own side for the whole cluster.
+// Roster returns the nodes that may be serving traffic, sorted by name. Unlike Peers, it includes members that this
+// node knew before its restart but has not met since. Without them, a node that restarts during a partition would
+// mistake its own side for the whole cluster.
+//
+// At first, these missing members are reported as alive. Once this node is synced (see Synced), they are reported as
+// dead.
 func (c *Cluster) Roster() []api.Peer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -47,8 +49,8 @@ func (c *Cluster) enrol(met peer) {
 	}
 }
 
-// departure records that a member has left the cluster. It no longer applies once that member has restarted, or if
-// another key has taken over the name.
+// departure is a notice that a member has left the cluster. The notice is ignored if the member has restarted since, or
+// if its name now belongs to another key.
 type departure struct {
 	Member string `json:"m"`
 	Key    []byte `json:"k"`

@@ -22,8 +22,9 @@ const (
 	resolveTime   = 2 * time.Second
 )
 
-// seeds keeps dialling the configured seeds and the dead members until they are part of the cluster again. memberlist
-// forgets dead members after a while, so without these dials a long partition would never heal.
+// seeds is the dialler for missing nodes: the configured seed addresses and the dead members. It keeps dialling each
+// one until that node is in the cluster. memberlist forgets dead members after a while, so without these dials a long
+// partition would never heal.
 type seeds struct {
 	cluster *Cluster
 	join    []string

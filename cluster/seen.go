@@ -17,9 +17,9 @@ type appearance struct {
 	Ready bool   `json:"ready"`
 }
 
-// UnawarePeers asks live peers whether they know this process and its current state, and returns the peers that say no
-// or fail to reply. If this node is ready, a peer also counts as unaware unless it lists this node as a member. In a
-// large cluster, only 16 random peers are asked.
+// UnawarePeers returns the live peers that have an outdated view of this node. It asks up to 16 random peers. Each must
+// confirm that it knows this process and its current state. If this node is ready, the peer must also list it as a
+// member. A peer that does not reply counts as unaware.
 func (c *Cluster) UnawarePeers(ctx context.Context) (names []string) {
 	c.mu.Lock()
 	request := plainJSON(appearance{c.view.self.Name, c.identity.seq >> lifeBits, c.view.ready})

@@ -37,9 +37,9 @@ func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 	g.announce(e)
 }
 
-// welcomeBack announces the current epoch to a peer that was considered dead. UDP gossip can revive a peer without an
-// exchange of epochs, so without this announcement each side would keep its own epochs. In a large cluster, the
-// announcement is skipped if the peer is still a member.
+// welcomeBack announces the current epoch to a peer that seemed dead and is now alive again. If the peer came back
+// through UDP gossip, the two nodes have not exchanged epochs, and may disagree on them. In a large cluster, the
+// announcement is sent only if the current epoch omits the peer.
 func (g *gossiper) welcomeBack(p peer, current steering.Epoch) {
 	if _, listed := find(current.Members, p.Name); current.Counter > 0 && !(listed && g.isLarge()) {
 		g.post(outboundMessage{p.Name, p.gossip, encode(kindAnnounce, announce(current, g.name))})

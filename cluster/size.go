@@ -11,17 +11,18 @@ import (
 // In a small cluster, every change is sent to everyone immediately. If a large cluster did the same, each event would
 // make every node do work for every other node. This file holds the rules that keep large clusters cheap.
 const (
-	// smallCluster is the most nodes that a cluster can have and still count as small. Only small clusters use UDP
-	// gossip to spread lazy records (see Publish) and changes of a node's epoch digest.
+	// smallCluster is the size up to which a cluster counts as small. Larger clusters leave two things out of UDP
+	// gossip: lazy records (see Publish), and the digest of each node's epochs.
 	smallCluster = 16
-	// maxRelayed limits relaying in a large cluster. If a reply to a record request has at most this many records, the
-	// node gossips them further. A larger reply only repairs this node's own state.
+	// A node normally gossips newly received records on to other nodes. In a large cluster, it does so only if the
+	// incoming message has at most maxRelayed records. It just stores the records of a longer message.
 	maxRelayed = 4
-	// changedEvery limits how often record updates signal Changed in a large cluster.
+	// In a large cluster, changes to records are batched. They cause at most one signal on the Changed channel in each
+	// changedEvery interval.
 	changedEvery = 100 * time.Millisecond
 
-	// promptMembers is the cluster size up to which nodes act immediately, even if several nodes then do the same
-	// thing.
+	// In a cluster of up to promptMembers nodes, a node joins and dials without waiting for its turn. In a larger
+	// cluster, the nodes stagger these steps to avoid duplicate work.
 	promptMembers = 5
 	maxJoinRank   = 10
 
@@ -31,16 +32,19 @@ const (
 // isLarge reports whether gossip has more than smallCluster live nodes.
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
-// mayRefute reports whether to wait for refuteWithin before removing a dead member, so that it can prove that it is
-// alive. The member gets this time if only memberlist, without evidence from heartbeats, has declared it dead. In a
-// large cluster, some node often pauses long enough to look dead. Each such mistake would cost two epochs: one to
-// remove the node, and one to add it back.
+// mayRefute reports whether a member that seems dead gets a grace period (refuteWithin) before it is removed. It does
+// if the cluster has more than promptMembers members, and there are no heartbeats to confirm memberlist's verdict.
+//
+// With many nodes, one of them often pauses long enough to look dead. Removing it by mistake would cost two epochs: one
+// to remove it, and one to add it back.
 func (v *view) mayRefute(p peer) bool {
 	return p.state == api.PeerDead && !p.watched && !p.probed && len(v.current().Members) > promptMembers
 }
 
-// originOf returns the origin for the next epoch. An epoch that only removes one member is named after that member, for
-// example "loss-of-lb3". So if several nodes remove the member at the same time, they create identical epochs.
+// originOf returns the Origin field for a new epoch with these members. That is normally this node's name.
+//
+// There is one exception, in clusters with more than promptMembers members. If the epoch just removes one absent
+// member, say lb3, the origin is "loss-of-lb3". Nodes that remove lb3 at the same time then create identical epochs.
 func (v *view) originOf(members []steering.Member) string {
 	before := v.current().Members
 	if len(before) <= promptMembers {
@@ -85,10 +89,9 @@ func (v *view) wasMember() bool {
 	})
 }
 
-// hasUnresponsiveMember reports whether the epoch has both live members and a member that gossip cannot reach. This
-// node should then delay its join. The unreachable member would not learn of the join, and so would drop the packets
-// that this node forwards. If that member is in fact dead, the delay is short, because the others remove it within
-// seconds.
+// hasUnresponsiveMember reports whether gossip reaches some members of the current epoch, but not all. If so, this node
+// should wait before it joins. An unreachable member would miss the join, and would then drop the packets that this
+// node forwards to it. A dead member causes only a short wait, because the others remove it within seconds.
 func (v *view) hasUnresponsiveMember() bool {
 	members, alive := v.current().Members, 0
 	for _, m := range members {

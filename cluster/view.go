@@ -17,11 +17,13 @@ import (
 // Parameters of the rules for creating epochs. The rules use only differences between readings of one monotonic clock,
 // so wall clocks have no effect.
 const (
-	maxEpochs    = 32                     // epochs kept
-	removalStep  = 300 * time.Millisecond // the k-th live member waits k times this long before it removes a dead member
-	appearWithin = 10 * time.Second       // how long a member listed in a new epoch has to appear
-	// joinWait is how long a join waits for an unresponsive member. It leaves time for systemd's watchdog, which
-	// restarts a hanging supervisor after 60 s.
+	maxEpochs = 32 // epochs kept
+	// removalStep staggers the removal of a dead member. Each live member waits this much longer than the one before
+	// it.
+	removalStep  = 300 * time.Millisecond
+	appearWithin = 10 * time.Second // how long to wait for a sign of life from a newly listed member
+	// joinWait is the longest that this node delays joining while a member is unresponsive. That member's supervisor
+	// may be hanging, in which case systemd's watchdog restarts it after 60 s.
 	joinWait   = 90 * time.Second
 	burst      = 8           // epochs that a node may create in a row
 	refill     = time.Second // interval between epochs once the burst is used up
@@ -51,7 +53,7 @@ type view struct {
 	absent map[string]time.Time // when to remove each member of the current epoch that is not alive
 	noted  steering.Epoch       // the epoch for which the `absent` map was computed
 
-	unlisted time.Time // when this node became ready without being a member; otherwise zero
+	unlisted time.Time // when this node began waiting to join; zero if it is not waiting
 
 	created   int // how much of the rate limit's burst is used up (see view.budget)
 	filled    time.Time
@@ -80,8 +82,8 @@ func (p peer) isPaused() bool {
 	return p.state == api.PeerUnresponsive && p.beating && !p.heartbeat.Supervised
 }
 
-// unmet reports whether the peer is known only from the state file, and this process has learnt nothing about the peer
-// yet.
+// unmet reports whether the peer's fate is still unknown after this node's restart. Such a peer was loaded from the
+// state file. Gossip has not reached it yet, and heartbeats have not shown it to be dead.
 func (p peer) unmet() bool { return p.recalled && !p.lost() }
 
 func newView(self steering.Member) *view {
@@ -96,8 +98,10 @@ func (v *view) current() steering.Epoch {
 	return v.epochs[0]
 }
 
-// merge adds epochs and returns the new ones. A node that has lost its state can create a second epoch with the same
-// counter and origin. In that case, every node keeps the epoch with the greater digest.
+// merge adds epochs to the view, and returns those that were not known before.
+//
+// Two different epochs can have the same counter and origin, if their creator lost its state in between. Every node
+// then keeps the one with the greater digest.
 func (v *view) merge(epochs []steering.Epoch) (learnt []steering.Epoch) {
 	for _, e := range epochs {
 		if !v.wants(e) {
@@ -161,9 +165,10 @@ func (v *view) adopt(seed [16]byte, agreed bool, epochs []steering.Epoch) (chang
 	return changed
 }
 
-// create creates a new epoch if this node needs to change the member list now. `again` is when to call create next, or
-// zero if the caller should wait for a change. The last member of a cluster is never removed, because an empty epoch
-// would serve no traffic.
+// create adds a new epoch if this node needs to change the member list now. It never removes the last member, because
+// an empty epoch would serve no traffic.
+//
+// The result `again` is the time for the next call. If it is zero, no call is needed until the view changes.
 func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time.Time) {
 	v.noteAbsent(now)
 	members, again := v.wanted(now)
@@ -227,8 +232,8 @@ func (v *view) withPaused(members []steering.Member) []steering.Member {
 	return members
 }
 
-// joined returns members with this node and every ready peer added, and with dead members removed. Live members keep
-// their existing entries, because only a member itself may change its entry.
+// joined returns the member list for the epoch in which this node joins. It adds this node and every ready peer, and
+// removes dead members. The other entries stay as they are, because each member updates its own entry.
 func (v *view) joined(members []steering.Member) []steering.Member {
 	set := map[string]steering.Member{v.self.Name: v.self}
 	for _, m := range members {
@@ -298,10 +303,11 @@ func (v *view) forgetOldest() {
 	delete(v.peers, oldest)
 }
 
-// noteAbsent updates the removal deadlines in v.absent after the current epoch or the peers have changed. When a member
-// dies, its removal is due at once, unless mayRefute applies. A new epoch may also list a member that this node
-// considers dead or has never seen. That member gets time to appear (appearWithin), because the epoch's creator may
-// have newer information.
+// noteAbsent decides when to remove each member that is not alive, and stores these deadlines in v.absent.
+//
+// If an existing member dies, its removal is normally due at once (for the exception, see mayRefute). A member that a
+// new epoch has just added gets a grace period, appearWithin. That member may look dead from here, but the epoch's
+// creator may have newer information.
 func (v *view) noteAbsent(now time.Time) {
 	if !v.synced {
 		return // no peer has been contacted yet

@@ -43,7 +43,8 @@ const (
 
 var errVersion = errors.New("the nodes use incompatible versions of the gossip protocol; run the same version of lbd on all nodes")
 
-// list is the state that a node needs after a start or a long partition.
+// list is the message that nodes exchange in a push/pull. It brings a node up to date after a start or a long
+// partition.
 type list struct {
 	Seed       []byte           `json:"seed"`
 	SeedAgreed bool             `json:"seed_agreed"`

@@ -62,10 +62,12 @@ type Values []string
 // has returned. A panic fails the check.
 type CheckFunc = func(ctx context.Context, address string) error
 
-// DiscoverFunc finds the backends of a pool. It calls `set` with the complete list, first immediately and then after
-// each change, and returns when ctx ends. On a first start, the daemon waits 2 s for the list; after 10 s, lbctl status
-// reports the list as missing. Any goroutine may call `set`, which does not retain the slice. A list can have up to
-// 10,000 backends, each with an IP address and a port. Other entries are skipped, and lbctl status names them.
+// DiscoverFunc finds the backends of a pool. It should call `set` with the complete list at once, call it again after
+// each change, and return when ctx ends. Any goroutine may call `set`, which does not retain the slice.
+//
+// When the daemon first starts, it waits up to 2 s for the list. If there is still no list after 10 s, lbctl status
+// reports that. A list can have up to 10,000 backends, and each needs an IP address and a port. Entries that break
+// these rules are skipped, and lbctl status names them.
 //
 // The function runs in the supervisor process, and does not see the workers' variables. If it returns nil, it is called
 // again after 5 s, so a function that polls needs no loop. After an error or a panic, the last list stays in use and

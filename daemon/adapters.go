@@ -207,9 +207,8 @@ func (d *datapath) Apply(s steering.Steering) error {
 	return d.Datapath.Apply(s)
 }
 
-// release removes the listening sockets from the datapath, because the datapath stays in the kernel after lbd has
-// exited. If another program later binds the same ports, the kernel must deliver the connections to that program as
-// usual.
+// release removes the listening sockets from the datapath. The datapath stays in the kernel after lbd exits. Without
+// this step, it would interfere with another program that later binds the same ports.
 func (d *datapath) release() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -35,8 +35,8 @@ func (d *daemon) withStore(p handler.Parts) handler.Parts {
 	return p
 }
 
-// giveUpVote hands this node's vote in the store to another node, so that the remaining nodes keep their quorum after
-// this lbd has stopped. The transfer starts with the drain, so it is usually complete when giveUpVote is called.
+// giveUpVote hands this node's vote in the store to another node, so that the store keeps its quorum after this lbd has
+// stopped. Usually little is left to do, because the transfer already began when the node started draining.
 func (d *daemon) giveUpVote(ctx context.Context) {
 	if d.quorum == nil {
 		return

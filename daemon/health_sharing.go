@@ -58,9 +58,11 @@ func (d *daemon) loadHealthFile() {
 	}
 }
 
-// healthChanged reports a change in a backend's health. If the backend's role matters, as for a database primary, the
-// results are saved at once. Otherwise a supervisor that restarted just after a failover would load the old results,
-// consider the new primary down, and close the connections to it.
+// healthChanged reports a change in a backend's health.
+//
+// If the health depends on the backend's role, such as database primary, healthChanged also has the results saved at
+// once. This matters if the supervisor restarts just after a failover. With outdated results, it would consider the new
+// primary down, and close the connections to it.
 func (d *daemon) healthChanged(c health.Change) {
 	if c.To.Fails() {
 		d.node.RefreshNames(c.ID.Pool)
@@ -83,16 +85,16 @@ func (d *daemon) isExcluded(id lb.BackendID) bool {
 	})
 }
 
-// runHealthFile saves changed health results, and lets the monitor check ejected backends
-// more often.
+// runHealthFile periodically saves the health results if they have changed. In the same loop, it calls reportEjections
+// and refreshFailingNames.
 func (d *daemon) runHealthFile(ctx context.Context) error {
 	ejected, failures := ejections{}, map[string]uint64{}
 	var kept string
 	keep := func() {
 		select {
 		case <-d.node.Serving():
-		// The node is not serving yet, so the monitor has no targets. Do not overwrite the saved results, because the
-		// next supervisor needs them if this start fails.
+		// Save nothing until the node is serving. Before that, the monitor has no targets, so saving would erase the
+		// earlier results. The next supervisor needs those if this one fails to start.
 		default:
 			return
 		}

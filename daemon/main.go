@@ -69,12 +69,13 @@ func Main(p Program) {
 	os.Exit(0)
 }
 
-// documentAdvice is printed after errors in the saved shared configuration, which lbd validate does not read.
+// documentAdvice tells the operator what to do if the saved shared configuration is invalid. The usual advice, to run
+// `lbd validate`, would not help, because that command does not read the shared configuration.
 const documentAdvice = "This version rejects the shared configuration in data_dir, so changing the configuration file does not help. " +
 	"Start the previous version of lbd, correct the text of `lbctl config show` with `lbctl config apply`, and upgrade again."
 
-// fileAdvice replaces documentAdvice if the fault is in a file that the shared configuration refers to. In that case
-// the previous version would not start either.
+// fileAdvice tells the operator what to do if the shared configuration refers to a missing or invalid file. Going back
+// to the previous version of lbd, as documentAdvice suggests, would not help in that case.
 const fileAdvice = "The shared configuration in data_dir names a file that is missing or invalid. Restore that file, " +
 	"and start lbd again. " +
 	"The newest file in data_dir/generations has that configuration."
@@ -85,7 +86,7 @@ func describeSharedConfigErrors(es config.Errors) string {
 	for _, e := range es {
 		switch e.Code {
 		case config.CodeFileRead:
-			// Print the full message. It cannot leak a secret, because it contains only a path that was once readable.
+			// This message only names a file that can no longer be read. It contains no secret, so print it in full.
 			text += e.Message + "\n"
 		case config.CodeFileContent, config.CodeFilePair:
 		default:
@@ -95,8 +96,9 @@ func describeSharedConfigErrors(es config.Errors) string {
 	return text + advice
 }
 
-// describeError returns the message and the exit code for a command's error. Only the commands validate and run quote
-// the configuration, because other commands' errors end up in a log.
+// describeError returns the message and the exit code for a command's error. For `lbd validate` and `lbd run`, the
+// message may quote lines of the configuration file. For other commands it does not, because their errors end up in a
+// log.
 func describeError(err error, command string) (string, int) {
 	var es config.Errors
 	var c codedError
@@ -138,7 +140,8 @@ func mayQuote(es config.Errors) bool {
 	return os.Getenv("JOURNAL_STREAM") == ""
 }
 
-// isPublic reports whether all users may read a file, and the file uses no environment variables.
+// isPublic reports whether a configuration file is safe to quote in a log. The file must be readable by all users, and
+// must not refer to environment variables.
 func isPublic(file string) bool {
 	info, err := os.Stat(file)
 	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o004 == 0 {

@@ -51,10 +51,11 @@ func loadState(file string) (*node.State, error) {
 	return retryOpen(load, node.ErrLocked)
 }
 
-// These constants limit the retries of retryOpen. Retries are needed if the previous supervisor was killed after
-// forking a child, but before the child's exec. That child still holds all descriptors, such as locks and listeners,
-// and the kernel closes them in no particular order. So a listener or another lock may still be busy when the run_dir
-// lock is already free.
+// These constants limit the retries of retryOpen.
+//
+// The previous supervisor may have been killed while it was starting a child, between fork and exec. That child briefly
+// holds copies of all the supervisor's locks and listeners. The kernel closes them in no particular order. So the new
+// supervisor may get the run_dir lock, and yet find a listener or another lock still in use.
 const (
 	openAttempts = 50
 	openPause    = 20 * time.Millisecond
@@ -71,9 +72,9 @@ func retryOpen[T any](open func() (T, error), taken error) (T, error) {
 	return open()
 }
 
-// ownBinary returns the path that the next upgrade executes. This is the path with which lbd was started, symbolic
-// links included, so repointing a link selects the new binary. After an upgrade, the path comes from the handover
-// instead.
+// ownBinary returns the path with which lbd was started. The next upgrade executes this path. Symbolic links are not
+// resolved, so an operator can select the new binary by changing a link. A supervisor that was itself started by an
+// upgrade uses handover.Path instead.
 func ownBinary() (string, error) {
 	running, err := os.Executable() // without symbolic links
 	if err != nil {
@@ -193,13 +194,15 @@ func (d *daemon) listen() (err error) {
 		d.http = inheritListener(d.handover.HTTP, d.handover.Address, c.HTTP)
 		d.deploy = inheritListener(d.handover.Deploy, d.handover.Group+":"+d.handover.Socket, c.DeployGroup+":"+c.Socket)
 		if d.deploy == nil && d.handover.Deploy > 0 {
-			// The old deploy socket is not reused. Remove it, because it still grants access to the previous group.
+			// The inherited deploy socket cannot be reused, for example because admin.deploy_group has changed. Remove
+			// it, or members of the old group could still connect.
 			_ = os.Remove(admin.DeploySocket(d.handover.Socket))
 			unix.Close(d.handover.Deploy)
 			d.handover.Deploy = 0
 		}
-		// Close the old listener, because the new address may overlap the old address. If the previous binary is
-		// restored, that binary opens a new listener.
+		// If the inherited HTTP listener is not reused, close it now. Otherwise binding the new address might fail,
+		// because the two addresses may overlap. If the upgrade is reverted, the previous binary opens its listener
+		// again.
 		if d.http == nil && d.handover.HTTP > 0 {
 			unix.Close(d.handover.HTTP)
 			d.handover.HTTP = 0
@@ -293,8 +296,8 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	o.Readiness = d.traffic
 	if d.cluster != nil {
 		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
-		// Wait for the peers' gossip records only after an ordinary start. In an upgrade, the previous binary was up to
-		// date until a moment ago.
+		// After an ordinary start, the node must catch up with its peers' gossip records. An upgrade skips this wait,
+		// because the previous binary was receiving gossip until a moment ago.
 		if d.handover == nil {
 			o.CatchUp = d.cluster.CatchUp
 		}
@@ -313,8 +316,8 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 // wallClock returns the time that is shown to users. Tests replace it.
 var wallClock = time.Now
 
-// bootID returns the boot id of the datapath. Without a datapath, each start has a new id,
-// except after a handover.
+// bootID returns the ID that identifies this node in gossip. It normally comes from the datapath. Without a datapath,
+// an upgrade keeps the previous supervisor's ID, and an ordinary start picks a random one.
 func (d *daemon) bootID() steering.BootID {
 	if d.datapath != nil {
 		return d.datapath.Boot()
@@ -338,8 +341,8 @@ func listenHTTP(address string) (net.Listener, error) {
 	return nil, fmt.Errorf("admin.http: %w", err)
 }
 
-// watchVIPs keeps checking, until ctx ends, whether hosts answer ARP and neighbour discovery for the VIPs. The result
-// is nil if netlink is not available.
+// watchVIPs starts a background check that runs until ctx ends. The check finds VIPs for which ARP or neighbour
+// discovery gets no answer. watchVIPs returns nil if netlink is not available.
 func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
 	l, err := l4.NewNeighbourCheck(func() []netip.Addr { return vipsOf(d.node.Snapshot()) })
 	if err != nil {
@@ -350,8 +353,9 @@ func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
 	return l
 }
 
-// vipsOf returns the VIP addresses for which no node of the cluster answers ARP or neighbour discovery. The other VIPs
-// cannot be checked, because this node's kernel would not see the replies from this node's BPF programs.
+// vipsOf returns the VIPs that watchVIPs should check. It leaves out a VIP if a node of the cluster already answers ARP
+// or neighbour discovery for it. The check cannot work for such a VIP: the answers come from BPF programs, and a node's
+// kernel does not see its own programs' answers.
 func vipsOf(s *node.Snapshot) []netip.Addr {
 	var all []netip.Addr
 	for _, r := range s.Reach {

@@ -59,8 +59,9 @@ func setUp(p Program) error {
 	return nil
 }
 
-// compile renders Program.Config as YAML, tagged with the executable's device and inode numbers. These numbers identify
-// the build, because the kernel neither lets a running executable change nor reuses its inode number.
+// compile renders Program.Config as YAML. To record which build produced the text, it includes the executable's device
+// and inode numbers. These are reliable while the program runs: the file cannot be modified, and no other file can get
+// its inode number.
 func compile(p Program) (err error) {
 	var exe unix.Stat_t
 	if err := unix.Stat("/proc/self/exe", &exe); err != nil {
@@ -114,8 +115,8 @@ func located(err error) error {
 	return compiled.Locate(err, compiledFile)
 }
 
-// parseAdopted parses the configuration that adopted workers are running. If another build rendered the configuration,
-// the filters are not checked, because that build's references to filters mean nothing in this build.
+// parseAdopted parses the configuration that adopted workers are running. The text may come from the Program.Config of
+// another build. Its filters then refer to Go functions in that build, so parseAdopted does not check them.
 func parseAdopted(file string, text []byte) (*config.Config, error) {
 	if compiled != nil && !compiled.Owns(text) {
 		return config.Parse(text, config.Options{File: file})
@@ -127,8 +128,9 @@ var errForeignConfig = errors.New("the worker's Program.Config has different fil
 	"main must build the same routes in each process, in the same order, which a range over a map does not; " +
 	"if main reads them from data that has changed, run `lbctl upgrade`")
 
-// parseInWorker parses a configuration in a worker. It rejects a Program.Config that was rendered for a different set
-// of Go functions, because the references in the rendered text would select the wrong filters.
+// parseInWorker parses a configuration in a worker. With a Program.Config, the supervisor's text refers to filters that
+// the worker has built for itself in main. If the two processes have built different filters, the references would
+// select the wrong ones, so parseInWorker returns an error.
 func parseInWorker(file string, text []byte, previous *config.Config) (*config.Config, error) {
 	if compiled != nil && !compiled.Owns(text) {
 		return nil, errForeignConfig

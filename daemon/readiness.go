@@ -76,8 +76,8 @@ func hasReadyWorker(s *node.Snapshot) bool {
 	return slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.State == "ready" })
 }
 
-// detached returns why an interface lacks the XDP program that the configuration asks for, or "" if every interface has
-// the program.
+// detached returns the reason why the XDP program is not attached. It returns "" if the program is attached, or if the
+// configuration does not ask for XDP.
 func (d *daemon) detached(f node.Fastpath) string {
 	if d.config.Fastpath.Mode == lb.FastpathOff || len(f.Interfaces) == 0 || f.Mode != string(lb.FastpathOff) {
 		return ""
@@ -85,8 +85,8 @@ func (d *daemon) detached(f node.Fastpath) string {
 	return f.Reason
 }
 
-// downPeers returns the peers to which the fast path cannot forward packets. A node without XDP forwards no packets at
-// all.
+// downPeers returns the peers that the fast path cannot reach. It returns nil if this node does not forward packets,
+// for example because it has no XDP.
 func (d *daemon) downPeers() []netip.Addr {
 	if d.datapath == nil || !d.node.Snapshot().Fastpath.Forwards() {
 		return nil

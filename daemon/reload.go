@@ -88,7 +88,8 @@ type pendingReload struct {
 	Back    node.Generation `json:"back"` // the generation to return to if the reload fails
 }
 
-// reload applies the configuration file. If the result has Upgrade set, the next supervisor completes the reload.
+// reload applies the configuration file. Some changes need new processes. In that case the result's Upgrade field is
+// set, and this supervisor is replaced by a new one, which completes the reload.
 func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := d.awaitHandover(ctx); err != nil {
 		return api.ChangeResult{}, err
@@ -135,13 +136,14 @@ func (h *handover) continueReload(state *node.State) error {
 		return state.Revoke(h.Reload.Back, h.reloadError())
 	}
 	state.ReloadedBy(h.Reload.By, h.Reload.Force)
-	if err := state.Rejected(); err != nil { // the file has changed since the previous supervisor checked it
+	// The previous supervisor has already checked the file, so an error here means that the file was edited since.
+	if err := state.Rejected(); err != nil {
 		return errors.New(api.Public(err))
 	}
 	return nil
 }
 
-// completeReload replaces the workers if a reload has started this supervisor.
+// completeReload replaces the workers, but only if this supervisor was started as part of a reload.
 func (d *daemon) completeReload(ctx context.Context) error {
 	if !d.handover.revocable() || d.handover.Reload == nil {
 		return nil

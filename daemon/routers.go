@@ -34,8 +34,8 @@ func (d *daemon) resumeSessions() {
 	d.storedSessions = nil
 }
 
-// endSessions ends the BGP sessions. It passes them on instead if another supervisor follows, or if the previous binary
-// is about to be restored.
+// endSessions deals with the BGP sessions when this supervisor stops. After a failed upgrade, it returns them to the
+// previous binary. In a restart, it stores them for the next supervisor. Otherwise it closes them.
 func (d *daemon) endSessions() {
 	switch {
 	case d.speaker == nil: // the speaker was never opened
@@ -74,8 +74,8 @@ func (d *daemon) storeSessions(all []bgp.Handover) {
 	}
 }
 
-// takeSessions returns the sessions that storeSessions saved. It removes the sessions file, because the saved state
-// would be stale for any later connection.
+// takeSessions returns the BGP sessions that storeSessions saved. The saved state is valid only for this start, so
+// takeSessions also removes the file.
 func (d *daemon) takeSessions() (all []bgp.Handover) {
 	text, err := os.ReadFile(d.sessionsFile())
 	if err != nil {

@@ -84,8 +84,8 @@ type daemon struct {
 	socket     net.Listener // admin.socket
 	http       net.Listener // admin.http; nil without that setting
 
-	// roleChanged signals a new health result for a backend whose role matters, such as a database primary. The result
-	// must be saved at once.
+	// roleChanged triggers an immediate save of the health results. It is signalled when the health of a backend with a
+	// role, such as a database primary, has changed.
 	roleChanged chan struct{}
 
 	readOnly net.Listener // admin.read_only_socket; nil without that setting
@@ -129,7 +129,9 @@ func run(file string) error {
 			default: // the queue is full
 			}
 		}
-		previous.Signals = nil // avoids duplicates: previous.revert re-adds those that are still queued
+		// The signals are now in the channel, so clear the list. Otherwise previous.revert would pass them on twice,
+		// because it appends the channel's contents to the list.
+		previous.Signals = nil
 	}
 	return previous.revert(located(start(file, previous, signals)), signals)
 }
@@ -164,9 +166,9 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	return err
 }
 
-// failedWithFile marks a failed start that may succeed with another configuration text; see State.FallBack. The
-// configuration can make any step fail, for example through a missing certificate or a busy port. The second attempt
-// therefore starts from the beginning, and opens all parts again.
+// failedWithFile wraps the error of a failed start, and asks for a second attempt with another configuration text; see
+// State.FallBack. The second attempt repeats the whole start, because the configuration can break any step, for example
+// with a missing certificate or a busy port.
 type failedWithFile struct{ error }
 
 // startWith makes one attempt to start with the given state.
@@ -239,7 +241,9 @@ func (d *daemon) serve() (next *successor, err error) {
 	d.triesAgain = d.mayFallBack(err)
 	if signalled {
 		if d.handover != nil {
-			d.handover.terminating.Store(true) // if the drain hangs and the previous binary is restored, that binary must exit too
+			// Remember that lbd was asked to exit. If the drain hangs, the previous binary may be restored, and must
+			// then exit too.
+			d.handover.terminating.Store(true)
 		}
 		d.workersStay = d.prepareRestart(ctx)
 	}
@@ -263,8 +267,8 @@ func (d *daemon) serve() (next *successor, err error) {
 	cancel()
 	d.awaitParts()
 	if signalled && !d.workersStay {
-		// Stop answering for the VIPs, because no worker is left to serve them. If this fails, the next start clears
-		// them.
+		// No worker is left, so stop answering ARP and neighbour discovery for the VIPs. An error can be ignored,
+		// because the next start resets the list of VIPs to answer for.
 		_ = d.replyFor(nil)
 	}
 	d.close()
@@ -381,8 +385,8 @@ func (d *daemon) await(ctx context.Context, ended <-chan error) (next *successor
 	}
 }
 
-// handleSignal handles a signal that does not end lbd. The node executes one change at a
-// time.
+// handleSignal reloads on SIGHUP, reopens the logs on SIGUSR1, and upgrades on SIGUSR2. Calls may overlap, because the
+// node itself runs only one change at a time.
 func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
 	var err error
 	switch s {

@@ -142,8 +142,8 @@ func (d *daemon) close() {
 	if d.readOnly != nil {
 		_ = os.Remove(d.config.Admin.ReadOnlySocket)
 	}
-	// Keep the socket paths if the inherited listeners will be used again, either by the restored previous binary or by
-	// a second attempt to start. Clients find the listeners by path.
+	// The inherited listeners are needed again if the previous binary is restored, or if the start is retried. In those
+	// cases keep the socket files, because clients need them to connect.
 	isInherited := d.handover.revocable() || d.handover != nil && d.triesAgain
 	if d.deploy != nil && d.keptListeners.deploy == 0 && !isInherited {
 		_ = os.Remove(admin.DeploySocket(d.config.Admin.Socket))

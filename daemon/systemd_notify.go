@@ -82,8 +82,8 @@ func (d *daemon) runWatchdog(ctx context.Context) {
 // firstStored is the first descriptor that systemd passes (sd_listen_fds(3)).
 const firstStored = 3
 
-// storedSockets maps names to the descriptors that systemd kept after a supervisor died. In the meantime, admin clients
-// wait in the accept queues of these sockets.
+// storedSockets holds the descriptors that systemd kept open after the previous supervisor died, keyed by name. Because
+// the sockets stay open, admin clients can still connect, and wait for the next supervisor.
 type storedSockets map[string]int
 
 // findStoredSockets reads the descriptors from the environment, and hides them from child

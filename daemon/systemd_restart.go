@@ -55,8 +55,11 @@ func ownUnit() string {
 	return "lbd.service"
 }
 
-// prepareRestart reloads the file and replaces the workers if systemd is about to start the next supervisor. If either
-// step fails, the current workers continue, and the next supervisor reports the same error.
+// prepareRestart reports whether the workers should keep running after this supervisor exits. They should if systemd is
+// restarting lbd and the next supervisor can adopt them.
+//
+// In that case prepareRestart also reloads the configuration file and replaces the workers. If that fails, the old
+// workers keep serving, and the next supervisor reports the error.
 func (d *daemon) prepareRestart(ctx context.Context) bool {
 	if !isSystemdRestart(ctx) {
 		return false
@@ -82,9 +85,10 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	return true
 }
 
-// renewWorkers replaces the workers for a restart. It leaves that job to the next supervisor if the workers need the
-// new Program.Config or the new environment. Only the next supervisor has these, because systemd rereads the
-// environment on a restart.
+// renewWorkers replaces the workers during `systemctl restart`. This supervisor cannot do that if the workers use a
+// Program.Config or inherit the environment. Only the next supervisor has the new Program.Config, and gets the new
+// environment from systemd. In those cases renewWorkers just writes a marker file, which tells the next supervisor to
+// replace the workers.
 func (d *daemon) renewWorkers(ctx context.Context) error {
 	if compiled != nil || !thisProgram.ClearEnv {
 		return os.WriteFile(d.renewalFile(), nil, 0o600)

@@ -21,7 +21,7 @@ func (d *daemon) runTraffic(ctx context.Context) error {
 	}
 }
 
-// idlePoolsEvery is how often a node that receives no SYNs sums the pool counters that its workers last reported.
+// idlePoolsEvery is how often the pool counters are summed while the node is idle, that is, while no SYNs arrive.
 const idlePoolsEvery = 2 * time.Second
 
 // trafficCounter combines the fast path's SYN counts with the workers' counters.
@@ -97,10 +97,11 @@ func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 	}
 }
 
-// addAccepted adds the connections that the workers have accepted to counts. It removes draining listeners from counts,
-// because they are not expected to accept connections. While no worker responds, it removes all listeners. The kernel
-// still completes handshakes then, but no worker reports the accepted connections, so the handshakes would seem to
-// fail.
+// addAccepted records in counts how many connections the workers have accepted on each listener.
+//
+// In two cases, handshakes would wrongly seem to fail, so addAccepted deletes the listener's entry instead. The first
+// is a draining listener, which is not expected to accept connections. The second is when no worker responds: the
+// kernel still completes handshakes, but nobody reports them.
 func (c *trafficCounter) addAccepted(counts map[netip.AddrPort]steering.Handshakes, samples []stats.Sample, s *node.Snapshot) {
 	before := c.accepted
 	c.accepted = acceptedByListener(samples)

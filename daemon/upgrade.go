@@ -45,8 +45,9 @@ type preflightReply struct {
 	Fixed  map[string]string `json:"fixed,omitempty"` // see fixedSettings; only with a Program.Config
 }
 
-// fixedSettings returns the settings that an upgrade cannot change, because the new supervisor needs them to find the
-// previous supervisor's workers and state. The result is nil without a Program.Config.
+// fixedSettings returns the settings of a Program.Config that must stay the same in an upgrade. If they changed, the
+// new supervisor would not find the existing workers and state. It returns nil if the program uses a configuration
+// file.
 func fixedSettings(c *config.Config) map[string]string {
 	if compiled == nil {
 		return nil
@@ -123,8 +124,8 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
 	}
 	fixed := fixedSettings(d.config)
-	// Go in reverse order, so that a changed Node.* field is reported first. The defaults of the other settings are
-	// derived from those fields, and so change with them.
+	// Compare the Node.* fields first; reverse alphabetical order does that. A change to one of them also changes the
+	// defaults of the other settings, and the error should name the original change.
 	for _, field := range slices.Backward(slices.Sorted(maps.Keys(fixed))) {
 		if reply.Fixed[field] != fixed[field] {
 			return fmt.Errorf("its Config.%s is %q instead of %q, so %w", field, reply.Fixed[field], fixed[field], errFixed)
@@ -195,8 +196,9 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	return nil
 }
 
-// upgradeWorkers replaces the workers. With a Program.Config it only announces the upgrade, because the new workers'
-// configuration is compiled into the next supervisor.
+// upgradeWorkers replaces the workers. That is not possible yet with a Program.Config, because only the new binary
+// contains the new configuration. In that case upgradeWorkers just announces the upgrade, and the next supervisor
+// replaces the workers.
 func (d *daemon) upgradeWorkers(ctx context.Context, program *os.File, l supervisor.Launch, a api.ChangeOptions) error {
 	if compiled != nil {
 		return d.node.AnnounceUpgrade(ctx, a)

@@ -74,13 +74,16 @@ type handover struct {
 	Old     int             `json:"old"`               // the previous binary
 	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; writing a byte confirms that the successor serves
 	Watch   int             `json:"watch,omitempty"`   // PID of the guard
-	Program int             `json:"program,omitempty"` // the executed file; kept open in case it is a script
-	Signals []int           `json:"signals,omitempty"` // signals that were received but not handled yet
-	Extra   time.Duration   `json:"extra,omitempty"`   // extra time for the successor, in ns; depends on configuration size and host speed
-	Failure string          `json:"failure,omitempty"` // why the successor failed; set for a restored previous binary
+	// Program is the successor's executable. It stays open because it may be a script, which the interpreter has to
+	// read.
+	Program int   `json:"program,omitempty"`
+	Signals []int `json:"signals,omitempty"` // signals that were received but not handled yet
+	// Extra extends the successor's timeouts. It is longer for a large configuration or a slow host.
+	Extra   time.Duration `json:"extra,omitempty"`
+	Failure string        `json:"failure,omitempty"` // why the successor failed; set for a restored previous binary
 
 	Reload   *pendingReload `json:"reload,omitempty"`   // nil in an upgrade
-	Sessions []bgp.Handover `json:"sessions,omitempty"` // BGP sessions, until a process resumes them
+	Sessions []bgp.Handover `json:"sessions,omitempty"` // BGP sessions that have not been resumed yet
 
 	// EmptyCache is set if the successor starts workers that cannot read the old workers' cache.
 	EmptyCache bool `json:"empty_cache,omitempty"`
@@ -140,8 +143,8 @@ func inheritListener(fd int, was, want string) net.Listener {
 	return l
 }
 
-// confirm ends the handover, because this binary is serving or was asked to exit. After that, the previous binary
-// cannot be restored.
+// confirm makes the handover final, so that the previous binary can no longer be restored. It is called once this
+// binary is serving, or has been asked to exit.
 func (h *handover) confirm() {
 	if h == nil {
 		return
@@ -222,9 +225,11 @@ func (h *handover) execute(path string, missed chan os.Signal) error {
 	return fmt.Errorf("execute %s: %w", path, err)
 }
 
-// ignoreSignal makes the kernel discard a signal, even after an exec, and returns a function that restores the signal's
-// handler. signal.Ignore cannot be used, because the Go runtime ends the process if another thread is entering the
-// handler at that moment.
+// ignoreSignal makes the kernel discard a signal, even after an exec. It returns a function that restores the signal's
+// handler.
+//
+// It uses a raw system call, because signal.Ignore has a race: if the signal arrives on another thread during that
+// call, the Go runtime ends the process.
 func ignoreSignal(s syscall.Signal) (restore func()) {
 	const sigIgn, maskBytes = 1, 8
 	type action struct{ handler, flags, restorer, mask uint64 } // the layout for rt_sigaction(2) on amd64 and arm64
@@ -242,7 +247,8 @@ func ignoreSignal(s syscall.Signal) (restore func()) {
 // them would end the process.
 var supervisorSignals = []os.Signal{unix.SIGHUP, unix.SIGTERM, unix.SIGINT, unix.SIGUSR1, unix.SIGUSR2}
 
-// blockSignals blocks supervisorSignals on the calling thread, because no other thread survives an exec.
+// blockSignals blocks supervisorSignals before an exec. It affects only the calling thread. That is enough, because the
+// exec ends all other threads.
 func blockSignals() {
 	var set unix.Sigset_t
 	for _, s := range supervisorSignals {
@@ -255,10 +261,12 @@ func blockSignals() {
 // signalTimeout bounds the wait for signals that have arrived and are not in the channel yet.
 const signalTimeout = time.Second
 
-// pendingSignals returns the signals that this process has received but not handled. The Go runtime delivers signals in
-// batches, which arrive late on a busy host. To flush the batches, the process sends itself SIGWINCH twice. When the
-// first SIGWINCH arrives, all earlier batches have been delivered, but the rest of its own batch may still be missing.
-// When the second SIGWINCH arrives, that batch is complete too.
+// pendingSignals returns the signals that this process has received but not handled.
+//
+// On a busy host, some signals may not have reached the channel yet. So the process sends itself SIGWINCH as a marker,
+// and waits for the marker to arrive. It does this twice, because the Go runtime delivers signals in batches, and the
+// first marker may overtake other signals in its batch. The second marker is in a later batch, so it arrives after all
+// of them.
 func pendingSignals(missed <-chan os.Signal) (all []int) {
 	if missed == nil {
 		return nil
@@ -337,8 +345,8 @@ func (h *handover) upgradeFailure() string {
 	return fmt.Sprintf("the supervisor of %s was not ready, so the old one continues: %s", h.Tried, h.Failure)
 }
 
-// problems reports a reverted upgrade in the status. The reply to the upgrade request could not report the failure,
-// because that reply is sent before the successor starts.
+// problems returns an entry for the status if an upgrade has failed and was reverted. The entry is needed because the
+// client that requested the upgrade got its reply before the failure.
 func (h *handover) problems() []api.Problem {
 	if h == nil || h.Failure == "" || h.Reload != nil {
 		return nil
@@ -429,8 +437,9 @@ func (h *handover) startGuard() error {
 	if err != nil {
 		return err
 	}
-	// The descriptor numbers in g are those that the guard will see, starting at 3. The guard gets no listener, so that
-	// admin connections are refused while no supervisor is running.
+	// g is the handover for the guard. It uses the guard's own descriptor numbers, which start at 3. The admin
+	// listeners are left out on purpose: if the guard held them open, clients could connect while no supervisor is
+	// running.
 	g := &handover{
 		Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardBinary,
 	}
@@ -505,8 +514,8 @@ func guard(args []string) int {
 	return exitError
 }
 
-// terminated reports whether SIGTERM ended a process. Linux 6.15 and later provide this information, once the parent
-// has waited for the process.
+// terminated reports whether a process was killed by SIGTERM. This works only on Linux 6.15 or later, and only after
+// the parent has reaped the process. Otherwise the result is false.
 func terminated(pidfd int) bool {
 	info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
 	if unix.IoctlPidfdInfo(pidfd, &info) != nil || info.Mask&unix.PIDFD_INFO_EXIT == 0 {
@@ -519,8 +528,11 @@ func terminated(pidfd int) bool {
 // workers keep serving in the meantime.
 const restartGrace = 1500 * time.Millisecond
 
-// otherSupervisorStarted waits up to restartGrace, and reports whether a supervisor other than the one with the given
-// PID has started. It tries to take the run directory's lock only at the end, so as not to block a starting supervisor.
+// otherSupervisorStarted reports whether a new supervisor starts within restartGrace. The argument `was` is the old
+// supervisor's PID.
+//
+// While it waits, the function only reads who holds the run directory's lock. Taking the lock could keep a new
+// supervisor from starting, so it tries that just once, at the end.
 func otherSupervisorStarted(dir string, was int) bool {
 	for end := time.Now().Add(restartGrace); time.Now().Before(end); time.Sleep(restartGrace / 30) {
 		if pid := supervisor.LockedBy(dir); pid != 0 && pid != was {

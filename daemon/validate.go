@@ -78,8 +78,9 @@ func parseFile(file string) (*config.Config, error) {
 	return c, nil
 }
 
-// printNotes prints the configuration's notes at a start or reload. If the output may be a log that must not quote the
-// file, only the positions of the notes are printed.
+// printNotes prints the notes about the configuration at a start or reload. A note may quote the configuration file,
+// which is not always safe in a log (see mayQuote). Where it is unsafe, only each note's position in the file is
+// printed.
 func printNotes(notes config.Errors) {
 	switch {
 	case len(notes) == 0:

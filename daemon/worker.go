@@ -41,7 +41,8 @@ func newProxy(s worker.Start) (worker.Server, error) {
 		Disks: s.Disks, Limits: s.Limits,
 		Span: spans.Add, Start: thisProgram.Start,
 	})
-	// These two collectors are costly, and /metrics already uses their metric names for the supervisor.
+	// Remove Prometheus's default go_* and process_* metrics. They are costly to collect, and on /metrics those names
+	// already describe the supervisor.
 	prometheus.Unregister(collectors.NewGoCollector())
 	prometheus.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return workerProxy{p, spans, new(discovered.Cache), &ownmetrics.Reader{From: prometheus.DefaultGatherer, Log: s.Log}}, err

@@ -46,9 +46,11 @@ func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 	return detail, nil
 }
 
-// readPast reads until it finds the expected bytes (want), and returns what follows them. `in` holds input that was
-// already read. `sent` says that this step has just sent a message, so `in` is left over from an earlier response and
-// does not show that the server has answered.
+// readPast reads from conn until it finds the bytes in `want`, and returns the input that follows them. The search
+// starts with `in`, which holds input left over from the previous step.
+//
+// The flag `sent` means that the current step has sent a message. It affects only the error: if nothing new arrives in
+// time, readPast then reports a timeout instead of a wrong response.
 func (t Target) readPast(conn io.Reader, in, want []byte, sent bool) (rest []byte, err error) {
 	earlier := 0
 	if sent {
@@ -97,7 +99,8 @@ func probeDatabase(ctx context.Context, conn net.Conn, t Target) (detail string,
 	if err != nil {
 		return "", describeError(name, err, t.Check.Timeout)
 	}
-	// Check the certificate's expiry last, because failing earlier would leave MySQL's handshake incomplete.
+	// Check the certificate's expiry only after the login. Giving up before the login would leave the handshake
+	// incomplete, and MySQL blocks hosts that do that too often.
 	if err := checkExpiry(secure, t.Check.Certificate); err != nil {
 		return "", err
 	}

@@ -34,7 +34,8 @@ func checkRequest(service string) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
 }
 
-// serving checks a HealthCheckResponse. The status is field 1, and SERVING is 1.
+// serving returns an error unless res is a gRPC HealthCheckResponse with the status SERVING. On the wire, that means
+// that field 1 has the value 1.
 func serving(res *response) (detail string, err error) {
 	switch {
 	case res.status != 200:

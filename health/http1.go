@@ -18,7 +18,7 @@ type response struct {
 	grpcStatus string
 	grpcText   string
 	body       []byte // first maxBody bytes
-	bodyErr    error  // nil if the body is complete, or longer than maxBody
+	bodyErr    error  // error from reading the body; stopping at maxBody is not an error
 }
 
 // maxInterim bounds the total size of the interim responses before the final response, in bytes.

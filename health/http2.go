@@ -36,9 +36,9 @@ func requestHTTP2(conn net.Conn, t Target) (*response, error) {
 	return res, nil
 }
 
-// roundTripHTTP2 sends a request on conn and reads the response. conn must be ready for
-// HTTP/2 frames: after a TLS handshake that selected h2, or without TLS to a backend that
-// needs no upgrade from HTTP/1 (prior knowledge, RFC 9113, section 3.3).
+// roundTripHTTP2 sends a request on conn and reads the response. It sends HTTP/2 frames straight away. So with TLS, the
+// handshake must have selected h2. Without TLS, the backend must accept HTTP/2 with prior knowledge (RFC 9113, section
+// 3.3).
 func roundTripHTTP2(conn net.Conn, t Target, method, path string, fields []h2.Field, body []byte) (*response, error) {
 	c := new(call)
 	c.conn = h2.New(&h2.Config{Client: true, HeaderList: uint32(t.Limits.Head), Fields: t.Limits.Fields}, c)

@@ -100,14 +100,15 @@ type Options struct {
 	Funcs map[string]func(ctx context.Context, address string) error
 	// Dial opens a probe's connection. If Dial is nil, an ordinary socket is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// AsWorker calls connect() with the permissions of the worker processes, so that the check also fails on a Unix
-	// socket that the workers cannot open. If AsWorker is nil, probes use this process's permissions.
+	// AsWorker runs the given function with the permissions of the worker processes. Probes use it to connect to Unix
+	// sockets, so a socket that the workers cannot open fails the check. If AsWorker is nil, probes use this process's
+	// permissions.
 	AsWorker func(connect func() error) error
 	// ProbePath probes a Target.Path until ctx ends. ProbePath is required if any target has a Path.
 	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
-	// DialPath opens a flow for a udp or dns check along a service's path to the backend. The `via` result describes
-	// that path. The flow ends with ctx. If DialPath is nil, or returns neither a flow nor an error, the check goes
-	// directly to the backend's address.
+	// DialPath lets a udp or dns check reach the backend in the same way as a service's packets do. It returns a
+	// connection that lasts until ctx ends, and a description of the path in `via`. If it returns a nil connection and
+	// a nil error, the check uses the backend's address directly. The same happens if DialPath is nil.
 	DialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
 }
 
@@ -135,8 +136,10 @@ type Monitor struct {
 	recent  bool                 // see Restore
 }
 
-// key identifies a target's state across updates. A key's hash must stay the same between versions of lbd. The hash
-// covers the check's JSON, so a new field in config.Check needs json:",omitzero".
+// key identifies a target, so that the target keeps its state across updates.
+//
+// All versions of lbd must compute the same hash for a key. The hash includes the check's JSON. So tag any new field in
+// config.Check with json:",omitzero", which leaves the JSON of existing checks unchanged.
 type key struct {
 	id    lb.BackendID
 	check string
@@ -183,18 +186,20 @@ type target struct {
 	removed   bool // an update has removed the target
 
 	assigned      bool     // the cluster has assigned this node to probe the target
-	probing       bool     // this node probes it, either by assignment or because no assigned node has a result
+	probing       bool     // this node probes the target, whether assigned or not; see applyPeerResults
 	scheduled     bool     // in Monitor.due
 	probers       []string // the nodes that probe the target, or nil if all nodes do
 	formerProbers []string // the probers before the list of nodes last changed
 	peers         peerResults
-	fastProbes    int // number of further probes at the short interval
+	fastProbes    int // how many of the next probes use the short interval
 	extraProbes   int // extra probes to send with the next probe; see lostProbes
 
-	passedEarlier bool      // the backend was up or busy before a restart, or under its previous check
+	// passedEarlier is set if the backend was up or busy before this target was created. That earlier result dates from
+	// before lbd restarted, or from before the check was changed.
+	passedEarlier bool
 	refusedAt     time.Time // start of the last probe that found the port closed
-	// relievedAt is when a busy backend was first seen unresponsive while other backends were taking its traffic. It
-	// is zero while that is not the case.
+	// relievedAt is the start of the frozenAfter timeout. That timeout runs while this backend is busy and answers no
+	// probes, provided that another backend can take its traffic. At other times relievedAt is zero.
 	relievedAt time.Time
 
 	state   state
@@ -236,9 +241,8 @@ func New(o Options) *Monitor {
 	}
 }
 
-// Update replaces the targets. A target with the same backend and check keeps its state
-// and its schedule. New targets are probed at once, except those that only other nodes
-// probe.
+// Update replaces the targets. A target whose backend and check are unchanged keeps its state and its schedule. A new
+// target is probed at once, if this node is responsible for probing it.
 func (m *Monitor) Update(targets []Target) { m.UpdateExcept(targets, nil) }
 
 // UpdateExcept is like Update, but does not touch the pools listed in unchanged. targets must not include the backends
@@ -260,7 +264,8 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 		if h := t.state.health; h == lb.Up || h == lb.Busy || h == lb.Unknown && t.passedEarlier {
 			passed[t.ID] = true
 		}
-		t.removed = true // m.list clears this if the target is still configured
+		// Mark every target as removed for now. The call to m.list below unmarks those that are still configured.
+		t.removed = true
 		delete(m.failing, t.ID)
 	}
 	listed := m.list(targets, passed)
@@ -277,14 +282,15 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.applyPeerResults(slices.Values(listed))
 }
 
-// list finds or creates the state of each target, and adds the target to its pool. The `passed` map holds the backends
-// that were up or busy before this update; it sets passedEarlier on new targets.
+// list adds the targets to their pools, and returns their state. A known target keeps its state. A new target gets
+// passedEarlier set if its backend is in `passed`, the set of backends that were up or busy before this update.
 func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target {
 	listed := make([]*target, 0, len(targets))
 	var k key
 	for i := range targets {
 		want := &targets[i]
-		// Compute a new key only if the check differs from the previous target's check. The comparison is much faster.
+		// Computing a key is much slower than comparing two checks. So reuse the previous target's key if the check is
+		// the same.
 		if i == 0 || want.isPath() || targets[i-1].isPath() || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) {
 			k = want.key()
 		}
@@ -452,8 +458,8 @@ func (t *target) noteChange(from lb.Health, reason string) {
 	t.since, t.reason = time.Now(), reason
 }
 
-// interval returns the time between probes. That time is shorter after Suspect, and while the latest results contradict
-// the target's state, so that a change is confirmed quickly.
+// interval returns the time between probes. To confirm a change quickly, it returns a shorter time in two cases: after
+// a call to Monitor.Suspect, and while the latest results contradict the target's health.
 func (t *target) interval() time.Duration {
 	if t.fastProbes == 0 && !t.state.isContradicted() {
 		return t.Check.Interval

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// ownChecks runs the custom checks in Options.Funcs. A check that ignores its context leaks at most one goroutine per
-// backend.
+// ownChecks runs the custom checks in Options.Funcs. It allows only one call per backend at a time, so goroutines do
+// not pile up if a check ignores its context and hangs.
 type ownChecks struct {
 	byName  map[string]func(ctx context.Context, address string) error
 	running sync.Map // set of the lb.BackendIDs with a call in progress

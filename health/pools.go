@@ -13,9 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks backends of a "lost" pool, whose
-// backends all seem unreachable (see LostPools). The numbers differ because a single success confirms that a pool is
-// reachable, whereas only many failures confirm that it is lost.
+// These constants limit how many of a pool's backends Monitor.Recheck probes. The usual limit is maxRechecks. It is
+// low, because one success proves that the pool is reachable. If the whole pool seems unreachable (see LostPools), the
+// limit is maxLostRechecks, because it takes many failures to confirm that.
 const maxRechecks, maxLostRechecks = 3, 32
 
 // Recheck sends about lostProbes probes to a pool that seems unreachable, with a gap of extraEvery between them. It
@@ -23,8 +23,8 @@ const maxRechecks, maxLostRechecks = 3, 32
 // often fail. But 24 in a row fail only once in 200 000 times.
 const lostProbes, extraEvery = 24, 10 * time.Millisecond
 
-// Ignore sets the backends that get no requests, so that LostPools, LastSuccess and Recheck disregard those backends.
-// The Monitor keeps the map.
+// Ignore tells the Monitor which backends currently get no requests. LostPools, LastSuccess and Recheck then skip those
+// backends. The Monitor does not copy the map, so the caller must not modify it afterwards.
 func (m *Monitor) Ignore(backends map[lb.BackendID]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -39,9 +39,12 @@ func (m *Monitor) counted(pool string) []*target {
 	return slices.DeleteFunc(slices.Clone(m.byPool[pool]), func(t *target) bool { return m.ignored[t.ID] })
 }
 
-// LostPools returns the pools whose backends are all down and were unreachable in their last probes. Each pool maps to
-// the start time of the oldest of those probes. If this process has not probed a backend yet, the time of the backend's
-// last health change is used instead.
+// LostPools returns the pools that this node cannot reach. In such a pool, all backends are down, and their last probes
+// got no reply.
+//
+// The time in the map says how fresh this finding is. LostPools takes the start of each backend's last probe, and
+// returns the earliest. For a backend that this process has not probed yet, it takes the time of the last health
+// change.
 func (m *Monitor) LostPools() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -68,9 +71,11 @@ func allFail(targets []*target) bool {
 	return !slices.ContainsFunc(targets, func(t *target) bool { return !t.isLost() })
 }
 
-// isLost reports whether the backend is down in a way that a fault on this node could explain. A backend that replies
-// is not lost, even with a 503, because any reply shows that the network works. An overloaded backend is not lost
-// either. It fails checks at random, so this node's check may fail and a peer's succeed without any fault on this node.
+// isLost reports whether the backend is down and no recent probe has reached it. The cause may then be a fault on this
+// node.
+//
+// Any reply, even a 503, shows that the network works, so the result is false. It is also false for an overloaded
+// backend. Such a backend fails probes at random, so its failures say nothing about this node.
 func (t *target) isLost() bool {
 	recent := t.results[:min(len(t.results), max(t.Check.Fall, 1))]
 	return t.state.health == lb.Down && !slices.ContainsFunc(recent, hasReached)
@@ -140,8 +145,8 @@ func cameFromBackend(err error, refusal api.Refusal) bool {
 	return errors.As(err, new(connectedError)) || refusal != 0 && refusal != api.NotProbed
 }
 
-// passes reports whether the backend is up and this node's last probe really reached the backend. It is false for a
-// service path that counts as up without being probed, because that proves nothing about the network.
+// passes reports whether the backend is up and this node's last probe really reached it. Some service paths cannot be
+// probed, and are simply assumed to be up. For those, the result is false.
 func (t *target) passes() bool {
 	if !t.probing || t.state.health != lb.Up || len(t.results) == 0 {
 		return false
@@ -149,9 +154,9 @@ func (t *target) passes() bool {
 	return t.results[0].OK && (!t.isPath() || t.results[0].Detail == t.Path.Replied())
 }
 
-// cutOffPools returns the pools that this node may be unable to reach. In such a pool, all the backends assigned to
-// this node fail its probes, although peers report at least one of them as up. This node then probes the whole pool
-// itself, because peers' results do not show whether this node can reach a backend.
+// cutOffPools returns the pools that this node may be unable to reach. In a large cluster, a node probes only its share
+// of a pool's backends. A pool is returned if this node finds its whole share down, while a peer finds one of those
+// backends up. This node then stops relying on its peers for that pool, and probes all the backends itself.
 func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	disputed, reached := map[string]bool{}, map[string]bool{}
 	for t := range targets {

@@ -223,8 +223,8 @@ func sendHeader(ctx context.Context, conn net.Conn, header []byte) error {
 	return nil
 }
 
-// tlsConfig returns the TLS configuration of a probe. If the check uses TLS but the pool does not, the backend's
-// certificate is not verified, because the settings for that belong to the pool's TLS.
+// tlsConfig returns the TLS configuration of a probe, which is based on the pool's TLS settings. A check can also use
+// TLS in a pool that has no such settings. In that case the probe does not verify the backend's certificate.
 func (t Target) tlsConfig() *tls.Config {
 	config := &tls.Config{InsecureSkipVerify: true}
 	if t.TLS != nil {
@@ -237,9 +237,9 @@ func (t Target) tlsConfig() *tls.Config {
 	return config
 }
 
-// protocols returns the application protocols (ALPN) that a probe offers. A probe offers the protocol of the pool's
-// requests, or nothing if the pool may carry some other protocol. A wrong offer would fail the check, because a server
-// that supports none of the offered protocols rejects the handshake (RFC 7301, section 3.2).
+// protocols returns the application protocols (ALPN) that a probe offers: h2, http/1.1 or none. It returns none if the
+// backend might speak something other than HTTP. A wrong guess would fail the check, because the server would reject
+// the handshake (RFC 7301, section 3.2).
 func (t Target) protocols() []string {
 	switch {
 	case t.Check.IsDatabase():
@@ -252,8 +252,8 @@ func (t Target) protocols() []string {
 	return nil
 }
 
-// usesHTTP2 reports whether the target is probed over HTTP/2. The backends of an HTTP/2 pool may support no other
-// version.
+// usesHTTP2 reports whether the target is probed over HTTP/2. That applies to gRPC checks. It also applies to HTTP/2
+// and gRPC pools, whose backends might not understand HTTP/1.1.
 func (t Target) usesHTTP2() bool {
 	return t.Check.GRPC != nil || t.Protocol == config.HTTP2 || t.Protocol == config.GRPC
 }
@@ -275,8 +275,8 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 		switch res.status {
 		case 429:
 			err = refusedError{err, api.Full}
-		// Unlike 429, do not treat 503 as overload. A server also sends it while starting, draining or acting as a
-		// standby.
+		// A 503 does not prove overload, as a 429 does. A server also sends 503 while it is starting, draining or
+		// acting as a standby.
 		case 503:
 			err = refusedError{err, api.Declined}
 		}

@@ -72,9 +72,10 @@ func (m *Monitor) refusalOf(t Target, err error) api.Refusal {
 		return refused.refusal
 	case !errors.As(err, &timeout):
 	case asksAgent && t.ByRole && !t.Check.IsDatabase():
-		// The check asks an agent beside the database, such as Patroni. A timeout then counts as down rather than busy,
-		// because client load does not delay the agent. A hung agent cannot demote its database, so clients must leave
-		// that database before another one is elected primary.
+		// The probe went to an agent that manages the database, such as Patroni, and timed out. Client load does not
+		// slow the agent down, so assume that it hangs, and count the backend as down rather than busy. A hung agent
+		// cannot demote its database. Clients must therefore leave this database before another one becomes the
+		// primary.
 	case timeout.connected:
 		return api.Silent
 	// A full accept queue drops SYNs, which looks like a dead host. But this backend has recently served requests, so

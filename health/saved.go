@@ -34,9 +34,10 @@ func (m *Monitor) Save() []byte {
 }
 
 // Restore loads the output of Save, and fails if text is not valid. The targets of the first Update then start with
-// their saved health, so after a restart no request goes to a backend that was known to be down. For a target with
-// ByRole, a saved "up" or "busy" is trusted only if the `recent` argument is true, because a failover may have happened
-// while no monitor ran.
+// their saved health. So a backend that was down before a restart gets no requests after it.
+//
+// Targets with ByRole need more care, because a failover may have happened since the text was saved. They start as up
+// or busy only if the caller sets `recent`, to say that the text is fresh.
 func (m *Monitor) Restore(text []byte, recent bool) error {
 	saved := map[string]lb.Health{}
 	if err := json.Unmarshal(text, &saved); err != nil {

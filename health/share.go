@@ -19,16 +19,17 @@ import (
 // The nodes of a cluster share their results by gossip.
 //
 // With up to 5 nodes, each node probes every backend and uses its own results. With more nodes, rendezvous hashing
-// selects 3 probers for each backend. The probers use their own results. The other nodes follow the majority of the
-// probers, and a tie counts as up. A node that is not a prober still probes a backend if no live prober has supplied a
-// result, or if the node may be cut off from the pool (pools.go).
+// selects 3 nodes to probe each backend. These "probers" use their own results. The other nodes follow the majority of
+// the probers, and a tie counts as up. They probe the backend themselves in two cases: if no live prober has supplied a
+// result, or if they may be cut off from the pool (pools.go).
 //
-// A node publishes a summary with a digest of each pool, and lists of the backends that are down or busy. Two nodes
-// compute the same digest if they have the same backends with the same checks. If a peer's digest of a pool matches,
-// every backend of that pool is up unless the peer lists the backend.
+// A node does not publish a result for each backend. It lists only the backends that are down or busy. It also
+// publishes a digest of each pool's backends and checks. A reader with the same digest knows that both nodes mean the
+// same backends, and concludes that the unlisted ones are up.
 //
-// With more than 5 nodes, the choice of probers depends on the list of nodes, and two nodes may have different lists. A
-// peer's result then counts only if the peer has the same list as this node, or was a prober under the previous list.
+// Two nodes may disagree about who is in the cluster, and so select different probers. With more than 5 nodes, a peer's
+// result therefore counts only if the peer has the same list of nodes as this node. A peer that still has the previous
+// list counts too, if that list made it a prober of the backend.
 const (
 	allProbeLimit     = 5 // in a cluster of up to this many nodes, every node probes every backend
 	probersPerBackend = 3
@@ -40,9 +41,9 @@ const (
 
 var summaryTopic = gossip.Topic[summary]{Spec: gossip.Health}
 
-// downTopic returns the gossip topic for one of the lists of failing targets. A list holds sorted target hashes, and
-// the hash also determines which list a target belongs to. To mark a target as busy rather than down, the list holds
-// its busyHash as well.
+// downTopic returns the gossip topic for one of the lists of failing targets. The targets are divided among the lists
+// by their hash, and each list is sorted. A target that is down has one entry: its hash. A busy target has two: its
+// hash and its busyHash.
 func downTopic(list int) gossip.Topic[gossip.Hashes] {
 	return gossip.Topic[gossip.Hashes]{Spec: gossip.HealthDown[list]}
 }
@@ -282,9 +283,9 @@ func (m *Monitor) startProbing(t *target) {
 	m.push(t)
 }
 
-// ownResults returns the values that this node publishes. Peers assume that every backend in a published pool is up
-// unless the backend is listed as down. So the summary omits a pool while any backend of that pool has no result yet,
-// and omits all pools while a list exceeds maxHashes.
+// ownResults returns the results that this node publishes. If the summary includes a pool, peers assume that its
+// unlisted backends are up. So a pool is left out until this node has a result for each of its assigned backends. If a
+// list of failing backends has to be truncated to maxHashes, all pools are left out.
 func (m *Monitor) ownResults() nodeResults {
 	s := &m.sharing
 	unknown := map[string]bool{} // by pool

@@ -16,9 +16,11 @@ type state struct {
 	downs  int  // consecutive probes that found the backend down, not merely busy
 }
 
-// after returns the new state after a probe has found the backend up, busy or down. After `fall` consecutive failures,
-// the backend is down if every one of those probes found it down, and busy otherwise. A down backend recovers only
-// after `rise` successes. An unknown backend needs just one success, because there is no failure to disprove.
+// after returns the state that follows a probe, which has found the backend up, busy or down.
+//
+// The backend becomes down when `fall` probes in a row have found it down. If that many have failed, but some found it
+// merely busy, it becomes busy. A backend that is already down stays down until `rise` probes in a row succeed. A
+// backend of unknown health becomes up at its first success.
 func (s state) after(found lb.Health, rise, fall int) state {
 	if ok := found == lb.Up; ok != s.ok {
 		s.ok, s.streak = ok, 0
@@ -44,8 +46,9 @@ func (s state) isContradicted() bool {
 	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
 }
 
-// frozenAfter is how long a busy backend may leave probes unanswered before it counts as down. The clock runs only
-// while other backends take its traffic, so a backend that was merely overloaded would have emptied its queue by then.
+// frozenAfter is how long a busy backend may leave probes unanswered before it counts as down. Time counts only while
+// other backends take its traffic. An overloaded backend would recover during such a break, so one that still does not
+// answer must be frozen.
 const frozenAfter = 30 * time.Second
 
 // advance applies the result of a probe to the state of a target. The caller holds mu.
@@ -63,8 +66,9 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 	case r.OK:
 		found = lb.Up
 	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
-		// The database is out of connections, but still counts as up. The check requires no role, so a standby passes
-		// it too. If this backend counted as busy, `balance: first` would replace a working writer with the standby.
+		// The database has no free connections, which would normally make it busy. But `balance: first` would then send
+		// the writes to the next backend. That may be a standby, because this check does not test the role. So count
+		// the database as up.
 		found = lb.Up
 	case r.Refusal == api.WrongRole, isFrozen:
 		// This result is conclusive, so do not wait for further failures.

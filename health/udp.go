@@ -141,9 +141,9 @@ var responseCodes = map[dnsmessage.RCode]string{
 	dnsmessage.RCodeServerFailure: "SERVFAIL", dnsmessage.RCodeNameError: "NXDOMAIN", dnsmessage.RCodeRefused: "REFUSED",
 }
 
-// icmpPause applies to UDP checks that pass when there is no reply. After an ICMP "port unreachable", their successes
-// are ignored for this long. Linux sends only one such message per second to an address, for all ports together, so
-// silence does not prove that the port has opened.
+// icmpPause is for UDP checks that treat silence as success. A closed port normally causes an ICMP "port unreachable".
+// But Linux sends only one such message per second to each address, so a closed port can also be silent. After such a
+// message, silence therefore does not count as success until icmpPause has passed.
 const icmpPause = 5 * time.Second
 
 // passesBySilence reports whether a probe succeeds if the datagram gets no reply.

@@ -22,8 +22,9 @@ func (m *Monitor) Up(pool string) (up []lb.BackendID) {
 // upSets maps each pool to the addresses of its backends that are up.
 type upSets = map[string]workerstate.AddressSet
 
-// Results returns the targets that are down or busy, and the backends that are up. The caller owns both maps. The node
-// calls Results after every event, so Results visits only the pools that have changed since the last call.
+// Results returns the backends that are down or busy, and those that are up. The caller owns both maps. Results must be
+// fast, because the node calls it after every event. It therefore recomputes only the pools that have changed since the
+// last call.
 func (m *Monitor) Results() (failing map[lb.BackendID]lb.Health, up map[string]workerstate.AddressSet) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// agentProbeEvery is the pause between rounds of probes. The pause grows by the same amount for every
-	// agentProbeBatch targets.
+	// agentProbeEvery is the shortest pause between rounds of probes. With many targets the pause is longer: 2 s from
+	// agentProbeBatch targets on, 3 s from twice as many, and so on.
 	agentProbeEvery = time.Second
 	agentProbeBatch = 2000
 	// agentSilentAfter is the number of unanswered probes after which an agent counts as silent. It can be low, because
@@ -37,9 +37,9 @@ type agentTarget struct {
 	vip     netip.AddrPort
 }
 
-// agentProbes finds out which backends run an agent that answers queries. Normally a query asks whether the backend has
-// the connection of a given TCP segment. A probe is a query that carries no segment. An answer counts only if it has
-// passed through the XDP program.
+// agentProbes finds out which backends run an agent that answers queries. A normal query carries a TCP segment, and
+// asks whether the backend has that connection. A probe is a query without a segment, and only tests whether the agent
+// answers. The answer counts only if it arrives through this node's XDP program.
 type agentProbes struct {
 	conn *net.UDPConn
 	wake chan struct{} // signalled when a target is added or begins to answer
@@ -73,9 +73,9 @@ func newAgentProbes() (*agentProbes, error) {
 	return &agentProbes{conn: conn.(*net.UDPConn), wake: make(chan struct{}, 1), targets: map[agentTarget]*agentState{}}, nil
 }
 
-// follow replaces the set of targets with the keys of the given map. A value is true if the caller believes that the
-// target is silent, that is, does not answer. A new target starts in that state. follow returns the existing targets
-// whose real state differs from the caller's belief.
+// follow sets the targets to probe, which are the keys of the map. Each value says whether the caller currently treats
+// that target as silent (not answering). For a new target, the value becomes its initial state. For a known target, the
+// probes may have shown that the value is out of date. The result maps each such target to its correct value.
 func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -239,8 +239,8 @@ func otherProgram(attrs *netlink.LinkAttrs) string {
 		name, attrs.Xdp.ProgId, attrs.Name)
 }
 
-// attachNeighbourFinder attaches the program of bpf/neighbour.c. It uses TCX, or a tc filter before Linux 6.6. It
-// reports whether the program was not already attached.
+// attachNeighbourFinder makes sure that the program of bpf/neighbour.c is attached to an interface. It uses TCX, or a
+// tc filter before Linux 6.6. It returns true if the program was missing.
 func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Program) (lacked bool, err error) {
 	if !a.noTCX {
 		lacked, err = a.attachTCX(iface, program)

@@ -23,8 +23,8 @@ const (
 	MinSnaplen     = 64
 )
 
-// A Capture describes which packets to capture. A Capture is compared with the addresses that the client sent, whether
-// the packet is plain or encapsulated between nodes. A zero Protocol, Verdict or Reason matches every packet.
+// A Capture describes which packets to capture. Packets are matched by their original addresses, so for a tunnel packet
+// between nodes, the inner packet counts. A zero Protocol, Verdict or Reason matches every packet.
 type Capture struct {
 	// Src and Dst select the flow. A zero address or port is a wildcard. ICMP errors sent to Dst match too.
 	Src, Dst netip.AddrPort

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// egress returns the peer flags that tell the XDP program how to send through an interface. Backends use the same flag
-// values.
+// egress returns the flags that tell the XDP program how to send through an interface. The flags are bpf.Peer*
+// constants. They are valid for backends too, because backend flags use the same values.
 func (p *placement) egress(l netlink.Link) uint16 {
 	switch {
 	case p.byKernel:

@@ -39,9 +39,12 @@ func (e *Explanation) because(format string, a ...any) {
 	e.Why = append(e.Why, fmt.Sprintf(format, a...))
 }
 
-// explainPacket runs the XDP program. For a NAT service, XDP only steers the packet to a node, and nat.c selects the
-// backend later from the same ring. To learn that backend, the first run treats NAT services as direct services. The
-// sandbox has no rings yet at that point, so the first run only identifies the service.
+// explainPacket runs the XDP program on the flow's first packet, and describes the result.
+//
+// NAT services need a trick, because their backend is selected later, by nat.c. So explainPacket first clears the VIP's
+// NAT flags in the sandbox, which makes XDP select the backend from the same ring as nat.c would. One run identifies
+// the service, and explainService then finds the backend. A final run, with the flags restored, shows which node gets
+// the packet.
 func (e *Explanation) explainPacket(d *Datapath, s *sandbox) error {
 	number, vip := d.applied.vipAt(e.Tuple.Dst.Addr())
 	direct := vip

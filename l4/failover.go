@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// failoverRows caches the rows with their failover owners added. A failover owner takes the new connections to VIPs
-// that this node has withdrawn.
+// failoverRows caches the result of withFailoverOwners. When this node withdraws a VIP, other nodes must take the VIP's
+// new connections. So each row names one extra node for that purpose, called its failover owner.
 type failoverRows struct {
 	derivedFrom *derivation
 	to          []string
@@ -26,7 +26,9 @@ func (p *planner) withFailoverOwners(s steering.Steering, d *derivation) []uint6
 	}
 	a := &failoverRows{derivedFrom: d, to: slices.Clone(s.FailoverTo), rows: slices.Clone(d.rows)}
 	for row, owner := range Owners(newest) {
-		if owner >= 0 { // members starts with the newest epoch's members, in the same order
+		// The owner's index is valid in d.local too, because d.local lists the newest epoch's members first, in the
+		// same order.
+		if owner >= 0 {
 			a.rows[row] |= uint64(d.local[owner]) << 48
 		}
 	}

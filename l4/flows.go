@@ -15,8 +15,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// PinnedFlows lists the local connections and NAT flows that hash to a forwarding table row owned by another node, as
-// of the last Apply. It asks the kernel for the sockets and computes their rows with rowHash.
+// PinnedFlows lists the connections and NAT flows that this node serves although another node owns their row. The
+// owners are those of the last Apply. PinnedFlows asks the kernel for the sockets, and computes their rows with
+// rowHash.
 func (d *Datapath) PinnedFlows() (pinnedFlows []steering.PinnedFlow, err error) {
 	if d.diag == nil {
 		return nil, errors.New("the kernel cannot list its sockets")

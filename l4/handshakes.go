@@ -8,9 +8,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// TakeHandshakes returns the handshake counts since the last call, keyed by listener address. All NAT services of a VIP
-// are counted together under port 0, and steering.Handshakes.Completed is set only for NAT services. Packets that
-// arrive during the call may be missed.
+// TakeHandshakes returns the handshake counts since the last call. Packets that arrive during the call may be missed.
+//
+// A listener's counts are keyed by its address. The NAT services of a VIP share one entry, whose key is the VIP with
+// port 0. Only these NAT entries have a Completed count.
 func (d *Datapath) TakeHandshakes() (map[netip.AddrPort]steering.Handshakes, error) {
 	if d.kernel == nil {
 		return nil, nil

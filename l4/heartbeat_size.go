@@ -13,10 +13,11 @@ import (
 // the path MTU.
 
 const (
-	// One in paddedEvery heartbeats to a peer is padded. With many peers, padding becomes rarer, so that only about
-	// paddedEvery peers get a padded heartbeat in each round.
+	// paddedEvery sets how often heartbeats are padded. In a small cluster, every fourth heartbeat to a peer is padded.
+	// In a large cluster, the peers take turns, so that about four of them get a padded heartbeat in each round.
 	paddedEvery = 4
-	// paddedRarely is the factor by which padding becomes rarer while replies are slow, because the link may be full.
+	// Slow replies suggest that the link is full. The interval between padded heartbeats is then multiplied by
+	// paddedRarely.
 	paddedRarely = 8
 	// narrowAfter is how many padded heartbeats in a row must be lost, while small ones are answered, before the MTU is
 	// lowered.
@@ -27,21 +28,21 @@ const (
 	searchAfter = 4
 )
 
-// plateaus are the sizes to try after the full size: the MTUs that the guides ask for, the MTUs of Ethernet and common
-// overlays, and the minimum MTU of IPv6.
+// plateaus are the smaller sizes to try when full-size heartbeats are lost. 1592 and 1560 are the MTUs recommended in
+// docs/guides/cluster.md. The others are the MTUs of Ethernet and common overlays, and the minimum MTU of IPv6.
 var plateaus = [...]int{1592, 1560, 1500, 1450, 1400, 1280}
 
 // pathSize tracks which sizes of padded heartbeats reach a peer. All sizes are IP packet lengths.
 type pathSize struct {
 	full   int // size of the largest tunnel packet, or 0 if unknown
 	missed int // consecutive full-size heartbeats without a reply
-	// passes holds a countdown for each size in plateaus. A reply of that size restarts the countdown, and each attempt
-	// lowers it. The size counts as getting through until the countdown ends.
+	// passes[i] is positive if a heartbeat of size plateaus[i] has recently reached the peer. A reply of that size sets
+	// the value to narrowAfter, and each request of that size subtracts one.
 	passes [len(plateaus)]int
 }
 
-// next returns the sizes of the padded heartbeats to send in this round. The argument says whether the peer is due for
-// one. After a recent loss, padded heartbeats are sent even if none is due.
+// next returns the sizes of the padded heartbeats to send in this round. Normally it returns sizes only when it is this
+// peer's turn, which the argument indicates. Just after a padded heartbeat was lost, it does not wait for that turn.
 func (s *pathSize) next(due bool) (sizes []int) {
 	if pending := s.missed > 0 && s.missed <= narrowAfter; s.full == 0 || !due && !pending {
 		return nil
@@ -67,7 +68,8 @@ func (s *pathSize) receive(size int) {
 	}
 }
 
-// limit returns the largest size that gets through if full-size packets are being lost, and 0 otherwise.
+// limit returns the path MTU that the heartbeats have found, which is the largest size that still reaches the peer. It
+// returns 0 if full-size packets get through, or if no size does.
 func (s *pathSize) limit() int {
 	for i, size := range plateaus {
 		if s.missed > narrowAfter && s.passes[i] > 0 {

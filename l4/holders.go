@@ -14,10 +14,11 @@ const tableHolders = "holders"
 // Check at compile time that the BPF map has room for the flows of all members.
 const _ = uint(bpf.PublishedFlows - steering.MaxPublished)
 
-// planHolders lists the holders of each pinned flow, and marks the flow's row (bpf/holder.h). A holder is a node that
-// still serves a connection although the connection's row has moved to another node. If a holder's gossip record has
-// not arrived yet, the holder's existing entries are kept, so that a restarted supervisor goes on forwarding as before.
-// planHolders must run after planRows, which numbers the peers.
+// planHolders records which nodes hold each pinned flow, and marks the rows that have such flows (bpf/holder.h). It
+// must run after planRows, which numbers the peers.
+//
+// Each member announces its pinned flows by gossip. Until a member's list arrives, the entries that are already in the
+// map for that member are kept. This lets a restarted supervisor go on forwarding as before.
 func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	unknown := map[uint32]bool{}
 	for i, m := range p.last.members {
@@ -47,8 +48,8 @@ func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	}
 }
 
-// addHolder records that peer holds a flow. It ignores a third holder of the same flow, and new flows once the map is
-// full.
+// addHolder records that a peer holds a flow. A flow has room for two holders, so a third is ignored. Once the map is
+// full, no more flows are added.
 func (t *tables) addHolder(key uint64, peer uint32) {
 	switch holders := t.holders[key]; {
 	case holders == 0 && len(t.holders) < bpf.PublishedFlows:
@@ -58,7 +59,8 @@ func (t *tables) addHolder(key uint64, peer uint32) {
 	}
 }
 
-// holderChanges returns the entries that differ, so that diff need not sort the unchanged entries.
+// holderChanges returns copies of the two maps, without the entries that are equal in both. This saves the diff
+// function from sorting entries that have not changed.
 func holderChanges(have, want map[uint64]uint32) (old, changed map[uint64]uint32) {
 	old, changed = maps.Clone(have), maps.Clone(want)
 	maps.DeleteFunc(old, func(key uint64, holders uint32) bool { return want[key] == holders })
@@ -66,8 +68,8 @@ func holderChanges(have, want map[uint64]uint32) (old, changed map[uint64]uint32
 	return old, changed
 }
 
-// flowKey returns a flow's key in the BPF map "holders". The key's upper half selects the row. The lower half depends
-// on the ports, even if the row does not.
+// flowKey returns a flow's key in the BPF map "holders". The upper 32 bits come from rowHash, and select the row. The
+// lower 32 bits come from flowHash. So the key depends on the flow's ports even at VIPs where rowHash ignores them.
 func flowKey(s steering.Steering, t steering.Tuple) uint64 {
 	return rowHash(s, t)>>32<<32 | flowHash(s.Seed, t)&0xffffffff
 }

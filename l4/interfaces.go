@@ -18,9 +18,11 @@ type inlet struct {
 	toBackends bool         // only messages from agents arrive here
 }
 
-// inlets returns the interfaces whose packets the XDP program must see. These are the configured interfaces, plus any
-// that announce VIPs, carry the tunnel between nodes, or lead to backends that are asked whether they have a connection
-// (see search.go).
+// inlets returns the interfaces whose packets the XDP program must see:
+//   - the configured interfaces
+//   - those that announce VIPs
+//   - those that carry the tunnel between nodes
+//   - those on which backends answer searches (see search.go)
 func (d *Datapath) inlets() (all []inlet) {
 	if len(d.options.Interfaces) == 0 {
 		return nil
@@ -36,8 +38,10 @@ func (d *Datapath) inlets() (all []inlet) {
 }
 
 // tunnelInterfaces returns the names of the interfaces on which tunnel packets arrive. Normally this is the interface
-// with the node's address. If the address is on lo, the packets arrive on the interfaces that lead to the peers. An
-// interface stays in the list until it is deleted, because its addresses and routes disappear while its link is down.
+// with the node's address. If the address is on lo, the packets arrive on the interfaces that lead to the peers.
+//
+// An interface can lose its addresses and routes while its link is down, and would then no longer be found. So the
+// interfaces found by earlier calls are remembered.
 func (d *Datapath) tunnelInterfaces() []string {
 	if !d.options.Clustered {
 		return nil

@@ -203,8 +203,8 @@ func readMap[K comparable, V any](m *ebpf.Map, into map[K]V) error {
 	return nil
 }
 
-// put performs one of the writes that diff returned. VIP routes are handled elsewhere. sockets maps socket cookies to
-// file descriptors.
+// put performs one write to a BPF map. It ignores writes of VIP routes, which putRoute handles. The last argument gives
+// the file descriptor for each socket cookie.
 func (k *kernel) put(w write, sockets map[uint64]int) error {
 	switch w.table {
 	case tableRows:
@@ -337,10 +337,11 @@ func (k *kernel) putPeer(w write) {
 	k.storePeer(w.key.(uint32), p)
 }
 
-// restorePeers writes the entries that are listed in the map peer_index but missing from the map peers. Entries are
-// missing after a migration from a layout with a different entry size. refreshNextHops rewrites the other nodes'
-// entries, but skips this node's own entry. The programs need that entry too, because they copy its address into tunnel
-// headers.
+// restorePeers adds the given peers to the BPF map "peers" if they are missing there. They go missing when a migration
+// cannot copy that map, because its entry size has changed.
+//
+// refreshNextHops would restore the other nodes' entries, but not this node's own. The programs need that entry too,
+// because they copy its address into tunnel headers.
 func (k *kernel) restorePeers(peers map[uint32]bpf.Address) {
 	for index, address := range peers {
 		at := int(index) * k.peers.entry

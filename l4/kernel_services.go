@@ -18,8 +18,8 @@ type serviceRing struct {
 	words
 }
 
-// derivedServiceFlags are the service flags that are computed from the state of paths and agents. plannedBackendFlags
-// are the only backend flags that come from a Steering.
+// Flags have two sources. Some are planned from the Steering, and others are derived later from the state of paths and
+// agents. These masks tell the two kinds apart.
 const (
 	derivedServiceFlags = bpf.ServiceTracks | bpf.ServiceShared
 	plannedBackendFlags = bpf.BackendKeeps | bpf.BackendTakes
@@ -157,9 +157,11 @@ func (k *kernel) dropRing(n uint32) error {
 	return errors.Join(r.unmap(), r.Close())
 }
 
-// putBackend writes a backend without a next hop. If the number belonged to a different backend, the entry's Life
-// counter is incremented, which ends the old backend's NAT flows. A new backend counts as silent until it answers a
+// putBackend writes a backend's map entry, except for the next hop. A new backend counts as silent until it answers a
 // probe.
+//
+// Entries are reused. When an entry passes to a different backend, its Life counter is incremented, which ends the old
+// backend's NAT flows.
 func (k *kernel) putBackend(w write) error {
 	n := w.key.(uint32)
 	before := k.loadBackend(n)

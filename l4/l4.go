@@ -69,8 +69,8 @@ type Options struct {
 	Clustered bool
 	// RunDir is a directory on tmpfs that stores the boot ID.
 	RunDir string
-	// HasWorkers reports whether the daemon with another run directory still has workers. If that daemon was the last to
-	// use the pins, Open and Detach then leave them alone. HasWorkers may be nil.
+	// HasWorkers reports whether the daemon that uses runDir still has workers. Open and Detach call it if another
+	// daemon was the last to use the pins. If it returns true, they leave the pins alone. HasWorkers may be nil.
 	HasWorkers func(runDir string) bool
 
 	Log *slog.Logger // defaults to slog.Default()
@@ -309,8 +309,8 @@ func missingPrivilege() string {
 	return "it needs root"
 }
 
-// migrate replaces the programs of an older map layout. It runs once the new maps hold everything that the old maps
-// hold.
+// migrate completes a pending migration, by replacing the previous build's programs with this build's. Call it only
+// after the new maps have been filled.
 func (d *Datapath) migrate() {
 	if d.migration == nil {
 		return
@@ -340,7 +340,8 @@ func (d *Datapath) disable(why string) {
 
 func (d *Datapath) attachAll() {
 	d.report.Interfaces = nil
-	if d.options.Backend { // Apply attaches a backend's programs once their maps are complete
+	// On a backend host, attach nothing yet. Apply attaches the programs after it has filled their maps.
+	if d.options.Backend {
 		d.report.Interfaces = d.unfitForAgent()
 		return
 	}

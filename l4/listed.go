@@ -10,7 +10,8 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// applyListed atomically replaces the list of blocked networks, unless the last Apply passed the very same slice.
+// applyListed atomically replaces the list of blocked networks. It skips the work if the last Apply passed the same
+// slice. Slices are compared by address and length, not by contents.
 func (d *Datapath) applyListed(networks []netip.Prefix) error {
 	last := d.steering.Listed
 	if d.kernel == nil || d.upkeep.sockets != nil && len(last) == len(networks) && (len(last) == 0 || &last[0] == &networks[0]) {

@@ -37,23 +37,24 @@ const (
 	// After deadAfter heartbeats (14 s) without a reply or a beacon, the peer is dead.
 	deadAfter = 28
 
-	// maxHeld limits for how many consecutive heartbeats this node suppresses TCP resets because a peer may be alive.
-	// At two heartbeats per second, the limit is 15 minutes, after which Linux gives up on a connection anyway
-	// (tcp_retries2).
+	// While an unreachable peer may still be alive, this node suppresses TCP resets. maxHeld limits that period, and is
+	// measured in heartbeats. It equals 15 minutes, after which Linux gives up on a connection anyway (tcp_retries2).
 	maxHeld = 1800
 )
 
 // A congested link delays and drops heartbeats, and repeating them would make the congestion worse. So each path has a
 // congestion score, called strain. Late replies raise the strain, and prompt replies lower it.
 //
-// The strain determines the peer's slack, which is a number of heartbeats. The node waits for that many heartbeats
-// before it repeats a request. The node also tolerates missesPerSlack more losses for each unit of slack. For example,
-// with a slack of 2 a peer is down after 3 + 2 * 3 = 9 missed heartbeats. A power failure causes no late replies and
-// therefore no slack, so such a failure is still detected quickly.
+// A strained path gives its peer slack, which makes this node more patient in two ways. For each unit of slack, the
+// node waits one more heartbeat before it repeats a request, and it tolerates missesPerSlack more losses. For example,
+// with a slack of 2 a peer is down after 3 + 2 * 3 = 9 missed heartbeats.
+//
+// A power failure is still detected quickly, because it causes no late replies and therefore no slack.
 const (
 	maxSlack        = 6
-	repeatsPerSlack = 5 // added to overdueAfter
-	missesPerSlack  = 3 // added to downAfter and silentAfter, which must stay below deadAfter
+	repeatsPerSlack = 5 // each unit of slack adds this to overdueAfter
+	// Each unit of slack adds missesPerSlack to downAfter and silentAfter. Both sums must stay below deadAfter.
+	missesPerSlack = 3
 )
 
 // Periods after a change of the members, see docs/internals/steering.md.
@@ -79,8 +80,8 @@ type prober struct {
 	// sooner than the strain of any single path.
 	strain  int
 	members []steering.Member // members of the current epoch
-	// earlier maps this node's previous views (membership digests) to their member lists. It is kept only while members
-	// leave; any other membership change clears it.
+	// The member list of each view that this node has had recently (see viewOf). The map is cleared whenever the
+	// membership changes in any way other than a removal.
 	earlier map[uint16][]steering.Member
 	awaits  bool // see steering.Steering.AwaitsFlows
 }
@@ -102,7 +103,7 @@ type liveness struct {
 	prompt        bool   // the last reply arrived within repeatEvery
 	vouched       int    // rounds left in which the peer counts as possibly alive; see vouchFor
 	differed      int    // consecutive replies with a view that differs from ours
-	joining       bool   // this node has joined, and the peer has not replied since
+	joining       bool   // the peer has not replied since this node joined the cluster
 	replied       bool   // at least one reply has arrived
 	view          uint16
 	heartbeat     steering.Heartbeat // according to the last reply
@@ -133,7 +134,7 @@ func newProber(from netip.Addr, early bool) (*prober, error) {
 				// This option covers IPv6 too. If setting it fails, the bind reports the error.
 				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
 			}
-			// Padded heartbeats must not be fragmented, because the tunnel packets that they simulate are not either.
+			// Forbid fragmentation. Padded heartbeats stand in for tunnel packets, which are never fragmented.
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
 			if from.Is6() {
 				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE)
@@ -202,10 +203,12 @@ func without(members, others []steering.Member) []steering.Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m steering.Member) bool { return slices.Contains(others, m) })
 }
 
-// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and the only changes that the peer has missed since
-// then are removals of dead members. Normally, nodes with different views suppress TCP resets. In this case they need
-// not, because a removal moves only the dead member's rows, so the two nodes still agree about every other row. Sending
-// resets is then better, because it tells the dead members' clients to stop waiting.
+// lacksOnlyDeaths reports whether a peer's view is out of date in a harmless way. That is so if the peer's supervisor
+// has stopped, and every change since then was the removal of a dead member.
+//
+// Normally, nodes with different views suppress TCP resets. But a removal moves only the dead member's rows, so the two
+// nodes still agree about all other rows. Resets are then safe, and they tell the dead member's clients to stop
+// waiting.
 func (p *prober) lacksOnlyDeaths(l *liveness) bool {
 	theirs, known := p.earlier[l.view]
 	if !known || l.view == p.view || l.heartbeat.Supervised || p.awaits {
@@ -237,10 +240,11 @@ func isMember(s steering.Steering) bool {
 	return len(s.Epochs) > 0 && slices.ContainsFunc(s.Epochs[0].Members, func(m steering.Member) bool { return m.Name == s.Self })
 }
 
-// restartIfJoined reports whether this node has just joined the cluster, and if so clears the members' counts of missed
-// heartbeats. Those misses mean nothing, because members drop heartbeats from a node that has not joined. Keeping the
-// counts would do harm: the members would count as down, so this node would not forward datagrams to them. The NAT
-// flows that they already have would then be opened a second time.
+// restartIfJoined reports whether this node has just joined the cluster. If so, it clears the counts of missed
+// heartbeats.
+//
+// Members drop heartbeats from a node that has not joined, so at this point they would all look down. This node would
+// then handle datagrams itself instead of forwarding them, and would duplicate NAT flows that the members already have.
 func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	if p == nil || isMember(before) || !isMember(now) {
 		return false
@@ -302,8 +306,8 @@ func (p *prober) repeatRequests() (waiting bool) {
 	return waiting
 }
 
-// runRequests sends heartbeats until stop is closed, and signals the channel sent after each round. It takes none of
-// the Datapath's locks, so a long Apply does not delay the heartbeats.
+// runRequests sends heartbeats until the stop channel is closed. After each round, it signals on the other channel. It
+// takes none of the Datapath's locks, so a long Apply does not delay the heartbeats.
 func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}) {
 	defer close(sent)
 	ticker := time.NewTicker(heartbeatEvery)
@@ -413,10 +417,13 @@ func (p *prober) updateStrain(l *liveness, overtaken bool) {
 	p.strain = min(max(p.strain+change, 0), maxSlack+1)
 }
 
-// state summarises the peers' heartbeat replies. The result differing is true if any peer has a different membership
-// view, is cut off, or is suspected but not yet dead. Such a peer may have connections whose segments arrive at this
-// node, so the programs then drop unknown segments instead of resetting the connections. down and silent list the peers
-// that have missed downAfter and silentAfter heartbeats.
+// state summarises the peers' heartbeat replies.
+//
+// The first result tells the programs to drop unknown segments instead of answering with a reset. It is true if any
+// peer has a different view, is cut off, or is suspected but not yet dead. Segments of such a peer's connections may
+// arrive at this node.
+//
+// The other two results list the peers that are down (see downAfter) and those that are silent (see silentAfter).
 func (p *prober) state() (differing bool, down, silent []netip.Addr) {
 	if p == nil {
 		return false, nil, nil
@@ -449,8 +456,8 @@ func (p *prober) close() error {
 	return p.conn.Close()
 }
 
-// runLiveness sends beacons after each round of heartbeats, and updates the node's deadlines (transition_until,
-// converging_until) and the peers that are down.
+// runLiveness does the work that follows each round of heartbeats. It updates the list of peers that are down, and the
+// deadlines TransitionUntil and ConvergingUntil in bpf.Node. Then it sends beacons.
 func (d *Datapath) runLiveness(sent <-chan struct{}) {
 	for range sent {
 		d.mu.Lock()
@@ -487,8 +494,9 @@ func (d *Datapath) updateLiveness() {
 	}
 }
 
-// extendConvergence extends the converging period to convergingFor from now, if its bool argument is true. It zeroes
-// deadlines that have passed, because testing for zero is cheaper for the programs than comparing times.
+// extendConvergence updates the node's deadlines. If the bool argument is true, it restarts the converging period (see
+// convergingFor). A deadline that has passed is set to zero, because testing for zero is cheaper for the programs than
+// comparing times.
 func extendConvergence(n *bpf.Node, reason bool, now uint64) {
 	if reason {
 		n.ConvergingUntil = now + uint64(convergingFor)

@@ -69,9 +69,9 @@ func limitSockets(b steering.SteeredBind, limit int, sockets map[uint64]int) err
 	return nil
 }
 
-// limitSocket sets the MSS on fd, but only if fd still refers to a socket in the sockets map, which is keyed by cookie.
-// The check is needed because the owner may close the descriptor after Apply returns, and the descriptor's number may
-// be reused.
+// limitSocket sets the MSS of a listening socket. The socket's owner may have closed fd since the last Apply, and the
+// number may now refer to something else. So limitSocket first checks that the socket's cookie is a key of the given
+// map.
 func limitSocket(fd, limit int, sockets map[uint64]int) error {
 	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {

@@ -86,9 +86,11 @@ func (d *Datapath) writeNATSettings() error {
 	return d.nat.ports.write(d.nat.Ports)
 }
 
-// routeNewBackends runs before each map write in Apply, and prepares new NAT backends just before a ring refers to
-// them. Each backend needs a source address, and the NAT program must be attached to the interface where its replies
-// arrive.
+// routeNewBackends prepares new NAT backends for traffic. It finds a source address for each, and attaches the NAT
+// program to the interface where the backend's replies arrive.
+//
+// This must happen after the backends are written, but before a ring refers to them. So Apply calls routeNewBackends
+// before every map write, and routeNewBackends acts only at that point.
 func (d *Datapath) routeNewBackends(next write) {
 	if d.nat == nil {
 		return

@@ -51,8 +51,9 @@ func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
 	return errs
 }
 
-// routedAt returns the indexes of the interfaces on which the kernel's IP stack receives the inlets' packets. These are
-// the inlets themselves and their VLANs and macvlans. A port of a bond or bridge is replaced by its master.
+// routedAt returns the indexes of the interfaces on which packets from the inlets enter the kernel's IP stack. For an
+// ordinary inlet, that is the inlet itself. For a port of a bond or bridge, it is the bond or bridge. Any VLANs and
+// macvlans on top of these interfaces are included.
 func routedAt(h *netdev.Host, inlets []inlet) map[int]bool {
 	found := map[int]bool{}
 	var add func(l netlink.Link)

@@ -41,7 +41,8 @@ func (p *sourcePorts) close() error { return errors.Join(p.ephemeral.Close(), p.
 // write updates the map if the sysctls have changed.
 func (p *sourcePorts) write(m *ebpf.Map) error {
 	var now [2]string
-	text := make([]byte, 16<<10) // large, because the kernel returns the list only in a single read
+	// The buffer must fit the whole file, because the kernel cannot return the list of ports in several reads.
+	text := make([]byte, 16<<10)
 	for i, f := range []*os.File{p.ephemeral, p.reserved} {
 		n, err := f.ReadAt(text, 0)
 		if ignoring(io.EOF, err) != nil {

@@ -10,10 +10,11 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// routeReplies selects the outgoing interface for replies to flows that peers send through the tunnel. The BPF program
-// can look up routes only if the host has IP forwarding on. Without forwarding, the program would reply on the
-// interface where the packet arrived. That interface does not lead to the client if the nodes have a private network
-// between them.
+// routeReplies tells the NAT program which interface leads to a VIP's clients.
+//
+// The program can look up routes only if the host has IP forwarding on. Otherwise it replies on the interface where the
+// client's packet arrived. That is the wrong interface if a peer has tunnelled the packet over a private network
+// between the nodes.
 func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
 	var tunnel netlink.Link
 	for index := range d.tunnels {

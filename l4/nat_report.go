@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// NATFlows returns the number of open NAT flows on this node, for each backend that has any. The counts come from a
-// sweep that began after the maps last changed, so a drain cannot miss a flow.
+// NATFlows returns the number of open NAT flows on this node, for each backend that has any. If Apply has changed the
+// maps since the flows were last counted, they are counted again. A drain therefore cannot miss a flow.
 func (d *Datapath) NATFlows() map[lb.BackendID]int {
 	if d.flows.capacity() == 0 {
 		return nil

@@ -21,7 +21,7 @@ import (
 
 const (
 	defaultNATFlows = 262144
-	sweepEvery      = time.Second      // for small tables; sweeps of large ones are limited to 2 % of a CPU
+	sweepEvery      = time.Second      // shortest pause between two sweeps; longer if sweeps would exceed 2 % of a CPU
 	sweepAtLeast    = 10 * time.Second // longest pause between two sweeps
 	sweepBatch      = 1024             // entries per system call
 )
@@ -42,14 +42,17 @@ type flowTable struct {
 type flowCounts struct {
 	// flows counts the flows in the table, including closed connections that wait for retransmissions.
 	flows int
-	// ports maps a backend number to the count of source ports in use towards that backend's busiest port.
+	// The number of source ports in use, keyed by backend number. Source ports are counted separately for each
+	// destination port of the backend (see byPort), and this is the highest of those counts.
 	ports map[uint32]int
 	// open maps a backend number to its count of flows, without closed connections.
 	open map[uint32]int
 	err  error
 
-	changes uint64              // value of flowTable.changes when the sweep began
-	byPort  map[backendPort]int // source ports in use; each backend port can use the whole range
+	changes uint64 // value of flowTable.changes when the sweep began
+	// byPort counts the source ports in use for each destination, which is a backend and one of its ports. Different
+	// destinations can use the same source port.
+	byPort map[backendPort]int
 }
 
 type backendPort struct {
@@ -198,8 +201,11 @@ func (c *flowCounts) add(key *bpf.NATTuple, e *bpf.NATEntry) {
 	}
 }
 
-// removeUnchanged removes an entry and reports true, unless the program has changed the entry since it was read. The
-// kernel has no conditional removal, so an entry that changes at the last moment is restored.
+// removeUnchanged removes an entry if it still has the value that the caller read. It reports whether the entry is
+// gone.
+//
+// The kernel has no compare-and-delete, so the BPF program may change the entry between the check and the removal. In
+// that case, removeUnchanged puts the entry back.
 func (t *flowTable) removeUnchanged(key *bpf.NATTuple, read *bpf.NATEntry) bool {
 	var e bpf.NATEntry
 	if t.table.Lookup(key, &e) == nil && e != *read {

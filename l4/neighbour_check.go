@@ -32,7 +32,8 @@ type Unanswered struct {
 	Network   netip.Prefix // the subnet of Interface
 }
 
-// lookupTime allows for the kernel's three attempts to resolve an address, plus the delay on a busy host.
+// Timing and limits of the check. lookupTime is how long to wait for the kernel to resolve an address. It covers the
+// kernel's three attempts, with a margin for a busy host.
 const (
 	lookupEvery = time.Minute
 	lookupTime  = 5 * time.Second

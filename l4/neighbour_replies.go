@@ -15,9 +15,11 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// ReplyFor makes the programs answer ARP requests and neighbour solicitations for exactly these VIPs. The keys of vips
-// are the indexes of interfaces in Options.Announce, or of these interfaces' bonds or bridges. The programs keep
-// answering while no lbd runs.
+// ReplyFor makes the programs answer ARP requests and neighbour solicitations for exactly these VIPs. The programs keep
+// answering even while no lbd runs.
+//
+// The map is keyed by interface index. Each interface must be listed in Options.Announce, or be the bond or bridge of a
+// listed interface.
 func (d *Datapath) ReplyFor(vips map[int][]netip.Addr) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -26,7 +28,8 @@ func (d *Datapath) ReplyFor(vips map[int][]netip.Addr) error {
 	return errors.Join(d.readHost(), d.reconcileReplies())
 }
 
-// reconcileReplies writes the replies with the current MAC addresses, and joins the VIPs' multicast groups.
+// reconcileReplies sets up the answers to ARP requests and neighbour solicitations that ReplyFor asked for. For each
+// VIP, it writes the interface's current MAC address to the BPF map. It also joins the VIPs' multicast groups.
 func (d *Datapath) reconcileReplies() error {
 	if d.upkeep.replies == nil {
 		return nil // keep the replies that an earlier process set up
@@ -91,8 +94,9 @@ func solicitedNode(vip netip.Addr) netip.Addr {
 	return netip.AddrFrom16(group)
 }
 
-// joinGroups joins the groups to which hosts send solicitations for the VIPs, and leaves all other groups that it
-// joined earlier. The kernel keeps such a membership without a process (ip -6 address add GROUP dev IFACE autojoin).
+// joinGroups joins the multicast groups on which neighbour solicitations for the VIPs arrive. It leaves the groups that
+// are no longer needed. The memberships outlive this process, because they are created as by "ip -6 address add GROUP
+// dev IFACE autojoin".
 func joinGroups(network *netlink.Handle, link netlink.Link, vips []netip.Addr) (joined []netip.Addr, err error) {
 	want := map[netip.Addr]bool{}
 	for _, vip := range vips {

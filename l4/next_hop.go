@@ -121,8 +121,8 @@ func (w *nextHops) route(address netip.Addr) (_ netlink.Route, err error) {
 	return netlink.Route{}, cmp.Or(err, error(unix.ENETUNREACH))
 }
 
-// peer returns a peer's map entry. If the entry is not valid, packets to the peer are sent by the kernel instead of
-// XDP, and the error explains why, for the Report.
+// peer builds a peer's entry for the BPF map, including its next hop. If XDP cannot send to the peer, the entry makes
+// the kernel send the packets instead. The error then gives the reason, which appears in the Report.
 func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 	p = bpf.Peer{Address: bpf.AddressOf(address), MTU: maxMTU}
 	found, err := w.find("peer", address)
@@ -143,7 +143,8 @@ func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 	return p, nil
 }
 
-// backend is like the method peer, but writes a backend's next hop into b.
+// backend finds a backend's next hop, and stores it in b. If XDP cannot send to the backend, the error gives the
+// reason.
 func (w *nextHops) backend(b *bpf.Backend) (missing error) {
 	address := b.Address.Addr()
 	b.Source, b.ValidUntil, b.Ifindex, b.MTU, b.MACs = bpf.Address{}, 0, 0, maxMTU, [2][6]byte{}

@@ -71,7 +71,7 @@ type dropReporter struct {
 	counted  map[lb.Reason]uint64 // the counter at the last event
 }
 
-// add reports a packet, unless an event with the same reason is younger than dropEvery.
+// add emits an event for a dropped packet. For each drop reason, it emits at most one event per dropEvery.
 func (t *dropReporter) add(s PacketSample, now time.Time) {
 	last, again := t.reported[s.Reason]
 	if again && now.Sub(last) < dropEvery {

@@ -40,8 +40,9 @@ func (k *kernel) narrow(index uint32, p *bpf.Peer, now uint64) (note string) {
 		k.forgetPath(index)
 		return ""
 	case path.MTU > uint32(p.MTU):
-		// The peer's MTU is already lower. Equal MTUs must still produce the note below, because the kernel may have
-		// learnt the same path MTU from a padded heartbeat.
+		// The peer's MTU is already lower, so there is nothing to report. The test is > rather than >= on purpose. The
+		// kernel may have learnt the router's limit from a padded heartbeat. The two MTUs are then equal, but the note
+		// is still needed.
 		return ""
 	}
 	p.MTU = uint16(path.MTU)

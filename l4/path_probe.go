@@ -22,9 +22,10 @@ import (
 // way as bpf/service.h, either through a tunnel or to the backend's MAC address, and waits for the reply. The test
 // therefore needs no support from the backend, and works with any method of decapsulation.
 //
-// Probes use packet sockets, because the VIP is a local address of the node. With a normal socket, the node's kernel
-// would keep the SYN, and drop the reply. The zero value is usable, and opens its sockets for the first probe. Probe
-// may be called concurrently.
+// Probes use packet sockets, because the VIP is a local address of the node. With a normal socket, the SYN would never
+// leave the node, and the kernel would drop a reply that came from the VIP.
+//
+// The zero value is usable, and opens its sockets on first use. Probe may be called concurrently.
 type PathProber struct {
 	routes   probeRoutes
 	refusals refusals
@@ -32,7 +33,9 @@ type PathProber struct {
 
 	mu      sync.Mutex // guards the fields below
 	sockets []*os.File // receive replies, one for each IP version; the first one also sends
-	mark    uint16     // upper 16 bits of every probe's ID (token); socket filters match on it
+	// Each probe has a 32-bit ID, called its token. All tokens of this PathProber begin with these 16 bits, which lets
+	// the socket filters recognise replies.
+	mark    uint16
 	serial  uint16
 	waiting map[uint16]chan probeReply // keyed by portOf(token)
 	closed  bool
@@ -45,8 +48,9 @@ var ErrNotProbed = errors.New("not probed")
 // was still being resolved.
 const probeRepeat = 200 * time.Millisecond
 
-// refusalDelay is how long to wait for "port unreachable" after the reply to a later packet has arrived. The two
-// messages can be reordered, because they may use different queues.
+// A probe of a UDP port sends a datagram, then a SYN and an echo request. If the port is closed, the datagram causes a
+// "port unreachable". The other replies can overtake that error, because they may use different queues. So after the
+// first reply, the probe waits another refusalDelay for the error.
 const refusalDelay = 50 * time.Millisecond
 
 // Probe sends a probe along path and describes the reply. If ctx ends without a reply, the error gives the likely
@@ -274,7 +278,7 @@ type probeReply struct {
 	port     uint16     // source port of the probe
 	token    uint32     // not set for UDP
 	flags    byte       // TCP flags
-	server   uint16     // UDP port
+	server   uint16     // destination port of the probe; set only for UDP
 	refused  bool
 	payload  []byte
 }

@@ -52,9 +52,11 @@ func newPathProbe(path steering.BackendPath, token uint32) pathProbe {
 	return p
 }
 
-// requests returns the packets to send. A TCP port gets one SYN. A UDP server need not answer a datagram, so its host
-// gets both a SYN and an echo request, in case the host's firewall allows only one of the two. An empty datagram
-// precedes these two packets, and reveals whether the UDP port is closed.
+// requests returns the packets of the probe. For a TCP port, that is one SYN.
+//
+// For a UDP port, an empty datagram comes first, and reveals whether the port is closed. An open port need not answer,
+// so a SYN and an echo request follow to get a reply from the host. Both are sent because a firewall may allow only one
+// of them.
 func (p pathProbe) requests() [][]byte {
 	syn := p.segment(p.token-1, tcpSYN)
 	if p.needsListener() {
@@ -90,8 +92,8 @@ func (p pathProbe) segment(sequence uint32, flags byte) []byte {
 	return p.packet(unix.IPPROTO_TCP, tcp, 16)
 }
 
-// packet writes the checksum at the offset checksumAt in the payload, and adds the headers that forward_to in
-// bpf/service.h would send.
+// packet turns a TCP, UDP or ICMP message into a packet for the backend. It fills in the message's checksum, at the
+// offset checksumAt. Then it adds the same headers as the function forward_to in bpf/service.h.
 func (p pathProbe) packet(protocol byte, payload []byte, checksumAt int) []byte {
 	// Build the pseudo-header (RFC 9293, section 3.1). IPv6 lays it out differently, but the checksum comes out the
 	// same.
@@ -187,8 +189,12 @@ func replyFilter6(mark uint16) []unix.SockFilter {
 	return replyFilter(mark, 6, 40, unix.IPPROTO_ICMPV6, 1<<8|4)
 }
 
-// replyFilter returns a classic BPF program that accepts replies to probes. ICMP messages, SYNs and RSTs match if their
-// token begins with mark. Datagrams and "port unreachable" errors match if their port belongs to such a token.
+// replyFilter returns a classic BPF program that accepts only the replies to one PathProber's probes.
+//
+// TCP replies and echo replies carry the probe's token, whose upper 16 bits must equal the mark argument. UDP replies
+// and "port unreachable" errors carry no token. For them, the filter checks that the probe's source port is in this
+// prober's block of ports (see portOf).
+//
 // protocolAt and payloadAt are offsets in the IP packet. The last argument holds the ICMP type and code of "port
 // unreachable".
 func replyFilter(mark uint16, protocolAt, payloadAt, icmp, closed uint32) []unix.SockFilter {

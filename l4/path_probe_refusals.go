@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Linux sends a node at most one "port unreachable" per second (icmp_ratelimit), and without that message a closed UDP
-// port looks open. So the closed ports of a backend are probed in turn, and each port keeps its last result until its
-// next probe.
+// A probe recognises a closed UDP port by the backend's "port unreachable" error. But a Linux backend sends at most one
+// such error per second to each node (icmp_ratelimit). If several closed ports were probed at once, some would look
+// open. So they are probed in turn, and each port keeps its last result until its next probe.
 const (
 	refusalSpacing = 1500 * time.Millisecond // with n closed ports, each is probed every n*refusalSpacing
 	refusalMemory  = time.Hour               // how long to remember a port that is no longer probed

@@ -23,8 +23,8 @@ type probeRoute struct {
 	local   bool             // the backend is on this node
 }
 
-// probeRoutes selects next hops for probes in the same way as for the BPF programs. All probes share one copy of the
-// kernel's neighbour table, which is at most probeRepeat old.
+// probeRoutes finds the next hops of probes, by the same rules that apply to forwarded packets. It caches the kernel's
+// neighbour table, and reads the table again once the copy is older than probeRepeat.
 type probeRoutes struct {
 	mu     sync.Mutex // guards the fields below
 	hops   *nextHops

@@ -92,15 +92,16 @@ func (p pins) open() error {
 // errPinsInUse means that the pins belong to another daemon.
 var errPinsInUse = errors.New("another lbd is using it; stop that lbd, or set a different fastpath.pins")
 
-// pins.lock retries for 2 s. A process that has just exited or upgraded may have forked a child, which inherits the
-// lock and holds it until it calls exec.
+// Taking the lock on the pins is retried for 2 s, because the lock can briefly outlive its previous owner. If that
+// process has just forked, its child holds the lock until the child calls exec.
 const (
 	lockTries = 100
 	lockPause = 20 * time.Millisecond
 )
 
-// lock reserves the pins of all layouts until the caller closes the file, exits or executes another binary. Two daemons
-// with the same maps would overwrite each other's listening sockets, so that one would serve the other's clients.
+// lock keeps other daemons from using the pins, in any layout. The lock lasts until this process closes the returned
+// file, exits or calls exec. Without the lock, two daemons could overwrite each other's listening sockets in the maps,
+// and one would serve the other's clients.
 func (p pins) lock(o Options) (*os.File, error) {
 	if other := p.otherOwner(o); other != "" {
 		return nil, fmt.Errorf("%s belongs to run_dir %s: %w", p.base(), other, errPinsInUse)
@@ -203,8 +204,9 @@ func (p pins) load(o Options) (*kernel, bool, error) {
 	return k, len(pinned) > 0, nil
 }
 
-// needs reports whether a Datapath can ever attach a program. Skipping a program saves time, because the verifier takes
-// about 0.3 s for steer_packet. All maps are loaded in any case, so the layout does not depend on the options.
+// needs reports whether a Datapath with these options could ever use the named program. Other programs are not loaded,
+// which saves time: verifying steer_packet takes about 0.3 s. The maps are always all loaded, so the layout does not
+// depend on the options.
 func (o Options) needs(program string) bool {
 	switch program {
 	case bpf.SteerPacket:

@@ -67,8 +67,7 @@ func (d *Datapath) place() {
 	d.placed.note(d.attach.detachNeighbourFinders(d.host, d.placed.finders))
 }
 
-// placeFinders attaches the program of bpf/neighbour.c behind each XDP program, and to the
-// interfaces that announce VIPs.
+// placeFinders attaches the program of bpf/neighbour.c to every interface that runs the XDP program or announces VIPs.
 func (d *Datapath) placeFinders(before map[int]bool) {
 	announcing := withTops(d.host, d.options.Announce)
 	for _, l := range d.host.Links {
@@ -137,10 +136,12 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 	return result
 }
 
-// trunkOf returns the card or bond underneath a VLAN, if a native XDP program can be attached there to steer the VLAN's
-// packets. Otherwise it returns nil. A program on that device also sees the packets of all other VLANs. So the device
-// qualifies only if none of its VLANs leads to other hosts or to another VRF. trunkOf never returns the port of a
-// bridge or the parent of a macvlan, because these devices also carry other hosts' packets.
+// trunkOf returns the card or bond underneath a VLAN, so that a native XDP program can steer the VLAN's packets there.
+// It returns nil if that device is unsuitable.
+//
+// A program on the device sees all of its packets, not only this VLAN's. So a device is unsuitable if it may carry
+// packets for other hosts or for another VRF. Examples are the port of a bridge, the parent of a macvlan, and a card
+// with VLANs in different VRFs.
 func trunkOf(h *netdev.Host, vlan netlink.Link) netlink.Link {
 	parent := h.Parent(vlan)
 	if vlan.Type() != "vlan" || parent == nil || h.Master(parent) != nil ||
@@ -172,8 +173,9 @@ func unfit(h *netdev.Host, l netlink.Link) string {
 	return ""
 }
 
-// below looks underneath l for a device that runs the XDP program, and so sees l's packets. It returns nil if there is
-// none. If the last argument is true, it also returns nil unless every port of l is covered by a program.
+// below returns a device underneath interface l that runs the XDP program, or nil if there is none. An interface such
+// as a bond has several devices underneath it. If the last argument is true, every one of them must be covered by the
+// program. Otherwise one is enough.
 func (p *placement) below(h *netdev.Host, l netlink.Link, all bool) (found netlink.Link) {
 	for _, lower := range h.Lowers(l) {
 		if p.modes[lower.Attrs().Index] == "" {

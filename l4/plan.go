@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// limits restrict a Steering to half the capacity of each map. During Apply, a map holds the entries of both the old
-// and the new Steering, and both must fit.
+// A Steering may fill at most half of each map. The reason is that during Apply, a map holds the entries of both the
+// old and the new Steering.
 var limits = []struct {
 	what string
 	most int
@@ -89,9 +89,11 @@ func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 	return want, nil
 }
 
-// leavesSlotsToQueues reports whether sk_lookup should leave the choice of slot to the sockets' own programs, which
-// choose by the network card's receive queue. The result is always false on a node with tunnels. Many cards put all of
-// a peer's tunnel packets into one queue, so all connections from that peer would end up in the same slots.
+// leavesSlotsToQueues reports whether a connection's slot should depend on the card's receive queue. In that case a
+// program on the listening sockets selects the slot, instead of sk_lookup.
+//
+// The result is always false on a node with tunnels. Many cards put all of a peer's tunnel packets into one queue, so
+// all connections from that peer would end up in the same slots.
 func leavesSlotsToQueues(s steering.Steering) bool {
 	return len(s.Tags) == 0 && len(s.Binds) > 0 && !slices.ContainsFunc(s.Binds, func(b steering.SteeredBind) bool { return !b.ByQueue })
 }
@@ -161,7 +163,7 @@ func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tab
 			}
 		}
 		if len(live) == 0 {
-			live = all // no slot is live, but a socket may still serve, so use all slots
+			live = all // as a last resort, use all slots, in case one of them still works
 		}
 		if len(live) > bpf.BindSlots {
 			return fmt.Errorf("%s has %d slots: at most %d", b.Bind, len(live), bpf.BindSlots)
@@ -312,8 +314,9 @@ func (p *planner) forget(epochs []steering.Epoch) {
 	}
 }
 
-// planVIPs gives each VIP address a place in the table, and assigns a number to the VIP's list of ports. A changed list
-// gets a new number, so that a single write switches to the new list.
+// planVIPs plans two tables. The table "vips" holds numbered lists of ports, and vipTable maps each VIP address to the
+// number of its list. A list is never changed in place. The new version gets a new number, so that a single write to
+// vipTable switches over to it.
 func planVIPs(s steering.Steering, services map[steering.VIP]uint32, have tables, want *tables) error {
 	served, err := portsOf(s, services)
 	if err != nil {
@@ -378,7 +381,8 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 		switch {
 		case slices.Contains(s.QUIC, v):
 			port.Flags |= bpf.ServedQUIC
-			// Use a QUIC port as AnyUDP only if the VIP has no other UDP port, because QUIC ports drop fragments.
+			// IP fragments that carry no port are treated as if they were sent to the port in AnyUDP. QUIC ports drop
+			// fragments, so any other UDP port is preferred.
 			value.AnyUDP = cmp.Or(value.AnyUDP, port.Port)
 		case v.Protocol == lb.UDP:
 			value.AnyUDP = port.Port

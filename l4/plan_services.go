@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// backend is the identity of a numbered backend, without its next hop.
+// backend is the part of a backend's map entry that the planner decides. The next hop is filled in separately.
 type backend struct {
 	address bpf.Address
 	port    uint16 // 0 unless the service translates the port
@@ -163,8 +163,9 @@ func (p *planner) place(number uint32, s steering.SteeredService) []int16 {
 	return p.rings[number].places
 }
 
-// backendShares returns a named ring share for each backend. With client affinity, the names omit the ports, so that
-// services whose pools have the same hosts get the same ring.
+// backendShares returns each backend's share of the ring. A share's name determines its positions, and normally
+// consists of the backend's address and port. With client affinity, the name does not depend on the port. Two services
+// whose pools have the same hosts then get the same ring.
 func backendShares(s steering.SteeredService) []share {
 	shares, ports := make([]share, len(s.Backends)), map[netip.Addr]uint16{}
 	for i, b := range s.Backends {

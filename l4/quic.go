@@ -58,9 +58,9 @@ func quicProblems(s steering.Steering) (problems []string) {
 	return problems
 }
 
-// unprobedQUIC is the IP packet size that clients may use without probing the path: 1350 bytes of QUIC plus UDP and
-// IPv6 headers. QUIC packets are never limited to less than this size, because that would break even the connections
-// that need no tunnel.
+// Clients may send QUIC packets of 1350 bytes without first probing the path MTU. unprobedQUIC is that size plus the
+// UDP and IPv6 headers. limitQUIC never sets a lower limit, because that would break even the connections that need no
+// tunnel.
 const unprobedQUIC = 1350 + 8 + 40
 
 // limitQUIC limits the size of QUIC packets so that they fit through the tunnel, as limitSegments does for TCP. mtu is

@@ -156,7 +156,9 @@ func (d *Datapath) followPaths() {
 func (d *Datapath) reconcileHost() {
 	d.upkeep.problems, d.upkeep.notes = d.vrfProblems(), d.reconcileHashes()
 	errs := []error{d.reconcileRoutes(), d.reconcileSysctls(len(d.applied.routes) > 0), d.reconcileOffloads(), d.placeAgent()}
-	_ = d.reconcileReplies() // the announcer calls ReplyFor after the same events, and reports its errors
+	// Ignore the error. Netlink events also make the code that announces VIPs call ReplyFor, and that code reports the
+	// error.
+	_ = d.reconcileReplies()
 	for _, err := range errs {
 		if err != nil {
 			d.upkeep.problems = append(d.upkeep.problems, err.Error())
@@ -178,7 +180,8 @@ const repairEvent = "kernel.repaired"
 
 func (d *Datapath) repaired(subject, detail string) { d.event(repairEvent, subject, detail) }
 
-// changed records the change of a setting of an interface.
+// changed reports that lbd has written one of an interface's settings. If other software had overwritten that setting,
+// the write is reported as a repair.
 func (d *Datapath) changed(c change, iface, detail string) {
 	if c.again {
 		d.repaired(iface, detail)

@@ -97,8 +97,7 @@ func (d *Datapath) refreshNextHops() bool {
 	return len(d.missing) == 0
 }
 
-// noteMissing records for the report why the kernel has to send the packets to a peer or
-// backend.
+// noteMissing adds to the Report the reason why XDP cannot send to a peer or backend. It ignores a nil error.
 func (d *Datapath) noteMissing(why error) {
 	switch {
 	case errors.Is(why, errByKernel):

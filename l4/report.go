@@ -58,8 +58,10 @@ type Explanation struct {
 	Reason  lb.Reason // reason for the programs' verdict; "" if no XDP program runs
 	Dropped bool      // the verdict is to drop the packet
 
-	VIP   string   // "" if the packet is not steered
-	Row   int      // -1 without a VIP; for a service without NAT, the ring position
+	VIP string // "" if the packet is not steered
+	// Row is the flow's row in the forwarding table. A service without NAT does not use that table, so Row is then the
+	// flow's position in the service's ring. Row is -1 if the destination is not a VIP.
+	Row   int
 	Chain []string // the owners of the row, the current one first
 	Node  string   // the other node that gets the packet, or ""
 	Slot  int      // -1 if no slot on this node gets the connection

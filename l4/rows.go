@@ -34,8 +34,9 @@ func keysOf(members []steering.Member) []uint64 {
 	return keys
 }
 
-// winner returns the member with the least -log(u)/weight, where u is the hash of row and
-// member as a fraction of 1.
+// winner returns the index of the member that owns a row, or -1 if no member has any weight. Each member's key is
+// hashed with the row, and the hash is read as a number u between 0 and 1. The member with the lowest -log(u)/weight
+// wins.
 func winner(members []steering.Member, keys []uint64, row uint64, log *logTable) int {
 	best, bestHash, bestCost := -1, uint64(0), uint64(0)
 	for i, key := range keys {
@@ -83,8 +84,8 @@ var logs = sync.OnceValue(func() *logTable {
 	return &t
 })
 
-// log2 returns the binary logarithm of x with 32 fractional bits. x is between 1 and 2,
-// with 62 fractional bits. Each squaring yields a bit.
+// log2 computes a binary logarithm in fixed-point arithmetic. The input x is between 1 and 2, and has 62 fractional
+// bits. The result has 32 fractional bits. The loop squares x repeatedly, and gets one bit of the result each time.
 func log2(x uint64) (bitsOfLog uint64) {
 	if x>>63 == 1 {
 		return 1 << 32
@@ -120,8 +121,9 @@ type chain [maxChain]int16
 
 var noChain = chain{-1, -1, -1}
 
-// chains derives every row's chain from epochs, which are ordered newest first. The entries of a chain are indexes into
-// the returned list of members. That list holds each member once, as described in the member's newest epoch.
+// chains computes the chain of every row. The epochs must be ordered newest first. It also returns a list of all
+// members, and the entries of a chain are indexes into that list. If a member is in several epochs, the list holds its
+// newest record.
 //
 // Dead members, which the gone argument lists, are never previous owners, because their sockets no longer exist.
 //
@@ -150,11 +152,11 @@ func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) 
 	return members, rows
 }
 
-// membersOf returns a list of all members of the epochs, with each name once. The other two results map member i of
-// epoch e to its index in that list:
-//   - present[e][i] is the index, or -1 if the member is gone or has rebooted since epoch e.
-//   - rebooted[e][i] is the index if the member has rebooted since epoch e, and -1 otherwise. rebooted[e] is nil if no
-//     member of the epoch has rebooted.
+// membersOf merges the members of all epochs into one list, in which each name appears once.
+//
+// The other two results say where member i of epoch e is in that list. Normally the index is in present[e][i]. If the
+// member has rebooted since epoch e, the index is in rebooted[e][i] instead. Unused entries are -1, and so are the
+// entries of dead members in earlier epochs. If no member of epoch e has rebooted, rebooted[e] is nil.
 func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Member, present, rebooted [][]int16) {
 	byName := map[string]int{}
 	present, rebooted = make([][]int16, len(epochs)), make([][]int16, len(epochs))
@@ -182,8 +184,8 @@ func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Membe
 	return members, present, rebooted
 }
 
-// addOwners appends an epoch's owners to the rows' chains, and calls the callback for each chain that has no room. The
-// index slice translates the epoch's member indexes to the indexes used in chains.
+// addOwners appends to each row's chain the node that owned the row in one epoch. If a chain has no room, it calls
+// full() instead. An epoch numbers its members differently from the chains: its member i is stored as index[i].
 func addOwners(rows []chain, owners, index []int16, full func(c *chain, row int, owner int16)) {
 	for row, owner := range owners {
 		if owner >= 0 && index[owner] >= 0 && !rows[row].add(index[owner]) {
@@ -208,9 +210,9 @@ func (c *chain) add(owner int16) bool {
 
 // precedence decides which previous owners stay in a full chain.
 //
-// A member of the current epoch does not need its place in the chain, because it can publish its connections as pinned
-// flows. A node that was removed from the epoch but is still running cannot do that, because it has lost its
-// supervisor. So a removed node takes precedence over a member.
+// A previous owner that is still a member can do without its place in the chain, because it can publish its connections
+// as pinned flows. A node that was removed from the cluster may still serve connections too. But it has lost its
+// supervisor, so it cannot publish them. A removed node therefore takes precedence over a member.
 //
 // Among several removed nodes, the one that wins the row's rendezvous hash stays. That node owned the row while all of
 // them were members. The others owned the row only briefly, between two removals.
@@ -222,8 +224,9 @@ type precedence struct {
 	listed  int16 // members[:listed] belong to the current epoch
 }
 
-// preempt replaces the last owner in the chain with an older owner, if the older owner takes precedence. The newest
-// previous owner always stays, because it may not have published its pinned flows yet.
+// preempt handles a previous owner that does not fit into a full chain. If that owner takes precedence over the last
+// entry, c[2], it replaces that entry. c[1] is never replaced, because that node lost the row most recently and may not
+// have published its pinned flows yet.
 func (p precedence) preempt(c *chain, row int, older int16) {
 	if p.precedes(older, c[2], row) {
 		c[2] = older

@@ -26,7 +26,8 @@ type sandbox struct {
 	live *kernel
 }
 
-// sandboxMaps are the maps that the programs write, plus tableVIPs because Explain changes that map.
+// sandboxMaps lists the maps of which a sandbox has its own copy. The programs write all of them except tableVIPs,
+// which Explain writes.
 var sandboxMaps = []string{
 	"counters", "traffic", "handshakes", "senders", "flows", tableRings, "parts", "accounts", "allowance", "icmp_sent", "view_mismatch",
 	"path_mtus", "beacons", "scratch", "message", "nat_key", "sample", "drops_sampled", "filter", "drops", "captures", tableVIPs,
@@ -97,7 +98,7 @@ func (s *sandbox) forget() error {
 type runResult struct {
 	bpf.Reason
 	to   netip.Addr // destination of the resulting frame
-	flow bpf.Flow   // state from the last packet that was handled as service traffic
+	flow bpf.Flow   // the program's scratch data about the last packet that went to a service
 }
 
 // run passes one packet of a flow to the XDP program. flags are the TCP flags.

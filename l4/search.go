@@ -105,8 +105,10 @@ func (d *Datapath) probeTargets() (numbers map[agentTarget]uint32, silent map[ag
 	return numbers, silent
 }
 
-// writeSearches derives three things from the backends map: each service's search order, its flags, and the MAC
-// addresses of other nodes.
+// writeSearches updates the map entries that depend on the current state of the backends:
+//   - the order in which a search asks each service's backends
+//   - each service's derivedServiceFlags
+//   - the MAC addresses of the other backends, for L2 services in which this node is itself a backend
 func (k *kernel) writeSearches(t tables) error {
 	members := map[uint32][]numberedBackend{}
 	for _, n := range slices.Sorted(maps.Keys(t.backends)) {

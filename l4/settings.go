@@ -75,7 +75,7 @@ func (s *settings) apply(want map[string][]string) (changes []change, err error)
 // unlessGone returns err, or nil if err only means that the interface was deleted.
 func unlessGone(err error) error { return ignoring(unix.ENODEV, ignoring(fs.ErrNotExist, err)) }
 
-// load returns the previous values, by key.
+// load reads from s.file the values that the settings had before lbd changed them.
 func (s *settings) load() (map[string]string, error) {
 	values := map[string]string{}
 	if s.file == "" {

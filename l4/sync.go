@@ -21,10 +21,10 @@ type tables struct {
 	slots    map[uint32]uint64   // index to socket cookie
 	routes   map[netip.Addr]bool // VIPs with a local route on lo
 
-	holders map[uint64]uint32 // pinned flow key to up to two peer numbers
+	holders map[uint64]uint32 // peer numbers of each pinned flow's one or two holders, keyed by flowKey
 
 	quic      bpf.QUICSettings
-	quicNodes map[uint32]uint32 // node number in connection IDs to peer number
+	quicNodes map[uint32]uint32 // peer numbers, keyed by the node number in QUIC connection IDs
 
 	services map[uint32]bpf.Service // by number
 	backends map[uint32]backend     // by number
@@ -91,9 +91,9 @@ const (
 
 // diff lists the writes that turn the current tables (have) into the desired ones (want).
 //
-// Invariant: after each single write, every reference that a packet can follow has its
-// target. So diff writes targets before the entries that refer to them, from the listening
-// sockets to the VIP addresses that let packets in, and deletes in the opposite order.
+// Packets keep arriving between the writes, so no entry may ever refer to a missing one. Each entry is therefore
+// written before the entries that refer to it. The listening sockets come first, and the VIP addresses, which let
+// packets in, come last. Deletions run in the opposite order.
 func diff(have, want tables) (w []write) {
 	w = entryWrites(w, tableSlots, have.slots, want.slots, cmp.Compare)
 	w = entryWrites(w, tableBinds, have.binds, want.binds, compareBinds)

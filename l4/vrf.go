@@ -35,9 +35,12 @@ func (d *Datapath) routingDomains() []int {
 	return all
 }
 
-// hiddenByVRF returns the reason why the XDP program must not steer an interface's packets, or "". The program looks up
-// sockets by the arrival interface, but the kernel binds each connection to the VRF device. The program would therefore
-// find no sockets, and after a change of rows it would forward live connections to nodes that reset them.
+// hiddenByVRF checks whether an interface's VRF would hide the listeners' connections from the XDP program. If so, it
+// returns a message, and the program must not run on that interface. Otherwise it returns "".
+//
+// In a VRF, the kernel binds each connection to the VRF device. But the program looks up sockets by the interface on
+// which the packet arrived, so it would find none. After a change of rows, it would forward live connections to other
+// nodes, which would reset them.
 func (d *Datapath) hiddenByVRF(l netlink.Link) string {
 	if l == nil || !d.options.Clustered || d.host.VRF(l) == nil ||
 		!slices.ContainsFunc(d.steering.Binds, func(b steering.SteeredBind) bool { return d.isVIP(b.Bind.Addr()) }) {

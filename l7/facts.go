@@ -8,12 +8,14 @@ import (
 )
 
 // TLS returns the state of the client's TLS connection: version, cipher suite, key exchange, protocol and certificates.
-// It returns nil if the connection does not use TLS. It also returns nil for the requests that the cache itself makes,
-// which filters placed after `cache` see.
+// It returns nil if the connection does not use TLS. A filter placed after `cache` also sees requests that the cache
+// itself makes. TLS returns nil for these too.
 //
 // Each call allocates, so prefer the fields of Request where they suffice. The result stays valid after the request; do
-// not change its certificates. Over TCP, TLSUnique is empty and ExportKeyingMaterial returns an error, unless
-// workers.record_layer is false.
+// not change its certificates.
+//
+// Over TCP, TLSUnique and ExportKeyingMaterial work only if workers.record_layer is false. Otherwise TLSUnique is
+// empty, and ExportKeyingMaterial returns an error.
 func (s *Session) TLS() *tls.ConnectionState {
 	if s.proxy == nil {
 		return nil
@@ -26,7 +28,7 @@ func (s *Session) TLS() *tls.ConnectionState {
 type Result struct {
 	Status    int           // the status that the client got, or 0 if it got none
 	Reason    lb.Reason     // "" if a backend or the route sent a complete response
-	Backend   string        // address of the last backend tried, also by the cache; "" if none was tried
+	Backend   string        // address of the last backend that the proxy or its cache tried, or ""
 	Attempts  int           // number of attempts, including those that the cache made
 	BytesIn   int64         // size of the request body
 	BytesOut  int64         // size of the response body

@@ -17,25 +17,28 @@ import (
 // If a phase returns an error, the request ends; see Error. A panic ends the request with a 500. If a phase sets a path
 // for which IsResolved is false, the request ends with a 400.
 type Filter struct {
-	// Name appears in logs and metrics. It defaults to the name in the configuration file or, in a config.Config, to
-	// the name of one of the filter's functions.
+	// Name appears in logs and metrics. For a filter in a configuration file, it defaults to the name used there. For a
+	// filter in a config.Config, it defaults to the Go name of one of the filter's functions.
 	Name string
 
-	// Blocking lets the filter's phases block: each runs on a goroutine while the request waits. A worker runs up to
-	// 512 such phases at once. The first 256 are open to all clients, and the rest are reserved for clients that have
-	// few phases in progress. Other requests get a 503.
+	// Blocking allows the filter's phases to block. Each phase then runs on a goroutine while the request waits.
+	//
+	// A worker limits how many such phases run at once. Up to 256, it admits any client. From there up to 512, it
+	// admits only clients that have few phases in progress. A request that is not admitted gets a 503.
 	Blocking bool
 
-	// MaxBlocking gives the filter its own limit on phases in progress, instead of the shared limit of 256. Raise the
-	// limit for a filter that holds requests back, for example until a backend has started. Each waiting phase costs a
-	// goroutine. Do the waiting in Request rather than in Pick, because Request runs only once. The limit applies
-	// separately to each route that uses the filter.
+	// MaxBlocking limits how many of this filter's phases can block at once. It replaces the limit of 256 that Blocking
+	// filters otherwise share. Each route that uses the filter is counted separately.
+	//
+	// Raise the limit if the filter makes requests wait, for example until a backend has started. Each waiting request
+	// costs a goroutine. Wait in the Request phase, which runs only once, rather than in Pick.
 	MaxBlocking int
 
-	// Borrows, if set, saves the proxy from copying each message head for this filter. The strings of a request and its
-	// response then point into memory that the next request overwrites. So the filter must call strings.Clone on any
-	// string that it keeps, such as a map key. The filter must also return a new Response each time, because other
-	// filters change that Response.
+	// Borrows is an optimisation: if it is set, the proxy does not copy each message head for this filter. In return,
+	// the filter must follow two rules:
+	//   - Call strings.Clone on any string that you keep, such as a map key. The strings of a request and its response
+	//     point into memory that the next request overwrites.
+	//   - Never return the same Response twice, because other filters change it.
 	Borrows bool
 
 	// Inline lets a Blocking filter skip the goroutine for some requests. If it returns true, the Request phase runs
@@ -46,9 +49,9 @@ type Filter struct {
 	// user's name. To prevent forgery, the proxy removes these fields from client headers and trailers before routing,
 	// on all listeners and routes.
 	//
-	// Headers that clients legitimately send, such as Authorization and Cookie, are an exception. The proxy removes
-	// such headers only from requests on this filter's route, and from other requests to the same backends.
-	// docs/guides/headers.md lists these headers.
+	// Some headers, such as Authorization and Cookie, have legitimate uses on other routes. If Identity lists one of
+	// them, the proxy removes it only from requests that use this filter's route or go to the same backends.
+	// docs/guides/headers.md names these headers.
 	Identity []string
 
 	// Cacheable allows the filter to come after `cache`, where the filter runs only when the cache fetches a response.
@@ -63,31 +66,34 @@ type Filter struct {
 	// warns about routes that let a request reach the same backends without passing the filter.
 	Authorizes bool
 
-	// Authenticates declares that the backend can tell this filter's users apart, even if the request has neither
-	// Authorization nor a header listed in Identity. The cache then treats these requests as if they had an
-	// Authorization header.
+	// Authenticates declares that the filter identifies users, so the backend's responses may be personal. The cache
+	// then treats each request as if it had an Authorization header. Set Authenticates if the backend learns who the
+	// user is by some means other than Authorization or a header listed in Identity.
 	Authenticates bool
 
 	// RewritesPath declares that the backend gets a different path from the one that the client sent. The proxy then
 	// rejects paths such as /app/..%2Fsecret with a 400, because some backends would resolve the dots and escape from
 	// the new prefix.
 	RewritesPath bool
-	// AddsNoRights declares that the filter gives a request no additional rights at the backend. This matters for
-	// ambiguous paths. For example, /public/..;/admin matches the route for /public, but some backends read it as
-	// /admin. The proxy serves such a request only through a route that is at least as strict as the other one: it must
-	// have all of the other route's filters, and any extra filters must set AddsNoRights.
+	// AddsNoRights declares that the filter gives a request no additional rights at the backend.
+	//
+	// This matters for ambiguous paths. For example, /public/..;/admin matches the route for /public, but some backends
+	// read it as /admin. The proxy serves this request only if the /public route is at least as strict as the /admin
+	// route. That means that /public has every filter of /admin, and that each of its other filters sets AddsNoRights.
 	AddsNoRights bool
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass through it. The proxy
 	// then does not check these messages' headers again.
 	ReadOnly bool
 
 	// Start does whatever must succeed before the filter gets a request, such as loading a list. Each worker calls
-	// Start once for each filter that the worker builds. It builds filters when it starts, and when the configuration
-	// changes, even if the change is abandoned later. The validate command never calls Start. An error or a panic fails
-	// the start, upgrade or reload with that message, and the previous workers or configuration keep serving.
+	// Start once, after building the filter. That happens when the worker starts or prepares a new configuration, even
+	// one that is later abandoned. The validate command never calls Start.
 	//
-	// A worker calls the Start functions one after the other, with a shared time limit of 30 s. The context ends only
-	// if that limit is exceeded or a Start function fails, so a long-lived client may keep using the context.
+	// If Start returns an error or panics, the daemon's start, upgrade or reload fails with that message. The previous
+	// workers or configuration keep serving.
+	//
+	// A worker calls the Start functions one after the other, and allows 30 s for all of them. If they all succeed in
+	// time, the context is never cancelled. So you can pass it to something long-lived, such as a database client.
 	Start func(context.Context) error
 
 	// Run does background work, such as refreshing a list. Each worker calls Run on a goroutine when the worker commits
@@ -117,10 +123,12 @@ type Filter struct {
 	Connect func(*Conn) error
 
 	// Certificate acts as tls.Config.GetCertificate for a listener that has the filter. Such a listener needs no
-	// certificate files. Certificate runs off the loop for each full handshake, and may block until the
-	// ClientHelloInfo's context ends, which happens when the handshake does. Once 1024 calls are in progress in a
-	// worker, only clients with few calls in progress may start more. If Certificate returns nil and no error, the
-	// listener's own certificates apply. An error or a panic fails the handshake.
+	// certificate files. If Certificate returns nil and no error, the listener's own certificates apply. An error or a
+	// panic fails the handshake.
+	//
+	// Certificate is called for each full handshake. It runs outside the event loop, and may block. When the handshake
+	// ends, the ClientHelloInfo's context is cancelled. Once 1024 calls are in progress in a worker, only clients with
+	// few calls in progress may start more.
 	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 
 	// MaxBody limits the request body, in bytes; 0 means no limit. A larger Content-Length gets a 413 before ReadBody
@@ -134,8 +142,8 @@ type Filter struct {
 	// Retries can resend the buffered bytes. A client gets a 503 if the bytes exceed its share of limits.memory, and a
 	// 408 if it sends too slowly.
 	//
-	// For a gRPC stream to an http2 pool, the proxy waits for the body only if the filter has a Request phase. It does
-	// not wait for a filter that merely buffers.
+	// A filter without a Request phase can set ReadBody just to buffer the body. The proxy skips such buffering for a
+	// gRPC stream to an http2 pool, because the client may need a response before it sends more.
 	ReadBody int64
 
 	// Request runs once, after the request head has arrived. If Request returns a response, the client gets that
@@ -151,8 +159,9 @@ type Filter struct {
 	// &l7.Backend{Address: "10.0.3.7:8080"}. A route with such a filter needs no pool. If Pick returns nil, the next
 	// filter or the pool's balancer selects the backend.
 	//
-	// A route that serves an http.Handler or a folder does so through its last filter. A Pick on a listener comes
-	// earlier, so it must return nil for the requests of such a route.
+	// Take care with Pick in a listener's filter, because it runs before the route's filters. Some routes use their
+	// last filter to serve an http.Handler or a folder. Return nil for such a route, so that its own filter gets the
+	// request.
 	//
 	// The proxy never substitutes another backend for Pick's choice. If the chosen backend has just been drained or
 	// removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.
@@ -165,12 +174,16 @@ type Filter struct {
 	// Retry runs after a failed attempt if a retry is possible, and can prevent that retry.
 	Retry func(*Session, error) bool
 
-	// RetryStatus sees each backend response with a status of 400 or above, unless retry.status already lists that
-	// status. If RetryStatus returns true, the proxy discards the response and makes another attempt, at another
-	// backend if one is available. The retry happens for any method, because the filter vouches that the backend has
-	// not executed the request. The client still gets the response if retry.attempts or retry.budget is used up, or if
-	// the request body is longer than both 64 KiB and ReadBody. RetryStatus runs on the loop, even in a Blocking
-	// filter, and must not keep the response.
+	// RetryStatus decides whether to retry after a backend has responded with a status of 400 or above. It is not
+	// called for the statuses in retry.status. If it returns true, the proxy discards the response and tries again, at
+	// another backend if one is available. This applies to every method, so return true only if the backend has not
+	// executed the request.
+	//
+	// If a retry is impossible, the client gets the response after all. That happens when retry.attempts or
+	// retry.budget is used up, or when the request body is too long to resend. The proxy can resend 64 KiB, or ReadBody
+	// bytes if that is more.
+	//
+	// RetryStatus runs on the loop, even in a Blocking filter, and must not keep the response.
 	RetryStatus func(*Session, *Response) bool
 
 	// Response runs once, when the response head has been received or generated, and can edit the head. Response also
@@ -184,19 +197,22 @@ type Filter struct {
 	// Fail can supply the response for an error. The first non-nil response from any filter is sent.
 	Fail func(*Session, error) *Response
 
-	// Log runs once, after the last byte or an error. The error is nil for a complete response. If an upgrade moves the
-	// request to another worker, Log runs in the old worker at that moment, with a nil error. This does not apply if
-	// the same filter in the new worker takes the request over; see Movable.
+	// Log runs once, after the last byte or an error. The error is nil for a complete response.
+	//
+	// An upgrade may move the request to a new worker. If the filter continues there (see Movable), Log runs in the new
+	// worker. Otherwise Log runs in the old worker at the time of the move, with a nil error.
 	Log func(*Session, error)
 
-	// Movable reports whether this request may be handed over to a new worker during an upgrade, where the same filter
-	// continues it. State that the Request and body phases have stored, such as a Local, is not handed over. So return
-	// true only if the remaining phases do not need that state. If the response has not begun, the new worker repeats
-	// the Upstream phase and discards the result. That phase must not block.
+	// Movable reports whether an upgrade may move this request to a new worker, where the same filter runs the
+	// remaining phases. The filter's per-request state, such as a Local, is lost in the move. So return true only if
+	// the remaining phases do not need that state. A filter without such state can use Always.
 	//
-	// If Movable is nil and the filter has phases other than Request and Log, a request moves only after the client has
-	// received the response head. A request never moves while a filter is reading a body. Movable runs on the loop, at
-	// any time after the request head was sent to the backend. See Always.
+	// Movable runs on the loop, at any time after the request head was sent to the backend. If the request moves before
+	// the response has begun, the new worker runs the Upstream phase again and discards the result. Upstream must
+	// therefore not block.
+	//
+	// If Movable is nil, the filter delays the move until the client has received the response head. A filter with only
+	// Request and Log phases causes no such delay. A request never moves while a filter is reading a body.
 	Movable func(*Session) bool
 
 	extras any // a *stock.Extras, or nil

@@ -7,9 +7,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
-// Normal returns a target with a normalized path (RFC 3986, section 6.2.2): unreserved
-// characters are not escaped, other escapes have upper-case digits, "//" is "/", and dot
-// segments are resolved. The query is unchanged.
+// Normal normalises the path of a request target (RFC 3986, section 6.2.2). It unescapes unreserved characters, and
+// writes the remaining escapes in upper case. It also replaces "//" with "/", and resolves dot segments. The query is
+// unchanged.
 func Normal(target string) string {
 	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
@@ -33,9 +33,11 @@ func CanonicalPath(target string) string {
 	return urlpath.WithoutDotSegments(urlpath.WithoutEmptySegments(urlpath.DecodeEscapes(path, urlpath.Visible)))
 }
 
-// Resolve rewrites a request target so that all backends agree on which folder its path refers to. A path with dot
-// segments or a leading "//" is normalized as by Normal, and others are unchanged. ok is false if only some backends
-// would find a dot segment or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
+// Resolve rewrites a request target so that all backends agree on which folder its path refers to. If the path has dot
+// segments or begins with "//", Resolve applies Normal. Other targets are unchanged.
+//
+// Resolve returns false if backends would still disagree. For example, some backends see a dot segment in "/a/..%2Fb",
+// and some see a host name in `/\a/b`.
 func Resolve(target string) (resolved string, ok bool) {
 	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
@@ -77,9 +79,11 @@ func Readings(target string) ([]string, error) {
 	return paths, err
 }
 
-// CutPrefix returns the part of a path after a prefix, and whether a route with this prefix matches the path. Path and
-// prefix may have different spellings, such as /%61pi and /api. The rest is unchanged if the path begins exactly with
-// the prefix. Otherwise the escapes in the rest are normalized, and its dot segments are resolved.
+// CutPrefix removes a route's prefix from a path, and reports whether the prefix matched. It compares them as a route
+// does, so /%61pi/x matches the prefix /api.
+//
+// If the path begins with the prefix literally and has no dot segments, the remainder is returned unchanged. Otherwise
+// CutPrefix first normalises the path's escapes and resolves its dot segments.
 func CutPrefix(path, prefix string) (rest string, ok bool) {
 	prefix = CanonicalPath(prefix)
 	_, unambiguous := urlpath.OfTarget(path)

@@ -140,9 +140,9 @@ func (s *Session) SetTimeout(d time.Duration) {
 // Delay makes the request wait for d after this Request phase, without using a goroutine. The wait ends early if the
 // client leaves. Delay does nothing if d is not positive.
 //
-// Up to 2048 requests can wait in a worker. The first 1024 places are open to all clients, and the rest are reserved
-// for clients that have few requests waiting. Other requests get a 429, as do those that would wait past their
-// deadline.
+// A worker limits how many requests wait at once. Up to 1024, it admits any client. From there up to 2048, it admits
+// only clients that have few requests waiting. A request gets a 429 if it is not admitted, or if the wait would outlast
+// its deadline.
 func (s *Session) Delay(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.Delay(d)
@@ -179,10 +179,12 @@ func (s *Session) Count(filter, event string) {
 	}
 }
 
-// Observe adds a value to the histogram lbd_filter_values, labelled with name. The bucket bounds are 0, 0.0001, 0.0003,
-// 0.001, 0.003 and so on, for each power of ten up to 1e9. A name consists of up to 64 lower-case letters, digits and
-// underscores, and all filters together can use 64 names. The proxy drops observations with other names or with values
-// beyond ±1e15, and counts them in lbd_filter_events_total.
+// Observe adds a value to the histogram lbd_filter_values, with the given name as a label. The bucket bounds are 0,
+// 0.0001, 0.0003, 0.001, 0.003 and so on, up to 1e9.
+//
+// A name may have up to 64 characters, which must be lower-case letters, digits or underscores. All filters together
+// may use 64 different names. The value must be within ±1e15. If a call breaks one of these rules, the proxy drops the
+// value, and counts the drop in lbd_filter_events_total.
 func (s *Session) Observe(name string, v float64) {
 	if s.proxy != nil && !s.proxy.Observe(name, v) {
 		s.Count("lbd", "value_dropped")
@@ -257,8 +259,8 @@ func (l *Local[T]) Of(s *Session) *T {
 	return &value.v
 }
 
-// reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless too
-// many Locals have accumulated from different routes.
+// reset prepares a session for another request. It zeroes the values of all Locals, and keeps their memory for reuse. A
+// session collects Locals from every route that it serves, so they are discarded once there are too many.
 func (s *Session) reset() {
 	const keep = 16
 	locals, stock := s.locals, s.stock

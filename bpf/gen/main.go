@@ -1,8 +1,9 @@
-// Command gen writes what go generate derives for package bpf:
+// Command gen writes the generated files of package bpf. It is run by go generate, and has two subcommands.
 //
-//	gen reasons   reason.h and reason.go from the list in ../reason.go
-//	gen sum FILE… sources.sum: a checksum of everything the objects here are
-//	              made of: C, objects, the Go file with the flags, and FILEs
+// "gen reasons" reads the list of reasons in ../reason.go, and writes reason.h and reason.go.
+//
+// "gen sum FILE…" writes checksums to sources.sum. They cover the compiled objects, their C sources, the Go file with
+// the compiler flags, and each FILE.
 package main
 
 import (
@@ -60,7 +61,8 @@ func reasons(file string) error {
 	return os.WriteFile("reason.go", source, 0o644)
 }
 
-// read returns the constants of the file whose value begins with xdp_.
+// read parses a Go file and returns the reasons that it declares. A reason is a string constant that begins with
+// "xdp_".
 func read(file string) (list []reason, err error) {
 	f, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ParseComments)
 	if err != nil {

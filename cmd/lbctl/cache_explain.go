@@ -43,7 +43,8 @@ response could not be stored, the command shows the reason. It sends no traffic.
 		})
 }
 
-// cacheRequest returns a command that asks lbd how the cache treats a request, and prints part of the explanation.
+// cacheRequest builds a command that asks lbd how the cache would treat a request. The command passes lbd's answer to
+// the function `print`.
 func (c *ctl) cacheRequest(use, short, long string, print func(admin.CacheExplanation, string) error) *cobra.Command {
 	var q admin.ExplainRequest
 	var headers []string

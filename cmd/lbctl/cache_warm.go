@@ -27,12 +27,14 @@ const maxWarmed = 100_000
 
 // warmed is the result of requesting one URL.
 type warmed struct {
-	URL    string        `json:"url"`
-	Status int           `json:"status,omitempty"` // 0 if there was no response
-	Cache  string        `json:"cache,omitempty"`  // hit | stored | refreshed | passed, "not stored: REASON", or "" if Cache-Status is off
-	Bytes  int64         `json:"bytes"`
-	Took   time.Duration `json:"took_ns"`
-	Error  string        `json:"error,omitempty"`
+	URL    string `json:"url"`
+	Status int    `json:"status,omitempty"` // 0 if there was no response
+	// Cache says what the cache did: "hit", "stored", "refreshed", "passed" or "not stored: REASON". It is empty if lbd
+	// sent no Cache-Status header.
+	Cache string        `json:"cache,omitempty"`
+	Bytes int64         `json:"bytes"`
+	Took  time.Duration `json:"took_ns"`
+	Error string        `json:"error,omitempty"`
 }
 
 // warmer requests URLs from the listeners of this node.

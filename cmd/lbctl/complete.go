@@ -45,7 +45,8 @@ func (c *ctl) words(word string, words func(context.Context, *admin.Client) ([]s
 	return fit, cobra.ShellCompDirectiveNoFileComp
 }
 
-// statusWords returns a function that fetches lbd's status and calls `of` to extract shell completions from it.
+// statusWords returns a source of shell completions. The source fetches lbd's status, and extracts the words with the
+// given function.
 func statusWords(of func(admin.Status) []string) func(context.Context, *admin.Client) ([]string, error) {
 	return func(ctx context.Context, api *admin.Client) ([]string, error) {
 		s, err := api.Status(ctx)

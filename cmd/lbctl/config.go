@@ -159,8 +159,9 @@ func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (ap
 	return c.lagging(done)
 }
 
-// unanswered classifies the error of a change that returned no result. If lbd was busy, the change had no effect. If
-// lbd may have received the change, the outcome is unknown.
+// unanswered converts the error from a request to change the configuration. If lbd was busy or restarting, nothing has
+// changed, and the result has type postponed. If the request was sent but got no response, the outcome is unknown, and
+// the result has type timeout. Other errors are returned unchanged.
 func unanswered(err error) error {
 	if e, ok := errors.AsType[*admin.Error](err); ok && (e.Code == admin.CodeBusy || e.Code == admin.CodeRestart) {
 		return postponed{e}
@@ -176,8 +177,8 @@ func unanswered(err error) error {
 	return timeout{fmt.Errorf("%s, so the change may or may not take effect; see `lbctl config history`", cause)}
 }
 
-// lagging reports the live nodes that have not applied a committed change. For a dry run, it reports those that have
-// not accepted the change.
+// lagging returns an error if some live nodes have not applied a committed change. In a dry run, it returns an error if
+// some nodes rejected the change or did not check it. The user is told which nodes these are.
 func (c *ctl) lagging(done api.ChangeResult) error {
 	nodes := done.Lagging()
 	switch {

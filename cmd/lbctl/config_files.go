@@ -49,10 +49,11 @@ new certificate together with its key. If the command fails, no file has changed
 }
 
 // readDraft reads a configuration and the files that it refers to. It asks lbd which files those are, because that
-// depends on the filters compiled into lbd.
+// depends on the filters compiled into lbd. If lbctl cannot read a file, lbd keeps its current copy.
 //
-// A compromised node could ask for any file. So lbctl sends only files whose names also appear in the configuration
-// text, and does not let a remote host choose the directory. If lbctl cannot read a file, lbd keeps its current copy.
+// lbctl does not trust the answer, because a compromised node could ask for any of the user's files. It sends a file
+// only if the configuration text names it. lbd also suggests a directory in which to look for files, but lbctl ignores
+// that if lbd runs on another host.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
 	d.Text, err = c.readDocument(file)
 	if err != nil {

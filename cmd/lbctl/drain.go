@@ -21,7 +21,7 @@ type drainable struct {
 	complete func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective)
 
 	drain, long, undrain string // help texts
-	empty, undrained     string // how to describe the results, such as "is empty"
+	empty, undrained     string // phrases for a completed drain and undrain, such as "is empty"
 	abort                string // shown after a timeout; names the command that aborts what is left
 
 	forcible bool // lbd may refuse the drain, so the command has --force
@@ -29,11 +29,11 @@ type drainable struct {
 	// qualify, if not nil, rewords a result such as "is empty", for example to say that some nodes were unreachable.
 	qualify func(predicate string) string
 
-	// report returns the result of --wait as an object and as text. If report is nil, lbctl prints the override and the
-	// phrase in drainable.empty.
+	// report builds the output of a completed `drain --wait`: a value for JSON or YAML, and a text for people. If
+	// report is nil, the value is the override that was sent, and the text is like "NAME is empty".
 	report func(name string) (result any, text string)
-	// The help text of --wait uses this phrase to say what the flag waits for. The default is built from drainable.noun
-	// and drainable.empty.
+	// This phrase completes the help text of --wait, which begins "wait until". The default is like "the backend is
+	// empty", built from the fields `noun` and `empty`.
 	until string
 
 	// send asks lbd to drain or undrain an object, and returns the override that it sent. It also returns the object's
@@ -109,8 +109,8 @@ func (c *ctl) undrain(d drainable) *cobra.Command {
 	return ifMatchFlag(cmd, &a)
 }
 
-// awaitDrained waits until no connection or request is left. The counters are complete only once every worker has
-// applied the drain, so awaitDrained resends the drain until then.
+// awaitDrained waits until no connection or request is left. The counts cannot be trusted until every worker has
+// applied the drain. So if `applied` is false, awaitDrained first repeats the drain request until lbd confirms it.
 func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied bool, limit time.Duration) error {
 	err := c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)

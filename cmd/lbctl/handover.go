@@ -50,7 +50,7 @@ func drainsSince(before, now admin.Status) []stats.WorkerDrain {
 	return slices.DeleteFunc(slices.Clone(now.Drains), func(d stats.WorkerDrain) bool { return hasDrain(before, d) })
 }
 
-// runningOf returns how many of the workers in the earlier status are still draining or lingering now.
+// runningOf counts the workers that were already draining in the status `before`, and have still not exited.
 func runningOf(before, now admin.Status) (n int) {
 	for _, d := range now.Drains {
 		if !d.Exited && hasDrain(before, d) {
@@ -64,7 +64,7 @@ func hasDrain(s admin.Status, d stats.WorkerDrain) bool {
 	return slices.ContainsFunc(s.Drains, func(o stats.WorkerDrain) bool { return o.PID == d.PID && o.Worker == d.Worker })
 }
 
-// progress returns text followed by the counts so far.
+// progress appends the current connection counts to text, as in "TEXT: 3 moved, 1 pending, …".
 func (h handover) progress(text string) string {
 	c := h.Connections
 	if c == nil {

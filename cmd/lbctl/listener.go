@@ -47,7 +47,8 @@ reports why that is not possible.`,
 	}
 }
 
-// list returns the command "list" for one part of the status.
+// list builds a "list" subcommand, such as `lbctl listener list`. The subcommand fetches lbd's status, and calls the
+// function `part` to select what to print.
 func list(c *ctl, short string, part func(admin.Status) (any, *table)) *cobra.Command {
 	return c.coverCluster(&cobra.Command{Use: "list", Short: short, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

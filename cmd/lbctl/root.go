@@ -18,8 +18,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A request times out when the daemon has been silent for requestTimeout. Each answer to a liveness probe restarts that
-// timer.
+// While lbctl waits for a response, it regularly probes whether lbd is alive. The request times out only if lbd answers
+// no probe for the duration of requestTimeout.
 const (
 	requestTimeout = 2 * time.Minute
 	probeEvery     = 15 * time.Second
@@ -175,8 +175,9 @@ func (c *ctl) client() *admin.Client {
 	return c.remote
 }
 
-// socket returns the path of the admin socket, from --addr, LBCTL_ADDR or the default configuration. A user other than
-// root who runs a personal lbd gets that lbd's socket. Members of the deploy group get the deploy socket.
+// socket returns the address at which to reach lbd. --addr has priority, then LBCTL_ADDR. Without either, a user who
+// runs their own lbd gets its socket, and other users get the system-wide one. A user without access to the admin
+// socket may get the deploy socket instead (see permitted).
 func (c *ctl) socket() string {
 	if a := cmp.Or(c.address, os.Getenv("LBCTL_ADDR")); a != "" {
 		return strings.TrimPrefix(a, "unix://")
@@ -210,8 +211,9 @@ func withTimeout(cmd *cobra.Command) (context.Context, context.CancelFunc) {
 	})
 }
 
-// whileAlive returns a context that lasts as long as probes succeed. A fixed timeout would not do, because applying a
-// large configuration on a busy host can take arbitrarily long. The daemon limits each of its own steps.
+// whileAlive returns a context that is cancelled when lbd stops answering probes. A fixed timeout would not do, because
+// applying a large configuration on a busy host can take arbitrarily long. The wait still ends, because lbd has its own
+// timeout for each step.
 func whileAlive(ctx context.Context, probe func(context.Context) error) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	silent := time.AfterFunc(requestTimeout, func() {

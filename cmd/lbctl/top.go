@@ -48,8 +48,8 @@ it prints the daemon's counters, one object per line.`,
 	return c.coverCluster(cmd)
 }
 
-// topClient reads traffic from the selected nodes. It sends overrides through the plain client, because an override
-// reaches all nodes anyway.
+// topClient is the admin client for `lbctl top`. It reads traffic counters through `view`, which honours --node.
+// A drain or an undrain applies to all nodes, so it is sent through the embedded Client.
 type topClient struct {
 	*admin.Client
 	view *admin.Client

@@ -90,8 +90,9 @@ func (c *ctl) runUpgrade(cmd *cobra.Command, o admin.UpgradeRequest, a api.Chang
 	return c.printResult(upgraded{o, h}, o.Binary, "the new workers are serving; the old workers %s%s", state, h.summary())
 }
 
-// awaitSupervisor waits until the node's peers see the node serving again. It retries failed requests, because the
-// admin socket is briefly unavailable if the new supervisor crashes and the old one takes over again.
+// awaitSupervisor waits after an upgrade until the peers confirm that the node is serving again. If the new supervisor
+// crashes, the admin socket is unavailable until the old one has taken over. Failed status requests are therefore
+// retried.
 func (c *ctl) awaitSupervisor(cmd *cobra.Command, limit time.Duration) error {
 	return c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)

@@ -50,8 +50,8 @@ func untilInterrupted(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// wait polls until done, and prints the progress. After the time limit, the error is a
-// timeout that names what is left.
+// wait polls the function `left` until it reports that the work is done, and prints the progress meanwhile. If the time
+// limit passes first, wait returns a timeout error that includes the last progress text.
 func (c *ctl) wait(cmd *cobra.Command, limit time.Duration, left func() (progress string, done bool, err error)) error {
 	deadline := time.NewTimer(limit)
 	defer deadline.Stop()

@@ -64,9 +64,11 @@ in lbctl route list, or its conditions as lbctl status quotes them.`}
 	})
 }
 
-// listingFailures makes a command list the failed requests. If the command is given an object's name, it lists only the
-// requests for which nameOf returns that name. resolve maps the argument, such as a route number, to the object's name,
-// or to "" if there is no such object.
+// listingFailures sets up cmd to list failed requests. The user may give an argument to see only the failures of one
+// object, such as a route.
+//
+// nameOf returns the name of the object to which a request belongs. The function `resolve` converts the user's
+// argument, such as a route number, to such a name. It returns "" if the object does not exist.
 func (c *ctl) listingFailures(
 	cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string,
 ) *cobra.Command {

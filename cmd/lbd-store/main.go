@@ -25,8 +25,8 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// These descriptors are inherited from lbd, because the user that this process runs as cannot open the files by path.
-// Descriptor 3 is this binary.
+// This process runs as a user who cannot open these files by path. So lbd opens them, and passes the descriptors.
+// Descriptor 3 refers to the lbd-store binary itself.
 const (
 	dataDir      = "/proc/self/fd/4"
 	identityFile = "/proc/self/fd/5" // certificate and key
@@ -75,8 +75,8 @@ func run(as privilege.User) error {
 	if err := lock(); err != nil {
 		return err
 	}
-	// etcd treats the name of its abstract socket as a relative path, and tries to remove that file. This fails in a
-	// read-only working directory, so change to a writable one.
+	// Change to a writable directory. etcd mistakes the name of its abstract Unix socket for a file in the working
+	// directory, and tries to remove that file. In a read-only directory, the attempt would fail.
 	if err := os.Chdir(dataDir); err != nil {
 		return err
 	}
@@ -116,8 +116,8 @@ func lock() error {
 	if err := unix.FcntlFlock(lockFD, unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
 		return fmt.Errorf("lock run_dir against another lbd-store: %w", err)
 	}
-	// Write the value of -tag into the lock file. If the write fails, the next lbd restarts this process instead of
-	// adopting it.
+	// Write the -tag flag to the lock file, so that a later lbd can tell which settings this process has. Errors can be
+	// ignored: an lbd that finds no tag just restarts this process.
 	_ = unix.Ftruncate(lockFD, 0)
 	_, _ = unix.Pwrite(lockFD, []byte(*tag), 0)
 	return nil
@@ -146,7 +146,8 @@ func configure() (*embed.Config, error) {
 	// MiB.
 	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 100
 	wal.SegmentSizeBytes = 8 << 20 // keep WAL segments small, because etcd preallocates two
-	// etcd's own check rejects membership changes for 5 s after each new connection, so lbd does the check itself.
+	// Turn off etcd's safety check for membership changes, because it rejects them for 5 s after each new connection.
+	// lbd checks these changes instead.
 	c.StrictReconfigCheck = false
 
 	switch *mode {

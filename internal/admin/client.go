@@ -44,8 +44,8 @@ func Dial(address string) *Client {
 	}}}
 }
 
-// DialWith returns a client that opens its connections with the given function. It reuses them, because they are
-// expensive. The address is for error messages.
+// DialWith returns a client that opens its connections with the given function. Opening a connection is expensive, so
+// the client keeps connections for reuse. The address appears only in error messages.
 func DialWith(address string, dial func(context.Context) (net.Conn, error)) *Client {
 	return &Client{path: address, http: &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -176,8 +176,8 @@ func (c *Client) OpenAPI(ctx context.Context) (d map[string]any, err error) {
 	return d, c.get(ctx, "/v1/openapi.json", &d)
 }
 
-// NamedFiles returns the files that a configuration text refers to. The contents of these files belong in the Draft for
-// that text.
+// NamedFiles lists the files that a configuration text refers to. The caller should include their contents when it
+// sends the text as a Draft.
 func (c *Client) NamedFiles(ctx context.Context, text []byte) (named api.NamedFiles, err error) {
 	return named, c.call(ctx, "POST", "/v1/config/files", "", text, &named)
 }
@@ -212,7 +212,7 @@ func (c *Client) PutFiles(ctx context.Context, files map[string]api.File, how ap
 	return a, c.call(ctx, "PUT", "/v1/config/files?"+changeQuery(how), how.Match, body, &a)
 }
 
-// Confirm makes a change that is awaiting confirmation permanent.
+// Confirm confirms the pending configuration change, so that it becomes permanent.
 func (c *Client) Confirm(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/confirm", how, nil)
 }
@@ -237,8 +237,8 @@ func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeR
 	}
 	how.Match = ""
 	result, err := c.change(ctx, path, how, nil)
-	// If the connection broke after the request was sent, the new supervisor has failed. The previous supervisor then
-	// comes back, so send the request again.
+	// This second request asks the new supervisor for the result of the reload. If the connection breaks, the new
+	// supervisor has failed, and the previous one is being restored. Ask that one instead.
 	if u, ok := errors.AsType[*Unreachable](err); ok && u.Sent {
 		result, err = c.change(ctx, path, how, nil)
 	}
@@ -310,7 +310,7 @@ func (c *Client) RecoverStore(ctx context.Context) (done Recovery, err error) {
 	return done, c.post(ctx, "/v1/cluster/recover", "", nil, &done)
 }
 
-// ChangeKey adds, uses or removes a cluster key on this node.
+// ChangeKey changes this node's cluster keys. It adds a key, switches to a key, or removes one.
 func (c *Client) ChangeKey(ctx context.Context, o KeyChange, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/cluster/keys", how.Match, o, nil)
 }
@@ -356,8 +356,9 @@ func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions,
 	return a, c.post(ctx, path, how.Match, in, &a)
 }
 
-// sendAcrossUpgrade resends a request that lbd rejected while stopping. After an upgrade, the new binary accepts the
-// request on the same socket. lbd returns CodeRestart only if repeating the request cannot apply the change twice.
+// sendAcrossUpgrade sends a request, and retries if lbd answers with CodeRestart. That code means that lbd is stopping,
+// and that the request is safe to repeat. If lbd is stopping for an upgrade, the retry reaches the new binary on the
+// same socket.
 func (c *Client) sendAcrossUpgrade(ctx context.Context, method, path string, head http.Header, body []byte) (*http.Response, error) {
 	var stopping error
 	for n := 1; ; n++ {
@@ -461,8 +462,8 @@ func (c *Client) send(ctx context.Context, method, path string, head http.Header
 	return nil, c.problem(res)
 }
 
-// An upgrade replaces lbd, and closes the connections that the old binary has accepted. Requests
-// that change nothing are sent again.
+// These constants limit the retries of a request that is interrupted by an upgrade of lbd. For example, the client
+// repeats a GET request if the old binary closes the connection without a response.
 const (
 	maxAttempts = 5
 	retryDelay  = 100 * time.Millisecond
@@ -480,8 +481,8 @@ func isDial(err error) bool {
 	return errors.As(err, &o) && o.Op == "dial"
 }
 
-// inner strips two wrappers from an error. The first is the URL that net/http adds, because its host is a dummy. The
-// second is the path of a failed dial, because Unreachable already shows the path.
+// inner removes unhelpful context from an error. It drops the URL that net/http adds, because the host in that URL is a
+// dummy. For a failed dial it also drops the socket path, because the Unreachable error already shows it.
 func inner(err error) error {
 	if u := (*url.Error)(nil); errors.As(err, &u) {
 		err = u.Err

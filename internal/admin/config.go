@@ -91,8 +91,8 @@ func (a *endpointServer) putFiles(c *call) error {
 	return c.answer(done, err)
 }
 
-// draftType is the media type of an api.Draft. A body of type application/json is read as a plain configuration,
-// because JSON is valid YAML.
+// draftType is the media type of an api.Draft. Drafts need their own type, because an application/json body is taken to
+// be the configuration text itself (JSON is valid YAML).
 const draftType = "application/vnd.cirque.draft+json"
 
 func isDraft(r *http.Request) bool { return r.Header.Get("Content-Type") == draftType }

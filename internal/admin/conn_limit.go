@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// connLimiter is a listener that bounds its open connections but still accepts every new connection. If new connections
-// had to wait, a client with many idle connections could block /readyz and the admin API for other clients. At the
-// limit, the connLimiter closes the connection that is needed least; see lessNeeded.
+// connLimiter is a listener that limits the number of open connections. At the limit, it makes room for a new
+// connection by closing an existing one; see lessNeeded. It never makes a new connection wait. Otherwise one client
+// with many idle connections could lock others out of /readyz and the admin API.
 type connLimiter struct {
 	net.Listener
 	max int

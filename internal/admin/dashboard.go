@@ -70,7 +70,7 @@ type Point struct {
 	Requests map[string]float32 `json:"requests,omitempty"`  // per second, by listener
 	Errors   map[string]float32 `json:"errors,omitempty"`    // per second, by listener
 	Classes  map[string]float32 `json:"classes,omitempty"`   // requests per second, by status class
-	Change   string             `json:"change,omitempty"`    // the last change in these seconds
+	Change   string             `json:"change,omitempty"`    // the last change made during this PointStep, if any
 	Packets  map[string]float32 `json:"packets,omitempty"`   // per second, by XDP verdict
 	Latency  []float32          `json:"latency,omitempty"`   // p50, p90 and p99 in seconds; nil without requests
 	HitRatio *float32           `json:"hit_ratio,omitempty"` // 0 to 1; nil without requests on routes with a cache
@@ -141,8 +141,8 @@ func (a *endpointServer) ownPoints(c *call) error {
 	return writeJSON(c.w, slices.DeleteFunc(slices.Clone(all), func(p Point) bool { return p.Time < since }))
 }
 
-// clusterPoints returns cluster-wide totals for the period that this node's new points cover. The sums start two steps
-// before the first new point, because other nodes may have added their points late.
+// clusterPoints takes this node's new chart points, and returns the totals of all nodes for the same period. It also
+// recomputes the two points before that period, because other nodes' data for them may have arrived late.
 func (a *endpointServer) clusterPoints(ctx context.Context, own []Point) any {
 	if _, others := a.nodes(); len(others) == 0 {
 		return own

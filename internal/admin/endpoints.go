@@ -245,9 +245,9 @@ func (p param) check(text string) error {
 	return nil
 }
 
-// options builds the ChangeOptions from the request's parameters, which have already been validated. It fails if the
-// client has disconnected, because that client may have sent a newer change since. So call it right before making the
-// change.
+// options builds the ChangeOptions from the request's validated parameters. It also checks that the client is still
+// connected, and fails otherwise. A client that gave up may have sent a newer change, which this old one must not
+// overwrite. Call options right before making the change, so that the check is up to date.
 func (c *call) options() (api.ChangeOptions, error) {
 	by := peer(c.r)
 	if by.gone() {
@@ -389,7 +389,8 @@ func (a *endpointServer) backendDrain(c *call) error {
 	return writeJSON(c.w, all)
 }
 
-// explainBackend explains a backend and adds the audit log's entries, because package node has no access to that log.
+// explainBackend responds with the reasons for a backend's state. It adds the backend's entries from this node's audit
+// log, which package node cannot read.
 func (a *endpointServer) explainBackend(c *call) error {
 	s, err := a.control.ExplainBackend(c.r.Context(), c.r.URL.Query().Get("id"))
 	if err != nil {
@@ -420,5 +421,5 @@ func mergeAudit(shared, own []AuditEntry) []AuditEntry {
 	return all[max(0, len(all)-maxAuditEntries):]
 }
 
-// maxAuditEntries bounds the audit entries of an explanation.
+// maxAuditEntries is the maximum number of audit log entries in a BackendExplanation.
 const maxAuditEntries = 20

@@ -12,7 +12,7 @@ const (
 	CodeOwnedByFile = "LB5001" // the node is configured by its file, so the API cannot make this edit
 	CodeNotFound    = "LB5002" // no such backend, pool, node, generation
 	CodeConflict    = "LB5003" // If-Match names another generation
-	CodeOtherNode   = "LB5004" // only the node itself can execute the command
+	CodeOtherNode   = "LB5004" // the command must be run on the node that it concerns
 	CodeBusy        = "LB5005" // too many changes are waiting
 	CodeState       = "LB5006" // the state cannot be saved
 	CodeWorkers     = "LB5007" // a worker cannot build the configuration or bind its addresses
@@ -22,7 +22,7 @@ const (
 	CodeReadOnly    = "LB5011" // the address is read-only
 	CodeInternal    = "LB5012" // an internal error of lbd
 	CodeRejected    = "LB5013" // the configuration is invalid; Errors says where
-	CodeLate        = "LB5014" // the change is saved, but some workers lack the change
+	CodeLate        = "LB5014" // the change is saved, but some workers have not applied it yet
 	CodeNoQuorum    = "LB5015" // the store of the cluster has no quorum; nothing was changed
 	CodeUnknown     = "LB5016" // the change may or may not take effect
 	CodeRestart     = "LB5017" // lbd stopped or was upgraded during the command, which can safely be sent again
@@ -37,7 +37,7 @@ type Error struct {
 	Detail string          `json:"detail"`
 	Code   string          `json:"code"`
 	Hint   string          `json:"hint,omitempty"`
-	Errors []*config.Error `json:"errors,omitempty"` // places in a rejected configuration
+	Errors []*config.Error `json:"errors,omitempty"` // the errors in a rejected configuration, with their positions
 	// Workers lists each worker's result, if any worker rejected the configuration.
 	Workers []api.BuildResult `json:"workers,omitempty"`
 	// Brief is Detail without any values from the configuration, or "" if Detail contains no such values. Brief is

@@ -68,8 +68,8 @@ func writeError(w http.ResponseWriter, err error) {
 	_ = json.NewEncoder(w).Encode(out) // only the write to the client can fail
 }
 
-// ignoreDisconnect drops the error of a client that disconnected after the response
-// headers.
+// ignoreDisconnect filters the error from writing a response. It returns nil if the write failed only because the
+// client has disconnected.
 func ignoreDisconnect(err error) error {
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 		return nil

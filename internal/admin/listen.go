@@ -80,8 +80,8 @@ func kind(i fs.FileInfo) string {
 func grant(path string) error {
 	if g, err := user.LookupGroup(Group); err == nil {
 		if id, err := strconv.Atoi(g.Gid); err == nil {
-			// Without root, only a member of the group can give the socket that group. If Chown fails, the socket keeps
-			// its owner's group.
+			// Chown fails if lbd runs as an ordinary user who is not in lbd-admin. That is tolerated, and the socket
+			// then keeps its original group.
 			if err := os.Chown(path, -1, id); err != nil && os.Geteuid() == 0 {
 				return err
 			}

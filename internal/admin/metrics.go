@@ -21,8 +21,8 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 // make the registry reject the whole response.
 func (c collector) Collect(out chan<- prometheus.Metric) {
 	seen := map[string]bool{}
-	// Use the first help text seen for each of the program's own metrics. Prometheus requires one text per name, but
-	// workers from two builds may report different ones.
+	// A custom metric brings its own help text, and workers from two builds may report different texts. Prometheus
+	// allows only one text per metric, so remember the first.
 	ownHelps := map[string]string{}
 	left := 0
 	for _, s := range c.control.Samples() {

@@ -40,7 +40,8 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, peerKey{}, client{fmt.Sprintf("uid %d (pid %d)", uid, pid), raw, uid})
 }
 
-// sudoHeader names the user who ran the client with sudo, because the socket's credentials do not show that user.
+// sudoHeader is the request header in which a client running under sudo sends the original user's name. The server
+// cannot get that name from the socket's credentials.
 const sudoHeader = "Cirque-Sudo-User"
 
 // isUserName reports whether a user name is safe to log: it is short, and has no characters that could fake a log line.
@@ -61,8 +62,8 @@ func peer(r *http.Request) client {
 	return a
 }
 
-// gone reports whether the client has disconnected. The request's context would show the disconnection only later, when
-// the change may already have begun.
+// gone polls the socket, and reports whether the client has disconnected. Checking the request's context is not enough,
+// because it is cancelled with a delay. By then, the requested change may have begun.
 func (a client) gone() bool {
 	if a.conn == nil {
 		return false

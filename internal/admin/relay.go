@@ -46,9 +46,9 @@ var (
 	oneNode = param{"node", "string", "name of the node that executes the request"}
 )
 
-// relayedAlone lists the paths that can be relayed to a single node, in addition to those in the sums table (sum.go). A
-// node executes no other relayed request. So someone who holds only the cluster key cannot, for example, trigger an
-// upgrade.
+// relayedAlone lists the paths that can be relayed to one node, but not to the whole cluster. A node accepts relayed
+// requests only for these paths and for those in the sums table (sum.go). This limits what someone can do with just the
+// cluster key. For example, they cannot trigger an upgrade.
 var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain"}
 
 // A Cluster carries requests to other nodes, as cluster.Cluster does.
@@ -57,7 +57,8 @@ type Cluster interface {
 	Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error)
 }
 
-// RelayTopic is the topic of the calls that Relay handles.
+// RelayTopic is the topic name under which Cluster.Call sends admin requests to another node. There, the handler
+// returned by Relay serves them.
 const RelayTopic = "admin"
 
 type relayedRequest struct {
@@ -140,7 +141,7 @@ func (e endpoint) isRelayed() bool {
 	return slices.ContainsFunc(e.query, func(p param) bool { return p.name == anyNode.name })
 }
 
-// withNodeParameter adds the "node" parameter to the endpoints that support that parameter.
+// withNodeParameter declares the "node" query parameter on each endpoint that can be relayed.
 func withNodeParameter(all []endpoint) []endpoint {
 	for i, e := range all {
 		if (e.method == http.MethodGet || e.path == closePath) && sums[e.path] != nil {
@@ -259,8 +260,8 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 	for i, res := range responses {
 		if res.Status == http.StatusOK {
 			answers = append(answers, answer[json.RawMessage]{others[i], res.Body, clocks[i]})
-			// A 404 to a GET request does not count as unanswered. A node with its own configuration file may simply
-			// not have the requested backend.
+			// Any other status counts as no answer, except a 404 to a GET request. That 404 is a valid answer: a node
+			// with its own configuration file may not have the requested backend.
 		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet {
 			unanswered = append(unanswered, others[i])
 		}

@@ -18,7 +18,7 @@ type object = map[string]any
 // schemas describes Go types in JSON Schema (2020-12), as encoding/json writes those types. Each named struct is
 // described once, under defs.
 type schemas struct {
-	refs string // prefix of references
+	refs string // the prefix of each $ref value, such as "#/$defs/"
 	defs object
 }
 
@@ -106,8 +106,9 @@ var outputs = map[string]any{
 	"event": lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
 }
 
-// Schema returns the JSON Schema of the named output. If name is "", the schema has one property for each output. The
-// caller can supply additional outputs, by name, in the map. The second result is false if the name is unknown.
+// Schema returns the JSON Schema for one of lbctl's outputs, such as "status". It looks the name up among the built-in
+// outputs and in the given map, and returns false if the name is unknown. If the name is "", the schema covers all
+// outputs, with one property each.
 func Schema(name string, more map[string]any) (text []byte, ok bool) {
 	s := schemas{refs: "#/$defs/", defs: object{}}
 	all := object{}

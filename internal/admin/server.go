@@ -25,7 +25,8 @@ import (
 // Control is the node behind the server. The methods of Control may be called concurrently. If a method returns an
 // *Error, that error sets the status and code of the response.
 type Control interface {
-	Status(context.Context) (Status, error) // the server adds the problems that follow from Status.Recent
+	// Status need not report traffic problems. The server finds those itself, by examining Status.Recent.
+	Status(context.Context) (Status, error)
 	RecentTraffic(context.Context) (*verdict.Report, error)
 	Backends(context.Context) ([]Backend, error)
 	ExplainBackend(ctx context.Context, backend string) (BackendExplanation, error)
@@ -90,7 +91,7 @@ const (
 	maxDocument  = 16 << 20
 	maxRequest   = 64 << 10
 	maxRequestID = 128
-	maxWithFiles = 3 * api.MaxSharedBytes // a draft or a backup as JSON
+	maxWithFiles = 3 * api.MaxSharedBytes // for JSON bodies that contain files, such as a draft or a backup
 )
 
 // endpointServer serves a Control over HTTP.
@@ -133,7 +134,8 @@ func ReadOnlyHandler(c Control, o Options) http.Handler {
 	return mux
 }
 
-// mux returns a ServeMux with every endpoint for which want(e) is true, plus the pages that ReadOnly serves.
+// mux returns a ServeMux with every endpoint for which want(e) is true. It always includes the read-only pages, such as
+// the dashboard and /metrics.
 func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 	mux := http.NewServeMux()
 	for _, e := range a.endpoints() {
@@ -174,8 +176,8 @@ func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 	}
 }
 
-// timedWriter restarts writeTimeout with each write, so that the time spent on the operation does not count against the
-// timeout.
+// timedWriter resets the write deadline before each write. So a slow handler does not use up writeTimeout before it has
+// begun to respond.
 type timedWriter struct{ http.ResponseWriter }
 
 func (w timedWriter) Write(p []byte) (int, error) {

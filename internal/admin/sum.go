@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// An answer is one node's response. The first answer in a list always comes from this node, and supplies everything
-// that cannot be added up.
+// An answer is one node's response. In a list of answers, this node's comes first. When the answers are combined,
+// values that cannot be added up are taken from that first one.
 type answer[T any] struct {
 	node  string
 	value T
@@ -171,7 +171,8 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 	}
 	sum.Problems = sumProblems(partOf(all, func(s Status) []api.Problem { return s.Problems }))
 	for _, n := range sum.Nodes {
-		// Report each node that did not answer, unless it is unreachable and so already has a problem listed.
+		// Add a problem for each node that did not answer. Skip nodes known to be unreachable, which are already
+		// reported.
 		if !api.PeerState(n.State).Unreachable() && slices.Contains(unanswered, n.Name) {
 			sum.Problems = append(sum.Problems,
 				api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
@@ -260,8 +261,8 @@ func (b *Backend) add(o Backend, node string) {
 	}
 }
 
-// sumExplanations keeps this node's reasons, and adds any verdicts from other nodes that differ from this node's
-// verdict.
+// sumExplanations combines the nodes' explanations of one backend. It starts with this node's explanation. If another
+// node has a different verdict, a sentence about that is added to the Why list.
 func sumExplanations(all []answer[BackendExplanation], _ []string) BackendExplanation {
 	sum := all[0].value
 	for _, a := range all[1:] {
@@ -374,8 +375,9 @@ func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardSt
 	}
 }
 
-// sumPoints adds up the nodes' points for each PointStep. Percentiles cannot be added, so the slowest node's
-// percentiles are used. The last step is omitted if it has reports from fewer nodes than the step before.
+// sumPoints merges the nodes' chart points into one point per interval of length PointStep. Percentiles cannot be
+// added, so the highest value is used. The newest interval may still be incomplete. It is dropped if fewer nodes have
+// reported for it than for the previous interval.
 func sumPoints(all []answer[[]Point], _ []string) []Point {
 	if len(all) == 1 {
 		return all[0].value

@@ -13,12 +13,13 @@ import (
 // Status is the state of a node: its listeners, routes, pools, services, workers and
 // problems, and the cluster as this node sees it.
 type Status struct {
-	Node       string    `json:"node"`
-	Version    string    `json:"version"`
-	Started    time.Time `json:"started"`
-	State      string    `json:"state"`               // starting | serving | not ready | witness | draining | empty
-	Withdrawn  bool      `json:"withdrawn,omitempty"` // other nodes take this node's traffic; the first problem gives the reason
-	Generation string    `json:"generation"`
+	Node    string    `json:"node"`
+	Version string    `json:"version"`
+	Started time.Time `json:"started"`
+	State   string    `json:"state"` // starting | serving | not ready | witness | draining | empty
+	// Withdrawn is set if other nodes have taken over this node's traffic. Problems[0] then gives the reason.
+	Withdrawn  bool   `json:"withdrawn,omitempty"`
+	Generation string `json:"generation"`
 	// SharedGeneration is the revision of the shared configuration. It is set only if Owner is "shared".
 	SharedGeneration string    `json:"shared_generation,omitempty"`
 	Since            time.Time `json:"since,omitzero"` // when the running generation took effect
@@ -50,11 +51,13 @@ type Status struct {
 	// Recent describes the recent traffic. The admin server looks for problems in it, and adds them to Problems.
 	Recent *verdict.Report `json:"-"`
 
-	// UpgradeAwaits says what an upgrade of this node still waits for. The text is empty once the peers see the node
-	// serving.
+	// UpgradeAwaits says what must still happen before this node's upgrade is complete. It becomes empty once the other
+	// nodes see that this node is serving.
 	UpgradeAwaits string `json:"upgrade_awaits,omitempty"`
 
-	Summed     []string `json:"summed,omitempty"`     // nodes whose counters, workers and problems are included; nil means only Node
+	// In a cluster-wide status, Summed lists the nodes whose counters, workers and problems are included. It is nil in
+	// the status of a single node.
+	Summed     []string `json:"summed,omitempty"`
 	Unanswered []string `json:"unanswered,omitempty"` // nodes that are missing from that sum
 }
 
@@ -104,8 +107,9 @@ type Route struct {
 	Filters []string `json:"filters,omitempty"`
 	Target  string   `json:"target"` // pool app | split a:90 b:10 | redirect 308 | respond 200
 
-	Label   string             `json:"label,omitempty"`   // names the route in metrics and problems
-	Classes map[string]float64 `json:"classes,omitempty"` // requests by status class, such as 4xx; shared by routes with the same label
+	Label string `json:"label,omitempty"` // names the route in metrics and problems
+	// Classes counts requests by status class, such as 4xx. Routes with the same Label share these counts.
+	Classes map[string]float64 `json:"classes,omitempty"`
 }
 
 // Pool is a group of backends with a balancer and a health check.
@@ -133,7 +137,7 @@ type Service struct {
 
 	Packets     float64          `json:"packets"` // counted since the BPF maps were created
 	Bytes       float64          `json:"bytes"`
-	Connections float64          `json:"connections"` // SYNs; with NAT, new flows
+	Connections float64          `json:"connections"` // counts SYN packets, or new flows if the service uses NAT
 	Members     []ServiceBackend `json:"members"`
 
 	Flows int `json:"flows,omitempty"` // for NAT, the flows open on this node
@@ -155,7 +159,7 @@ type ServiceBackend struct {
 type Source struct {
 	Name     string    `json:"name"` // such as "dns app.internal:80"
 	Pools    []string  `json:"pools"`
-	Backends int       `json:"backends"` // number of backends in use, from the last valid result
+	Backends int       `json:"backends"` // number of backends in the last valid lookup result
 	Answered time.Time `json:"answered,omitzero"`
 	Failing  time.Time `json:"failing,omitzero"` // start of the failure
 	Error    string    `json:"error,omitempty"`
@@ -166,14 +170,16 @@ type Backend struct {
 	ID      string `json:"id"` // pool/address
 	Pool    string `json:"pool"`
 	Address string `json:"address"`
-	Primary bool   `json:"primary,omitempty"` // no other backend of the pool may serve while this backend passes its check
+	// Primary marks the one backend that gets all of the pool's traffic, for as long as it passes its health check.
+	Primary bool `json:"primary,omitempty"`
 	// up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled
-	State       string        `json:"state"`
-	Health      string        `json:"health"`
-	Weight      int           `json:"weight"`     // current weight
-	Configured  int           `json:"configured"` // weight in the configuration
-	Backup      bool          `json:"backup,omitempty"`
-	Name        string        `json:"name,omitempty"`       // host name and port in the configuration that resolved to the address
+	State      string `json:"state"`
+	Health     string `json:"health"`
+	Weight     int    `json:"weight"`     // current weight
+	Configured int    `json:"configured"` // weight in the configuration
+	Backup     bool   `json:"backup,omitempty"`
+	// If the backend is configured by host name, Name is that name with its port. Address is what it resolved to.
+	Name        string        `json:"name,omitempty"`
 	Discovered  bool          `json:"discovered,omitempty"` // found by discovery
 	Drain       bool          `json:"drain,omitempty"`
 	Disable     bool          `json:"disable,omitempty"`
@@ -191,7 +197,7 @@ type Backend struct {
 
 	// Standby is set if the backend is expected to fail its check because of its role, such as a database replica.
 	Standby bool      `json:"standby,omitempty"`
-	DownFor []string  `json:"down_for,omitempty"` // services whose packets the backend does not receive
+	DownFor []string  `json:"down_for,omitempty"` // the L4 services that cannot reach this backend
 	Ejected *Ejection `json:"ejected,omitempty"`
 
 	Reasons map[lb.Reason]uint64 `json:"reasons,omitempty"` // failures by reason
@@ -236,7 +242,8 @@ type Traffic struct {
 	Hosts     []TrafficCounters `json:"hosts,omitempty"`  // hosts that have had requests, named by their metrics label
 	Packets   []PacketCounter   `json:"packets"`          // by XDP verdict and reason
 
-	// Summed is as in Status. A rate computed from two responses is valid only if both list the same nodes.
+	// In a cluster-wide response, Summed lists the nodes whose counters are included. Compute a rate from two responses
+	// only if both list the same nodes.
 	Summed     []string `json:"summed,omitempty"`
 	Unanswered []string `json:"unanswered,omitempty"`
 }
@@ -275,15 +282,17 @@ type PacketCounter struct {
 
 // Node is a node of the cluster, or a standalone node.
 type Node struct {
-	Name             string     `json:"name"`
-	Self             bool       `json:"self"`
-	Address          string     `json:"address,omitempty"`
-	State            string     `json:"state"` // serving | witness | withdrawn | draining | empty | dead | left
-	Ready            bool       `json:"ready"`
-	Listed           bool       `json:"listed"` // the current epoch gives the node a share of the flows
-	Weight           int        `json:"weight"`
-	View             uint16     `json:"view,omitempty"`
-	InSync           bool       `json:"in_sync"`                     // the node has the same epoch and objects as the responding node
+	Name    string `json:"name"`
+	Self    bool   `json:"self"`
+	Address string `json:"address,omitempty"`
+	State   string `json:"state"` // serving | witness | withdrawn | draining | empty | dead | left
+	Ready   bool   `json:"ready"`
+	Listed  bool   `json:"listed"` // the current epoch gives the node a share of the flows
+	Weight  int    `json:"weight"`
+	View    uint16 `json:"view,omitempty"`
+	// InSync is set if the node agrees with the responding node on the epoch and on the configured objects, such as
+	// routes and pools.
+	InSync           bool       `json:"in_sync"`
 	Differs          string     `json:"differs,omitempty"`           // the part that differs from this node: epoch | objects
 	Generation       string     `json:"generation,omitempty"`        // the node's running generation
 	SharedGeneration string     `json:"shared_generation,omitempty"` // revision of the shared configuration that the node runs
@@ -299,9 +308,10 @@ type Document struct {
 	Stale      bool   `json:"stale,omitempty"` // the node cannot read its cluster's store, and the store may have a newer generation
 }
 
-// ReleaseRequest moves the objects from the shared configuration back to the file.
+// ReleaseRequest undoes `lbctl config adopt`. Listeners, routes, pools and other objects then come from the
+// configuration file again.
 type ReleaseRequest struct {
-	// Discard releases the objects even if the file differs from the running configuration.
+	// Discard switches to the file even if it differs from the running configuration.
 	Discard bool `json:"discard,omitempty"`
 }
 
@@ -312,14 +322,16 @@ type RollbackRequest struct {
 
 // DrainRequest starts or ends the drain of a node, listener or worker.
 type DrainRequest struct {
-	Name  string `json:"name,omitempty"` // the listener or worker; "" means the addressed node
+	// Name is the listener or worker to drain. If it is empty, the whole node that handles the request is drained.
+	Name  string `json:"name,omitempty"`
 	Drain bool   `json:"drain"`
 }
 
 // LeaveRequest drains a node, removes the node from the cluster and stops the node's lbd.
 type LeaveRequest struct {
-	Name string `json:"name,omitempty"` // "" means the addressed node
-	Dead bool   `json:"dead,omitempty"` // Name is an unreachable node; the other nodes treat it as having left
+	Name string `json:"name,omitempty"` // "" means the node that handles the request
+	// Dead removes a node that can no longer be reached. The other nodes then treat the named node as having left.
+	Dead bool `json:"dead,omitempty"`
 }
 
 // KeyRing lists the names of a node's cluster keys. The node signs with the first key.
@@ -360,8 +372,9 @@ type ExplainRequest struct {
 	Method   string            `json:"method,omitempty"`
 	Header   map[string]string `json:"header,omitempty"`
 	Listener string            `json:"listener,omitempty"`
-	From     string            `json:"from,omitempty"`    // client ADDRESS:PORT, to explain the packets as well
-	QUICID   string            `json:"quic_id,omitempty"` // destination connection ID in a client's packets, hexadecimal
+	// From is the client's ADDRESS:PORT. If it is set, the explanation also covers how the packets are steered.
+	From   string `json:"from,omitempty"`
+	QUICID string `json:"quic_id,omitempty"` // destination connection ID in a client's packets, hexadecimal
 }
 
 // Explanation describes how a flow or a request is routed.
@@ -403,9 +416,10 @@ type PacketPath struct {
 
 // QUICTarget is the node and the workers to which a QUIC connection ID routes packets.
 type QUICTarget struct {
-	Node    string       `json:"node"`
-	Socket  int          `json:"socket"`
-	Workers []QUICWorker `json:"workers,omitempty"` // set only if Node is this node; one per listener
+	Node   string `json:"node"`
+	Socket int    `json:"socket"`
+	// Workers lists the receiving worker for each listener. It is empty if the connection belongs to another node.
+	Workers []QUICWorker `json:"workers,omitempty"`
 }
 
 // QUICWorker is the thread that reads a UDP socket of a listener.

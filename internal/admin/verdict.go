@@ -13,9 +13,10 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// Verdicts cannot be added up. For example, two failures on each of three nodes are too few for any one node to report,
-// but six failures in the cluster are a problem. So nodes send each other their recent traffic, and the node that was
-// asked judges the combined traffic. Only other nodes request evidencePath and recentPath.
+// A cluster's traffic problems cannot be found by looking at each node separately. For example, two failures on each of
+// three nodes are too few for any node to report, but six in total are a problem. So the node that is asked for the
+// status fetches the other nodes' recent traffic, and judges the total. evidencePath and recentPath exist only for such
+// requests between nodes.
 const (
 	statusPath   = "/v1/status"
 	evidencePath = "/verdict/status"
@@ -64,9 +65,9 @@ func judge(all []answer[evidence], unanswered []string) Status {
 	return s
 }
 
-// TrafficOfPeers returns the reports of the other nodes that respond. Only the live node whose name sorts first
-// collects them, and on every other node the result is empty. If each node asked all others, the number of calls would
-// grow quadratically with the cluster.
+// TrafficOfPeers asks the other live nodes for their recent traffic, and returns the reports that arrive. If every node
+// did this, the number of calls would grow quadratically. So only one node asks: the live node whose name sorts first.
+// On the others, TrafficOfPeers returns nil.
 func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	a := newAPI(nil, o, everyUser)
 	self, others := a.nodes()

@@ -23,8 +23,8 @@ type Ban struct {
 	By      string       `json:"by"` // the user or rule that added the ban, and on which node
 	// Rule names the protect.ban rule that created the ban. It is empty if an operator added the ban.
 	Rule string `json:"rule,omitempty"`
-	// Inactive says why this node does not enforce the ban: it is a dry run, the node lacks the rule, or the network
-	// contains an exempt one. It is empty if the ban is enforced.
+	// Inactive is empty if this node enforces the ban. Otherwise it gives the reason: the ban is a dry run, this node
+	// lacks the rule that created it, or the ban would cover addresses that are exempt from bans.
 	Inactive string `json:"inactive,omitempty"`
 }
 

@@ -77,8 +77,8 @@ type CacheQuery struct {
 
 // CacheExplanation is what a request gets from the HTTP cache, and why.
 type CacheExplanation struct {
-	// Result is hit, stale, refreshed, joined, miss or pass, as in the access log. It is empty if the request does not
-	// reach a cache.
+	// Result is "hit", "stale", "refreshed", "joined", "miss" or "pass", as in the access log. It is empty if the
+	// request does not reach a cache.
 	Result  string        `json:"result"`
 	Reason  string        `json:"reason,omitempty"` // as cache_reason in the access log
 	Verdict string        `json:"verdict"`
@@ -91,7 +91,7 @@ type CacheExplanation struct {
 type CacheObject struct {
 	Selected bool     `json:"selected"` // it matches the request
 	Pool     string   `json:"pool"`
-	Vary     []string `json:"vary,omitempty"` // request headers that select it, as "name: value"
+	Vary     []string `json:"vary,omitempty"` // the headers that a request needs to get this variant, as "name: value"
 	Key      []string `json:"key,omitempty"`  // headers and cookies that the `key` setting adds to the cache key
 
 	Status       int      `json:"status"`

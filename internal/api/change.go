@@ -13,7 +13,7 @@ type ChangeOptions struct {
 	By      string        // the requesting user, for the history and the log
 	Match   string        // if set, reject the change unless this generation is running
 	DryRun  bool          // report the effect without a change
-	Force   bool          // make the change although lbd knows that it makes requests fail
+	Force   bool          // apply the change even if lbd knows that requests will fail as a result
 	Confirm time.Duration // if not 0, revert the change unless it is confirmed within this time
 	Request string        // optional ID; an edit of the shared configuration takes effect at most once per ID
 }
@@ -33,7 +33,7 @@ type File struct {
 	Content []byte `json:"content"`
 }
 
-// MaxSharedBytes bounds the contents of all files of a shared configuration.
+// MaxSharedBytes limits the total size of the files in a shared configuration.
 const MaxSharedBytes = 64 << 20
 
 // NamedFiles lists the files that a client sends with a Draft.
@@ -54,13 +54,14 @@ type ChangeResult struct {
 	Changes    []Difference     `json:"changes,omitempty"`
 	// Notes are the remarks that `lbd validate` would print for the new configuration.
 	Notes []*config.Error `json:"notes,omitempty"`
-	// Fatal says why the change must be forced. Only a diff or a forced change returns it, because an unforced change
-	// fails instead.
+	// Fatal lists problems so serious that the change is normally rejected with an error. So the field is only ever set
+	// in the result of a diff or of a forced change.
 	Fatal []string `json:"fatal,omitempty"`
 	// NotInForce says which files a reload has not applied, and why. The rest of the reload is in force.
 	NotInForce []string `json:"not_in_force,omitempty"`
-	// Upgrade lists the changed keys that make a reload replace the lbd processes. The replacement happens after this
-	// response. To get its result, repeat the request with the same request_id.
+	// Some configuration keys take effect only in new lbd processes. Upgrade lists those that this reload has changed.
+	// lbd replaces its processes after sending this response. To learn whether that worked, repeat the request with the
+	// same request_id.
 	Upgrade []string      `json:"upgrade,omitempty"`
 	Workers []BuildResult `json:"workers,omitempty"`
 	Trial   *Trial        `json:"trial,omitempty"` // nil unless the change must be confirmed
@@ -78,7 +79,7 @@ type Difference struct {
 
 // BuildResult is the result of one worker that built a configuration.
 type BuildResult struct {
-	Worker string        `json:"worker"` // Worker.Name
+	Worker string        `json:"worker"` // the worker's name, such as 2.0
 	PID    int           `json:"pid"`
 	OK     bool          `json:"ok"`
 	Took   time.Duration `json:"took_ns"`
@@ -88,9 +89,9 @@ type BuildResult struct {
 // NodeResult is the result of a change on one node of the cluster.
 type NodeResult struct {
 	Node string `json:"node"`
-	// State is the outcome on that node. For an edit of the shared configuration it is "applied", "accepted" (in a dry
-	// run), "rejected", "pending" (no result in time), "independent" (the node takes its objects from its own file) or
-	// "unreachable". For a cache purge it is one of the Purge constants, such as PurgeDone.
+	// State is the outcome on that node. A cache purge uses the Purge constants, such as PurgeDone. An edit of the
+	// shared configuration uses the Edit constants below. Of those, "pending" means that no result arrived in time, and
+	// "independent" means that the node is configured by its own file.
 	State  string `json:"state"`
 	Detail string `json:"detail,omitempty"`
 }
@@ -168,7 +169,8 @@ type DrainProgress struct {
 	Node   string `json:"node"`
 	State  string `json:"state"`  // none | pending | busy | empty | unreachable
 	Active int    `json:"active"` // requests and tunnels in progress
-	// Uncounted is set while an L4 service without NAT still forwards open connections. Active does not include them.
+	// Uncounted is set if the backend may still have connections through an L4 service without NAT. Nodes do not count
+	// such connections, so they are missing from Active.
 	Uncounted bool `json:"uncounted,omitempty"`
 }
 
@@ -176,7 +178,7 @@ type DrainProgress struct {
 const (
 	DrainNone        = "none"    // the backend is neither drained nor disabled there
 	DrainPending     = "pending" // the node has not confirmed the drain
-	DrainBusy        = "busy"    // requests, sticky sessions or connections of services are left
+	DrainBusy        = "busy"    // the backend still has requests, sticky sessions or L4 connections
 	DrainEmpty       = "empty"
 	DrainUnreachable = "unreachable"
 )

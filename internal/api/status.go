@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Problem is a reason for the state "degraded", with its fix.
+// Problem describes something that makes a node degraded, and how to fix it.
 type Problem struct {
 	Subject string `json:"subject"`
 	Text    string `json:"text"`
@@ -20,8 +20,8 @@ type Problem struct {
 	// Nodes lists, in a cluster status, the nodes that have the problem. It is nil if only the responding node has it.
 	Nodes []string `json:"nodes,omitempty"`
 
-	// PartOf lists the subjects of problems that may be the cause of this one. If such a problem exists, this one is
-	// listed in its Related field, so that one fault is reported only once.
+	// PartOf names the possible causes of this problem, by their Subject. If one of the causes is also reported, this
+	// problem moves into the cause's Related list. That way, one fault appears only once.
 	PartOf  []string `json:"part_of,omitempty"`
 	Related []string `json:"related,omitempty"` // further symptoms of the same fault, a sentence each
 }
@@ -45,14 +45,16 @@ type Worker struct {
 	Restarts    int       `json:"restarts"`          // how often the worker at this position was restarted
 	Adopted     bool      `json:"adopted,omitempty"` // an earlier supervisor started it
 	Detail      string    `json:"detail,omitempty"`
-	// Lagging is set if its event loops have mostly been more than 100 ms late in the last seconds.
+	// Lagging is set if the worker's event loops are falling behind: for most of the last few seconds, they ran more
+	// than 100 ms late.
 	Lagging bool `json:"lagging,omitempty"`
-	// QUICSockets lists, by listener and thread, the numbers that identify the worker's UDP sockets in QUIC connection
-	// IDs.
+	// A QUIC connection ID contains the number of the UDP socket that serves the connection. QUICSockets holds this
+	// worker's socket numbers, as QUICSockets[listener][thread].
 	QUICSockets map[string][]uint16 `json:"-"`
 }
 
-// Refusal classifies a failed health check whose server may still be alive. It is zero for all other results.
+// Refusal says why a health check failed, in cases where the server may still be alive. It is zero if the check passed,
+// or failed in any other way.
 type Refusal uint8
 
 // The refusals.
@@ -76,13 +78,13 @@ type HealthReport struct {
 	Fails  uint64
 	Last   []CheckResult // at most 8, newest first
 
-	// UpSince is when the backend last came up. It is set only if the latest change of Health was from up to another
-	// state.
+	// UpSince is set only for a backend that was up before its latest change of Health. The backend was then up from
+	// UpSince until Since.
 	UpSince time.Time
 
 	ByPeers            bool // other nodes check the backend, and this node uses their results
-	Disputed           bool // this node finds the backend down or busy, and all other results find it up
-	PeersUp, PeersDown int  // other nodes with a recent result
+	Disputed           bool // this node finds the backend down or busy, but all other reporting nodes find it up
+	PeersUp, PeersDown int  // how many other nodes recently found the backend up, and how many down
 }
 
 // Fix returns advice on how to fix the last failed check, or "" if the latest result has no advice.
@@ -114,7 +116,8 @@ type CheckResult struct {
 
 	Fix     string  `json:"-"` // advice, if the failure points to the settings rather than to the backend
 	Refusal Refusal `json:"-"`
-	// Reached is set if the check has failed although the network works, because the backend accepted the connection or replied.
+	// Reached is set on a failed check if the backend accepted the connection or replied. It shows that the network is
+	// not at fault.
 	Reached bool `json:"-"`
 }
 
@@ -128,7 +131,9 @@ type SourceStatus struct {
 	Failing  time.Time // when lookups began to fail; zero if the last one succeeded
 	Err      error     // the error from the last lookup
 	Missing  bool      // a DNS server has responded at least once that the name has no address
-	Gone     bool      // DNS has reported no address for 30 s, or ever since the start
+	// Gone is set once DNS has said for 30 s that the name has no address. If DNS has said so from the start, Gone is
+	// set at once.
+	Gone     bool
 	Lookups  uint64
 	Failures uint64
 }
@@ -160,7 +165,8 @@ const (
 // Serves reports whether a peer in this state can take traffic.
 func (s PeerState) Serves() bool { return s == PeerAlive || s == PeerUnresponsive }
 
-// Unreachable reports whether a peer in this state belongs to the cluster, but receives no commands.
+// Unreachable reports whether a peer in this state is still a member of the cluster, but cannot be reached with
+// commands.
 func (s PeerState) Unreachable() bool { return s == PeerDead || s == PeerUnresponsive }
 
 // GossipRecord is what a member publishes about itself on one topic.

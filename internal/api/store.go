@@ -8,7 +8,8 @@ import (
 // ErrNoStore reports that no node of the cluster has a store for the shared configuration.
 var ErrNoStore = errors.New("the cluster has no store; `lbctl config adopt` creates one")
 
-// StoreStatus is one node's view of the etcd cluster that orders the edits of the shared configuration.
+// StoreStatus is one node's view of the store. The store is an etcd cluster that puts all edits of the shared
+// configuration in a single order.
 type StoreStatus struct {
 	// External is set if the cluster.store key names an existing etcd cluster, whose members lbd does not manage.
 	External    bool          `json:"external,omitempty"`
@@ -21,8 +22,8 @@ type StoreStatus struct {
 	Missing int       `json:"missing,omitempty"`
 	Ports   string    `json:"-"` // the TCP ports of this node's member, such as "7948 and 7949"
 	Probed  time.Time `json:"-"` // the start of the last probe
-	// Lost is set if the store has had no quorum for longer than an election or a start-up would explain. An edit then
-	// need not wait for the quorum to return.
+	// Lost is set if the quorum has been missing for longer than an election or a start-up takes. There is then no
+	// point in making an edit wait for it.
 	Lost bool `json:"-"`
 }
 

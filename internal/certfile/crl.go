@@ -16,9 +16,11 @@ type CRLs map[certificateID]bool
 
 type certificateID struct{ issuer, serial string }
 
-// ParseCRLs reads any number of revocation lists in PEM, or a single one in DER. Each list must be signed by one of the
-// CAs in cas, which is PEM. A list stays in force after its nextUpdate time, so that a forgotten renewal neither locks
-// out all clients nor admits a revoked one.
+// ParseCRLs reads any number of revocation lists in PEM, or a single one in DER. The second argument holds CA
+// certificates in PEM, and each list must be signed by one of them.
+//
+// A list stays in force after its nextUpdate time. Otherwise, a forgotten renewal would either lock out all clients or
+// let revoked ones in.
 func ParseCRLs(text, cas []byte) (CRLs, error) {
 	var issuers []*x509.Certificate
 	for _, der := range blocks(cas, "CERTIFICATE") {
@@ -39,8 +41,9 @@ func ParseCRLs(text, cas []byte) (CRLs, error) {
 	return revoked, nil
 }
 
-// add adds the entries of one revocation list to the set. It uses the deprecated parser because
-// x509.ParseRevocationList rejects version 1 lists, which `openssl ca -gencrl` writes unless the CA uses CRL numbers.
+// add adds the entries of one revocation list to the set. It uses the deprecated parser, because
+// x509.ParseRevocationList rejects version 1 lists. Such lists still occur: `openssl ca -gencrl` writes them for a CA
+// without CRL numbers.
 func (s CRLs) add(der []byte, issuers []*x509.Certificate) error {
 	//lint:ignore SA1019 version 1
 	list, err := x509.ParseDERCRL(der)

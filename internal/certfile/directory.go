@@ -13,10 +13,11 @@ import (
 
 // This file finds the certificates in a directory, and their keys.
 //
-// The result is a text called the listing. Among a configuration's files, the listing serves as the directory's
-// content. So adding a certificate looks like a change to a file, and workers need no access to the directory. The
-// listing begins with the file names of each certificate and its key, each followed by a zero byte. Then come the names
-// of the subdirectories that hold no certificate, each followed by a slash.
+// The file names are encoded in a text called the listing. A configuration treats the directory as a file whose content
+// is that listing. So adding a certificate looks like a change to a file, and workers need no access to the directory.
+//
+// For example, "a.pem\x00a.key\x00new/" lists the certificate a.pem with its key a.key. Subdirectories without a
+// certificate, here new/, come at the end.
 
 // maxPairs limits the certificates in a directory. A listener's list of certificates has the same limit.
 const maxPairs = 100_000
@@ -25,8 +26,8 @@ var (
 	keySuffixes = []string{".key", "-key.pem", ".key.pem"}
 	// otherSuffixes identifies the files that tools and editors leave beside certificates. List skips these files.
 	otherSuffixes = []string{".ocsp", ".issuer", ".issuer.crt", ".sctl", ".csr", ".json", ".tmp", ".bak", ".old", "~", "README"}
-	// otherNames lists files that count as certificates only if they have a separate key file. For example, a
-	// Kubernetes Secret can hold a ca.crt beside the server's certificate.
+	// otherNames lists files that usually are not server certificates, such as the ca.crt in a Kubernetes Secret. They
+	// are skipped unless they have a separate key file.
 	otherNames = []string{"ca.crt", "dhparam.pem", "dhparams.pem"}
 	// layouts lists the file names that certbot and Kubernetes use for a certificate and its key in a subdirectory.
 	layouts = [][2]string{{"fullchain.pem", "privkey.pem"}, {"tls.crt", "tls.key"}}
@@ -36,7 +37,7 @@ var (
 // it cannot be mistaken for a regular file's name.
 func Name(directory string) string { return strings.TrimRight(directory, "/") + "/" }
 
-// IsName reports whether name is a result of Name.
+// IsName reports whether one of a configuration's file names stands for a directory, that is, ends with a slash.
 func IsName(name string) bool { return strings.HasSuffix(name, "/") }
 
 // List returns the listing of a directory, in the order of names. It follows symbolic links, and omits hidden entries.
@@ -110,7 +111,7 @@ func keyOf(cert string, names map[string]bool) string {
 	return cert
 }
 
-// Pairs returns the file names of each certificate and its key in a listing. name is a result of Name.
+// Pairs yields the paths of each certificate and its key in a listing. Pass Name(directory) as the first argument.
 func Pairs(name string, listing []byte) iter.Seq2[string, string] {
 	return func(yield func(cert, key string) bool) {
 		for files := strings.Split(string(listing), "\x00"); len(files) > 2; files = files[2:] {
@@ -124,8 +125,10 @@ func Pairs(name string, listing []byte) iter.Seq2[string, string] {
 // IsEmpty reports whether a listing has no certificate.
 func IsEmpty(listing []byte) bool { return bytes.IndexByte(listing, 0) < 0 }
 
-// Vacant returns the names of the subdirectories that hold no certificate. Callers must watch these too, because
-// creating a file in a subdirectory does not modify the parent directory. The name argument is a result of Name.
+// Vacant returns the subdirectories that hold no certificate. Pass Name(directory) as the first argument.
+//
+// A caller that watches for new certificates must watch these subdirectories too, because creating a file there does
+// not modify the parent directory.
 func Vacant(name string, listing []byte) (all []string) {
 	for sub := range strings.FieldsFuncSeq(string(vacantPart(listing)), func(r rune) bool { return r == '/' }) {
 		all = append(all, name+sub)
@@ -135,9 +138,9 @@ func Vacant(name string, listing []byte) (all []string) {
 
 func vacantPart(listing []byte) []byte { return listing[bytes.LastIndexByte(listing, 0)+1:] }
 
-// KeepKeys prevents a wrong key file from replacing the one in use. If the new listing pairs a certificate with a
-// different key file than the previous listing did, KeepKeys calls fits(cert, key) to check that they match. If they do
-// not, the result keeps the old key file. The callback gets the file names in the form that Pairs returns.
+// KeepKeys returns the new listing, corrected so that a stray key file cannot displace the key in use. For example,
+// a.pem was paired with a.key, and the new listing pairs it with a.pem.key. KeepKeys then calls fits(cert, key) with
+// the paths of the new pair. If that returns false, a.pem stays paired with a.key.
 func KeepKeys(name string, listing, previous []byte, fits func(cert, key string) bool) []byte {
 	if len(previous) == 0 || bytes.Equal(listing, previous) {
 		return listing

@@ -29,9 +29,9 @@ import (
 // Config is a whole configuration with every default filled in. A Config never changes once Parse has built it. Slices
 // keep the document's order.
 //
-// A field's comment describes the field's key to operators: Schema, the reference and the manual page are generated
-// from these comments. A comment's first sentence also appears in examples/full.yaml, and so must fit in 110 bytes. A
-// default that no tag can express comes last, as "Default: TEXT."
+// The field comments are written for operators: the JSON schema, the reference and the manual page are generated from
+// them. A comment's first sentence also appears in examples/full.yaml, and so must fit in 110 bytes. If a struct tag
+// cannot express a field's default, end the comment with "Default: TEXT."
 type Config struct {
 	// Name, address and directories of this node.
 	Node NodeSettings `yaml:"node"`

@@ -42,8 +42,8 @@ var errOnlyType = errors.New("only the type of the settings is needed")
 func settingsOf(check func(Node) error) reflect.Type {
 	var settings reflect.Type
 	u := uses{settings: &settings}
-	// Run the filter's check on an empty node. Its call to Node.Decode only records the type, and fails with
-	// errOnlyType.
+	// To learn the type, run the filter's check on a dummy node. When the check calls Node.Decode, the dummy records
+	// the target's type and returns errOnlyType.
 	_ = check(Node{doc: &document{uses: &u}})
 	return settings
 }

@@ -33,7 +33,8 @@ func (d *differ) routes(old, new []*Route) {
 	}
 }
 
-// routePaths returns the function that gives Change.Path for an index.
+// routePaths returns a function that turns a route's index into its Change.Path, such as routes.api. A route without a
+// unique name is numbered instead, as in routes.2.
 func routePaths(routes []*Route) func(int) string {
 	uses := map[string]int{}
 	for _, r := range routes {
@@ -93,8 +94,9 @@ func pairRoutes(old, new []*Route) []int {
 	return partners
 }
 
-// longestRise marks a longest increasing subsequence of numbers, ignoring negative ones. The numbers are the routes'
-// old positions. Marked routes have kept their order, so only the others count as moved.
+// longestRise finds the routes that have kept their relative order, so that only the others count as moved. The input
+// is the old position of each route, or a negative number for a new route. The result is true for the elements of a
+// longest increasing subsequence. New routes are ignored.
 func longestRise(numbers []int) []bool {
 	ends := []int{-1} // ends[k] is the index of the smallest number that ends a subsequence of length k
 	before := make([]int, len(numbers))

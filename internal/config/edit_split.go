@@ -9,8 +9,9 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Objects returns a document's `listeners`, `routes`, `pools`, `services`, `acme` and `protect` sections, with their
-// comments and the included files. It returns nil if the document is not YAML.
+// Objects extracts the part of a document that a cluster can share. That part consists of the included files and the
+// sections `listeners`, `routes`, `pools`, `services`, `acme` and `protect`. Comments are kept. The result is nil if
+// the document is not YAML.
 func Objects(doc []byte) []byte {
 	files := parts("", doc)
 	files[0].text = sections(files[0].text, func(key string) bool { return slices.Contains(objectSections, key) })
@@ -38,7 +39,8 @@ func Protect(doc []byte) []byte {
 // ParseWith does for the two separate ones.
 func Join(settings, objects []byte) []byte {
 	own := bytes.TrimRight(sections(parts("", settings)[0].text, settingsBeside(objects)), "\n")
-	// Objects strips any leading --- or enclosing braces, so its result can be appended to the settings.
+	// A document with a leading --- or enclosing braces cannot be appended to another. The call to Objects() removes
+	// both.
 	return slices.Concat(own, []byte("\n"), Objects(objects))
 }
 
@@ -129,7 +131,8 @@ func sameNodes(a, b Node, but []string) bool {
 	return scalar1 == scalar2 && s == t && kindOf(a.node) == kindOf(b.node)
 }
 
-// sameEntries compares one key of two mappings, apart from the value at the end of the path.
+// sameEntries reports whether two mapping entries have the same key and value. The last argument is the path of keys to
+// one nested value that may differ.
 func sameEntries(a, b *document, m, n *ast.MappingValueNode, but []string) bool {
 	key, _ := scalarText(m.Key)
 	other, _ := scalarText(n.Key)

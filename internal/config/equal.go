@@ -116,7 +116,8 @@ func isOrdered(owner, list reflect.Value) bool {
 	return true
 }
 
-// nameFields lists the types that a document writes as a mapping by name, each with the field that receives the name.
+// Some objects are named by their YAML key, like the pool app in `pools: {app: ...}`. nameFields maps each such type to
+// the struct field that stores the name.
 var nameFields = map[reflect.Type]string{
 	reflect.TypeFor[Listener](): "Name", reflect.TypeFor[Pool](): "Name", reflect.TypeFor[Service](): "Name",
 	reflect.TypeFor[BanRule](): "Name", reflect.TypeFor[WeightedRef](): "Pool",
@@ -126,9 +127,9 @@ var nameFields = map[reflect.Type]string{
 type structKey struct {
 	name  string
 	index []int
-	// omitted is the index of the bool field that records whether the key was left out, or nil if there is no such
-	// field. For some keys, leaving them out differs from writing their default. For example, timeout.idle applies to
-	// streams only if it is written explicitly, so RouteTimeout has DefaultIdle beside Idle.
+	// For some keys, leaving them out differs from writing their default. For example, timeout.idle applies to streams
+	// only if it is written explicitly. Such a key has an extra bool field, here RouteTimeout.DefaultIdle, which is set
+	// if the key was left out. This is the index of that bool field, or nil for other keys.
 	omitted []int
 }
 

@@ -19,7 +19,8 @@ type Error struct {
 	Message string `json:"message"`
 	Hint    string `json:"hint,omitempty"`    // how to fix the problem, or the most similar valid name
 	Excerpt string `json:"excerpt,omitempty"` // the offending line, or the part of a long line around the position
-	// Fatal marks a note about something that makes requests fail. The Message of such a note contains no secrets.
+	// Fatal is used for notes, which are warnings about a valid configuration. It means that requests will fail. The
+	// Message of a fatal note never contains secrets.
 	Fatal bool `json:"fatal,omitempty"`
 
 	before int // number of characters in the line before Excerpt

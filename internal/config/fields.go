@@ -2,7 +2,8 @@ package config
 
 import "strings"
 
-// owned lists the hyphenated headers that only the proxy writes or reads. A name that ends in a hyphen is a prefix.
+// owned lists headers that only the proxy may write or read. Only names with a hyphen are listed, because a client
+// could imitate those with an underscore. The entry "x-forwarded-" stands for all names with that prefix.
 var owned = [...]string{"x-forwarded-", "content-length", "transfer-encoding", "keep-alive",
 	"proxy-connection", "proxy-authorization", "http2-settings"}
 
@@ -24,8 +25,9 @@ func readsLikeOwned(name string) bool {
 	return false
 }
 
-// readsLike reports whether name begins with field, ignoring case and treating underscores as hyphens. field must be in
-// lower case, and no longer than name. This runs while serving requests, so it avoids allocating.
+// readsLike reports whether a header name begins with the prefix `field`. It ignores case, and treats underscores as
+// hyphens. The prefix must be in lower case, and no longer than the name. This runs while serving requests, so it
+// avoids allocating.
 func readsLike(name, field string) bool {
 	for i := range len(field) {
 		c := name[i]

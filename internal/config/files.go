@@ -43,7 +43,8 @@ type fileGroup struct {
 	// check validates the contents. It returns the index of the faulty file with a code and a message, or an empty code
 	// if all are valid.
 	check func(contents [][]byte) (at int, code, message string)
-	// judge, if set, is called instead of the check function. Its errors already include their positions.
+	// judge is an alternative to check(), and takes precedence if set. It returns complete errors, with their positions
+	// in the document.
 	judge func(o FileOptions, contents map[string][]byte) error
 }
 
@@ -53,8 +54,8 @@ type fileName struct {
 	at   Error // only the position is set
 }
 
-// fileAt returns a fileName that records where the document names the file. Pass a pointer to the decoded field as the
-// second argument.
+// fileAt pairs a file name with its position in the document. To find the position, it needs a pointer to the struct
+// field into which the name was decoded.
 func (v *validator) fileAt(name string, at any) fileName {
 	place := v.places[at]
 	if place.doc == nil {
@@ -143,10 +144,12 @@ func (v *validator) poolFiles(p *Pool) (all []fileGroup) {
 	return append(all, v.pairFiles(&t.Cert, &t.Key, t.Cert != "")...)
 }
 
-// SharedFiles yields the names of the files whose contents belong to a shared configuration, possibly with duplicates.
-// These are all files that ReadFiles reads, except SystemCAs and the files named by the node's settings or by acme. For
-// a directory whose listing is in contents, SharedFiles yields the directory's name and then the names of the
-// certificates and keys in the directory.
+// SharedFiles yields the names of the files that a cluster replicates with the shared configuration. A name may appear
+// more than once. Files that belong to one node are left out: SystemCAs, and those named in the node's settings or the
+// acme section.
+//
+// A certificate directory is followed by the certificates and keys inside it. Their names come from the directory's
+// listing in the contents map.
 func (c *Config) SharedFiles(contents map[string][]byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, g := range c.files {
@@ -238,7 +241,7 @@ func checkPair(contents [][]byte) (at int, code, message string) {
 // maxChain bounds the certificates that fitsLaterCertificate tries.
 const maxChain = 10
 
-// fitsLaterCertificate reports whether a key belongs to a certificate in a chain other than the first.
+// fitsLaterCertificate reports whether the key matches the chain's second certificate, or a later one.
 func fitsLaterCertificate(chain, key []byte) bool {
 	for range maxChain {
 		_, chain = pem.Decode(chain)
@@ -249,7 +252,7 @@ func fitsLaterCertificate(chain, key []byte) bool {
 	return false
 }
 
-// trustedBlock begins a certificate with OpenSSL's trust settings, which crypto/tls skips.
+// trustedBlock is the PEM header of a certificate in OpenSSL's "trusted" format. crypto/tls skips such certificates.
 var trustedBlock = []byte("-----BEGIN TRUSTED CERTIFICATE")
 
 const trustedProblem = "holds a TRUSTED CERTIFICATE, a format of OpenSSL: convert it with openssl x509 -in FILE -out NEW"
@@ -286,8 +289,8 @@ func checkCRL(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// wholePEM returns an error if PEM parsers would silently skip a block in text: a damaged block, or the last block in a
-// file that is still being written. A chain would then lack its intermediate CA.
+// wholePEM returns an error if a PEM block is damaged or cut short, for example because the file is still being
+// written. PEM parsers silently skip such a block, so without this check a chain could lose its intermediate CA.
 func wholePEM(text []byte) error {
 	block, rest := pem.Decode(text)
 	switch {
@@ -337,9 +340,11 @@ type FileOptions struct {
 	Filters map[string]func(Node) error
 }
 
-// ReadFiles reads and checks every file that the document names. The error is an Errors with all problems and their
-// positions. Even then, the returned contents are consistent: a file that fails gets its content from Known, and so do
-// the other files in its group, such as a certificate's key. A file that Known lacks is left out.
+// ReadFiles reads and checks every file that the document names. Any error is of type Errors, and lists all problems
+// with their positions.
+//
+// The returned contents are consistent even after an error. A bad file falls back to its old content in o.Known, or is
+// left out if it has none. Related files fall back together, such as a certificate and its key.
 func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 	r := fileReader{opts: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{}}
 	good := make([]*fileGroup, 0, len(c.files))
@@ -373,8 +378,9 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 	return r.contents, r.errs.sorted()
 }
 
-// CheckKeyFile reads cluster.key_file, if the document sets that key, and passes the file's content to parse. ReadFiles
-// omits this file, because the workers must not get the keys. The error is an Errors with the place in the document.
+// CheckKeyFile reads cluster.key_file, if one is configured, and validates its content with parse(). ReadFiles omits
+// this file, because workers must not get the cluster keys. Any error is of type Errors, and points to the setting in
+// the document.
 func (c *Config) CheckKeyFile(read func(name string) ([]byte, error), parse func(content []byte) error) error {
 	if c.keyFile.name == "" {
 		return nil
@@ -449,7 +455,8 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 		return &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair}
 	}
 	listing := r.opts.Known[f.name]
-	// If the directory now has no certificates, keep using the old listing. r.contents is reverted to it later.
+	// Use the new listing only if it has certificates. An empty one fails its check later, and ReadFiles then restores
+	// the old listing in r.contents too.
 	if now := r.contents[f.name]; !certfile.IsEmpty(now) {
 		listing = certfile.KeepKeys(f.name, now, listing, func(cert, key string) bool { return r.right(pair(cert, key), false) })
 		r.contents[f.name] = listing
@@ -460,8 +467,8 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 	return groups
 }
 
-// right checks a group of files, records any errors, and reports whether the group is valid. If wasGroup is set, the
-// files were checked together before, so the check is skipped if their contents are unchanged.
+// right reports whether a group of files is valid, and records any errors. Pass true for wasGroup if these files have
+// been checked together before. The check is then skipped if none of them has changed.
 func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 	ok, same := true, wasGroup
 	contents := make([][]byte, len(g.files))

@@ -12,12 +12,12 @@ import (
 // fileKeys are the keys, outside filter settings, whose values name shared files.
 var fileKeys = []string{"file", "cert", "key", "ca", "client_ca", "client_crl"}
 
-// WrittenFiles returns the values in a configuration text that could be names from Config.SharedFiles. A node tells a
-// client which files to send along with the text. The client must not trust the node, so it checks the requested names
-// against this set.
+// WrittenFiles returns every value in a configuration text that could be the name of a shared file. When a client
+// uploads a configuration, the node tells it which files to send along. The client must not trust the node, so it
+// checks that each requested name is in this set.
 //
-// The client does not know the node's settings or filters, so every filter setting counts as a possible name. Comments
-// and route paths do not count. An included file that is not valid YAML contributes nothing.
+// The client does not know which filter settings are file names, so all of them are included. Comments and route paths
+// are not. An included file is ignored if it is not valid YAML.
 func WrittenFiles(text []byte) map[string]bool {
 	names := writtenFiles{}
 	for _, p := range parts("", text) {

@@ -445,8 +445,8 @@ var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "fil
 var variableHints = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +
 	`|%\[[^\]]+\]`)
 
-// hintForVariable returns the first nginx or HAProxy variable in a key's value, or "". It checks only the keys in the
-// verbatim list, whose values lbd would send without expanding such a variable.
+// hintForVariable returns the first nginx or HAProxy variable in a value, such as $host, or "" if there is none. It
+// looks only at the keys listed in `verbatim`. For those keys, lbd would send the variable as literal text.
 func hintForVariable(place, text string) string {
 	if !strings.ContainsAny(text, "${%") || !slices.Contains(verbatim, place) {
 		return ""

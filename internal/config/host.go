@@ -47,7 +47,8 @@ func (h *Host) nodeName() string {
 }
 
 func (h *Host) dataDir() string {
-	if h.Getenv != nil { // may be nil for root, whose other defaults need no environment
+	// Getenv may be nil if the user is root, because none of root's other defaults read the environment.
+	if h.Getenv != nil {
 		if dir := h.Getenv("LBD_DATA_DIR"); path.IsAbs(dir) {
 			return dir
 		}

@@ -35,8 +35,8 @@ var objectSections = []string{"acme", "include", "listeners", "routes", "pools",
 // own file. That way, a node keeps blocking its networks after `lbctl config adopt` or an upgrade.
 const protectSection = "protect"
 
-// settingsBeside returns a function that reports whether a section of the node's file applies alongside the given
-// shared configuration.
+// settingsBeside decides which sections of the node's own file still apply when the given shared configuration is in
+// use. The returned function is true for the names of those sections.
 func settingsBeside(objects []byte) func(key string) bool {
 	shared := Protect(objects) != nil
 	return func(key string) bool {
@@ -50,9 +50,11 @@ func Parse(data []byte, o Options) (*Config, error) {
 	return parseBy(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) })
 }
 
-// ParseWith reads the node's settings from one document (o.File) and the objects from another (o.Objects). It ignores
-// objects in the first document, except for a protect section if the second has none. Settings in the second document
-// are errors.
+// ParseWith builds a configuration from two documents. The first supplies the node's settings, and the second supplies
+// the objects, such as listeners and pools. Error messages call the documents o.File and o.Objects.
+//
+// Settings in the second document are errors. Objects in the first are ignored, with one exception: its protect section
+// applies if the second document has none.
 func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	applies := settingsBeside(objects)
 	return parseBy(o, func(p *parse) {
@@ -76,8 +78,8 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 // whole, unless the documents are too large.
 func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
-	// Reuse the unchanged pools and certificates ("pieces") from the previous parse. If the caller wants notes, do so
-	// only if that parse also collected notes; see notePools.
+	// Reuse the unchanged pools and certificates ("pieces") from the previous parse. A reused pool skips some checks
+	// for warnings (see notePools). So if the caller wants warnings, the previous parse must have run those checks.
 	if o.Previous != nil && (o.Notes == nil || o.Previous.noted != nil) {
 		p.known = o.Previous.pieces
 	}
@@ -234,10 +236,11 @@ func (c *Config) Listener(name string) *Listener {
 // ID is the backend's identity in a pool.
 func (b Backend) ID(pool string) lb.BackendID { return lb.BackendID{Pool: pool, Address: b.Address} }
 
-// Files returns the names of the files whose contents the workers need, sorted and without duplicates: certificates,
-// keys, CAs, and the files of filters that Options.Filters checked. The names are as written in the document, so
-// relative names refer to the document's directory. The cluster key is not listed, because only the supervisor reads
-// that key.
+// Files returns the names of the files that the workers need, sorted and without duplicates. These are certificates,
+// keys and CAs. Files used by filters are included if Options.Filters was set. The cluster key is left out, because
+// only the supervisor reads it.
+//
+// The names appear as written, so a relative name refers to the document's directory.
 func (c *Config) Files() []string {
 	names := map[string]bool{}
 	for _, l := range c.Listeners {

@@ -24,7 +24,7 @@ type placedPiece struct {
 	digest textDigest
 	file   string
 	line   int
-	shared bool // reused from Options.Previous, so the parse has no positions for its fields
+	shared bool // the piece was reused from Options.Previous, so the positions of its fields are unknown
 }
 
 // isKnown reports whether Options.Previous has a piece with this text. The parser calls it to decide which pieces to
@@ -56,8 +56,9 @@ func (p *parse) addPieces(into *Config, doc *document) {
 	}
 }
 
-// place returns the pieces of a list, or nil. The last piece gets no digest, because there is no following piece to
-// mark its end.
+// place returns the pools or certificates listed in n, each with its position, or nil if there are none. Each entry
+// gets a digest of its text, by which a later parse can recognise it. The last entry gets no digest, because only the
+// start of a following entry shows where the text ends.
 func (p *parse) place(doc *document, n ast.Node) (all []placedPiece) {
 	list := doc.pieces[n]
 	all = slices.Grow(all, len(list))
@@ -111,8 +112,10 @@ func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
 // isShared reports whether a pool or certificate was checked for an earlier configuration.
 func (p *parse) isShared(object any) bool { return p.pieces[object] != nil && p.pieces[object].shared }
 
-// pieceFiles appends the files named by a checked *Pool or *CertificateFiles. It gets them from the callback, or from
-// the earlier configuration if the object is reused. If possible, it also saves the object for the next parse to reuse.
+// pieceFiles appends the files that a validated *Pool or *CertificateFiles refers to. For a newly parsed object, it
+// calls list() to find them. A reused object already has them from the earlier parse.
+//
+// As a side effect, pieceFiles saves the object for the next parse, if the object is suitable for reuse.
 func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGroup) []fileGroup {
 	p := v.pieces[object]
 	if p == nil {

@@ -102,8 +102,8 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 			r.text = digestOf(f.list.textOf(from+i, from+i+1))
 		}
 	}
-	// Discard the batch's positions unless it has a canary route, because only the canary check needs them later. Notes
-	// look up their positions with placeIn.
+	// Forget where this batch's values are in the text. Keep the positions only if a route has a canary, because the
+	// canary check runs later and needs them. A warning about a route finds its position again with placeIn.
 	if !slices.ContainsFunc(routes, func(r *Route) bool { return r.Promote != nil }) {
 		for at := range d.places {
 			delete(v.places, at)
@@ -189,7 +189,8 @@ func (r *Route) movedTo(file string, line int) *Route {
 	return &moved
 }
 
-// isWrittenLike reports whether two routes are known to have the same settings, without comparing them.
+// isWrittenLike is a quick test for equal routes. It compares only the digests of their texts, and their listeners. If
+// it returns true, the routes have the same settings. If it returns false, they may still be equal.
 func (r *Route) isWrittenLike(other *Route) bool {
 	return r == other || r.text == other.text && r.text != textDigest{} && slices.Equal(r.Match.Listener, other.Match.Listener)
 }

@@ -14,8 +14,8 @@ var thisProgram *Program
 // SetProgram describes the executable of this process. daemon.Main calls it once, before anything is parsed.
 func SetProgram(p Program) { thisProgram = &p }
 
-// SignaturePrefix begins the first line of a configuration that a program has rendered from Go values. The rest of that
-// comment identifies the executable.
+// SignaturePrefix marks a configuration that a program has rendered from Go values. The first line of such a
+// configuration is a YAML comment: this prefix, followed by text that identifies the executable.
 const SignaturePrefix = "# Program.Config of build "
 
 func (p *parse) setProgramDefaults() {

@@ -109,8 +109,9 @@ const (
 // NotIssued is the subject of the self-signed certificate that is served until the CA has issued the first real one.
 const NotIssued = "lbd: not issued yet"
 
-// FormerFile returns the pseudo file name of an ACME certificate that no listener lists any more. Until a replacement
-// is issued, the old certificate is still served for the domains that both certificates cover.
+// FormerFile returns the pseudo file name under which an ACME certificate is kept after its removal from the listeners.
+// Its replacement may not have been issued yet. In the meantime, the old certificate is served for the domains that the
+// two have in common.
 func FormerFile(domains []string) string { return formerPrefix + strings.Join(domains, " ") }
 
 // ACMEAnswers is what a worker needs to answer the challenges of the CA.
@@ -171,8 +172,8 @@ func (c *Config) ACMECertificates() (all []CertificateFiles) {
 	return all
 }
 
-// OnDemandCertificates returns the certificates that are among a configuration's files although no listener lists them,
-// sorted by domain.
+// OnDemandCertificates returns the certificates that were obtained on demand, sorted by domain. It takes all ACME
+// certificates in the files map, and leaves out those that a listener lists.
 func (c *Config) OnDemandCertificates(files map[string][]byte) (all []CertificateFiles) {
 	if c.ACME.OnDemand == nil {
 		return nil

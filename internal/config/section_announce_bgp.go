@@ -67,7 +67,8 @@ func addressOrNetwork(text string) netip.Prefix {
 	return plainPrefix(p)
 }
 
-// links returns the interfaces of the routers, or nil if any router is configured by address instead of by interface.
+// links returns the local interfaces that lead to the routers. It returns nil if any router is configured by its
+// address, because that router's interface is unknown.
 func (b *BGPSettings) links() (all []string) {
 	for _, p := range b.Peers {
 		if p.Interface == "" {

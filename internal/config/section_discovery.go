@@ -156,9 +156,9 @@ const FoundFile = "\x00found"
 // MaxBackends is the maximum number of backends in a pool, and in a discovery source.
 const MaxBackends = 10_000
 
-// ParseBackends reads a discovery source's list of backends, which has the same form as a pool's backends. Unusable
-// entries are left out, and skipped holds an error for each. If no entry is usable, for example because the text is an
-// error page, the whole text is rejected and err is an Errors.
+// ParseBackends reads a list of backends from a discovery source. The list has the same syntax as a pool's `backends`
+// key. Each invalid entry is left out, and reported in the second result. If all entries are invalid, as when the text
+// is really an error page, ParseBackends fails with an error of type Errors.
 func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, err error) {
 	p := newParse(Options{File: file})
 	doc, problem := (&document{file: file, flat: true}).read(text)
@@ -186,7 +186,8 @@ func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, e
 		d.errs = p.errs
 		switch {
 		case len(d.errs) >= maxErrors:
-			// Reject the whole list. No more errors are recorded, so further bad entries would look valid.
+			// The decoder has reached its limit and records no more errors, so further bad entries would look valid.
+			// Reject the whole list.
 			return nil, nil, d.errs.sorted()
 		case len(d.errs) > before:
 			skipped = append(skipped, d.errs[before])

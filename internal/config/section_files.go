@@ -40,8 +40,8 @@ func IsServable(name string) bool {
 	return fs.ValidPath(name) && !strings.Contains(name, "\x00")
 }
 
-// FolderPrefixes returns the path prefixes that map to the root of the route's folder, longest first. There are none if
-// a filter of the route rewrites the path, because the rewritten path is then the file name.
+// FolderPrefixes returns the prefixes to strip from a request's path to get a file name in the route's folder. The
+// longest comes first. If a filter of the route rewrites the path, the new path is used as it is, so the result is nil.
 func (r *Route) FolderPrefixes() (all []string) {
 	if r.hasRole(RewritesPath) {
 		return nil

@@ -20,8 +20,8 @@ const (
 	ListenTLS   ListenerProtocol = "tls"   // a byte stream over TLS, to Pool or to a pool in ServerNames
 )
 
-// HasRoutes reports whether clients send requests, which routes match. Other protocols are byte
-// streams to a pool.
+// HasRoutes reports whether listeners with this protocol use routes, as http and https listeners do. By contrast, tcp
+// and tls listeners pass a byte stream straight to a pool.
 func (p ListenerProtocol) HasRoutes() bool { return p != ListenTCP && p != ListenTLS }
 
 // Listener is an address that the workers serve.

@@ -68,7 +68,7 @@ type Pool struct {
 	// Source address for connections and checks to the backends. Default: selected by the kernel.
 	Bind netip.Addr `yaml:"bind"`
 
-	Names []string `yaml:"-"` // the entries in backends that have a host name
+	Names []string `yaml:"-"` // the configured backend addresses that use a host name, such as app.internal:80
 
 	hasProxyKeys bool // the pool sets a key that applies only to the proxy, not to L4 services
 }

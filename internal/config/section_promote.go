@@ -39,7 +39,8 @@ type Promote struct {
 	ID     string `yaml:"-"` // digest of both pool names and the release
 }
 
-// maxCanaries is small enough for the counts of all canaries to fit into one gossip record.
+// maxCanaries limits the number of canary pools, so that the request statistics of all of them fit into one gossip
+// record.
 const maxCanaries = 16
 
 // Canaries returns the settings of each canary once, in the order of the routes.

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Blocks returns the networks that Block lists directly, and the names of the files that Block lists.
+// Blocks splits the entries of p.Block into two lists: networks, and names of files that contain networks.
 func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
 	for _, n := range p.Block {
 		if n.File == "" {

@@ -44,8 +44,8 @@ type Route struct {
 	text textDigest // digest of the route's text; zero if later configurations cannot reuse the route
 }
 
-// OnlyPicks reports whether the route has no pool, and leaves the choice of backend to a filter. That filter is either
-// one of the route's filters, or the filter that serves Files. Such a route uses DefaultPool.
+// OnlyPicks reports whether the route names no pool, and relies on a filter to pick the backend. This includes routes
+// that serve files, because a filter does that too. All such routes use DefaultPool.
 func (r *Route) OnlyPicks() bool {
 	return r.Pool == "" && r.Split == nil && r.Redirect == nil && r.Respond == nil
 }
@@ -71,8 +71,9 @@ func (c *Config) PickingPools() map[string]bool {
 	return all
 }
 
-// Destinations yields, for each route, listener and service, the pools to which it sends traffic. The traffic fails if
-// none of those pools, and none of their fallbacks, has a backend.
+// Destinations yields each destination to which routes, listeners and services send traffic. A destination is a single
+// pool, or all pools of a split. It can serve traffic as long as one of its pools, or one of their fallbacks, has a
+// backend.
 func (c *Config) Destinations(yield func(pools []string) bool) {
 	single := map[string]bool{}
 	for _, r := range c.Routes {
@@ -89,8 +90,8 @@ func (c *Config) Destinations(yield func(pools []string) bool) {
 	}
 	for f := range c.allFilters {
 		for _, name := range f.pools {
-			// Count a filter's pool only if the filter authorises requests. Requests fail without their auth server,
-			// but not without a mirror, for example.
+			// A filter's pool counts only if the filter authorises requests. If an auth server is down, requests fail.
+			// If another pool is down, such as a mirror, they still succeed.
 			single[name] = single[name] || f.role.Has(Authorizes)
 		}
 	}
@@ -178,7 +179,7 @@ type FilterSpec struct {
 
 	written  string         // the conditions as written in the document
 	place    Node           // the position of the name
-	checked  bool           // Options.Filters has checked the settings, and so filled in the fields below
+	checked  bool           // set once the filter's settings have been validated, which fills in the fields below
 	files    []fileName     // files that the settings name
 	pools    []string       // pools that the settings name
 	role     Role           // the roles that the filter declares

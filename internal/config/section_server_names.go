@@ -16,8 +16,8 @@ func (l *Listener) ServesPostgres() bool {
 	return l.TLS != nil && len(l.TLS.ALPN) == 1 && l.TLS.ALPN[0] == "postgresql"
 }
 
-// PassthroughFor returns the pool that gets connections with this server name without decryption, or "" if there is
-// none.
+// PassthroughFor returns the pool for TLS passthrough with this server name, or "" if there is none. The listener
+// forwards connections to that pool without decrypting them.
 func (l *Listener) PassthroughFor(serverName string) string {
 	if pool := poolByName(l.Passthrough, serverName); pool != "" || l.TLS != nil {
 		return pool

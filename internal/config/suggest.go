@@ -18,8 +18,8 @@ func (f field) keysHint() string {
 	return "its keys are " + strings.Join(shapeOf(f.inner).keys, ", ")
 }
 
-// keyHint returns a hint for an unknown key. It tries keyHints, then a subsection that has this key, then the most
-// similar key.
+// keyHint returns a hint for an unknown key. It first looks for a prepared hint in the keyHints table. Next it checks
+// whether the key belongs in a subsection. Failing that, it suggests the valid key with the most similar spelling.
 func (s *shape) keyHint(path, key string) string {
 	if text, ok := hintForKey(path, key); ok {
 		return text

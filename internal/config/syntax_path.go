@@ -41,14 +41,15 @@ func problemOfPath(path string) (problem, hint string) {
 }
 
 var (
-	// expression finds syntax that is typical of regular expressions but not of paths: .* [a-z] (a|b) \d $
+	// This pattern detects a path that was probably meant as a regular expression. It looks for syntax such as ".*",
+	// "[a-z]", "(a|b)", "\d" or a final "$".
 	expression = regexp.MustCompile(`\.[*+]|\\|\[[^\]]*-[^\]]*\]|\([^)]*\|[^)]*\)|[^/]\$$`)
 	// pathPlaceholder finds path parameters in the style of other routers, such as {id} and :id.
 	pathPlaceholder = regexp.MustCompile(`/(?:\{[\w.*:]+\}|:[A-Za-z]\w*)`)
 )
 
-// wildcardPath returns the condition that a path with * was probably meant to be. A * at the end matches the rest of
-// the path, and any other * matches within one segment.
+// wildcardPath suggests a valid condition for a path in which the operator has used * as a wildcard. A final * is taken
+// to mean the rest of the path, so /img/* becomes /img/. Any other * is taken to match within one segment.
 func wildcardPath(path string) string {
 	begin := strings.TrimRight(path, "*")
 	if strings.HasSuffix(begin, "/") && !strings.Contains(begin, "*") {

@@ -27,8 +27,9 @@ func patternProblem(pattern string) (problem, hint string) {
 	return "", ""
 }
 
-// unescaped looks in an expression for a character that request paths contain only in escaped form. It returns that
-// character, or "". It also looks inside alternatives, because an alternative with such a character can never match.
+// unescaped returns a character of the pattern that should have been percent-encoded, such as a space or é, or "" if
+// there is none. Request paths contain such characters only in encoded form. The character is reported even if it is in
+// just one alternative, because that alternative can never match.
 func unescaped(pattern string, parsed *syntax.Regexp) string {
 	// Search the pattern's text, because the parser turns (é|x) into a character class, in which é is no longer a
 	// literal.
@@ -70,8 +71,8 @@ func regexpProblem(err error) string {
 	return strings.TrimPrefix(err.Error(), "error parsing regexp: ")
 }
 
-// impossible says why an expression matches no canonical path, or returns "" if the expression may match some path.
-// Only the literals that every match must contain are examined.
+// impossible returns the reason why a regular expression can never match a canonical path, or "" if it finds no such
+// reason. It examines only the literal text that the expression requires, and skips optional parts.
 func impossible(re *syntax.Regexp) string {
 	switch re.Op {
 	case syntax.OpLiteral:
@@ -162,7 +163,8 @@ func mayBeginWithSlash(re *syntax.Regexp) bool {
 	return true
 }
 
-// strangeToPaths says why no canonical path contains a literal, or returns "" if some path can contain the literal.
+// strangeToPaths checks literal text from a regular expression. Some texts, such as "//" or "?", never occur in a
+// canonical path. For these it returns the reason, and for all others "".
 func strangeToPaths(literal string, anyCase bool) string {
 	switch {
 	case strings.Contains(literal, "?"):

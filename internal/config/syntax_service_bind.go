@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// ServiceBind is the VIP of a service with a port, with a range of ports, or with port 0, which stands for all
-// ports that nothing else binds.
+// ServiceBind is the address of a service: a VIP with one port or a range of ports. Port 0 stands for all ports of the
+// VIP that are not bound otherwise.
 type ServiceBind struct {
 	first netip.AddrPort
 	last  uint16

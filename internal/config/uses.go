@@ -34,8 +34,9 @@ func (f *FilterSpec) Files() (names []string, known bool) {
 	return names, f.checked
 }
 
-// Destinations returns the names of the pools to which the filter may send the client's request. These are the pools in
-// its settings, unless the filter only asks them to authorize the request. There are none if Options.Filters was nil.
+// Destinations returns the names of the pools to which the filter may send the client's request. Normally these are all
+// pools in the filter's settings. A filter that authorises requests only consults its pools, so it has no destinations.
+// The result is also empty if the configuration was parsed without Options.Filters.
 func (f *FilterSpec) Destinations() []string {
 	if f.role.Has(Authorizes) {
 		return nil
@@ -43,10 +44,11 @@ func (f *FilterSpec) Destinations() []string {
 	return f.pools
 }
 
-// uses collects what one filter refers to (such as files and pools) and declares (such as its roles). Each filter reads
-// its settings from its own copy of the document, in which document.uses points to this struct.
+// uses is a record of what one filter refers to, such as files and pools, and what it declares, such as its roles. The
+// record is filled in while the filter decodes its settings. For this purpose, each filter gets its own copy of the
+// document, with a pointer to its record.
 type uses struct {
-	path     string // filters.NAME, the path under which hints for the filter's settings are found
+	path     string // the filter's key path, "filters.NAME", for looking up error hints
 	files    []fileName
 	pools    []Node
 	fields   []fieldUse
@@ -55,7 +57,8 @@ type uses struct {
 	shared   sharedState
 	texts
 	contents map[string][]byte // nil until the files have been read
-	settings *reflect.Type     // if not nil, Decode only stores the settings' type here
+	// If this is set, Node.Decode decodes nothing. It only stores the Go type of its target here.
+	settings *reflect.Type
 }
 
 // fieldUse is a header name in a filter's settings, with its position.
@@ -78,9 +81,11 @@ type sharedState struct {
 	name, terms string
 }
 
-// Shares declares that the filter shares state with other filters of the same kind that use the same name. Call it on
-// the YAML node that holds the name. The second argument is the YAML text of the settings that these filters must agree
-// on. The configuration is rejected if that text differs between them.
+// Shares declares that the filter uses named, shared state. For example, two rate_limit filters with the same name
+// share one limit. Call Shares on the YAML node that holds the name.
+//
+// Filters that share state must agree on its settings. Pass these settings in `terms`, as YAML text. The configuration
+// is rejected if the filters pass different texts.
 func (n Node) Shares(name, terms string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.shared = sharedState{n, name, terms}
@@ -96,13 +101,13 @@ type Role uint16
 const (
 	Authorizes      Role = 1 << iota // it rejects clients
 	Identifies                       // it identifies the user, so the backend's response may differ per user
-	Caches                           // it responds in place of the later filters
+	Caches                           // it is a cache, so on a hit the later filters do not run
 	CountsInCluster                  // it counts across the cluster, so it must reach the other nodes
 	RewritesPath                     // the backend gets a different path from the one that selected the route
 	AddsNoRights                     // it gives a request no additional rights at the backend
-	Connects                         // it accepts or rejects connections, so it also works on a listener without requests
+	Connects                         // it accepts or rejects connections, so it also works on tcp and tls listeners
 	OnlyConnects                     // it handles connections only
-	MayGuard                         // it may treat clients differently, and has not declared itself safe behind a cache
+	MayGuard                         // it may treat clients differently, and has not set Filter.Cacheable
 	Picks                            // it selects backends, so its route needs no pool
 	Certifies                        // it supplies certificates, so its listener needs no files
 	PerRequest                       // it gives each response a value that a cache must not repeat
@@ -125,11 +130,12 @@ func (f *FilterSpec) Role() Role { return f.role }
 type ReservedFields struct {
 	Identity  []string // no client or proxy may send these
 	FromProxy []string // only trusted proxies may send these
-	// Discards holds patterns for the headers that the filter removes. They are removed before routing only if the
-	// filter belongs to a listener, and then only from that listener's requests.
+	// Discards holds name patterns for the headers that the filter removes. For a listener's filter, the proxy removes
+	// these headers from the listener's requests before routing. For a route's filter, they stay until the filter runs.
 	Discards []string
 	Copies   []string // exceptions to Discards
-	// Sets lists headers that the filter sets. Those that FilterConditions.Marks selects are treated like Identity.
+	// Sets lists the headers that the filter sets. Some of them may tell the backend who the client is (see
+	// FilterConditions.Marks). As with Identity, no client may send those.
 	Sets []string
 }
 
@@ -161,12 +167,13 @@ func (c *Config) Reserved() (all ReservedFields) {
 	return all
 }
 
-// Marks takes the headers that a filter sets, and returns those that are marks. A mark is a header whose presence tells
-// the backend who the client is. For example, a filter may set X-Staff only for the office network, so other clients
-// must not be able to send X-Staff themselves.
+// Marks takes the headers that a filter sets, and returns those that tell the backend who the client is. For example, a
+// filter may set X-Staff only for the office network. X-Staff is then a mark, and other clients must not be able to
+// send it themselves.
 //
-// A header is a mark if the filter's conditions require a certain client address, header, cookie or parameter. The
-// exceptions are headers that the conditions read, and headers that carry the client's address.
+// A filter sets marks only if its conditions require a certain client address, header, cookie or parameter. All headers
+// that it sets then count as marks, with two exceptions: headers that the conditions themselves test, and the header in
+// which trusted proxies pass the client's address.
 func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []string {
 	if len(sets) == 0 || !c.IsConditional() {
 		return nil
@@ -210,7 +217,8 @@ func (c *Config) allFilters(yield func(*FilterSpec) bool) {
 	}
 }
 
-// through returns a copy of the node. Decoding the copy records the references in u.
+// through returns a copy of n that is tied to u. When a filter decodes its settings from the copy, the files and pools
+// that they name are recorded in u.
 func (n Node) through(u *uses) Node {
 	if n.doc == nil {
 		return n
@@ -283,8 +291,8 @@ func (d *decoder) poolRef(n ast.Node, p *PoolRef) {
 	}
 }
 
-// Bounds for the cost of bcrypt hashes. lbctl creates no hash below MinPasswordCost, at which hashing takes about 50 ms
-// on one core. basic_auth accepts no hash above MaxPasswordCost, at which hashing takes about a second.
+// Bounds for the cost parameter of bcrypt. lbctl creates hashes with at least MinPasswordCost (about 50 ms on one
+// core). basic_auth accepts hashes with at most MaxPasswordCost (about a second).
 const (
 	MinPasswordCost = 10
 	MaxPasswordCost = 14

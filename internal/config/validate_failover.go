@@ -64,7 +64,7 @@ func (v *validator) singleWriter(p *Pool) {
 	reject(p.Fallback != "", &p.Fallback, "list its backends here, as backups", "a fallback keeps its connections when this pool recovers")
 }
 
-// maxFallbacks bounds the pools in a chain of fallbacks, after the first.
+// maxFallbacks is the maximum length of a pool's chain of fallbacks. The pool itself does not count.
 const maxFallbacks = 8
 
 // withFallbacks iterates over a pool, if it exists, and the chain of its fallbacks. It terminates even if the chain is

@@ -17,10 +17,11 @@ type taker struct {
 	service   *Service
 }
 
-// sharesFragments reports whether two listeners or services can share an address that accepts IP fragments. Only the
-// first fragment carries the port that tells them apart, so both must send a client's fragments to the same place. Two
-// listeners do, because they select the same node. So do two UDP services with the same pool and forward mode, unless
-// they use NAT, which changes the port.
+// sharesFragments reports whether two listeners or services can share an address that accepts IP fragments. Only a
+// packet's first fragment has a port, so a later fragment could be meant for either of them. They must therefore send a
+// client's fragments to the same place. That is true of:
+//   - two listeners, because they select the same node;
+//   - two UDP services with the same pool and forward mode. The mode must not be NAT, which changes the port.
 func (t taker) sharesFragments(other taker) bool {
 	a, b := t.service, other.service
 	if a == nil || b == nil {
@@ -59,7 +60,8 @@ func (v *validator) fragments() {
 	}
 }
 
-// said returns the field at which to report an error: the fragments key, or the address if the key is absent.
+// said returns the field at which to report an error about t. This is t's `fragments` key if the document sets it, and
+// t's address otherwise.
 func (v *validator) said(t taker) any {
 	if v.has(t.fragments) {
 		return t.fragments

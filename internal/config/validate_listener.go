@@ -43,9 +43,9 @@ func (v *validator) listenerFilters(l *Listener) {
 	}
 }
 
-// listenerTemplates checks that a listener's filters are compatible with the caches on its routes. A filter can
-// conflict with a cache through its placeholders, or by picking the backend. Routes reused from Options.Previous are
-// checked too. At most one route is reported per listener.
+// listenerTemplates checks that each listener's filters are safe for the routes that have a cache. A filter can be
+// unsafe if it uses placeholders or picks the backend. The check covers all routes, even those reused from the previous
+// configuration. For each listener, it stops at the first route with a conflict.
 func (v *validator) listenerTemplates() {
 	for _, l := range v.config.Listeners {
 		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 || picks(f) }) {

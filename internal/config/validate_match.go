@@ -153,7 +153,8 @@ func (v *validator) conditions(m *Conditions) {
 func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
 	for _, name := range keys(*m) {
 		at := v.keyAt(m, name)
-		if strings.Contains(name, "*") && what != "header" { // for headers, validator.arrives makes this check
+		// Header names are left out here, because the method v.arrives checks them for "*".
+		if strings.Contains(name, "*") && what != "header" {
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: * is not a wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
@@ -246,8 +247,8 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 	}
 }
 
-// arrives rejects a setting that depends on a header if the proxy always removes that header before it evaluates the
-// setting.
+// arrives checks a setting that reads the named request header. The proxy removes some headers, such as hop-by-hop
+// ones, before any setting can read them. Naming such a header is an error.
 func (v *validator) arrives(at Node, code, name string) {
 	plain := strings.ReplaceAll(name, "_", "-")
 	switch {
@@ -285,8 +286,8 @@ func (v *validator) routeListener(name *string) {
 	}
 }
 
-// host requires an exact name, *.suffix, prefix.* or a pattern. The first three forms are converted to the form in
-// which hosts are compared: lower case, without a trailing dot.
+// host checks a host condition, which must be an exact name, "*.suffix", "prefix.*" or a regular expression. It also
+// normalises names and wildcards for comparison: lower case, without a trailing dot.
 func (v *validator) host(host *string) {
 	if pattern, ok := strings.CutPrefix(*host, "~"); ok {
 		if problem, hint := hostPatternProblem(pattern); problem != "" {

@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 )
 
-// noteCode replaces the error code in notes.
+// noteCode is the Code of an Error that is only a note, that is, a warning about a valid configuration.
 const noteCode = "note:"
 
 // maxNotes bounds the notes for a document, because each note requires parsing a route again.
@@ -129,7 +129,8 @@ func (v *validator) noteChangedHeaders() {
 		var before []FilterSpec
 		for _, l := range v.config.Listeners {
 			for i := range l.Filters {
-				// Only conditional listener filters matter here. The others remove their headers before routing.
+				// Skip listener filters that have no conditions. The headers that they discard are removed before
+				// routing, so later conditions do see that change.
 				if f := &l.Filters[i]; f.IsConditional() && r.Match.takes(l) {
 					before = append(before, *f)
 				}
@@ -164,9 +165,9 @@ func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
 	}
 }
 
-// noteNot warns about a `not` condition with several keys. Such a condition reads like "neither a nor b" but means "not
-// both". On a route with a pool, that mistake forwards more requests than intended. An operator who does mean "not
-// both" can say so by writing the condition as a list entry.
+// noteNot warns about a condition of the form `not: { A, B }`. It looks as if it excluded both A and B, but it excludes
+// only requests that match A and B at once. So the route may forward more requests to its pool than intended. An
+// operator who really means this can write `not: [{ A, B }]`, which gets no warning.
 func (v *validator) noteNot(r *Route) {
 	not := &r.Match.Not
 	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
@@ -183,9 +184,11 @@ func (v *validator) noteNot(r *Route) {
 	}
 }
 
-// notePools adds the notes about pools. A note needs positions, which a pool reused from an earlier parse lacks. So a
-// pool with a note is never reused, and is parsed again each time. It follows that a reused pool had no notes, and that
-// its own settings need no second check.
+// notePools adds the notes about pools.
+//
+// A note points to a position in the text, and a pool reused from an earlier parse has no positions. So if a pool gets
+// a note, notePools prevents the next parse from reusing it. A reused pool therefore had no notes last time, and its
+// failover and check settings need not be examined again.
 func (v *validator) notePools() {
 	used, picking := v.usedPools(), v.config.PickingPools()
 	for _, p := range v.config.Pools {

@@ -6,9 +6,10 @@ import (
 	"slices"
 )
 
-// Keeping the positions of all values in 100 000 routes would take a gigabyte. So the parser discards the positions
-// within a route after checking the route, and skips a route whose text is already known. To find a note's position,
-// that one route is decoded again. The result is the same for every YAML style, and with or without Options.Previous.
+// This file finds the position in the text for a note about a route. The parser does not keep the positions of values
+// within routes, because for 100 000 routes they would take a gigabyte. It also skips any route that it knows from the
+// previous configuration. So when a note needs a position, that one route is decoded again. This works for every YAML
+// style, and for reused routes too.
 
 // noted holds the notes, and the data needed to find their positions. A Config has it only if Options.Notes was set.
 type noted struct {
@@ -88,7 +89,8 @@ func (c *Config) placeOf(f *FilterSpec) Node {
 	return f.place
 }
 
-// decodeAgain returns a copy of the route at an index, with the places of its fields, or nil.
+// decodeAgain decodes c.Routes[index] from its text once more. It returns the new copy of the route, and the positions
+// of that copy's fields. Both results are nil on failure.
 func (c *Config) decodeAgain(index int) (*Route, map[any]Node) {
 	if c.noted == nil || index < 0 {
 		return nil, nil

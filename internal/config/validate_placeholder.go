@@ -21,9 +21,11 @@ type templateUse struct {
 	*placeholder.Template
 }
 
-// Template compiles a filter setting that is at this node. The document is rejected if a name in the text is neither a
-// placeholder nor a group in the route's pattern. On a route with a cache, it is also rejected if a placeholder could
-// affect a stored response without being part of the cache key.
+// Template compiles text, a filter setting with placeholders. Call it on the setting's YAML node.
+//
+// The validator later checks the template against its route. Every name in braces must be a known placeholder, or a
+// capture group of the route's path pattern. If the route has a cache, every placeholder that can affect a stored
+// response must be part of the cache key.
 func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template, error) {
 	t, err := placeholder.Parse(text, use)
 	if err != nil {
@@ -61,7 +63,8 @@ func (v *validator) filterTemplates(filters []FilterSpec, paths []string) {
 	}
 }
 
-// names checks that all placeholders in a text exist, and reports whether they do.
+// names records an error if a template has an unknown or ambiguous placeholder, and then returns false. It also checks
+// that the template reads only headers that the proxy keeps.
 func (v *validator) names(t templateUse, code string, groups []string) bool {
 	for _, value := range t.Values() {
 		switch {
@@ -94,8 +97,8 @@ func (v *validator) template(text *string, into placeholder.Destination, code st
 	return t
 }
 
-// hashKey compiles a pool's hash key. The key may use the groups of any route to the pool, so such a pool is checked
-// again in each document instead of being reused.
+// hashKey compiles a pool's hash key. The key may refer to capture groups in the paths of the routes that use the pool.
+// Those routes can change, so a pool with a hash key is never reused from an earlier parse.
 func (v *validator) hashKey(p *Pool) {
 	if p.Hash == nil || !v.has(&p.Hash.Key) {
 		return

@@ -73,7 +73,7 @@ func (v *validator) retry(r *Route) {
 	}
 }
 
-// action requires exactly one of the five things a route can do.
+// action checks that a route has exactly one action: pool, split, redirect, respond or files.
 func (v *validator) action(r *Route) {
 	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond), v.has(&r.Files)); n {
 	case 1:

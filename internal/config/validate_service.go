@@ -98,8 +98,9 @@ type proxyKey struct {
 	hint string
 }
 
-// proxyKeys returns the proxy-only keys that p sets. `balance: maglev` does not count, because a service hashes in the
-// same way. `protocol`, `tls` and `bind` do not count either if the pool's health check uses them.
+// proxyKeys returns the keys of p that only the proxy applies, and that an L4 service would ignore. It leaves out
+// `balance: maglev`, because a service hashes in the same way. It also leaves out `protocol`, `tls` and `bind` if the
+// pool's health check uses them.
 func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	const listener, affinity = "remove it, or use a listener with protocol: tcp", "remove it, and write affinity: client in the service"
 	keys := []proxyKey{

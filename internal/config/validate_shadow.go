@@ -8,12 +8,13 @@ import (
 // routeKey is one host and one path of a route. "" stands for all hosts, and "/" for all paths.
 type routeKey struct{ host, path string }
 
-// maxSameKey bounds how many earlier routes with the same host and path a route is compared with.
+// maxSameKey limits the search for shadowed routes. Many routes can have the same host and path, and a later route is
+// compared with at most this many of them.
 const maxSameKey = 100
 
-// noteShadowed warns about a route that gets no requests, because earlier routes take all the requests that it matches.
-// A route is reported only if each combination of its listeners, paths and hosts is hidden by a single earlier route. A
-// combination that several routes hide together is missed.
+// noteShadowed warns about a route that gets no requests, because earlier routes take them all. For each combination of
+// the route's listeners, paths and hosts, it looks for one earlier route that takes all those requests. So it misses
+// some cases, such as when one earlier route takes the GET requests and another takes the rest.
 func (v *validator) noteShadowed() {
 	earlier := map[routeKey][]*Route{}
 	for _, r := range v.config.Routes {
@@ -82,8 +83,8 @@ func routeKeys(names, prefixes []string) func(yield func(routeKey) bool) {
 	}
 }
 
-// covers reports whether the first route matches every request on listener l that the second route matches. The caller
-// has already established this for host and path.
+// covers reports whether route `one` matches at least the same requests as route `other`, on listener l. It does not
+// compare hosts and paths, because the caller has already done so.
 func (v *validator) covers(one, other *Route, l *Listener) bool {
 	a, b := &one.Match, &other.Match
 	methods := len(a.Method) == 0 ||

@@ -127,7 +127,7 @@ func (d *decoder) plain(n ast.Node) (ast.Node, bool) {
 	}
 }
 
-// at reads the value of a key, and extends the path.
+// at decodes n into v. During the call, step is appended to the current key path, d.path.
 func (d *decoder) at(step string, n ast.Node, v reflect.Value, f field) {
 	outer := d.path
 	if outer == "" {
@@ -169,10 +169,11 @@ func (d *decoder) scalar(n ast.Node, v reflect.Value, f field, read reader) {
 	}
 }
 
-// structure reads a mapping by the struct's keys.
+// structure decodes a YAML mapping into the struct v. Each key selects a field by its yaml tag.
 func (d *decoder) structure(n ast.Node, v reflect.Value, f field) {
 	shape := shapeOf(v.Type())
-	shape.setDefaults(v) // leaves the name field (by:"Name") alone
+	// This does not clear v, so a name that d.named has already stored in it is kept.
+	shape.setDefaults(v)
 	if shape.short != nil {
 		if _, ok := scalarText(n); ok || n.Type() == ast.SequenceType && shape.short.inner.Kind() == reflect.Slice {
 			d.value(n, v.FieldByIndex(shape.short.index), *shape.short)
@@ -240,8 +241,9 @@ func (d *decoder) items(n ast.Node, t reflect.Type, f field) []ast.Node {
 	return []ast.Node{n}
 }
 
-// isElement reports whether n, which is not a sequence, can be the only element of a list of t. It returns false for a
-// mapping that has none of t's keys. Such a mapping is probably a list whose elements were given names by mistake.
+// isElement is called when the document has a single value n where a list of t is expected. It reports whether n can be
+// read as a list with one element. If t is a struct, a mapping normally needs at least one of t's keys. Otherwise the
+// operator has probably written the list as "name: element" pairs by mistake.
 func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	m, ok := n.(ast.MapNode)
 	if !ok || isCondition(t) || reflect.PointerTo(t).Implements(reflect.TypeFor[nodeDecoder]()) {
@@ -273,7 +275,8 @@ func element(v reflect.Value, i int) reflect.Value {
 	return item
 }
 
-// named reads a mapping into a slice; each key becomes a field of its element.
+// named decodes a mapping of "name: settings" pairs, such as `pools`, into a slice of structs. Each name is stored in
+// the struct field that the `by` tag specifies.
 func (d *decoder) named(n ast.Node, v reflect.Value, f field) {
 	entries, ok := d.entries(n, f)
 	if !ok {

@@ -17,11 +17,11 @@ const (
 	maxDocument = 16 << 20
 	// maxTokens limits each call to the parser, which needs half a kilobyte per token, and stack space for each key.
 	maxTokens = 1_400_000
-	// maxKeys limits each mapping, because parsing time is quadratic in the number of keys. Keys that liftPairs sets
-	// aside to be parsed in batches do not count.
+	// maxKeys limits the number of keys in a mapping, because parsing time grows with the square of that number. Long
+	// runs of simple "key: value" lines are exempt, because they are parsed in batches (see liftPairs).
 	maxKeys     = 10_000
 	maxDepth    = 64
-	maxExpanded = 100_000 // values read through aliases
+	maxExpanded = 100_000 // the most values that a document's YAML aliases may expand to
 )
 
 // document is a parsed YAML text, together with the data that errors need to point at a position in the text.
@@ -33,9 +33,11 @@ type document struct {
 	routes  *routeList // the routes, if they were left out of root; see outline
 	root    ast.Node   // nil if the document is empty
 	anchors map[*ast.AliasNode]ast.Node
-	uses    *uses // set only in the copy through which a filter reads its settings
+	// Each filter decodes its settings from its own copy of the document. In such a copy, this field records what the
+	// filter refers to. In the original, it is nil.
+	uses *uses
 
-	pieces     map[ast.Node][]piece // the pieces of each list in root; see outline
+	pieces     map[ast.Node][]piece // for each list of pools or certificates, the text of its entries; see outline
 	omitted    []string             // the text of the pieces that were left out of root
 	tokenLines []int32              // the line of each token
 }
@@ -72,8 +74,8 @@ func (d *document) load(text []byte) (string, *Error) {
 	return source, nil
 }
 
-// parse parses source and sets d.root. Some of the document's lines may have been cut out of source; the second
-// argument says which.
+// parse parses source and sets d.root. The caller may have cut some of the document's lines out of source. If so, gaps
+// lists those lines.
 func (d *document) parse(source string, gaps []gap) *Error {
 	tokens, err := d.scan(source, gaps)
 	if err != nil {

@@ -12,10 +12,12 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Expand replaces ${NAME} in a document's values with the variable's value, and $${ with ${. Each value stays a single
-// value, whatever the variable contains. Lines keep their numbers. Comments and block scalars (| and >) stay unchanged.
-// The error is an Errors, with a position for each variable that is not set. The text is valid even then, so that a
-// caller can read the other settings.
+// Expand substitutes variables in a document's values: ${NAME} becomes the value of NAME. To get a literal "${", write
+// "$${". A variable cannot change the document's structure or line numbers, whatever it contains. Comments and block
+// scalars (| and >) stay unchanged.
+//
+// If some variables are not set, Expand returns an Errors with their positions. It still returns valid text, so that
+// the caller can read the other settings.
 func Expand(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
 	var errs Errors
 	files := parts(file, text)
@@ -74,8 +76,8 @@ type expander struct {
 	errs   Errors
 }
 
-// visitRoutes collects the values with a variable in the routes that were left out of the root. It reports whether
-// those routes parse.
+// visitRoutes handles the routes that func outline has left unparsed. It parses each route that contains a variable,
+// and adds the values with variables to e.values. It returns false if such a route has a syntax error.
 func (e *expander) visitRoutes() bool {
 	list := e.doc.routes
 	for i := 0; list != nil && i < len(list.entries); i++ {

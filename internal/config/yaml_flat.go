@@ -10,12 +10,12 @@ import (
 const (
 	maxFlatWord    = 128 // bytes; the address of a Unix socket is shorter
 	maxFlatDepth   = 3
-	maxFlatEntries = 4 * MaxBackends // allows for each backend's list entry and its keys
+	maxFlatEntries = 4 * MaxBackends // each backend counts once for its list entry, and once for each comma in it
 )
 
-// checkFlat rejects tokens that cannot occur in a list of backends. Such a list can come from an untrusted registry,
-// and a crafted list could exhaust memory. That is because the parser's memory for each value grows with the value's
-// depth and with the keys around it.
+// checkFlat rejects a list of backends that has deep nesting, very long words or too many entries. The list may come
+// from an untrusted registry, which could otherwise make the parser exhaust memory. The parser needs more memory for a
+// value the more deeply it is nested, and the longer its parent keys are.
 func (d *document) checkFlat(tokens token.Tokens) *Error {
 	if !d.flat {
 		return nil

@@ -13,10 +13,12 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Include appends the files listed under the `include` key to the text; func parts splits them apart again. The key
-// itself is commented out, so that the result is self-contained. Relative patterns are resolved against the main file's
-// directory, and the lookup function supplies their variables. Call Expand afterwards. On failure, Include returns the
-// text unchanged and an Errors.
+// Include reads the files that the `include` key lists, and appends them to the text. It comments out the key, so that
+// the result is self-contained. To split the result into files again, call parts().
+//
+// File patterns may be relative to the main file's directory. They may also contain variables, whose values come from
+// lookup. Include expands no other variables, so call Expand afterwards. On failure, Include returns the unchanged text
+// and an Errors.
 func Include(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
 	main := parts(file, text)[0].text
 	if !bytes.Contains(main, []byte("include")) {

@@ -118,7 +118,7 @@ func (f *FilterSpec) decodeNode(d *decoder, n ast.Node) {
 	}
 }
 
-// decodeCondition reads a key beside the name of a filter, and reports whether that key is a condition.
+// decodeCondition decodes e if it is a filter's `when` or `unless` key. It returns false for any other key.
 func (f *FilterSpec) decodeCondition(d *decoder, e entry) bool {
 	v := reflect.ValueOf(&f.FilterConditions).Elem()
 	key, known := shapeOf(v.Type()).fields[e.key]

@@ -8,8 +8,10 @@ import (
 )
 
 // piece is the text of one pool, or of one certificate entry in a listener. A document can have thousands of pieces, so
-// the YAML parser gets only the pieces that a caller needs. The pieces are found by indentation alone. To confirm that
-// result, the parser always gets the first and the last piece of a list.
+// the YAML parser gets only those that a caller needs.
+//
+// The text is cut into pieces by indentation alone, which could be misleading. So the first and last piece of each list
+// are always parsed, to check that the list really is where it seemed to be.
 type piece struct {
 	text    string
 	line    int
@@ -70,7 +72,8 @@ func omittedSpans(lists [][]piece) (all []span) {
 	return all
 }
 
-// placePieces sets d.pieces. It reports whether the parser has found all lists where their indentation suggests.
+// placePieces matches each list of pieces to its parsed YAML node, and stores the pairs in d.pieces. The lists were
+// found by indentation alone. It returns false if the parser did not find one of them in the expected lines.
 func (d *document) placePieces(lists [][]piece) bool {
 	d.pieces = map[ast.Node][]piece{}
 	if len(lists) == 0 {

@@ -17,7 +17,7 @@ import (
 // dash (YAML 1.2, section 8.2.1). If a piece of the text does not parse, callers read the whole document.
 type routeList struct {
 	file    string
-	key     *ast.MappingValueNode // the routes key in the parsed document, where the key has no value
+	key     *ast.MappingValueNode // the parsed `routes:` key; it has no value, because the list was cut out
 	text    string
 	entries []listEntry
 	last    bool // the list is the last thing in the document
@@ -26,8 +26,9 @@ type routeList struct {
 // routeBatch is the largest number of routes that the parser gets at once.
 const routeBatch = 64
 
-// outline parses a document as func open does, but leaves parts out to save work. If the routes are a list with dashes,
-// they stay unparsed in document.routes. Pools and certificates are skipped if the omitter selects them.
+// outline parses a document, but saves work by skipping its bulky parts. If the routes are written as a list with
+// dashes, their text is stored unparsed in document.routes. A pool or certificate may be skipped if omit returns true
+// for it.
 func outline(file string, text []byte, omit omitter) (*document, *Error) {
 	d := &document{file: file}
 	source, err := d.load(text)
@@ -132,8 +133,10 @@ func (l *routeList) textOf(from, to int) string {
 	return l.text[l.entries[from].start:l.entries[to-1].end]
 }
 
-// parse returns the nodes of the entries [from, to), in a document of their own. That document has no root and its
-// tokens are unlinked, so that a filter's settings keep no other node in memory.
+// parse parses the routes [from, to) as a separate document, and returns one node for each route.
+//
+// A filter holds on to the node with its settings, which could keep all other nodes in memory. To prevent that, parse
+// clears the document's root and the links between its tokens.
 func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
 	keys := 1
 	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].line

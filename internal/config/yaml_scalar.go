@@ -92,7 +92,7 @@ func scalarIsPlain(t reflect.Type) bool {
 	return !own && !reflect.PointerTo(t).Implements(unmarshaler)
 }
 
-// wanted names the expected form of a type in messages.
+// wanted returns a description of type t for error messages, for example "a whole number".
 func wanted(t reflect.Type) string {
 	switch {
 	case t == durationType:

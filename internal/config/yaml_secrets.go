@@ -16,12 +16,12 @@ var checkSecret = regexp.MustCompile(`^/pools/[^/]+/check/((mysql|postgres|redis
 // maskedSecret replaces each secret. It is a valid value for all of those settings.
 const maskedSecret = "00"
 
-// MaskCheckSecrets returns a valid document without the credentials of its health checks: passwords, header values, and
-// the texts that checks send. Lines keep their numbers. A value stays unmasked if an alias also uses the value for a
-// setting that is not secret.
+// MaskCheckSecrets masks the credentials in a document's health checks: passwords, header values, and the texts that
+// checks send. The result is a valid document with the same line numbers. If a YAML alias shares a credential with a
+// setting that is not secret, the credential stays unmasked.
 //
-// The error names a file whose values cannot be replaced safely. The result is valid even then, and contains that file
-// unchanged.
+// If one of the document's files cannot be masked safely, it stays unchanged, and the error names it. The returned
+// document is still valid.
 func MaskCheckSecrets(file string, text []byte) (masked []byte, err error) {
 	files := parts(file, text)
 	for i, f := range files {
@@ -77,12 +77,13 @@ func maskPart(f part) ([]byte, bool) {
 	})
 }
 
-// leaf is a scalar at one key path. A scalar that aliases refer to has several leaves.
+// leaf is a scalar together with the key path that leads to it. With YAML aliases, several paths can lead to the same
+// scalar. Each path then has its own leaf.
 type leaf struct {
 	node    ast.Node
 	path    string // the keys that lead to the scalar, such as /pools/db/check/send
 	text    string
-	aliased bool // reached through an alias, so the scalar's text is at an earlier leaf
+	aliased bool // the path goes through an alias; the scalar itself is written earlier, at the anchor
 }
 
 // leaves appends the scalars below a node, in the order of the document.

@@ -110,7 +110,7 @@ func (s *shape) addPresets(f field, t reflect.Type) {
 	}
 }
 
-// setDefaults sets the defaults of absent keys, also in nested structs.
+// setDefaults gives the fields of v their default values, including the fields of nested structs.
 func (s *shape) setDefaults(v reflect.Value) {
 	for _, p := range s.presets {
 		value := p.value

@@ -77,8 +77,8 @@ func findBlock(text string, first int) (entries []listEntry) {
 	return entries
 }
 
-// hasNoValue reports whether a line, without its indentation, consists only of key and perhaps a comment. key includes
-// the colon.
+// hasNoValue reports whether a line has the given key, followed by nothing but an optional comment. Pass the line
+// without its indentation, and the key with its colon, as in "pools:".
 func hasNoValue(line, key string) bool {
 	value, ok := strings.CutPrefix(line, key)
 	return ok && isBlank(value) && !strings.HasPrefix(value, "#")

@@ -8,9 +8,9 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// The parser's time grows with the square of the number of keys in a mapping. So long runs of lines such as "name:
-// pool" are parsed in batches of pairsAtOnce. The first and the last line of a run stay in place, and the lines between
-// them are inserted into the mapping afterwards.
+// pairsAtOnce is the batch size for parsing long runs of "key: value" lines. Batches are needed because the parser's
+// time grows with the square of the number of keys in a mapping. The document is first parsed with only the first and
+// last line of each run. The other lines are then parsed in batches, and inserted into the mapping.
 const pairsAtOnce = 250
 
 // liftedPairs holds the tokens that liftPairs removed from each run of "key: value" lines, indexed by the run's first

@@ -1,8 +1,9 @@
-// Package cpuquota tells how many CPUs this process can keep busy. A container with a quota of two CPUs still sees all 64
-// of its host. With a thread for each, it would use up the quota in a few milliseconds, and then stall until the next period.
+// Package cpuquota tells how many CPUs this process can keep busy. Suppose that a container has a quota of two CPUs on
+// a host with 64. A process in it still sees all 64. If it ran 64 threads, it would use up the quota in a few
+// milliseconds, and then stall until the next period.
 //
-// GOMAXPROCS cannot be used instead. The Go runtime does derive it from the quota, but rounds a small quota up to two
-// CPUs, and worker processes override the value.
+// GOMAXPROCS is no substitute, although the Go runtime derives it from the quota. The runtime rounds a small quota up
+// to two CPUs, and worker processes override the value.
 package cpuquota
 
 import (

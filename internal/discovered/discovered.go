@@ -29,9 +29,11 @@ type Cache struct {
 
 // mergeKey holds the inputs for merging one pool, apart from the list of discovered backends.
 type mergeKey struct {
-	pool      *config.Pool // the pool as configured
-	prefers6  bool
-	isSteered bool // an L4 service uses the pool; it cannot fall back to a backend's second address
+	pool     *config.Pool // the pool as configured
+	prefers6 bool
+	// isSteered is set if an L4 service uses the pool. Unlike the proxy, a service cannot try a backend's IPv6 address
+	// when the IPv4 address fails.
+	isSteered bool
 }
 
 // derived is a result, and the list that it was computed from.
@@ -45,9 +47,12 @@ type decodedLine struct {
 	lists map[string][]config.Backend
 }
 
-// Merge returns a copy of c with the discovered backends added to each pool. found is keyed by pool name. If the
-// configuration also lists a discovered backend, the configured settings apply. An entry with a host name is replaced
-// by that name's addresses. An unchanged pool keeps its pointer, by which health checks and workers recognise it.
+// Merge returns a copy of c with the discovered backends added to each pool. The map `found` is keyed by pool name. If
+// a backend is both configured and discovered, its configured settings apply. A backend that is configured by host name
+// is replaced by the addresses of that name.
+//
+// If a pool has not changed since the last call, Merge returns the same *Pool again. Health checks and workers compare
+// these pointers to detect changes.
 func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *config.Config {
 	last := f.merged
 	f.merged = make(map[mergeKey]derived[*config.Pool], len(found))
@@ -71,7 +76,8 @@ func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *conf
 	return &with
 }
 
-// needsIPv6 reports whether a NAT service with an IPv6 VIP uses a pool, and no service with an IPv4 VIP does.
+// needsIPv6 reports whether the host names in a pool should resolve to IPv6 addresses. They should if all services that
+// use the pool have IPv6 VIPs, and at least one of them uses NAT.
 func needsIPv6(c *config.Config, p *config.Pool) (needs bool) {
 	for _, s := range c.Services {
 		if s.Pool != p.Name {
@@ -134,8 +140,8 @@ func withFound(key mergeKey, found []config.Backend) *config.Pool {
 	return &with
 }
 
-// unanswered is a prefix for Backend.Name. It marks a placeholder entry, which has no address and stands for a host
-// name whose DNS lookups got no answer.
+// A host name whose DNS lookups got no answer is represented by a Backend without an address. That backend's Name is
+// this prefix followed by the host name.
 const unanswered = "?"
 
 // Unanswered returns a placeholder entry for a host name that this node could not look up. With "balance: first", Merge
@@ -143,9 +149,9 @@ const unanswered = "?"
 // other nodes may have resolved the name and still be writing to its server.
 func Unanswered(name string) config.Backend { return config.Backend{Name: unanswered + name} }
 
-// beforeUnanswered finds the first host name, in the pool's failover order, whose lookup got no answer. It returns the
-// backends that come before that name, and the name's own entry as stop. If there is no such name, it returns all
-// backends and nil.
+// beforeUnanswered goes through a pool's backends in failover order, and stops at the first host name whose DNS lookup
+// got no answer. It returns the backends before that point, and the backend at which it stopped. If all lookups were
+// answered, it returns all backends and nil.
 func beforeUnanswered(p *config.Pool, byName map[string][]config.Backend) (entries []*config.Backend, stop *config.Backend) {
 	for _, backup := range []bool{false, true} {
 		for at, name := range p.Backends {

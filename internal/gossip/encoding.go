@@ -12,8 +12,9 @@ import (
 	"io"
 )
 
-// A value travels as JSON. Its chunks arrive separately, so a reader may hold a mix of chunks from an old and a new
-// value. So that the reader can detect such a mix, a chunked value begins with its length and CRC-32.
+// A value travels as JSON, and a large value is split into chunks. The chunks arrive separately, so a reader may hold
+// some from an old value and some from a new one. A chunked value therefore begins with its length and CRC-32, which
+// let the reader detect such a mix.
 const (
 	headerSize = 8
 	maxJSON    = 16 << 20 // bytes; bounds the decompression

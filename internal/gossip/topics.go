@@ -8,9 +8,11 @@ const (
 	MaxRecords    = 96       // per member, across all topics
 )
 
-// All topics. Each comment names the package that defines the topic's type and merge rule, and then says what a member
-// publishes. The topic names are part of the protocol. A test checks that the names are unique, and that the chunks add
-// up to at most MaxRecords.
+// These are all the topics. The comments have the form "package: what a member publishes". The named package defines
+// the topic's type, and how the members' values are merged.
+//
+// The topic names are part of the protocol. A test checks that they are unique, and that all topics together need at
+// most MaxRecords records.
 var (
 	Keys         = declare(Spec{Name: "keys"})                        // cluster: names of the gossip keys
 	Config       = declare(Spec{Name: "config", Lazy: true})          // node: the configuration that the member runs
@@ -35,11 +37,12 @@ var (
 	PurgesRelayed = declare(Spec{Name: "purges-relayed"}) // purge: logs passed on for nodes that are gone
 	Purged        = declare(Spec{Name: "purged"})         // purge: progress
 
-	Bans       = declare(Spec{Name: "bans", Chunks: 24, Compressed: true})       // ban: the table, from a few nodes
+	// ban: all bans (few nodes publish this)
+	Bans       = declare(Spec{Name: "bans", Chunks: 24, Compressed: true})
 	RecentBans = declare(Spec{Name: "bans-recent", Chunks: 6, Compressed: true}) // ban: the member's own last commands
 
 	NeededEpochs = declare(Spec{Name: "needs"})            // retention: the epochs that the member's connections need
-	PinnedFlows  = declare(Spec{Name: "flows", Chunks: 6}) // retention: connections outside the member's rows
+	PinnedFlows  = declare(Spec{Name: "flows", Chunks: 6}) // retention: the pinned flows that the member holds
 )
 
 // HealthShards is the number of topics in HealthDown.

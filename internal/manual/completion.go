@@ -30,8 +30,8 @@ func Completion(root *cobra.Command) {
 	}
 }
 
-// alone is a replacer that patches cobra's bash script to work without the bash-completion package. The patched script
-// splits words at blanks, and lets bash complete file names.
+// This replacer patches cobra's bash script to work without the bash-completion package. The patched script splits
+// words at blanks, and lets bash complete file names.
 var alone = strings.NewReplacer(
 	`    _get_comp_words_by_ref "$@" cur prev words cword
 `, `    if declare -F _get_comp_words_by_ref >/dev/null 2>&1; then

@@ -25,7 +25,7 @@ type Section struct {
 	Terms [][2]string
 }
 
-// Roff returns the man page of a command line.
+// Roff returns the man page for root and its subcommands.
 func Roff(root *cobra.Command, a About) []byte {
 	var b strings.Builder
 	fmt.Fprintf(&b,

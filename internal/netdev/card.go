@@ -24,7 +24,7 @@ type Obstacle struct{ Cause, Fix string }
 type limits struct {
 	mtu          int  // largest MTU with 4 KiB pages; 0 if the driver accepts multi-buffer frames
 	noMerging    bool // LRO and hardware GRO must be off
-	halfChannels bool // only half of the channels may be used, as XDP needs a second transmit queue for each
+	halfChannels bool // use at most half of the channels, as XDP needs an extra transmit queue per channel
 }
 
 // drivers lists each driver's limits as of Linux 6.12. See docs/reference/platforms.md.

@@ -53,7 +53,8 @@ func SetFeature(iface, name string, on bool) error {
 	return err
 }
 
-// findFeature returns the number of a feature, which depends on the kernel, and the number of blocks of 32 features.
+// findFeature returns a feature's position in the kernel's bitmap of features. The position differs between kernels. It
+// also returns the size of the bitmap, in 32-bit blocks.
 func findFeature(iface, name string) (bit, blocks int, err error) {
 	sets, err := ethtool(iface, 4, unix.ETHTOOL_GSSET_INFO, 0, 1<<featureNames, 0)
 	if err != nil {

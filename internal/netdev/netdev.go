@@ -68,10 +68,10 @@ func New(links []netlink.Link, addresses map[int][]netip.Prefix) *Host {
 	return h
 }
 
-// At returns the interface with an index, or nil.
+// At returns the interface with the given index, or nil.
 func (h *Host) At(index int) netlink.Link { return h.byIndex[index] }
 
-// Named returns the interface with a name or alternative name, or nil.
+// Named returns the interface with the given name, or nil. Alternative names match too.
 func (h *Host) Named(name string) netlink.Link {
 	for _, l := range h.Links {
 		if a := l.Attrs(); a.Name == name || slices.Contains(a.AltNames, name) {
@@ -164,7 +164,8 @@ func (h *Host) Below(l netlink.Link) (below []netlink.Link) {
 	return below
 }
 
-// Cards returns the lowest interfaces below l, or l if it has none.
+// Cards returns the interfaces at the bottom of l's stack, such as the ports of a bond. If there is nothing below l, it
+// returns l itself.
 func (h *Host) Cards(l netlink.Link) []netlink.Link {
 	return slices.DeleteFunc(append(h.Below(l), l), func(l netlink.Link) bool { return len(h.Lowers(l)) > 0 })
 }

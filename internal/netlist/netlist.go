@@ -47,7 +47,8 @@ func Parse(text []byte) (List, error) {
 // EmptyMark is the comment by which a list says that it is empty on purpose.
 const EmptyMark = "# empty"
 
-// WasEmptied reports whether a list has lost all its entries without saying that this is intended, as after a failed download.
+// WasEmptied reports whether a list that had entries is now empty, and lacks EmptyMark. A failed download can cause
+// that.
 func WasEmptied(before, now []byte) bool {
 	return !bytes.Equal(before, now) && IsBlank(now) && hasEntries(before)
 }
@@ -62,7 +63,7 @@ func hasEntries(text []byte) bool {
 	return false
 }
 
-// entries yields the lines that have more than a comment, with their numbers.
+// entries yields the number and the text of each line, skipping blank lines and comment lines.
 func entries(text []byte) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
 		number := 0

@@ -1,17 +1,19 @@
-// Package pace lets periodic tasks run at the same instants. Each time that a timer wakes a sleeping Go
-// process, the kernel schedules about five threads, however little the task does. Tasks that use After with
-// multiples of one period share these wake-ups, also with other processes.
+// Package pace saves wake-ups by making periodic tasks run at the same instants. Waking a sleeping Go process is
+// costly: the kernel schedules about five threads, however little the task does. So the function After aligns timers
+// with the wall clock. For example, a task that runs every 5 s shares its wake-ups with one that runs every second. The
+// alignment also holds across processes.
 package pace
 
 import "time"
 
-// After returns a channel that receives once, when the wall clock next reaches a multiple of period. The wait is
-// between 1/8 and 9/8 of the period, even if the wall clock jumps.
+// After is like time.After, but fires when the wall clock reaches a multiple of period. If the next multiple is less
+// than 1/8 of a period away, it waits for the one after that. A jump of the wall clock does not affect a wait that has
+// begun.
 func After(period time.Duration) <-chan time.Time {
 	wait := period - time.Duration(time.Now().UnixNano())%period
 	if wait < period/8 {
-		// Skip to the following multiple, so that a task does not run twice for this one. Timers use the monotonic
-		// clock, so the previous timer may have fired slightly early by the wall clock.
+		// The task's previous timer may have fired just before it was due by the wall clock, because timers use the
+		// monotonic clock. Wait one more period, or the task would run twice in quick succession.
 		wait += period
 	}
 	return time.After(wait)

@@ -11,10 +11,12 @@ import (
 	"syscall"
 )
 
-// An upgrade executes a binary as lbd's user, usually root, and members of the group lbd-admin can start an upgrade. So
-// nobody but root and lbd's user may be able to change the binary. That covers the file and every directory and
-// symbolic link in its path, because the owner of a directory can replace its files. The preflight, the workers, the
-// next supervisor and an lbd-store that starts as root are all executed from the descriptor that was checked.
+// Members of the group lbd-admin can start an upgrade, which executes a binary as lbd's user, usually root. So lbd
+// first checks that only root and lbd's user can change that binary. It also checks every directory and symbolic link
+// in the path, because the owner of a directory can replace the files in it.
+//
+// lbd then executes the binary through the file descriptor that it has checked. This applies to the preflight check,
+// the workers and the next supervisor. It also applies to lbd-store, if that starts as root.
 
 // maxLinks bounds the symbolic links in a path, as the kernel does.
 const maxLinks = 40
@@ -84,8 +86,8 @@ func resolveSafely(path string) (string, error) {
 	}
 }
 
-// checkOwner rejects a file that anyone other than root or lbd's user can change. In a sticky directory such as /tmp,
-// others can add files, but cannot replace files of other users.
+// checkOwner returns an error if anyone other than root or lbd's user can change the file. It accepts a sticky
+// directory such as /tmp, although everyone can write to it, because users cannot replace each other's files there.
 func checkOwner(path string, info fs.FileInfo) error {
 	s, ok := info.Sys().(*syscall.Stat_t)
 	switch {

@@ -7,8 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// raisedNice gives a thread three times the CPU time of an ordinary one. With much more, a supervisor that parses a
-// large configuration would stall the worker on its CPU.
+// raisedNice is the nice value that RaisePriority sets. It gives a thread three times the CPU share of an ordinary
+// thread. A much higher priority would do harm: while the supervisor parses a large configuration, it would stall any
+// worker on the same CPU.
 const raisedNice = -5
 
 // RaisePriority gives this process a higher scheduling priority than the children that Start creates. It needs
@@ -42,7 +43,7 @@ func lowerPriority() {
 	}
 }
 
-// niceOf returns the nice value of a thread, or of the calling one for 0. It returns 0 for a thread that has ended.
+// niceOf returns the nice value of a thread, or 0 if the thread has ended. Thread ID 0 means the calling thread.
 func niceOf(thread int) int {
 	priority, err := unix.Getpriority(unix.PRIO_PROCESS, thread)
 	if err != nil {

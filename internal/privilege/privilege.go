@@ -3,9 +3,10 @@
 //
 // The supervisor calls Start, and the new process calls Drop.
 //
-// The child changes its user itself, because execve(2) makes a process dumpable. If the child already ran as the target
-// user at that point, other processes of that user could open its memory and descriptors while it starts, and keep
-// them. Changing the user after execve(2) clears the dumpable flag in the same step.
+// It is safer for the child to change its user after execve(2) than before. execve(2) marks a process as dumpable,
+// which lets other processes of the same user open its memory and descriptors. If the child started as the target user,
+// such a process could open them during startup and keep that access. A change of user after execve(2) leaves no such
+// gap, because the change also clears the dumpable flag.
 package privilege
 
 import (
@@ -19,12 +20,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Start starts a command without ambient capabilities and without a way to gain privileges. If prepare is set, it runs
-// first on the thread whose attributes the new process inherits.
+// Start starts a command without ambient capabilities and without a way to gain privileges. The optional prepare
+// callback can set thread attributes for the child to inherit. It runs on the thread that then starts the child.
 //
-// If the parameter "as" is not nil, the process runs as that user, and cmd.SysProcAttr must be set. A trusted binary
-// (see OpenBinary) receives the user in the --user flag (see UserFlag), and runs as root until it calls Drop. For any
-// other binary, the user changes before execve(2).
+// If a User is given, the child runs as that user, and cmd.SysProcAttr must be set. A trusted binary (see OpenBinary)
+// starts as root, reads the user from its --user flag (see UserFlag), and calls Drop. For any other binary, the user
+// changes before execve(2).
 func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 	switch {
 	case as == nil:
@@ -103,8 +104,8 @@ func become(u User) error {
 // CanBecome reports whether a child process could change to a user. In some containers, root lacks
 // the capabilities or the mapping of the IDs.
 func CanBecome(u User) bool {
-	// Test with the filesystem IDs: changing them needs the same permissions, but does not let the user signal this
-	// process.
+	// As a test, change only a thread's filesystem UID and GID. That needs the same permissions as a full change of
+	// user. A full change would be unsafe, because it would allow u to send signals to this process.
 	return onDisposableThread(func() error {
 		// These calls do not report failure, so read the IDs back to see whether they have changed.
 		_, _ = unix.Setfsgid(int(u.GID)), unix.Setfsuid(int(u.UID))
@@ -129,7 +130,8 @@ func onDisposableThread(f func() error) error {
 			done <- f()
 			return
 		}
-		// This is the main thread, which cannot exit. Keep it locked while trying again, so that f gets another thread.
+		// This goroutine has landed on the main thread, which cannot exit. Try again on a new goroutine. The main
+		// thread stays locked meanwhile, so the new goroutine must get another thread.
 		defer runtime.UnlockOSThread()
 		done <- onDisposableThread(f)
 	}()

@@ -7,8 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// As runs f with the effective IDs and the groups of u, or of this process's user if u is nil. The kernel then grants f
-// what it would grant that user, so ACLs count too. Goroutines that f starts do not have these IDs.
+// As runs f with the permissions of the user u, on a thread that has u's effective IDs and groups. The kernel does the
+// access checks, so ACLs apply too. Goroutines that f starts do not get these IDs. If u is nil, f runs as this
+// process's user.
 func As(u *User, f func() error) error {
 	if u == nil {
 		return f()
@@ -22,8 +23,9 @@ func As(u *User, f func() error) error {
 	})
 }
 
-// setEffective changes an ID for the calling thread alone; the wrappers in package unix would change all threads. The real
-// and the saved ID stay, so the user can neither signal nor trace the thread.
+// setEffective changes the effective UID or GID of the calling thread only. It makes a raw system call, because the
+// wrappers in package unix would change all threads. The real ID and the saved ID do not change, so the target user
+// cannot signal or trace the thread.
 func setEffective(call uintptr, id uint32) error {
 	const unchanged = ^uintptr(0)
 	if _, _, errno := unix.RawSyscall(call, unchanged, uintptr(id), unchanged); errno != 0 {

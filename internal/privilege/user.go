@@ -42,10 +42,11 @@ func (u *User) Set(text string) error {
 	return nil
 }
 
-// WithGroups returns the user with the supplementary groups that it would have after a login, except for the named ones.
+// WithGroups returns a copy of u with the supplementary groups that a login would give it. Groups named in the
+// arguments are left out.
 //
-// In a container the user is often only a number, with no entry in /etc/passwd. It then gets this process's groups,
-// except root's group. These are the groups that the operator passed to --group-add.
+// In a container, the user often has no entry in /etc/passwd. Such a user gets the groups of this process, which the
+// operator has chosen with the container's --group-add option. Root's group is not passed on.
 func (u User) WithGroups(except ...string) User {
 	var ids []string
 	if entry, err := user.LookupId(fmt.Sprint(u.UID)); err == nil {

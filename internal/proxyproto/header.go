@@ -33,7 +33,8 @@ const (
 // ProxySignature begins a version 2 header.
 const ProxySignature = "\r\n\r\n\x00\r\nQUIT\n"
 
-// Values of version 2: version and command, then address family and protocol.
+// Values for the two bytes after a version 2 signature. The first byte holds the version and the command. The second
+// holds the address family and the protocol.
 const (
 	proxyLocal   = 0x20
 	proxyCommand = 0x21
@@ -213,8 +214,8 @@ const (
 )
 
 // Flags in the first byte of the proxySSL field. proxyTLSClient means that the client connected over TLS.
-// proxyTLSCertificate combines two bits: the client presented a certificate on this connection, and in this TLS
-// session.
+// proxyTLSCertificate means that the client presented a certificate. It sets two bits, because the protocol has one for
+// the connection and one for the TLS session.
 const (
 	proxyTLSClient      = 0x01
 	proxyTLSCertificate = 0x02 | 0x04
@@ -225,7 +226,8 @@ const (
 func appendProxyTLS(b []byte, s *TLS) []byte {
 	b = appendProxyField(b, proxyALPN, s.ALPN)
 	b = appendProxyField(b, proxyAuthority, s.ServerName)
-	client, verified := byte(proxyTLSClient), uint32(1) // verified is 0 if the client presented a valid certificate
+	// The protocol encodes "verified" like an exit code: 0 means that the client presented a valid certificate.
+	client, verified := byte(proxyTLSClient), uint32(1)
 	if s.HasCertificate {
 		client, verified = proxyTLSClient|proxyTLSCertificate, 0
 	}

@@ -23,7 +23,7 @@ import (
 // Len is the length of an ID in bytes.
 const Len = 12
 
-// keys is how many values Key.Number can take. Its 3 bits could also hold 6 and 7, but those are reserved.
+// Key numbers range from 0 to keys-1. An ID has 3 bits for the number, but the values 6 and 7 are reserved.
 const keys = 6
 
 // NonceLen is the length of the random part of an ID.
@@ -40,8 +40,9 @@ type Key struct {
 	Hash   siphash.Key
 }
 
-// NewKey derives the key from a secret that all nodes share. Key.Number is derived from the secret too. After a
-// rotation, the old and new keys therefore usually have different numbers, so the IDs of both can still be decoded.
+// NewKey derives a key, including its Number, from a secret that all nodes share. When the secret is rotated, the new
+// key usually gets a different number. A node can then tell from an ID whether to decode it with the old key or the new
+// one.
 func NewKey(secret []byte) Key {
 	b := derive(secret, "lb connection ids", 17)
 	return Key{Number: b[16] % keys, Hash: siphash.NewKey([16]byte(b[:16]))}

@@ -26,8 +26,8 @@ var (
 	flowsTopic = gossip.Topic[gossip.Hashes]{Spec: gossip.PinnedFlows}
 )
 
-// A record lists the epochs and pinned flows that a node's connections depend on. Knows is the newest epoch that the
-// node has seen. Among older epochs, it needs only those listed in Epochs.
+// A record lists the epochs and pinned flows that a node's connections depend on. record.Knows identifies the newest
+// epoch that the node has seen. record.Epochs lists the older epochs that the node still needs.
 type record struct {
 	Knows  mark     `json:"knows"`
 	Epochs []uint64 `json:"epochs"` // digests of the needed epochs
@@ -53,9 +53,10 @@ func (m mark) compare(e steering.Epoch) int {
 	return steering.Epoch{Counter: m.Counter, Origin: m.Origin}.Compare(e)
 }
 
-// Publish replaces this node's record. The pinned argument lists the local connections that hash to rows which,
-// according to the given epochs, this node no longer owns. The last argument is the start time of the scan that found
-// these connections. After an error the previous record stays in effect.
+// Publish sends a new record for this node to the cluster. After an error, the previous record stays in effect.
+//
+// The caller first scans the local connections for those whose row this node no longer owns. It passes the epochs that
+// the scan used, the connections that it found, and the time at which it began.
 func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []steering.PinnedFlow, began time.Time) error {
 	if len(epochs) == 0 {
 		return nil
@@ -84,10 +85,13 @@ func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []s
 	return nil
 }
 
-// choose returns the sorted keys to publish, and the connections that exceed the limit. Flows that are already
-// published come first, because their epochs may have been forgotten. Next come connections without an epoch, and then
-// connections from the oldest epochs, because their rows are the most likely to forget this node as a previous owner at
-// the next change.
+// choose decides which connections to publish as pinned flows. It returns their sorted keys, and the connections that
+// did not fit within the limit. The order of priority is:
+//
+//  1. Flows that are already published. Their epochs may have been forgotten.
+//  2. Connections whose row this node does not own in any known epoch.
+//  3. All others, oldest epoch first. A row remembers only two previous owners, so the next change is most likely to
+//     cut off these old connections.
 func (l *Ledger) choose(epochs []steering.Epoch, pinned []steering.PinnedFlow) (keys []uint64, excess []steering.PinnedFlow) {
 	if limit := l.limit(len(epochs[0].Members)); len(pinned) > limit {
 		ranks := map[uint64]int{}
@@ -120,8 +124,8 @@ func (l *Ledger) limit(members int) int {
 		free -= len(r.keys)
 	}
 	own, known := l.records[l.self]
-	// After a restart this node has no record yet, so the flows that its previous supervisor published count as free
-	// room. The room is then not divided, so that they can all be published again.
+	// Just after a restart, this node has no record yet, and must publish all its earlier flows again. So it may use
+	// all of the free capacity, which includes the room that those flows took. At other times it gets only its share.
 	if known {
 		free /= max(1, members)
 	}
@@ -140,14 +144,16 @@ func (r record) publish(g gossip.Transport) error {
 		return err
 	}
 	needs := needsTopic
-	// All members publish a record after each new epoch, so let the records without flows spread slowly.
+	// All members publish a record after each new epoch, which causes a burst of gossip. To reduce the burst, a record
+	// that has no pinned flows is allowed to spread slowly.
 	needs.Lazy = len(r.keys) == 0
 	return needs.Publish(g, r)
 }
 
-// Receive reads the records that the other members have published, ignoring members that are in no epoch. A record
-// takes effect once all its flows have arrived. Until then the member's previous record stays in effect. It also stays
-// if the member's supervisor has restarted and not yet published a record.
+// Receive reads the records that the other members have published. It ignores members that no epoch lists.
+//
+// A member's previous record stays in effect until a new record and all its flows have arrived. That is true even if
+// the member's supervisor restarts in between.
 func (l *Ledger) Receive(g gossip.Transport) {
 	listed := membersOf(l.epochs)
 	maps.DeleteFunc(l.records, func(name string, _ record) bool { return name != l.self && !listed[name] })

@@ -2,10 +2,13 @@
 // addresses to a row of the forwarding table, and each version of the member list (an epoch) assigns the rows to nodes.
 // When a row moves, its open connections must still reach the node that holds their sockets.
 //
-// That node is called the holder. At first, the other nodes find it by looking up the row's owner in earlier epochs.
-// But a row remembers only two previous owners, and a node keeps only 32 epochs. So the holder publishes the connection
-// as a pinned flow, which no later change affects, and the nodes can then forget the epoch. Connections beyond the
-// limit on pinned flows keep their epochs alive instead. Neither pinned flows nor such epochs have a time limit.
+// The node with the socket is called the holder. At first, the other nodes find it by looking up the row's owner in
+// earlier epochs. But a row remembers only two previous owners, and a node keeps only 32 epochs. So the holder
+// publishes the connection as a pinned flow. Its packets then reach the holder whichever node owns the row, and the
+// nodes can forget the old epoch.
+//
+// The number of pinned flows is limited. If a connection does not fit, the nodes keep its epoch instead. In both cases
+// there is no time limit.
 //
 // The package has no clock and no I/O. Start at Ledger.
 //
@@ -69,8 +72,8 @@ func (l *Ledger) Note(epochs []steering.Epoch, now time.Time) (added bool) {
 // the epoch is current or unknown.
 func (l *Ledger) Replaced(digest uint64) time.Time { return l.replaced[digest] }
 
-// Forget returns the digests of all earlier epochs that no connection needs, including those that it has returned
-// before. The callback gone reports whether a member has lost all its connections.
+// Forget returns the digests of the old epochs that no connection needs any more. The result includes epochs that
+// earlier calls have returned. gone(m) must report whether the member m has lost all its connections.
 func (l *Ledger) Forget(gone func(steering.Member) bool, now time.Time) (digests []uint64) {
 	all := slices.Concat(l.epochs, l.forgotten)
 	slices.SortStableFunc(all, func(a, b steering.Epoch) int { return b.Compare(a) })
@@ -94,8 +97,9 @@ func (l *Ledger) isFresh(digest uint64, now time.Time) bool {
 	return since.IsZero() || now.Sub(since) < FreshFor
 }
 
-// isNeeded reports whether the earlier epoch e must be kept: one of its members still needs e, or has not yet published
-// a record that says otherwise. Members without any rows in e are ignored, because e gave them no connections.
+// isNeeded reports whether any member of the old epoch e still needs e. A member is assumed to need e until it
+// publishes a record that says otherwise. Members that owned no rows in e are ignored, because e gave them no
+// connections.
 func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) bool {
 	digest := e.Digest()
 	return slices.ContainsFunc(e.Members, func(m steering.Member) bool {
@@ -104,8 +108,9 @@ func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) boo
 	})
 }
 
-// lastListings returns, for each member that may have connections, the digest of the newest epoch that lists it. Pinned
-// flows and QUIC connections need no row, but their packets can only reach a node that some epoch lists.
+// lastListings returns the digests of the epochs that must be kept so that members stay reachable. Packets can only be
+// forwarded to a node that appears in some epoch. That is true even for pinned flows and QUIC connections, which do not
+// depend on rows. So if a member may still have connections, the newest epoch that lists the member is kept.
 func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[uint64]bool {
 	digests, seen := map[uint64]bool{}, map[string]bool{}
 	for _, e := range epochs {
@@ -120,8 +125,9 @@ func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[
 	return digests
 }
 
-// Awaits reports whether some member has yet to publish its pinned flows for the current epoch, which may have moved
-// that member's rows. The wait ends after FreshFor, because a member whose supervisor is not running never publishes.
+// Awaits reports whether this node is still waiting for a member's pinned flows. A new epoch may move rows, so every
+// member must then publish its flows again. This node waits for at most FreshFor, because a member cannot publish while
+// its supervisor is down.
 func (l *Ledger) Awaits(now time.Time) bool {
 	if len(l.epochs) == 0 || len(l.epochs[0].Members) < 2 || now.Sub(l.changed) >= FreshFor {
 		return false

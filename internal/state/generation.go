@@ -47,10 +47,10 @@ type Revision struct {
 	// Incarnation identifies the store in which the edit was committed; a recovered store has a higher number. It is 0
 	// for an edit made without a store.
 	Incarnation uint64 `json:"incarnation,omitempty"`
-	// Inherited is the generation of an edit that a node made without a store.
+	// Inherited is set for an edit that a node made without a store. It holds the node's own generation for that edit.
 	Inherited Generation `json:"inherited,omitzero"`
-	// Adoption is the number of the last revision that switched all nodes from their own files to the shared
-	// configuration.
+	// Adoption is the revision number of the latest `lbctl config adopt`. That command switches all nodes from their
+	// own files to the shared configuration.
 	Adoption uint64 `json:"adoption,omitempty"`
 	// Origin is a random ID that is chosen for the first revision in a store, and kept by all later ones.
 	Origin string `json:"origin,omitempty"`

@@ -20,8 +20,8 @@ import (
 //	a backup is up                        the backups
 //	otherwise                             the busy and the ejected ones, which may still respond
 //
-// A backend that has no check result yet counts as up only under two conditions: no other backend is up or busy, and
-// the pool does not depend on backend roles (Policy.AwaitsCheck).
+// A backend may have no check result yet. It normally counts as up if no other backend is up or busy. But if
+// Policy.AwaitsCheck is set, it must pass its check first.
 //
 // Select is pure, and takes linear time.
 func Select(p Policy, backends []Backend) Selection {
@@ -72,10 +72,9 @@ func Select(p Policy, backends []Backend) Selection {
 
 // selectFirst selects the backend of a pool with a single writer, such as the primary of a database.
 //
-// A backend without a check result does not start serving, because it may be a standby. But it may also be the writer,
-// so it must not be skipped either. After startup, while no backend is serving yet, the backends listed after it
-// therefore wait for its result. Without this wait, whichever backend passed its check first would get the first
-// writes.
+// Until a backend has a check result, it could be either the writer or a standby, so it does not start serving. After
+// startup, while no backend is serving yet, the backends later in the list also wait for that result. Otherwise the
+// first writes would go to whichever backend happened to pass its check first.
 //
 // A busy backend serves if no other can take over.
 func (s *Selection) selectFirst(p Policy, backends []Backend) {
@@ -149,9 +148,11 @@ func (s *Selection) mark(backends []int, v Verdict) {
 
 // Policy holds what Select needs to know about a pool.
 type Policy struct {
-	Panic         float64 // "too few are up" means fewer than this share of the backends, from 0 to 1
-	OneAtATime    bool    // the pool has `balance: first`
-	KeepsPrimary  bool    // see State.Primaries
+	// Panic is a threshold from 0 to 1. If the share of backends that are up falls below it, Select applies its rules
+	// for "too few are up".
+	Panic         float64
+	OneAtATime    bool // the pool has `balance: first`
+	KeepsPrimary  bool // see State.Primaries
 	HasCheck      bool
 	AwaitsCheck   bool // a new backend must pass its check before it serves, as it may be a standby
 	RemovedServes bool // the backend that was getting the traffic has been removed from the pool
@@ -191,7 +192,7 @@ type Backend struct {
 	// serving while the first new result is pending.
 	Serves     bool
 	Primary    bool // see State.Primaries
-	Superseded bool // a newer configuration has a different writer; see State.Writers
+	Superseded bool // a newer configuration gives the pool's traffic to another backend; see State.Writers
 }
 
 // Backend returns the input to Select for a configured backend, including its health and its override.
@@ -267,7 +268,7 @@ const (
 	Unchecked       // the backend has to pass its check first
 	BehindUnchecked // a `balance: first` pool awaits an earlier backend's check
 	Standby         // a `balance: first` pool is using another backend
-	NotPrimary      // another backend is the primary, whatever this one claims
+	NotPrimary      // another backend is the pool's primary, so this one is unused even if healthy
 	IdleBackup      // a backup that is not needed, because enough other backends are up
 )
 

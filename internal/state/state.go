@@ -34,8 +34,8 @@ func (a Admin) WeightOr(configured int) int {
 // Excludes reports whether the override keeps new traffic away, whatever the configuration and the health are.
 func (a Admin) Excludes() bool { return Backend{Weight: 1, Admin: a}.Verdict().IsExcluded() }
 
-// EndsSessions reports whether an override also ends the sticky sessions of its backend. A
-// weight of 0 keeps only new sessions away.
+// EndsSessions reports whether the override ends the backend's existing sticky sessions. Setting the weight to 0 does
+// not end them; it only prevents new sessions.
 func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessions }
 
 // State is what the workers need besides the configuration, mainly observed health and operator overrides.
@@ -48,8 +48,9 @@ type State struct {
 	Admin map[lb.BackendID]Admin `json:"admin,omitempty"`
 	// Primaries maps each pool with config.Pool.KeepsPrimary to the address of the only backend that may serve it.
 	Primaries map[string]string `json:"primaries,omitempty"`
-	// Writers maps each pool that has `balance: first` to the addresses that may serve the pool. Only draining workers
-	// get this map, because they may run an older configuration in which a different backend comes first.
+	// Writers lists, for each pool with `balance: first`, the backend addresses that may get traffic. It is sent only
+	// to draining workers. Such a worker may have an old configuration, and could otherwise send writes to a backend
+	// that is no longer the first.
 	Writers map[string][]string `json:"writers,omitempty"`
 	// Draining is set while the node drains. Responses then carry Connection: close, and HTTP/2 connections get GOAWAY.
 	Draining bool `json:"draining,omitempty"`
@@ -58,8 +59,8 @@ type State struct {
 	Cut bool `json:"cut,omitempty"`
 	// Partitioned is set if a peer is cut off but may be alive. Client packets that arrive at that peer are lost.
 	Partitioned bool `json:"partitioned,omitempty"`
-	// Moved lists the clients whose row in the forwarding table now belongs to another node. Their connections are
-	// drained, so that they end between two requests. Tunnels and requests in progress continue.
+	// Moved lists the clients whose row in the forwarding table now belongs to another node. The workers close the
+	// connections of these clients gracefully, between requests. Tunnels and requests in progress are not interrupted.
 	Moved []netip.AddrPort `json:"moved,omitempty"`
 	// Listeners lists the draining listeners, which reject new connections and ask open ones to close. The value is
 	// true once drain.timeout has passed, and the remaining connections are then closed.
@@ -79,7 +80,7 @@ type State struct {
 	Cache *CacheSharing `json:"cache,omitempty"`
 }
 
-// OutOfService reports whether health or an operator keeps new requests away from a backend.
+// OutOfService reports whether a backend is down, drained or disabled.
 func (s *State) OutOfService(id lb.BackendID) bool {
 	a := s.Admin[id]
 	return s.Health[id] == lb.Down || a.Drain || a.Disable

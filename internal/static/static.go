@@ -51,7 +51,7 @@ type folder struct {
 	*config.Folder
 	prefixes []string
 	log      *slog.Logger
-	logged   atomic.Int64 // number of the last logEvery period in which an error was logged
+	logged   atomic.Int64 // when an error was last logged, as Unix time divided by logEvery
 }
 
 // logEvery is the shortest interval at which a route logs that it cannot read a file.
@@ -99,8 +99,9 @@ func (f *folder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Etag", fmt.Sprintf(`"%x-%x"`, file.info.ModTime().UnixNano(), file.info.Size()))
 	if file.isFallback {
-		// Make caches revalidate the fallback page. It refers to the scripts of the site's current release, and the
-		// next release may also add the file that was missing.
+		// The requested file is missing, so the fallback page is served in its place. Make caches revalidate it,
+		// because the site's next release can make it stale. That release may replace the scripts that the page refers
+		// to, or add the missing file.
 		h.Set("Cache-Control", "no-cache")
 	}
 	http.ServeContent(w, r, "", file.info.ModTime(), io.NewSectionReader(reader{r.Context(), file.File}, 0, file.info.Size()))
@@ -198,8 +199,8 @@ func (f *folder) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case errors.Is(err, fs.ErrPermission):
 		status, fix = http.StatusForbidden, "let workers.user read the file and its folders"
 	case !fromKernel && !errors.Is(err, errNoRoot):
-		// Assume that a symlink points outside the root. Package os does not export that error, so it can only be
-		// recognised by elimination.
+		// This is none of the known errors, so assume that a symlink points outside the root. There is no direct test
+		// for that, because package os does not export the error.
 		status, fix = http.StatusForbidden, "a link must be relative and stay within the folder; "+
 			"copy its target into the folder, or serve the target with its own route"
 	}

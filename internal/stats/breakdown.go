@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// CodeClasses are the values of the label code_class. "none" is for requests without a response and for failed TCP
-// connections. All other TCP connections count as "other".
+// CodeClasses lists the values of the metric label code_class. A request that got no response counts as "none". A TCP
+// connection has no status code, so it counts as "none" if it failed, and as "other" if it succeeded.
 var CodeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
 
-// Limits on the names in a Breakdown. A worker may keep more names than the node, so that every name the node keeps is
-// present in all workers.
+// Limits on the series in a Breakdown. A node's Breakdown is the sum of those of its workers. The workers have a higher
+// limit, so that each of them has room for all the series that the node reports.
 const (
 	MaxNodeSeries   = 200
 	MaxWorkerSeries = 512
@@ -86,9 +86,11 @@ func (b Breakdown) Since(then Breakdown) (more []Series) {
 	return more
 }
 
-// Plus returns b with the given series added, and overwrites the slice passed in. The result has at most limit series,
-// not counting Other. New names, busiest first, take any free room and then replace idle series. Whatever does not fit
-// is counted as Other, so a name's counter never decreases.
+// Plus returns a copy of b with the given series added. It overwrites the slice that it is given.
+//
+// The limit argument bounds the number of series, apart from the catch-all series Other. New names are added busiest
+// first. At the limit, a new name replaces an idle series. If none is idle, the new name's requests are counted under
+// Other. An active series is never removed, so its counters never decrease.
 func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
 	if len(more) == 0 {
 		return b

@@ -82,7 +82,7 @@ type Connection struct {
 	Listener string         `json:"listener"`
 	Protocol string         `json:"protocol"` // http/1, http/2, http/3 or tcp; "" if not known yet
 	Age      time.Duration  `json:"age"`
-	State    string         `json:"state"`             // the event that Request is waiting for, if there is a request
+	State    string         `json:"state"`             // what the request below is waiting for, if there is one
 	Backend  string         `json:"backend,omitempty"` // POOL/ADDRESS that serves Request or the TCP connection
 	Requests int            `json:"requests"`          // in progress
 	Request  *OpenRequest   `json:"request,omitempty"` // the oldest request in progress that matches the query

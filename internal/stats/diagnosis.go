@@ -9,7 +9,7 @@ import (
 // CertificateRequest reports that a client has asked for a domain that has no certificate yet.
 type CertificateRequest struct {
 	Domain string `json:"domain"`
-	// Network is the client's network. The request counts against that network's share of the queues.
+	// Network is the client's network. It is used to share the queues of certificate requests fairly among clients.
 	Network netip.Addr `json:"network"`
 }
 
@@ -42,7 +42,8 @@ type Crash struct {
 	Recording
 }
 
-// Recording is what a worker's flight recorder, a log of its latest requests, held when the worker exited.
+// Recording holds the contents of a worker's flight recorder at the time when the worker exited. The flight recorder is
+// a log of the latest requests.
 type Recording struct {
 	Begun    uint64            `json:"begun"` // requests since the worker started
 	Ended    uint64            `json:"ended"`

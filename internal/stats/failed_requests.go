@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// MaxFailures bounds the causes that a worker reports. Errors and rejections get half each, so that a scanner's 404s cannot
-// displace the errors.
+// MaxFailures limits how many distinct causes of failure a worker reports. Half of the entries are reserved for errors
+// and half for rejections, so that a scanner's 404s cannot displace the errors.
 const MaxFailures = 1024
 
 // Failure counts a worker's failed requests that share one cause. If the cause goes away and later returns, the count
@@ -104,7 +104,7 @@ const (
 type FailedRequest struct {
 	Node     string         `json:"node,omitempty"` // set only in a cluster-wide list
 	Time     time.Time      `json:"time"`           // when it last happened
-	Count    uint64         `json:"count"`          // lower bound on how often this client got this result for this request
+	Count    uint64         `json:"count"`          // the client had this same failure at least this many times
 	Listener string         `json:"listener"`
 	Client   netip.AddrPort `json:"client"` // port 0 if the address was reported by a trusted proxy
 	Method   string         `json:"method,omitempty"`
@@ -143,8 +143,9 @@ func (r *FailedRequest) Type() FailureType {
 
 // LastFailures merges duplicate entries, and returns at most limit of them, newest first. It overwrites its argument.
 //
-// If entries must be dropped, it selects round-robin among the failure types, within a type among the routes and
-// backends, and then among the clients. For example, yesterday's only 502 is kept however many 404s have followed it.
+// If there are too many entries, it keeps a varied selection. Each failure type gets an equal share of the list. That
+// share is divided among the routes and backends, and their shares are divided among the clients. For example,
+// yesterday's only 502 is kept, no matter how many 404s have followed it.
 func LastFailures(all []FailedRequest, limit int) []FailedRequest {
 	newestFirst := func(a, b FailedRequest) int { return b.Time.Compare(a.Time) }
 	slices.SortStableFunc(all, newestFirst)

@@ -42,7 +42,7 @@ func Total(byReason map[string]int) (n int) {
 // OnlyLingers reports whether connections remain and none of them is about to move. h may be nil.
 func (h *Handover) OnlyLingers() bool { return h != nil && h.Pending == 0 && Total(h.Lingering) > 0 }
 
-// Plus returns the sum of both, which shares no map with them.
+// Plus returns the sum of h and o. The maps in the result are newly allocated.
 func (h Handover) Plus(o Handover) Handover {
 	return Handover{h.Moved + o.Moved, h.Pending + o.Pending, sumByReason(h.Lingering, o.Lingering), sumByReason(h.Ended, o.Ended)}
 }

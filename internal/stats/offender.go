@@ -21,9 +21,9 @@ type BanReport struct {
 // SampleSize is the number of buckets in a sample of the active clients.
 const SampleSize = 256
 
-// A SampledClient is a candidate for the random sample of active clients (BanReport.Active). Each bucket keeps the
-// client with the highest rank, so all clients have the same chance, however many requests they send and however many
-// workers serve them.
+// A SampledClient is a candidate for the random sample of active clients (BanReport.Active). A hash of the client's
+// address, called its rank, assigns the client to a bucket. Each bucket keeps only the client with the highest rank. So
+// a client does not improve its chance by sending more requests, or by reaching more workers.
 type SampledClient struct {
 	Address netip.Addr `json:"address"`
 	Rank    uint32     `json:"rank"` // a hash of the address, with a secret that the workers of a node share

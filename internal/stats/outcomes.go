@@ -20,7 +20,7 @@ func (c CanaryOutcomes) Plus(o CanaryOutcomes) CanaryOutcomes {
 }
 
 // Outcomes counts the requests to a pool. Failed requests are counted in Errors, and the others in a latency histogram.
-// It does not use Timing, whose buckets are too wide to compare latencies that differ by a fifth.
+// This histogram is finer than the type Timing, whose buckets are too wide to show a 20 % difference in latency.
 type Outcomes struct {
 	Errors uint64 `json:"errors"`
 	// Latencies[i] counts the requests that took from LatencyBound(i) to LatencyBound(i+1). The last bucket, at about a
@@ -28,7 +28,8 @@ type Outcomes struct {
 	Latencies [16 * bucketsPerDoubling]uint64 `json:"latencies"`
 }
 
-// bucketsPerDoubling makes a bucket 4.4 % wide.
+// bucketsPerDoubling is the number of buckets between a latency and twice that latency. With 16, each bound is 4.4 %
+// higher than the one before.
 const bucketsPerDoubling = 16
 
 // LatencyBound returns the lower bound of a bucket of Outcomes: 0, 1 ms, 1.04 ms and so on.
@@ -68,8 +69,8 @@ func (o *Outcomes) add(more *Outcomes) {
 	}
 }
 
-// MaxCanaryOutcomes bounds the number of canaries whose outcomes a process keeps. Beyond that, the process discards all
-// outcomes, so each running canary's current step starts counting its requests from zero.
+// MaxCanaryOutcomes limits the number of canaries for which a process keeps outcomes. If there are more, the process
+// discards all outcomes. Canaries that are still running then count the requests of their current step from zero again.
 const MaxCanaryOutcomes = 64
 
 // AddCanary adds to the outcomes of a canary.

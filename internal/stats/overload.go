@@ -8,7 +8,8 @@ const MaxOverloads, MaxHeavyClients = 256, 8
 // Overload describes a pool whose requests wait, as one worker sees it.
 type Overload struct {
 	Pool string `json:"pool"`
-	// Requests waiting at the adaptive limit; see BackendLoad.Waiting for other limits.
+	// Waiting counts the requests that are queued because the pool has reached its adaptive limit. Requests that are
+	// queued because of other limits are counted in BackendLoad.Waiting.
 	Waiting    int                `json:"waiting,omitempty"`
 	InBackends bool               `json:"in_backends,omitempty"` // the latencies show a long queue inside the backends
 	Adaptive   bool               `json:"adaptive,omitempty"`    // the pool sets `adaptive` and has no explicit limit

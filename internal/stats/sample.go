@@ -57,15 +57,18 @@ type BackendLoad struct {
 	Failures    uint64       `json:"failures"`    // failed attempts and 5xx responses
 	Latency     *Timing      `json:"latency,omitempty"`
 	Ejected     *Ejection    `json:"ejected,omitempty"`
-	// Serves mirrors state.Backend.Serves. It is set only in pools whose new backends must pass a check first.
+	// Serves means that the worker has selected this backend for traffic (see state.Backend.Serves). It is reported
+	// only for pools in which a new backend must pass its check before it gets traffic.
 	Serves bool `json:"serves,omitempty"`
 
-	Reasons  map[lb.Reason]uint64 `json:"reasons,omitempty"`  // failures by reason; must not be modified
-	Waiting  int                  `json:"waiting,omitempty"`  // queued requests that have selected this backend
-	Slowness int                  `json:"slowness,omitempty"` // the balancer's latency estimate as a multiple of the pool's; 0 if similar
+	Reasons map[lb.Reason]uint64 `json:"reasons,omitempty"` // failures by reason; must not be modified
+	Waiting int                  `json:"waiting,omitempty"` // queued requests that have selected this backend
+	// Slowness is how many times slower than expected the backend responds, or 0 if it is not slow. The balancer
+	// compares the backend with its own past and with the majority of its pool.
+	Slowness int `json:"slowness,omitempty"`
 
-	// These two counters, together with the number of responses in Latency, show whether the node can reach the
-	// backend.
+	// The next two counters help to decide whether the node can reach the backend. HTTP needs no counter for its
+	// successes, because Latency already counts the responses.
 	Connected   uint64 `json:"connected,omitempty"`   // successful connects on behalf of TCP listeners
 	Unconnected uint64 `json:"unconnected,omitempty"` // attempts that got no connection
 
@@ -109,8 +112,8 @@ type Timing struct {
 	Sum    float64  `json:"sum"` // in seconds
 }
 
-// TimingBounds are in seconds: a proxied request takes 0.2 ms at best, and the
-// default timeout is 60 s.
+// TimingBounds holds the upper bounds of a Timing's buckets, in seconds. They cover the range from the fastest proxied
+// request (0.2 ms) to the default timeout (60 s).
 var TimingBounds = [...]float64{.00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 
 // Add returns the sum of t and o. It ignores o if o has a different number of buckets, because it then comes from

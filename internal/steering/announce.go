@@ -8,8 +8,8 @@ type Assignment struct {
 	// Inherited lists the VIPs that another node answered for until now. They are known to belong to the cluster, so no
 	// conflict probe is necessary.
 	Inherited []netip.Addr
-	// Epoch identifies the members that the VIPs are distributed over. After a change, the
-	// node repeats its announcements, because another node may have announced the same VIPs.
+	// Epoch identifies the list of members among which the VIPs were divided. When Epoch changes, the node announces
+	// its VIPs again, because another node may have announced them in the meantime.
 	Epoch uint64
 	// Peers maps the MAC addresses of other nodes to their names. A reply from one of them is not a conflict.
 	Peers map[string]string

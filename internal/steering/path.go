@@ -9,9 +9,9 @@ import (
 
 // BackendPath describes how the packets of a service without NAT reach one of its backends.
 type BackendPath struct {
-	VIP     VIP            // port 0 means that no particular port must be open
+	VIP     VIP            // the port is 0 for a port range, where probes test no particular port
 	Forward string         // ipip | gue | l2
-	Backend netip.AddrPort // as in the pool; packets keep the port of the VIP
+	Backend netip.AddrPort // the address listed in the pool; packets go to the VIP's port, not to this one
 }
 
 // Replied returns the detail text for a successful probe, such as "192.0.2.1 replies by gue".

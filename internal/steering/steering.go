@@ -51,8 +51,8 @@ func (t Tuple) String() string {
 // every epoch and on every node.
 const Rows = 65537
 
-// BootID is a random id of a datapath, kept in run_dir on tmpfs: a restart of lbd keeps it,
-// and a reboot of the host changes it.
+// BootID is a random ID for a node's datapath. It is stored in run_dir, on tmpfs. So it survives a restart of lbd, but
+// changes when the host reboots.
 type BootID [8]byte
 
 // Member is a node as an Epoch lists it.
@@ -61,12 +61,12 @@ type Member struct {
 	Boot    BootID     `json:"boot"`
 	Address netip.Addr `json:"address"` // receives tunnel packets
 	Weight  int        `json:"weight"`  // node.weight, or the number of slots; 0 means out of service
-	// Trial is a fractional weight, in units of 1/TrialScale. It gives a few new flows to a member that is out of
-	// service.
+	// Trial is a very small weight that lets a member get a few new flows while it is out of service. A value of 1
+	// equals a Weight of 1/TrialScale.
 	Trial int `json:"trial,omitempty"`
 }
 
-// TrialScale is the Member.Trial that gets as many rows as a weight of 1.
+// TrialScale converts between the two weights of a Member: a Trial of 256 equals a Weight of 1.
 const TrialScale = 256
 
 // Share returns the member's relative share of the rows.
@@ -122,7 +122,7 @@ func View(epochs []Epoch) uint16 {
 	return max(1, uint16(s^s>>16^s>>32^s>>48))
 }
 
-// Heartbeat is what heartbeat replies reveal about a peer.
+// Heartbeat describes a peer's state, as learned from its replies to heartbeats.
 type Heartbeat struct {
 	Silent     bool   // its kernel does not reply, so the other fields are zero
 	Serving    bool   // its workers' event loops are running
@@ -136,9 +136,9 @@ type Steering struct {
 	// Self is this node's name in Epochs. If it is empty or not listed, the node owns no rows.
 	Self string
 	VIPs []VIP // addresses that the XDP program steers; other packets pass unchanged
-	// LocalOnly lists the VIPs that some member does not serve yet: new connections stay on
-	// the node that receives them. RecentlyLocalOnly lists VIPs that were in this state
-	// until recently, and may have such connections.
+	// LocalOnly lists the VIPs that not all members serve yet. A new connection to such a VIP stays on the node that
+	// receives it. RecentlyLocalOnly lists the VIPs that have recently left LocalOnly. Connections from that time may
+	// still be open.
 	LocalOnly, RecentlyLocalOnly []VIP
 	// Withdrawn lists the VIPs whose listeners drain on this node: new connections go to
 	// the members in FailoverTo. RecentlyWithdrawn lists VIPs that were in this state until
@@ -152,20 +152,22 @@ type Steering struct {
 	// which the keys for connection IDs are derived.
 	QUIC       []VIP
 	QUICSecret []byte
-	// ForwardLimit is a rate limit, per CPU and second, on TCP segments that match no local connection and are
-	// forwarded to their row's previous owners. 0 means no limit.
+	// ForwardLimit limits second-chance forwarding, which sends a TCP segment without a local connection to the
+	// previous owners of its row. The unit is segments per second on each CPU. 0 means no limit.
 	ForwardLimit int
 	// Gone lists members that are dead, so no packet is forwarded to them.
 	Gone   []string
 	Epochs []Epoch // newest first; if empty, this node owns every row
 	Seed   [16]byte
-	// Published maps each member to the keys of its pinned flows. A member that is missing from the map keeps its keys
-	// from the last Steering. AwaitsFlows means that gossip has not delivered all the keys yet, so no node may reset a
-	// connection.
+	// Published maps each member to the keys of its pinned flows. If a member is missing from the map, the datapath
+	// keeps the keys that it already has for that member.
+	//
+	// AwaitsFlows is set while some keys have yet to arrive by gossip. Until they do, no node may reset an unknown
+	// connection, because it could be a pinned flow.
 	Published   map[string][]uint64
 	AwaitsFlows bool
-	// Tags authenticate tunnel packets. The first tag comes from the current key, and a second one from the other key
-	// during a rotation. If Tags is empty, no tunnel packets are accepted.
+	// Tags holds the values that authenticate tunnel packets. Tags[0] is derived from the current key. During a key
+	// rotation two keys are valid, so there is a second tag. If Tags is empty, no tunnel packets are accepted.
 	Tags []uint32
 	// Binds lists the listeners that sk_lookup serves. New connections go to live slots, or
 	// to all slots if none is live.
@@ -174,9 +176,11 @@ type Steering struct {
 	Services []SteeredService
 	// Sources lists the properties of client networks.
 	Sources []SteeredSource
-	// Listed holds additional blocked networks, which Sources can exempt. They must be sorted, and none may contain
-	// another. The datapath detects a change by slice identity, not by content, so pass the same slice while the list
-	// is unchanged.
+	// Listed holds more networks to block. An exempt entry in the Sources field overrides this list. The networks must
+	// be sorted, and none may contain another.
+	//
+	// Pass the same slice for as long as the list is unchanged. The datapath does not compare the contents, and treats
+	// any other slice as a change.
 	Listed []netip.Prefix
 	Limits SourceLimits
 	// Protected lists the Binds to which Sources and Limits apply, whether they are VIPs or not.
@@ -190,8 +194,8 @@ const MaxPublished = 131072
 type PinnedFlow struct {
 	Key   uint64 // identifies its flow in Steering.Published
 	Epoch uint64 // digest of the newest epoch in which this node owns the row, or 0
-	// Client is the remote end of the socket. It is set only if a new connection from the client would go to the row's
-	// current owner, and never for a NAT flow.
+	// Client is the remote address of the socket. It is set only if reconnecting would take the client to the row's
+	// current owner. For a NAT flow, it is always zero.
 	Client netip.AddrPort
 }
 
@@ -217,7 +221,7 @@ type SteeredSource struct {
 	Prefix  netip.Prefix
 	Blocked bool // its packets to VIPs are dropped
 	Exempt  bool // not rate-limited, and not blocked even if a wider prefix is
-	Trusted bool // a backend decapsulates tunnel packets from here
+	Trusted bool // a backend accepts and decapsulates tunnel packets from this network
 }
 
 // SteeredService is an L4 service as the datapath uses it.
@@ -241,7 +245,7 @@ func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 type SteeredBackend struct {
 	ID         lb.BackendID
 	Address    netip.Addr
-	Port       uint16 // for a NAT service with one port; 0 keeps the packet's port
+	Port       uint16 // destination port after NAT, if the service has a single port; 0 means unchanged
 	Weight     int    // relative share of new flows
 	TakesNew   bool   // if false, the other backends get its share
 	KeepsFlows bool   // its open flows stay, even if it takes no new ones

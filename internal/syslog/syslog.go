@@ -50,7 +50,8 @@ type Options struct {
 	Host     string // name of the sender
 }
 
-// priority returns the facility with the severity "informational" (RFC 5424, section 6.2.1).
+// priority returns a message's PRI value, which combines the facility and the severity (RFC 5424, section 6.2.1). The
+// severity is always "informational".
 func (o *Options) priority() int {
 	code := 1
 	if digit, ok := strings.CutPrefix(o.Facility, "local"); ok {
@@ -61,8 +62,8 @@ func (o *Options) priority() int {
 	return code*8 + 6
 }
 
-// header returns the beginning of a message. On a Unix socket it uses the old syslog(3) format, the only one that
-// journald and rsyslog's socket parse.
+// header returns the beginning of a message. On a Unix socket it uses the old syslog(3) format, because journald and
+// rsyslog understand no other format there.
 func (o *Options) header(now time.Time) []byte {
 	if o.Network == "unix" {
 		return fmt.Appendf(nil, "<%d>%s lbd[%d]: ", o.priority(), now.Format(time.Stamp), os.Getpid())
@@ -121,7 +122,7 @@ func (s *Sender) attempt(lines []byte) (rest []byte, err error) {
 }
 
 const (
-	streamPiece = 64 << 10 // a write takes no further messages once it has this many bytes
+	streamPiece = 64 << 10 // on a stream, messages are batched until the batch reaches this many bytes
 	maxDatagram = 65000    // bytes; UDP has room for no more, so longer messages are truncated
 )
 

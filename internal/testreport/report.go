@@ -31,7 +31,7 @@ type report struct {
 // results holds a package's output. The output of tests that passed or were skipped is dropped.
 type results struct {
 	tests  []string            // in the order of their start
-	output map[string][]string // by test; "": outside of tests
+	output map[string][]string // output lines by test name; the key "" holds lines that belong to no test
 }
 
 func newReport(out io.Writer) *report {

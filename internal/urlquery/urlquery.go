@@ -14,8 +14,8 @@ import (
 
 // Parameter is a part of a query. Its texts are not decoded.
 type Parameter struct {
-	Text        string // between two separators
-	Name, Value string // before and after the first "="
+	Text        string // the whole parameter, such as "page=2"
+	Name, Value string // the parts of Text before and after its first "="
 }
 
 // Parameters splits a query at "&" and yields each part, including empty ones. If the second argument is true, it also

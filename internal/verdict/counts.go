@@ -63,8 +63,8 @@ func (c *Counts) sum(from, to int) (sum float64) {
 // last adds up the newest n bands.
 func (c *Counts) last(n int) float64 { return c.sum(0, n) }
 
-// newest returns the index of the first band with requests. The index equals the number of empty bands before that
-// band.
+// newest returns the index of the most recent band that has requests. If all bands are empty, it returns the number of
+// bands.
 func (c *Counts) newest() (band int) {
 	for band < bands && c[band] == 0 {
 		band++
@@ -89,7 +89,7 @@ func (r *Report) span(n int) time.Duration {
 	return r.Elapsed + time.Duration(firstStep[min(n, bands)]-1)*Step
 }
 
-// period returns how far back the requests in the newest n bands go, rounded for display.
+// period returns the approximate age of the oldest request in the newest n bands, rounded to seconds for display.
 func (r *Report) period(c *Counts, n int) time.Duration {
 	return max(r.span(c.oldest(n)+1), time.Second).Round(time.Second)
 }
@@ -121,7 +121,8 @@ func (r *Report) steadyRate(c *Counts, n int) float64 {
 	if began == n+1 {
 		return lowestUntil(r.span(began + 1))
 	}
-	return lowestUntil(r.span(began)) // without the band in which the traffic began, which is only partly filled
+	// Leave out the oldest band. The traffic began partway through it, so its rate would be too low.
+	return lowestUntil(r.span(began))
 }
 
 // expected returns how many requests the newest n bands would have at the rate just before them.
@@ -130,9 +131,9 @@ func (r *Report) expected(c *Counts, n int) float64 {
 	return r.rate(c, from, from+min(max(from, 4*Step), time.Minute)) * from.Seconds()
 }
 
-// continues reports whether the failures in the newest n bands may still be going on. The failures count as stopped
-// after a pause that is long compared with their usual spacing. The pause must last a minute on a busy site, and up to
-// half an hour on a quiet site.
+// continues reports whether the failures in the newest n bands may still be going on. They count as over once there has
+// been none for ten times the usual gap between failures. That waiting time is at least a minute, and at most half an
+// hour.
 func (r *Report) continues(failed *Counts, n int) bool {
 	pause := r.span(failed.newest())
 	usualPause := (r.span(failed.oldest(n)) - pause) / time.Duration(max(failed.last(n), 1))

@@ -22,9 +22,10 @@ func EditedRoutes(before, after *config.Config) map[string]Edit {
 		}
 	}
 	edits := map[string]Edit{}
-	// Detect reordering: if a route that used to come after r now comes before it, it may take some of r's requests.
-	// The loop walks the old routes from last to first. For each host, the map holds the lowest new position of any
-	// route visited so far.
+	// Detect reordering. If another route has moved ahead of r, it may now take some of r's requests.
+	//
+	// The loop walks the old routes backwards, so the routes already visited are those that used to follow r. For each
+	// host, firstOfLater holds the earliest position that any of them has in the new list.
 	firstOfLater := map[string]int{}
 	for _, r := range slices.Backward(before.Routes) {
 		var edit Edit

@@ -63,8 +63,8 @@ func EventKey(e lb.Event) [2]string {
 	return [2]string{e.Subject, cmp.Or(string(e.Reason), strings.Join(strings.FieldsFunc(text, unicode.IsDigit), ""))}
 }
 
-// Update takes the current problems, before Fold is applied, and returns the new events. A problem that is folded into
-// another does not count as ended.
+// Update returns an event for each problem that has started or ended. Pass it the current problems without calling Fold
+// on them. Otherwise a problem that Fold has merged into another would seem to have ended.
 func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []lb.Event) {
 	present := map[[2]string]bool{}
 	for _, p := range problems {

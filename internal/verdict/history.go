@@ -22,13 +22,13 @@ type History struct {
 
 	last     reading
 	recent   [2]reading // counter snapshots from the start of the previous and the current step
-	marks    [2]reading // the same, but taken only every markEvery steps
+	marks    [2]reading // the last two snapshots for Report.Long, taken every markEvery steps
 	advances int
 }
 
 // Bounds on a History. A series takes up to 3 KiB.
 const (
-	maxNames   = 2 * stats.MaxNodeSeries // limit on routes, and on pools that have a cache
+	maxNames   = 2 * stats.MaxNodeSeries // maximum number of entries in Routes, and likewise in Caches
 	maxCauses  = stats.MaxFailures / 2   // applies separately to errors and to rejections
 	maxChanges = 32
 	maxEdits   = 1000
@@ -136,8 +136,8 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 	}
 }
 
-// failure returns the series for a cause, and creates the series if necessary. If there is no room, a new error
-// replaces the error that has been quiet longest. Rejections replace each other in the same way.
+// failure returns the series for a cause, and creates it if necessary. Errors and rejections have separate limits. At
+// the limit, the new cause evicts the least recently seen cause of its own kind.
 func (h *History) failure(cause stats.Cause) *series {
 	if i := slices.IndexFunc(h.Failures, func(f *failureHistory) bool { return f.Cause == cause }); i >= 0 {
 		return &h.Failures[i].Counts
@@ -209,9 +209,10 @@ func (h *History) Changed(text string, edits map[string]Edit) {
 	}
 }
 
-// Report describes the traffic up to the last reading. The keys of inService are the backends to judge, and each value
-// becomes that backend's Backend.Bound. Backends are left out of inService if they already have a problem, or if an
-// operator has excluded them. The pools argument maps each route to its pool.
+// Report describes the traffic up to the last reading of the counters. The pools argument maps each route to its pool.
+//
+// Only the backends in the inService map are reported. The caller leaves out those that already have a problem, or that
+// an operator has excluded. A map value is true if a hash or session affinity selects the backend (see Backend.Bound).
 func (h *History) Report(node string, inService map[lb.BackendID]bool, pools map[string]string) *Report {
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes),
 		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},

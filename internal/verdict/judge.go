@@ -19,12 +19,14 @@ const (
 	kindSlow    = "slow"
 )
 
-// Judge returns the problems in the traffic of the given nodes, and notes about changes that may well be intended. The
-// first report must come from the node that is asking. Judge examines the sum first and then each node, because the sum
-// of a large cluster would hide one broken node.
+// Judge finds the problems in the traffic reports of one or more nodes. It also returns notes, which describe changes
+// in traffic that may be intentional. The first report must be the local node's.
+//
+// Judge first examines the sum of all reports. It then examines each report alone, because one broken node would not
+// stand out in the sum of a large cluster.
 func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	total := sum(reports)
-	// Look for rejecting backends only in the sum, not node by node, because such a backend affects all nodes.
+	// A backend that rejects its requests affects all nodes alike. So rejectingBackends runs only on the sum.
 	problems = append(total.problems(), total.rejectingBackends()...)
 	if len(reports) == 1 {
 		return problems, total.notes()
@@ -71,8 +73,8 @@ func (r *Report) problems() []api.Problem {
 		r.overloadedPools(), r.limits())
 }
 
-// failingSubjects returns the {subject, kind} pairs of the problems to which this node's failed requests may
-// contribute.
+// failingSubjects returns the routes and backends that may be failing on this node. Judge uses the result to name the
+// nodes that are involved in a cluster-wide problem. Each key holds a problem's Subject and Kind.
 func (r *Report) failingSubjects() map[[2]string]bool {
 	failing := map[[2]string]bool{}
 	for i := range r.Failures {
@@ -102,9 +104,11 @@ func sameAs(p api.Problem) func(api.Problem) bool {
 	return func(other api.Problem) bool { return keyOf(p) == keyOf(other) }
 }
 
-// Fold lists each fault once. It drops duplicates, and merges each problem into the first problem named in
-// Problem.PartOf. For example, the problem of a pool without a usable backend absorbs the problems of the pool's down
-// backends, and of the routes that fail as a result.
+// Fold merges related problems, so that each fault is listed once. It also drops duplicates.
+//
+// A problem's PartOf field lists the subjects that it may belong to. Fold finds the first of these subjects that has a
+// problem, and merges the two problems. For example, a pool has no usable backend. Its down backends and its failing
+// routes are then listed under the pool's problem.
 func Fold(problems []api.Problem) []api.Problem {
 	var all []api.Problem
 	seen, bySubject := map[[2]string]bool{}, map[string]int{}
@@ -199,8 +203,8 @@ func whyRoute(name string) string {
 	return "lbctl why route " + quoted(name)
 }
 
-// quoted puts a route name in single quotes if the name contains special characters. For example, an unnamed route is
-// named by its match conditions, which contain such characters. The result suits both a sentence and a shell.
+// quoted puts a route name in single quotes if it contains special characters, so that it can appear in a sentence or a
+// shell command. For example, a route without a name needs quotes, because its match conditions serve as its name.
 func quoted(name string) string {
 	if strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789-_.") == "" {
 		return name

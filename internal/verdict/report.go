@@ -129,9 +129,9 @@ func sum(reports []*Report) *Report {
 	return total
 }
 
-// add merges in another node's record of an edit to the same route. It adds up the counts, and keeps the Change of
-// whichever node applied the edit first. If the two are more than two minutes apart, they are taken to be different
-// edits, and only the later one is kept.
+// add merges another node's Edit of the same route into e. If the nodes applied their edits within two minutes of each
+// other, they count as the same edit. The counts are then added up, and the earlier Change is kept. Otherwise they
+// count as different edits, and only the later one is kept.
 func (e *Edit) add(more Edit) {
 	const rollout = int(2 * time.Minute / Step)
 	switch {

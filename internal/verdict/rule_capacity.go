@@ -69,8 +69,8 @@ func (r *Report) slowRoutes() (all []api.Problem) {
 	return all
 }
 
-// slowBackends reports the backends that a worker's balancer has found slow. slowBackends makes no comparison of its
-// own, and only omits differences that are too small to need an operator's attention.
+// slowBackends reports the backends that are slow. The workers' balancers have already compared the latencies. This
+// rule only filters out slowdowns that are too small to need an operator's attention.
 func (r *Report) slowBackends() (all []api.Problem) {
 	for _, id := range r.Long.backendIDs() {
 		b := r.Long.Backends[id]
@@ -108,7 +108,7 @@ func (w *Window) limitCounts() map[[2]string]int {
 	return counts
 }
 
-// limits reports the limits that have been hit several times and are still being hit.
+// limits returns a problem for each limit that has been hit several times and is still being hit.
 func (r *Report) limits() (all []api.Problem) {
 	short, long, within := r.Short.limitCounts(), r.Long.limitCounts(), " in the last "+r.Long.Length.String()
 	for _, key := range slices.SortedFunc(maps.Keys(long), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {

@@ -33,9 +33,9 @@ func (t tally) isHigh() bool {
 	return t.failed >= minFailures && t.share() >= minFailedShare || t.failed >= fewFailures && t.share() >= 1.0/3
 }
 
-// outlasts reports whether the failures counted in t are still a problem, given the newest requests. They stop being
-// one after a long enough run of successes: so long that, at the old failure rate, fewFailures of those requests would
-// have failed. For example, if 10 % of the requests failed, it ends after 30 successes in a row.
+// outlasts reports whether the failures in t are still a problem, given a tally of the newest requests. The problem is
+// over once enough requests have succeeded in a row. The number needed is fewFailures divided by t's failure rate. For
+// example, if 10 % of the requests failed, it takes 30 successes.
 func (t tally) outlasts(newest tally) bool {
 	return newest.failed > 0 || newest.requests*t.share() < fewFailures
 }
@@ -48,8 +48,8 @@ func (r *Report) tally(failed, requests *Counts, n int) tally {
 	return tally{failed.last(n), requests.last(n), max(r.period(requests, n), r.period(failed, n))}
 }
 
-// failingBands returns how many of the newest time bands make up the period in which a route has had too many errors.
-// It returns 0 if the route is healthy.
+// failingBands checks whether a route has too many errors. If so, it returns the length of the period that shows them,
+// in bands counted back from now. It returns 0 if the route is healthy.
 func (r *Report) failingBands(failed, requests, served *Counts) int {
 	short, long := r.tally(failed, requests, shortBands), r.tally(failed, requests, minuteBands)
 	unserved := served.newest()
@@ -135,8 +135,8 @@ func mainCause(all []Failure, n int) (main stats.Cause, count float64) {
 	return main, count
 }
 
-// changeBeforeErrors returns the configuration change that the errors began with, or "". Errors must have been rare
-// before the change, and must have started right after the change.
+// changeBeforeErrors returns the text of the configuration change that probably caused the errors, or "". A change is
+// blamed if errors were rare before it and rose right after it.
 func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 	const earlierBands = 6
 	for _, c := range r.Changes {
@@ -144,8 +144,9 @@ func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 		first := failed.oldest(band + 1)
 		after := r.tally(failed, &route.Requests, band+1)
 		before := tally{failed: failed.sum(band+1, band+1+earlierBands), requests: route.Requests.sum(band+1, band+1+earlierBands)}
-		// Older bands are wide, so the change and the first error may fall into the same band in unknown order. Blame
-		// such an old change only if the route is known to have served requests back then.
+		// Bands get wider with age. If an old change shares a band with the first error, there is no telling which came
+		// first. So blame an old change only if the route once worked: it must have served requests in that band or
+		// earlier.
 		isOrdered := band <= minuteBands || route.Served.sum(band, bands) > 0
 		if isOrdered && after.isHigh() && before.share() < after.share()/4 && r.follows(first, band, &route.Served) {
 			return c.Text

@@ -45,9 +45,9 @@ const (
 	maxNoteAge = 30 * time.Minute
 )
 
-// replaced detects that one outcome has taken the place of another, such as cache misses replacing hits. The counts in
-// `usual` must have fallen below a tenth of their steady rate, while the counts in `instead` made up the difference.
-// The results are the number of bands for which this has been true, and the steady rate.
+// replaced detects that one outcome has taken the place of another. For example, `usual` counts cache hits and
+// `instead` counts misses. The hits must have fallen below a tenth of their earlier steady rate, and the misses must
+// have reached at least half of that rate. The function returns how many bands this has lasted, and the earlier rate.
 func (r *Report) replaced(usual, instead *Counts) (length int, rate float64) {
 	if instead.newest() >= minuteBands {
 		return 0, 0

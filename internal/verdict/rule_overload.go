@@ -21,8 +21,10 @@ type Queue struct {
 	Offered  float64 `json:"offered"`  // requests that arrived
 	Served   float64 `json:"served"`   // responses that arrived before the client gave up
 	Rejected float64 `json:"rejected"` // the requests that got a 503 for lack of room
-	Waiting  int     `json:"waiting"`  // requests queued in lbd: the lower of the counts at the window's start and end
-	Active   int     `json:"active"`   // requests at the backends at the end of the window
+	// Waiting is the number of requests queued in lbd. It is measured at the start and the end of the window, and the
+	// lower number is used.
+	Waiting int `json:"waiting"`
+	Active  int `json:"active"` // requests at the backends at the end of the window
 
 	// These are as in stats.Overload.
 	InBackends bool               `json:"in_backends,omitempty"`

@@ -12,10 +12,10 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// No number or share of 404s and 429s proves a fault, because one scanner can send a hundred times as many requests as
-// all real visitors. But a scanner's rejections come on top of the served requests, whereas a fault's rejections
-// replace served requests. So each rule in this file looks for a victim, which is a route that serves less than it used
-// to.
+// Many 404s or 429s do not prove a fault, because one scanner can send a hundred times as many requests as all real
+// visitors. The difference shows in the successful requests: a scanner leaves their number unchanged, but a fault
+// reduces it. So each rule in this file looks for a route that serves fewer requests than it used to. That route is
+// called the victim.
 
 // An outage is the evidence that some rejections harm a route.
 type outage struct {
@@ -64,9 +64,11 @@ func (r *Report) rejections() (all []api.Problem) {
 	return all
 }
 
-// mismatch scores how poorly a failure explains a victim's outage, so the lowest score wins. There may be several
-// candidates, because a scanner can start at the same time as a fault. Rejections on the victim's own route score best.
-// Next come the rejections whose number is closest to the number of requests that the victim used to serve.
+// mismatch helps to choose which rejections to blame for an outage. There may be several candidates, because a scanner
+// can start at the same time as a fault. It returns a score for the candidate f, and the lowest score wins.
+//
+// Rejections on the victim's own route are always preferred. Apart from that, the score compares the rise in rejections
+// with the number of requests that the victim would normally have served. The closer they are, the lower the score.
 func (r *Report) mismatch(f *Failure, o outage) float64 {
 	served := r.Routes[o.victim].Served
 	expected := max(r.expected(&served, o.bands), 1)
@@ -146,8 +148,8 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 	expected := edit.UsualRate * age.Seconds()
 
 	areNew := gain >= minFailures && gain >= rejected/2 && t.share() >= 0.2 && r.follows(first, band, &route.Served)
-	// Normally the route must have served requests before the edit. A route that had no requests at all also counts, if
-	// one of its own filters has rejected requests from the start.
+	// Blame the edit only if the route worked before it. If the route had no requests before the edit, that is unknown.
+	// In that case it is enough that lbd itself began to reject the route's requests within a minute of the edit.
 	workedBefore := edit.ServedBefore >= fewFailures ||
 		isOwn && f.Cause.Reason != "" && route.Requests.sum(n, bands) == 0 && r.span(band)-r.span(first+1) < time.Minute
 	// Allow two standard deviations for chance. For random arrivals, the standard deviation is sqrt(expected).
@@ -183,7 +185,7 @@ func (r *Report) onsets(f *Failure, needsChange bool) (all []int) {
 	return all
 }
 
-// changeAround returns the change that took effect about when the newest n bands began.
+// changeAround returns the text of a configuration change that took effect about n bands ago, or "" if there is none.
 func (r *Report) changeAround(n int) string {
 	for _, c := range r.Changes {
 		if band := bandOf(c.Step); band == n-1 || band == n {
@@ -193,10 +195,12 @@ func (r *Report) changeAround(n int) string {
 	return ""
 }
 
-// displacement looks for a route with steady traffic whose served requests have been replaced by rejections. It tries
-// each onset as the start of the outage. Since then, the route must have lost at least half its usual traffic, and the
-// rejections must have risen by roughly as much. This can happen without an edit of the route. For example, the
-// backends may have received a bad release, or a JWT issuer may have changed its keys.
+// displacement returns an outage if the victim route had steady traffic, and its requests are now rejected instead of
+// served. This can happen without an edit of the route. For example, the backends may have received a bad release, or a
+// JWT issuer may have changed its keys.
+//
+// The onsets argument lists the possible start times of the outage. A start time fits if, from then on, the route has
+// lost at least half its usual traffic, and the rejections have risen by a comparable amount.
 func (r *Report) displacement(f *Failure, victim string, onsets []int) (best outage) {
 	if len(onsets) == 0 {
 		return best
@@ -207,7 +211,8 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 	route, highest := r.Routes[victim], 0.0
 	served := &route.Served
 	if victim != f.Cause.Route {
-		// The rejected requests no longer reach the victim route at all, so look for a drop in its total requests.
+		// The requests are rejected elsewhere, for example by a new route that takes them first. They no longer reach
+		// the route that used to serve them, so look for a drop in that route's total requests.
 		served = &route.Requests
 	}
 	for _, n := range onsets {
@@ -221,8 +226,8 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 		for recent < n && rate*r.span(recent).Seconds() < minDisplaced {
 			recent++
 		}
-		// The outage is over once the rate has recovered halfway to normal. This is that threshold, as a fraction of
-		// the normal rate.
+		// The outage is over once the route has regained half of the traffic that it lost. For example, after a fall to
+		// 20 % of the normal rate, it must be back at 60 %, so halfway is 0.6.
 		halfway := 1 - lost/expected/2
 		isOver := served.last(recent) >= halfway*rate*r.span(recent).Seconds() ||
 			!r.stillRejects(f, &route, tally{failed: lost, requests: expected}, n)
@@ -238,8 +243,8 @@ func isUnusual(c stats.Cause) bool {
 	return c.Status == 413 || c.Reason == lb.BodyTooLarge || c.Reason == stats.RedirectLoop
 }
 
-// unusual reports rejections that scanners do not trigger. It needs no history, so it also finds a route that has never
-// worked.
+// unusual returns an outage if a route has many rejections of a kind that scanners do not trigger (see isUnusual). This
+// rule makes no comparison with earlier traffic, so it also finds a route that has never worked.
 func (r *Report) unusual(f *Failure) outage {
 	edit := r.Edits[f.Cause.Route]
 	if !isUnusual(f.Cause) || edit.Altered && bandOf(edit.Step) < f.Counts.newest() {
@@ -258,9 +263,10 @@ func (r *Report) unusual(f *Failure) outage {
 // rejectsAlone returns the window in which a backend rejected nearly all of its requests while the rest of the pool
 // served theirs. It returns nil if there is no such window.
 //
-// A scanner's requests are normally spread over the pool. But a short burst may all go to one backend, if the balancer
-// favours that backend or it has just returned from a drain. To rule that out, two of these three signs must hold:
-//   - The pattern holds in the long window.
+// A scanner can cause the same pattern for a short time. Its whole burst may go to one backend, if the balancer favours
+// that backend or the backend has just returned from a drain. To rule that out, two of these three conditions must be
+// true:
+//   - The pattern appears in the long window.
 //   - The rest of the pool rejects almost nothing.
 //   - The rejections have lasted for three bands.
 func (r *Report) rejectsAlone(id lb.BackendID) *Window {

@@ -44,7 +44,8 @@ import (
 
 // Proxy is a proxy that serves until the test ends.
 type Proxy struct {
-	Addr string // address of the first listener; in a config.Config, the first by name
+	// Addr is the address of the first listener. The listeners of a config.Config are ordered by name.
+	Addr string
 	URL  string // Addr with http:// or https:// in front
 
 	t       testing.TB

@@ -66,9 +66,9 @@ type handlerCall struct {
 // the server looks up all facts about the client. These facts do not travel in headers, so a client cannot forge them.
 const ticketField = "Lbd-Handler-Ticket"
 
-// tickets holds the handlerCalls that the server has not received yet, keyed by ticket. The server removes an entry
-// when the request arrives, and the proxy removes it when it abandons the attempt. The handler runs only if the server
-// removes the entry first.
+// tickets holds the handlerCalls that the server has not received yet, keyed by ticket. The server and the proxy race
+// to remove an entry: the server when the request arrives, and the proxy when it abandons the attempt. The handler runs
+// only if the server wins.
 var tickets sync.Map
 
 func (f *handler) pick(s *l7.Session) (*l7.Backend, error) {
@@ -96,7 +96,8 @@ func (f *handler) upstream(s *l7.Session, r *l7.Request) error {
 	return nil
 }
 
-// retry permits another attempt only if the failed attempt has not reached the handler, and can no longer reach it.
+// retry is the Retry phase. It ensures that the handler runs at most once. If the server has already taken the failed
+// attempt's ticket, there is no retry. Otherwise the ticket is revoked, and the proxy may try again.
 func (f *handler) retry(s *l7.Session, _ error) bool {
 	c := *f.calls.Of(s)
 	if c == nil || c.ticket == "" {
@@ -109,12 +110,12 @@ func (f *handler) retry(s *l7.Session, _ error) bool {
 	return unused
 }
 
-// response replaces a 502 with the panic's own error if the handler has panicked. A panic closes the connection, which
-// the proxy reports as a 502.
+// response is the Response phase. When a handler panics, the server closes the connection, which the proxy would report
+// as a 502. This phase returns the error that was recorded for the panic instead, so that the client gets a 500.
 func (f *handler) response(s *l7.Session, res *l7.Response) error {
 	if !s.FromBackend() && res.Status != http.StatusBadGateway {
-		// The proxy ended the request for a reason of its own, so keep its response. Any panic may be just a
-		// consequence.
+		// The proxy itself ended the request, for example after a timeout. Keep the proxy's response even if the
+		// handler has panicked, because ending the request may have caused the panic.
 		return nil
 	}
 	if c := *f.calls.Of(s); c != nil && c.panicked.Load() != nil {

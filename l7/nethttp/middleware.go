@@ -17,29 +17,38 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Middleware returns a filter that runs a net/http middleware. Middleware calls wrap once. The argument is a handler,
-// referred to here as `next`, that stands for the later filters and the backend or [Handler]. Calling it writes the
-// backend's response, or the proxy's error, and returns when the response has ended. If the client leaves first, next
+// Middleware returns a filter that runs a net/http middleware. It calls wrap(next) once, where `next` is a handler that
+// stands for the later filters and the backend or [Handler]. When the middleware calls `next`, that handler writes the
+// backend's response or the proxy's error. It returns when the response has ended. If the client leaves first, it
 // writes the status 499, and the request's context ends.
 //
 // A middleware can:
 //
-//   - Block, and respond itself with up to 8 MiB. The client gets that response when the middleware returns.
+//   - Block.
+//   - Send its own response of up to 8 MiB. The client gets that response when the middleware returns.
 //   - Change the header, method, path, query and Host for the backend. The route stays the same, and the proxy still
-//     writes X-Forwarded-For and similar fields. Later middlewares and a Handler also get its context and RemoteAddr.
-//     A deadline of the context replaces the route's timeout.request.
-//   - Read up to 1 MiB of the body before it calls next, as ParseForm does. It gets the bytes that the client sent, and
-//     the backend still gets all of them. Only a request whose body it reads waits for that body.
-//   - Wrap or replace the request's Body, as http.MaxBytesHandler does, whose limit gives a 413.
-//   - Wrap the ResponseWriter to observe or change the status, header and body. Both bodies stream, and keep their
-//     Content-Length unless the middleware changes that or Content-Encoding. It sees no request trailers, no interim
-//     responses and no bytes of an upgraded connection; these pass it unchanged.
+//     writes X-Forwarded-For and similar fields.
+//   - Change the context and RemoteAddr for later middlewares and a Handler. If the context has a deadline, that
+//     deadline replaces the route's timeout.request.
+//   - Read up to 1 MiB of the body before calling `next`, as ParseForm does. The middleware gets the bytes that the
+//     client sent, and the backend still gets all of them. The proxy waits for the body only if the middleware reads
+//     it.
+//   - Wrap or replace the request's Body, as http.MaxBytesHandler does. Exceeding that handler's limit gives a 413.
+//   - Wrap the ResponseWriter to observe or change the status, header and body.
 //
-// A middleware cannot hold the status back until it has seen the body, as http.TimeoutHandler and most gzip libraries
-// do; use the route's timeout and the compress filter instead. Nor can a middleware call next twice, return before next
-// does, write after next without having wrapped the writer, or hijack the connection. Each of these mistakes is logged
-// with its fix, and the client gets a 500. If the response has already begun, it is aborted instead. A middleware that
-// wraps a handler directly, as in Handler(wrap(h)), has no such limits.
+// Request and response bodies are streamed. Each keeps its length, unless the middleware changes Content-Length or
+// Content-Encoding. Request trailers, interim responses and the bytes of an upgraded connection bypass the middleware.
+//
+// A middleware cannot:
+//
+//   - Hold the status back until it has seen the body, as http.TimeoutHandler and most gzip libraries do. Use the
+//     route's timeout and the compress filter instead.
+//   - Call `next` twice, or return while `next` is still running.
+//   - Write after `next` has returned, if it has not wrapped the ResponseWriter.
+//   - Hijack the connection.
+//
+// Each of these mistakes is logged with its fix, and the client gets a 500. If the response has already begun, it is
+// aborted instead. A middleware that wraps a handler directly, as in Handler(wrap(h)), has no such limits.
 //
 // The proxy cannot know what a middleware checks, so the filter sets Authorizes and Authenticates. The filter must
 // therefore come before `cache`, and the cache then shares only responses that are marked as public. Clear both fields
@@ -57,9 +66,11 @@ func Middleware(wrap func(http.Handler) http.Handler) l7.Filter {
 	}
 }
 
-// middleware implements the phases of a Middleware. The Request phase starts the middleware on a goroutine, and waits
-// until the middleware returns or calls next(). That call only hands its arguments to the phases and then blocks. The
-// later phases read the body and write the response on its behalf, and the last phase lets it return.
+// middleware implements the phases of a Middleware. The Request phase starts the user's code on a goroutine, and waits
+// until that code returns or calls next().
+//
+// next() does no work itself. It hands its Request and ResponseWriter to the filter, and blocks. The later phases read
+// the body from that Request, and write the response to that ResponseWriter. The last phase unblocks next().
 type middleware struct {
 	handler http.Handler
 	calls   l7.Local[*call]
@@ -276,8 +287,8 @@ func (c *call) interrupted(s *l7.Session) error {
 	return c.fail(s.Context().Err())
 }
 
-// fail makes the current or next phase end the request, even if the middleware ignores the error. It returns the first
-// failure of the call.
+// fail records an error that ends the request. The running phase, or else the following one, picks the error up, so the
+// middleware cannot suppress it. Only a request's first error is recorded, and fail returns that one.
 func (c *call) fail(err error) error {
 	c.failOnce.Do(func() {
 		if m, ok := err.(*misuse); ok {

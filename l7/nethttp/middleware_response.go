@@ -13,8 +13,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// response writes the response head to the ResponseWriter that the middleware passed to next(). The head passes through
-// the middleware's wrappers, and the client gets whatever arrives at the original writer.
+// response is the Response phase. It writes the response head to the ResponseWriter that the middleware passed to
+// next(). That may be a wrapper around call.writer, and may change the head. The client gets the head as it arrives at
+// call.writer.
 func (m *middleware) response(s *l7.Session, res *l7.Response) error {
 	c := *m.calls.Of(s)
 	if c == nil || c.next.w == nil || c.responded {
@@ -69,8 +70,9 @@ func hasNoBody(status int) bool {
 	return status < 200 || status == http.StatusNoContent || status == http.StatusNotModified
 }
 
-// writeHead adds a response's fields to the fields that the middleware has set, as httputil.ReverseProxy does, and
-// writes the status. It returns the response's fields.
+// writeHead writes the header and status of res to the middleware's ResponseWriter. As in httputil.ReverseProxy, the
+// header is merged with any fields that the middleware has already set. writeHead returns only the fields that came
+// from res.
 func (c *call) writeHead(res *l7.Response, length int64) http.Header {
 	sent, header := toHeader(res.Header), c.next.w.Header()
 	if length >= 0 && !hasNoBody(res.Status) {
@@ -185,7 +187,8 @@ func (w *writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Flush only completes the head, because each phase sends everything that was written anyway.
+// Flush writes the status 200 if no status has been written yet. The body needs no flushing, because each phase sends
+// all buffered bytes anyway.
 func (w *writer) Flush() { w.WriteHeader(http.StatusOK) }
 
 func (w *writer) Hijack() (net.Conn, *bufio.ReadWriter, error) {

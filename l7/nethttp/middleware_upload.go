@@ -26,13 +26,15 @@ type upload struct {
 	unread piece
 
 	// Only the phases use the fields below.
-	hasPrefix bool   // the middleware read from the body before calling next()
-	prefix    []byte // the part of that early read that the RequestBody phase has not seen yet
-	isWhole   bool   // the early read covered the whole body
-	waits     bool   // a signal on the "wanted" channel has not been answered yet
-	ended     bool   // the wrapper has returned io.EOF
-	rejected  bool   // the wrapper has returned another error
-	flow      outflow
+	hasPrefix bool // the middleware read from the body before calling next()
+	// prefix holds the bytes that were given to the middleware before it called next(). The RequestBody phase later
+	// receives the same bytes, and removes them from this slice as they arrive.
+	prefix   []byte
+	isWhole  bool // the early read covered the whole body
+	waits    bool // a signal on the "wanted" channel has not been answered yet
+	ended    bool // the wrapper has returned io.EOF
+	rejected bool // the wrapper has returned another error
+	flow     outflow
 }
 
 // piece is the result of a read.

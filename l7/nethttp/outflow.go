@@ -10,8 +10,9 @@ const maxBuffered = 8 << 20
 
 var keepLength = private.KeepLength.(func(*l7.Session))
 
-// outflow is a body on its way out of a middleware. If the message keeps its Content-Length, outflow ensures that
-// exactly as many bytes leave as entered, because the receiver would read any excess as the next message.
+// outflow tracks a request or response body as it passes through a middleware. If the message keeps its Content-Length,
+// outflow ensures that the middleware does not change the body's size. Otherwise the receiver could read extra bytes as
+// the start of the next message.
 type outflow struct {
 	length   int64   // the Content-Length; any length is allowed if this is not positive
 	mismatch *misuse // the error to return for a wrong length

@@ -14,8 +14,9 @@ import (
 )
 
 // requestsPerSocket limits the concurrent requests on one socket. If all sockets are full, another socket is opened.
-// The limit is far below the proxy's default connection limit per backend, and fits a listening socket's backlog. Since
-// neither of those fills up, a request never has to wait for long-running requests to end.
+//
+// The limit keeps new requests from queueing behind long-running ones. They would queue if the socket's backlog filled
+// up, or if the proxy reached its default limit of connections per backend. This value is low enough to avoid both.
 const requestsPerSocket = 128
 
 // sockets are shared by all handlers in the process. The sockets are opened on demand, so that validation opens none.
@@ -55,7 +56,8 @@ func (set *socketSet) acquire() (*socket, error) {
 	return nil, &l7.Error{Status: 503, Reason: lb.Overload, Err: fmt.Errorf("handlers already serve %d requests", maxRequests)}
 }
 
-// release ends a request on s. If s is nil, it drops a running filter's reference instead.
+// release removes one user from the set, and closes all sockets if that was the last user. A request passes the socket
+// that it acquired. keepOpen has no socket, and passes nil.
 func (set *socketSet) release(s *socket) {
 	set.mu.Lock()
 	defer set.mu.Unlock()

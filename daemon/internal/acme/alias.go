@@ -42,8 +42,8 @@ func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name s
 	at := name
 	for range maxAliases {
 		target := a.targetOf(ctx, at)
-		// Ignore a CNAME that comes from a DNS wildcard, which gives every nonexistent name the same target. Once the
-		// challenge record exists, it takes precedence over the wildcard (RFC 4592).
+		// The CNAME may come from a DNS wildcard. To find out, check whether a made-up name has the same target. If so,
+		// do not follow the CNAME: the wildcard stops applying once the challenge record exists (RFC 4592).
 		if _, parent, _ := strings.Cut(at, "."); target == "" || at == name && target == a.targetOf(ctx, "_no-such-name."+parent) {
 			return at, nil
 		}
@@ -63,9 +63,11 @@ func systemResolvers() (all []string) {
 	return all
 }
 
-// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort. The challenge
-// record has not been created yet, so a resolver may cache the answer that the name does not exist. A private CA that
-// uses the same resolver would then get the cached answer instead of the challenge record.
+// targetOf returns the CNAME target of name, or "". It asks authoritative servers first, and recursive resolvers only
+// as a last resort.
+//
+// The reason is negative caching. The challenge record does not exist yet, and a resolver may remember that. A private
+// CA that uses the same resolver would then fail to find the record later.
 func (a aliases) targetOf(ctx context.Context, name string) string {
 	var response *dns.Msg
 	if a.primary != "" {

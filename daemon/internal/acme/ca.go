@@ -27,11 +27,13 @@ const (
 	perName        = 20
 	// pollEvery is the polling interval, unless the CA sends Retry-After. It is short because a client's TLS handshake
 	// may be waiting for the certificate.
-	pollEvery    = 250 * time.Millisecond
-	quickPolls   = 8 // after this many polls of one URL, each further poll is also delayed by slowPoll
-	slowPoll     = 750 * time.Millisecond
-	pollFor      = 2 * time.Minute
-	firstPollFor = 2 * time.Second // how long to poll before checking a still pending challenge for an error
+	pollEvery  = 250 * time.Millisecond
+	quickPolls = 8 // after this many polls of one URL, each further poll is also delayed by slowPoll
+	slowPoll   = 750 * time.Millisecond
+	pollFor    = 2 * time.Minute
+	// If a validation is still pending after firstPollFor, lbd checks whether the CA has reported an error in the
+	// challenge.
+	firstPollFor = 2 * time.Second
 	skewFrom     = 2 * time.Minute // if the clocks differ by at least this, the CA's time is used
 )
 

@@ -100,12 +100,12 @@ func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
 	return first
 }
 
-// awaitValidation waits for the result of one challenge. rejected is true if the CA tried the challenge and the
-// validation failed.
+// awaitValidation waits for the CA to validate one challenge. The result `rejected` is true if the CA tried and failed.
 //
-// After such a failure the CA need not mark the authorization invalid, but may just put the reason into the challenge
-// (RFC 8555, section 8.2). If the challenge is then "processing", the CA will retry the validation, so the wait
-// continues. If the challenge is "pending", nothing more will happen.
+// A CA can report a failure in two ways. It can mark the authorization as invalid. Or it can leave the authorization
+// pending, and add an error to the challenge (RFC 8555, section 8.2). In the second case, the challenge's status
+// decides what happens. "processing" means that the CA will retry, so the wait continues. "pending" means that it will
+// not, so the wait ends.
 func (t *attempt) awaitValidation(ctx context.Context, p proof) (rejected bool, err error) {
 	defer func() { t.client.PollTimeout = pollFor }()
 	z := p.authorization
@@ -171,8 +171,8 @@ func (t *attempt) challenges(name string) (kinds []string) {
 	case strings.HasPrefix(name, "*."):
 		return []string{acme.ChallengeTypeDNS01}
 	case t.state.OnDemand:
-		// Put DNS-01 second. A client has already reached the cluster by this name, so the CA probably can too, and
-		// that client is waiting for the certificate.
+		// A client is waiting for this certificate, so try a challenge that needs no DNS update before DNS-01. That
+		// challenge will probably work: the client has reached the cluster by this name, so the CA should be able to.
 		kinds = slices.Insert(kinds, min(len(kinds), 1), acme.ChallengeTypeDNS01)
 	default:
 		kinds = slices.Insert(kinds, 0, acme.ChallengeTypeDNS01)

@@ -11,10 +11,12 @@ import (
 	"io"
 )
 
-// A node fetches a peer's records in two steps. First the node requests the checksum of each bucket. Then, for the
-// buckets that differ, the node sends the hashes of its own records, and the peer replies with the records whose hashes
-// are not listed. The peer keeps no state, and a node that was absent for months uses the same steps as for a single
-// change.
+// Records are grouped into buckets, and a node fetches a peer's records in two steps. First it requests the checksum of
+// each bucket. Then, for each bucket that differs, it sends the hashes of the records that it already has. The peer
+// replies with the bucket's other records.
+//
+// The peer remembers nothing between requests. The steps are the same whether the node has missed one change or months
+// of them.
 const (
 	sumsTopic     = "certificates/sums"
 	recordsTopic  = "certificates/records"
@@ -29,17 +31,18 @@ type heldBucket struct {
 	Hashes []uint64 `json:"hashes"`
 }
 
-// recordsReply carries the records that the caller lacks. A reply may cover only the first few of the requested
-// buckets, and Buckets says how many. A reply never splits a bucket, so an order and its certificate arrive together.
-// If the order arrived alone, the receiver would think that the certificate still had to be obtained.
+// recordsReply carries the records that the caller lacks. It may cover only the first few of the requested buckets, and
+// the Buckets field says how many.
+//
+// Each bucket is sent whole, because an ACME order and its certificate share a bucket and must arrive together. A node
+// that got only the order would think that the certificate had not been issued yet.
 type recordsReply struct {
 	Buckets int      `json:"buckets"`
 	Records []Record `json:"records"`
 }
 
-// fetch copies the records for which a peer has a newer version than this node. It returns the current digest of the
-// peer's records. The caller cannot rely on the digest that the peer has gossiped, because the peer may have restarted
-// and lost its disk since then.
+// fetch copies newer records from a peer, and returns the current digest of the peer's records. Use that digest instead
+// of the one from gossip. The gossiped one may be outdated, for example if the peer has restarted with an empty disk.
 func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err error) {
 	text, err := r.cluster.Call(ctx, peer, sumsTopic, nil)
 	if err != nil {

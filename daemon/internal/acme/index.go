@@ -39,7 +39,8 @@ func newEntry(r Record) *entry {
 	return e
 }
 
-// pem returns the chain and key of a certificate, or nil. Here and in the next two methods, e may be nil.
+// pem returns the certificate's chain and key, or nil if the entry holds no certificate. Like isOnDemand and isActive,
+// it may be called on a nil entry.
 func (e *entry) pem() []byte {
 	if e == nil || e.certificate == nil {
 		return nil

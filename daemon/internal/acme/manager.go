@@ -46,7 +46,7 @@ type Options struct {
 	// Requests returns the domains that clients have asked for since the last call, and that have no certificate.
 	// Requests may be nil.
 	Requests func() []stats.CertificateRequest
-	// Requested signals that Requests has new domains.
+	// Requested is a channel that receives a signal when the Requests function has new domains to return.
 	Requested <-chan struct{}
 	Note      func(lb.Event)
 	Log       *slog.Logger
@@ -56,10 +56,11 @@ type Options struct {
 
 // Parameters of the loop.
 const (
-	tick          = time.Second
-	ordersAtOnce  = 4
-	announceAgain = 30 * time.Second // signal Changed again if new files are still not applied after this long
-	considerAgain = time.Minute      // longest time between two scans of all certificates
+	tick         = time.Second
+	ordersAtOnce = 4
+	// announceAgain is how long to wait for new files to be applied before repeating the signal on m.changed.
+	announceAgain = 30 * time.Second
+	considerAgain = time.Minute // longest time between two scans of all certificates
 )
 
 // Manager obtains a node's certificates. In a cluster, each node's Manager orders a share of the certificates.
@@ -77,17 +78,20 @@ type Manager struct {
 	lookedAt   time.Time               // when that scan ran
 	soon       map[string]time.Time    // due times that fall before the next full scan, by ID
 	requests   fairshare.Queue[string] // domains that clients asked for, queued for Manager.admit
-	dueSince   map[string]time.Time    // when each job assigned to another node became due, by record name
+	// dueSince tracks due jobs that are assigned to other nodes. It maps each job's record name to the time at which
+	// the job became due.
+	dueSince map[string]time.Time
 
 	mu      sync.Mutex // guards the fields below
 	config  *config.Config
 	answers string            // digest of the challenge answers that the workers give
 	applied map[string][]byte // the files that the workers have
-	// appliedAs is the result of currentFiles that matches m.applied, or nil if no match is known.
+	// appliedAs avoids comparing the same files repeatedly. Once announceFiles has found that a set of files equals
+	// m.applied, it stores that set here. Until then, the field is nil.
 	appliedAs *filesOf
 	temporary map[string][]byte // self-signed certificates by file name
 	ordering  map[string]bool   // orders in progress, by ID
-	announced *filesOf          // the files that Changed last signalled
+	announced *filesOf          // the files that caused the last signal on m.changed
 	announce  time.Time         // when to signal the same files again
 	failure   string            // the last error in Manager.exchange, kept so that it is logged only once
 	files     *filesOf
@@ -95,8 +99,8 @@ type Manager struct {
 	asking    int                  // requested domains currently being checked by Manager.admit
 	unsaved   map[string]time.Time // when to retry work whose result could not be saved, by ID
 
-	// admitting makes on-demand domains pass the limit checks one at a time, so that each check counts all domains
-	// accepted before it.
+	// This lock is held while an on-demand domain is checked against the limits. It ensures that each check counts all
+	// domains accepted so far.
 	admitting sync.Mutex
 }
 
@@ -128,9 +132,8 @@ func New(o Options) *Manager {
 // Store returns this node's records.
 func (m *Manager) Store() *Storage { return m.storage }
 
-// Restore adds the records from a backup. If check is set, the records are only validated. Restore waits until the
-// other nodes have the records too, because a node without them would order the restored configuration's certificates
-// again.
+// Restore adds the records from a backup, and waits until the other nodes have them too. A node that lacked the records
+// would order the same certificates again. If `check` is set, Restore only validates the records.
 func (m *Manager) Restore(ctx context.Context, records []Record, check bool) error {
 	if err := m.storage.Restore(records, check); err != nil || check || m.replicas == nil || len(records) == 0 {
 		return err
@@ -142,9 +145,11 @@ func (m *Manager) Restore(ctx context.Context, records []Record, check bool) err
 	return nil
 }
 
-// Files returns a configuration's certificates and the answers to challenges, keyed by the file names under which they
-// appear in the configuration. If a listed certificate has not been issued yet, the result holds a self-signed
-// certificate instead, plus any former certificates for the same domains. Do not modify the contents.
+// Files returns the certificates and challenge answers that the workers need for a configuration, by file name. Do not
+// modify the contents.
+//
+// The configuration may list a certificate that has not been issued yet. A self-signed certificate then takes its
+// place. Older certificates for the same domains are included too (see former).
 func (m *Manager) Files(c *config.Config) map[string][]byte {
 	return maps.Clone(m.currentFiles(c).contents)
 }
@@ -247,7 +252,7 @@ func ours(files map[string][]byte) map[string][]byte {
 	return own
 }
 
-// Changed signals that the workers' files no longer match the result of Files.
+// Changed returns a channel that signals when the workers' files are out of date. Call Files to get the new ones.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
 // Wake makes Run check for changed records on other nodes. It never blocks.
@@ -257,7 +262,8 @@ func (m *Manager) Wake() { notify(m.wake) }
 func (m *Manager) Run(ctx context.Context) error {
 	defer m.orders.Wait()
 	next := pace.After(tick)
-	notify(m.wake) // publish at once, since other nodes' orders wait for this node's state
+	// Publish this node's state at once. Other nodes need it before they can continue their orders.
+	notify(m.wake)
 	for {
 		select {
 		case <-ctx.Done():
@@ -361,8 +367,8 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 	}
 	if state.members != m.considered.members {
 		clear(m.dueSince)
-		// The jobs may now belong to other nodes. Restart the timers, so that those nodes get the full time before
-		// this node takes over.
+		// The members have changed, so jobs may have new owners. This node takes over a job that its owner leaves
+		// undone for too long. Restart those timers, so that the new owners get the full time.
 	}
 	if since := now.Sub(m.lookedAt); state != m.considered || since < 0 || since >= considerAgain {
 		m.considered, m.lookedAt, m.soon = state, now, map[string]time.Time{}
@@ -386,7 +392,8 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 	}
 }
 
-// considered holds the inputs that determine which certificates are due, apart from the time and the records.
+// considered is a snapshot of the configuration and the live nodes at the last scan of all certificates. If either
+// changes, considerAll scans again.
 type considered struct {
 	config  *config.Config
 	members string // live nodes
@@ -454,8 +461,8 @@ func (m *Manager) start(id string, work func()) {
 	})
 }
 
-// noteUnsaved postpones the next attempt for a certificate in memory. It is called when the retry time could not be
-// saved to disk.
+// noteUnsaved delays the next attempt for a certificate after the retry time could not be saved to disk. The delay is
+// kept only in memory.
 func (m *Manager) noteUnsaved(id string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -483,8 +490,8 @@ func (m *Manager) needs(id string, o *order, directory string, now time.Time) bo
 	return o.Requested || m.storage.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
 }
 
-// inherited limits how many times in a row a node may immediately take over an order from a node that has died. The
-// limit exists because the order itself might be causing the crashes.
+// When a node dies during an order, another node takes the order over immediately. But the order itself might be
+// crashing the nodes, so this constant limits how many times in a row that happens.
 const inherited = 2
 
 // inherits reports whether this node may continue an order at once, because the node that was working on the order has

@@ -167,9 +167,12 @@ func checkOnDemandLimits(all []*order, most int, d *config.ACMEOnDemand, network
 	return nil
 }
 
-// hasItsShare reports whether a client network has used up its share of a limit on orders. The share is half of what
-// the other networks have left unused. For example, with a limit of 100 and no other clients, a network gets 50 orders.
-// The other half is held back for networks that come later, because an order cannot be taken back once the CA has it.
+// hasItsShare reports whether a client network has used up its share of a limit on orders. A network may use half of
+// what the other networks have left. For example, if the limit is 100 and other networks have placed 20 orders, it may
+// place 40.
+//
+// The rest is reserved for networks that come later. Room cannot be made for them afterwards, because an order that has
+// reached the CA cannot be undone.
 func hasItsShare(all []*order, network netip.Addr, limit int) bool {
 	own := 0
 	for _, o := range all {

@@ -140,8 +140,8 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		// can continue at once.
 		t.state.Failures, t.state.Next = before.Failures, m.now().UTC()
 	case t.state.Failures == 1 && errors.As(err, new(*proofError)) && !containsAll(nodes, m.challenged()):
-		// A node has joined in the meantime, and may have received the challenge before knowing the answer. Retry at
-		// once, at the cost of one validation.
+		// A node joined during this attempt. The validation may have failed only because the CA reached that node
+		// before the node knew the answer. Retry at once; at worst, one more validation fails.
 		t.state.URL, t.state.Rejected, t.state.Next = "", before.Rejected, m.now().UTC()
 	default:
 		wait := t.fail(err)
@@ -207,8 +207,8 @@ func (m *Manager) failed(names []string, err error, advice string, wait time.Dur
 // errNotDue ends a renewal that was started only because this node's clock is wrong.
 var errNotDue = errors.New("the renewal is not due")
 
-// errOtherAccount ends an attempt whose account key has been replaced by an older key from another node. The attempt
-// cannot succeed, because the workers answer challenges only for the older key.
+// errOtherAccount means that the account key changed during an attempt. If two nodes each create a key, the older key
+// wins. An attempt with the losing key must end, because the workers no longer answer its challenges.
 var errOtherAccount = errors.New("another node has created the account")
 
 // challenged returns the nodes that may receive the CA's challenges, or nil on a standalone node.

@@ -36,7 +36,7 @@ var stateTopic = gossip.Topic[nodeState]{Spec: gossip.Certificates}
 
 // nodeState is what each node publishes about itself.
 type nodeState struct {
-	// Answers is the digest of the challenge answers that the node's workers give.
+	// Answers is a digest of the responses that the node's workers currently serve for ACME challenges.
 	Answers string `json:"answers"`
 	digests
 	// Passive is set if the node has no listeners, for example a witness node. A passive node stores the records, but
@@ -59,8 +59,8 @@ type replicas struct {
 	storage *Storage
 	members []string          // this node, followed by the live peers that are not passive
 	offers  map[string]uint64 // the digest of each live peer that has published its state
-	// merged holds the digests of the record sets that need no fetch, because this node already has those records or
-	// newer ones.
+	// merged says whether this node has already merged the records with a given digest. There is no need to fetch from
+	// a peer that publishes such a digest.
 	merged  map[uint64]bool
 	failed  map[string]failedFetch // by peer
 	behind  bool                   // after the last exchange, records still had to be fetched from some peer
@@ -117,7 +117,7 @@ func (r *replicas) exchange(ctx context.Context) error {
 		merged[digest], merged[r.storage.digests().All], offers[peer] = true, true, digest
 	}
 	r.behind = slices.ContainsFunc(peers, func(peer string) bool { return !merged[offers[peer]] })
-	// Forget the failures of peers that have nothing left to fetch. That includes dead peers.
+	// Forget a failed fetch once this node needs nothing more from that peer, or the peer is dead.
 	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] })
 	if failed := sortedKeys(r.failed); len(failed) > 0 && ctx.Err() == nil {
 		return fmt.Errorf("fetch certificates: %w", r.failed[failed[0]].err)
@@ -129,8 +129,9 @@ func (r *replicas) exchange(ctx context.Context) error {
 // state.
 const membersTimeout = 30 * time.Second
 
-// activationTime is how long a node waits before it orders certificates, if it has just got its first listeners and
-// some peers still report none. Those peers may have just got listeners too.
+// activationTime delays certificate orders after this node has got its first listeners. The delay applies while some
+// peers still report that they have no listeners. Those peers may have just got listeners too, without having announced
+// it yet.
 const activationTime = 5 * time.Second
 
 // membersKnown reports whether every live peer has published its state, and this node has fetched the peers' records.

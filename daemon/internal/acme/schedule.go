@@ -65,8 +65,9 @@ const (
 	checkMost  = 24 * time.Hour
 )
 
-// needsCheck reports whether to ask the CA for the renewal time again. If the next check is further away than the
-// longest interval, the clock must be wrong. The check then counts as due, and the CA's response corrects the clock.
+// needsCheck reports whether to ask the CA for the renewal time again. If the next check is scheduled implausibly far
+// ahead, the clock must be wrong. The check is then due at once, because the CA's response also tells lbd the correct
+// time.
 func (c *certificate) needsCheck(now time.Time) bool {
 	return !c.Check.IsZero() && (!now.Before(c.Check) || c.Check.Sub(now) > checkMost+skewFrom)
 }
@@ -146,8 +147,9 @@ func (m *Manager) suggestedRenewal(ctx context.Context, a *config.ACMESettings, 
 	return c.GetRenewalInfo(ctx, leaf)
 }
 
-// replaced returns the identifier of the certificate that an order replaces, or "" unless that certificate belongs to
-// the same account. An order that carries such an identifier is exempt from the CA's rate limits.
+// replaced returns the identifier of the old certificate that this order renews. An order that names the old
+// certificate is exempt from the CA's rate limits. The result is "" if there is no certificate to name, for example
+// because the old one belongs to another account.
 func (t *attempt) replaced(thumbprint string) string {
 	var issued certificate
 	if t.m.storage.read(certificateKind+t.id, &issued) == 0 || issued.Account != thumbprint || issued.Check.IsZero() {

@@ -42,8 +42,9 @@ func containsAll(list, names []string) bool {
 	return !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(list, name) })
 }
 
-// takesOver reports whether the work for a record has been due long enough for the node at this place in line to take
-// over. For example, place 2 takes over after 2*standbyStep.
+// takesOver reports whether this node should take over the overdue work for a record. `place` is the node's position in
+// the line of standby nodes. The further back a node is, the longer it waits: for example, place 2 waits for
+// 2*standbyStep.
 func (m *Manager) takesOver(record string, place int, due bool, now time.Time) bool {
 	if !due {
 		delete(m.dueSince, record)
@@ -55,8 +56,10 @@ func (m *Manager) takesOver(record string, place int, due bool, now time.Time) b
 	return now.Sub(m.dueSince[record]) >= time.Duration(place)*standbyStep
 }
 
-// isUnattended reports whether a certificate is due and no node is ordering it. Only the owner reorders after a change
-// of CA, because nodes configured with different CAs would otherwise keep replacing each other's certificates.
+// isUnattended reports whether a certificate is due and no node is ordering it.
+//
+// It returns false if the last order went to a different CA, which leaves the new order to the certificate's owner.
+// Otherwise, nodes configured with different CAs would keep replacing each other's certificates.
 func (m *Manager) isUnattended(id, directory string, now time.Time) bool {
 	var o order
 	m.storage.read(orderKind+id, &o)

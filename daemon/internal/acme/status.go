@@ -60,7 +60,9 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 	var o order
 	m.storage.read(orderKind+id, &o)
 	if !m.needs(id, &o, directory, m.now()) {
-		return r // no order is due, so hide any recorded errors: a wrong clock caused them
+		// No order is needed, so do not report errors from earlier attempts. Such errors remain if a wrong clock made
+		// the certificate look due.
+		return r
 	}
 	if o.Requested {
 		r.Next, r.Reason = time.Time{}, "an operator requested it"
@@ -104,7 +106,8 @@ func (m *Manager) Renew(domain string) (found bool, err error) {
 // enough, because the CA may just be down for a few minutes.
 const failuresForProblem = 3
 
-// Problems reports certificates that cannot be obtained or renewed, an unwritable disk and a wrong clock.
+// Problems reports the certificates that cannot be obtained or renewed. It also reports if the disk is unwritable or
+// the clock is wrong.
 func (m *Manager) Problems() (all []api.Problem) {
 	if err := m.storage.unwritable(); err != nil {
 		all = append(all, api.Problem{

@@ -234,7 +234,8 @@ func (s *Storage) delayCheck(name string, until time.Time) {
 	}
 }
 
-// save stores v as a new version of a record. The new rank is the old rank plus one, or `least` if that is higher.
+// save stores v as a new version of a record. Versions are ordered by a number, their rank. The new version gets the
+// next rank, or `least` if that is higher.
 func (s *Storage) save(name string, least uint64, expires time.Time, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {

@@ -110,8 +110,9 @@ func (c *Controller) Add(network netip.Prefix, until time.Time, reason, by strin
 	return c.command(func(int64) ([]entry, error) {
 		most := c.shares[manual]
 		if network.IsSingleIP() {
-			// Keep a fifth of the room for whole networks. If a client rotates its address and fail2ban bans each one,
-			// the operator can still ban its network.
+			// Reserve a fifth of the manual entries for bans of whole networks. An attacker may keep changing its
+			// address while fail2ban bans each new one. The reserve leaves the operator room to ban the attacker's
+			// network.
 			most -= most / 5
 		}
 		if _, replaces := c.table[e.key]; !replaces && c.table.count(manual) >= most {
@@ -159,7 +160,8 @@ func (c *Controller) create(decide func(now int64) ([]entry, error)) ([]entry, e
 	return entries, err
 }
 
-// Accept merges and saves the change of another node. It fails if the change has no effect here.
+// Accept applies and saves a ban or unban that was made on another node. It fails if the change cannot take effect
+// here, for example because the table is full.
 func (c *Controller) Accept(change Change) error {
 	var entries []entry
 	if err := json.Unmarshal(change, &entries); err != nil {
@@ -243,8 +245,8 @@ func (c *Controller) Run(ctx context.Context) {
 		c.exchange()
 		anyStopped := c.resumeRules()
 		if anyStopped || len(c.State().entries) > 0 {
-			// Poll, to notice when a ban expires, a stopped rule may resume, or a command becomes older than
-			// recentTime.
+			// Check again in a second, because some things change with time alone: bans expire, suspended rules resume,
+			// and commands stop counting as recent.
 			again = pace.After(time.Second)
 		}
 		select {

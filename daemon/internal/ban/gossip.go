@@ -10,10 +10,13 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// A table can reach a megabyte, so a new ban must not make every node send its whole table. Each node publishes only
-// its recent commands. The two live nodes whose names sort first, called keepers, also publish the whole table for
-// nodes that missed those commands. Any other node publishes its table only if it has entries that are missing from
-// both the recent commands and the keepers' tables, for example after a partition.
+// A ban table can reach a megabyte, which is too much for every node to send after each new ban. So the nodes divide
+// the work:
+//   - Every node publishes its own recent commands.
+//   - Two nodes, the keepers, also publish the whole table, for nodes that missed some commands. The keepers are the
+//     live nodes whose names sort first.
+//   - Another node may hold entries that are not published in either way, for example after a partition. That node then
+//     publishes its whole table too.
 var (
 	recentTopic = gossip.Topic[[]entry]{Spec: gossip.RecentBans}
 	tableTopic  = gossip.Topic[[]entry]{Spec: gossip.Bans}
@@ -32,10 +35,12 @@ const (
 type exchangeState struct {
 	recentCache, tableCache gossip.Cache[[]entry]
 
-	sources     []string  // the live members whose records Controller.compare last examined
-	compared    *State    // the local state at the time of that comparison
-	lackedSince time.Time // when a local entry was first missing from their records; zero if none is
-	published   *State    // nil while this node publishes no table
+	sources  []string // the live members whose records Controller.compare last examined
+	compared *State   // the local state at the time of that comparison
+	// lackedSince is when this node noticed that it has an entry that is missing from the gossip records. It is zero if
+	// nothing is missing.
+	lackedSince time.Time
+	published   *State // nil while this node publishes no table
 	publishedAt time.Time
 
 	publishedRecent []entry

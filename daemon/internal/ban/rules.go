@@ -58,8 +58,9 @@ func (rs *rules) disowns(e entry) bool {
 	return r == nil || e.Kind != r.kind() || e.Reason != r.reason || e.Network != rs.settings.ClientNetwork(e.Network.Addr())
 }
 
-// SetRules applies a configuration. When a rule is removed or changed, its bans end. The node removes the bans that it
-// created itself, but only ignores bans from other nodes, because those nodes may have a newer configuration.
+// SetRules applies a configuration. When a rule is removed or changed, its bans end on this node. If this node created
+// such a ban, it lifts the ban for the whole cluster. If another node created it, this node just stops enforcing it,
+// because the other node may have a newer configuration.
 func (c *Controller) SetRules(settings *config.ProtectSettings) {
 	_, _ = c.create(func(now int64) ([]entry, error) {
 		byName := map[string]*rule{}
@@ -146,8 +147,8 @@ func (r *rule) remember(offenders []netip.Prefix, samples [][]netip.Prefix, now 
 	r.offenders = kept
 }
 
-// shareHit returns the fraction of sampled clients that have exceeded a rule, here or on another node. It uses the
-// sample with the largest fraction.
+// shareHit returns the fraction of clients that have triggered rule r, on this node or another. It computes the
+// fraction for each sample of clients, and returns the largest. Samples with fewer than minCrowd offenders are skipped.
 func (c *Controller) shareHit(r *rule, samples [][]netip.Prefix, now int64) (share float64) {
 	for _, clients := range samples {
 		hit := 0

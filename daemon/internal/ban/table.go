@@ -34,10 +34,11 @@ type key struct {
 // An entry records the latest ban or unban of a network. Times are Unix milliseconds.
 type entry struct {
 	key
-	// Kept is when all nodes delete the entry. It also serves as the version: the greater value wins. A command sets it
-	// to the ban's expiry, or to just above the Kept of the entry that it replaces, whichever is later. An entry
-	// therefore outlives every entry that it replaced, and a replaced entry cannot come back. For example, the removal
-	// of a ban that runs until 12:00 is kept until just after 12:00.
+	// Kept is the time when all nodes delete the entry. It is also the entry's version: the greater value wins.
+	//
+	// Normally Kept is the ban's expiry. But a new entry must outlive the entry that it replaces, or gossip could bring
+	// the old one back. So Kept is always later than the old entry's Kept. For example, if an operator lifts a ban that
+	// runs until 12:00, the unban is kept until just after 12:00.
 	Kept   int64  `json:"v"`
 	Until  int64  `json:"u,omitempty"` // when the ban expires, or 0 if it was removed
 	Reason string `json:"r,omitempty"`
@@ -96,9 +97,10 @@ func (t table) merge(entries []entry, now int64) (changed bool) {
 // has reports whether the table contains e, or a newer entry for the same key.
 func (t table) has(e entry) bool { return compare(t[e.key], e) >= 0 }
 
-// trim deletes expired entries. If there are too many entries of one kind, it also deletes those that expire soonest.
-// Gossip cannot bring such an entry back: by the time another entry expires and makes room, the deleted one has expired
-// too.
+// trim deletes expired entries. If there are too many entries of one kind, it also evicts those that expire soonest.
+//
+// Gossip cannot bring an evicted entry back. The table stays full until one of the remaining entries expires, and the
+// evicted entry has expired by then.
 func (t table) trim(most shares, now int64) {
 	maps.DeleteFunc(t, func(_ key, e entry) bool { return e.Kept <= now })
 	for k := range kinds {

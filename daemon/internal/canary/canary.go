@@ -38,8 +38,8 @@ const maxRemoved = 64
 type Set struct {
 	Current []*progress `json:"current"` // in the order of the routes
 	// Removed remembers the canaries that were removed from the configuration, newest last. If such a canary is added
-	// again, it starts with a higher Version.Run. Its new state then wins over the old state on a node that missed both
-	// the removal and the addition.
+	// again, it starts with a higher Version.Run. This matters if a peer missed both edits and still has the canary's
+	// old state: the higher Run makes the new state win.
 	Removed []removed `json:"removed,omitempty"`
 
 	events  []lb.Event
@@ -126,11 +126,12 @@ func (c *progress) collect(o Observed) (lacking string) {
 	return lacking
 }
 
-// judge returns the next decision. If no step is possible yet, it returns the current decision and what it is waiting
-// for.
+// judge returns the next decision. If it cannot decide yet, it returns the current decision, and says in `waiting` what
+// is missing.
 //
-// onlyStable means that, since the last call, requests succeeded in the stable pool but not in the canary. Failed
-// health checks cause a rollback only in that case, because the fault might otherwise lie in this node's own network.
+// onlyStable is true if, since the last call, the stable pool has served requests successfully and the canary has not.
+// judge requires this evidence before it rolls back for failed health checks. The checks alone might be failing because
+// of this node's own network.
 func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Decision, waiting string) {
 	p, d := c.config, c.Decision
 	canary, stable := results(&c.total.Canary), results(&c.total.Stable)
@@ -218,8 +219,9 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 	s.Removed = s.Removed[max(0, len(s.Removed)-maxRemoved):]
 }
 
-// Retain marks the removed canaries that other nodes still have. If such a canary is configured again, Configure
-// resumes it, because restarting it would affect all nodes.
+// Retain marks each canary that was removed from this node's configuration but still exists on a peer. If a marked
+// canary is added again, Configure continues from its earlier state. Starting afresh would restart the canary on all
+// nodes.
 func (s *Set) Retain(peers map[string]map[string]Decision) {
 	for i := range s.Removed {
 		r, retained := &s.Removed[i], false
@@ -267,8 +269,9 @@ func (s *Set) Count(counters map[string]stats.CanaryOutcomes) {
 	}
 }
 
-// Comparing reports whether any canary is still being compared, in which case the caller must keep calling Count and
-// Judge. uncounted is true if Count has not been called for such a canary since its current period began.
+// Comparing reports whether any canary is still being compared with its stable pool. If so, the caller must keep
+// calling Count and Judge. `uncounted` is true if one of those canaries has begun a new period, and still needs a call
+// to Count to record its baseline.
 func (s *Set) Comparing() (some, uncounted bool) {
 	for _, c := range s.Current {
 		if c.Decision.isOpen() {

@@ -19,14 +19,18 @@ const (
 	// minSlower is the smallest latency difference that counts against a canary. A smaller difference may only mean
 	// that the canary runs in another rack.
 	minSlower = time.Millisecond
-	// minTail is how many requests must be slower than a latency quantile before that quantile is trusted in the middle
-	// of a step. This keeps the first few slow requests to a new process from causing a rollback.
+	// minTail keeps the first few slow requests to a new process from causing a rollback. Until a step ends, a latency
+	// quantile is trusted only if at least minTail requests lie above it. For example, p95 needs 1000 successful
+	// requests in each pool.
 	minTail = 50
 )
 
-// compare describes an error or latency limit that the canary exceeds, or returns "". `certain` is true if the result
-// is statistically significant. During a step, the two pools' confidence intervals must be further apart than the limit
-// for that. At the end of the step (`due`), it is enough that they do not overlap.
+// compare checks the canary's errors and latency against the stable pool's. `excess` describes a limit that the canary
+// exceeds, or is "".
+//
+// `certain` is true if the excess is statistically significant, judged by the confidence intervals of the two pools.
+// During a step, the gap between the intervals must exceed the limit. At the end of the step, when `due` is set, any
+// gap is enough.
 func compare(p *config.Promote, o *stats.CanaryOutcomes, due bool) (excess string, certain bool) {
 	excess, certain = compareErrors(p, o, due)
 	for _, q := range []float64{0.5, 0.95} {

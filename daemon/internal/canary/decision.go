@@ -25,8 +25,9 @@ type Decision struct {
 	Rollbacks []int64 `json:"rollbacks,omitempty"`
 }
 
-// maxRollbacks bounds Decision.Rollbacks. When a cluster is partitioned, a rollback on one side is lost only if the
-// other side makes this many later rollbacks and then restarts the canary.
+// maxRollbacks limits the length of Decision.Rollbacks. The oldest IDs are dropped, so a rollback made during a
+// partition could be forgotten. For that to happen, the other side of the partition would have to make maxRollbacks
+// later rollbacks, and then restart the canary.
 const maxRollbacks = 16
 
 // Version identifies a period in which the pools are compared. Each decision starts a new period.
@@ -43,9 +44,9 @@ func start(run uint64, rollbacks []int64) Decision {
 	return Decision{Version: Version{Run: run}, State: api.CanaryRunning, Event: "canary.start", Rollbacks: rollbacks}
 }
 
-// merge resolves a conflict between decisions d and o, and returns the one to keep. A decision that knows of a rollback
-// wins over one that does not, whatever their versions. For example, a rollback on one side of a partition wins over a
-// promotion on the other side, and so does a restart that followed the rollback.
+// merge resolves a conflict between decisions d and o, and returns the one to keep. A decision loses if it was made
+// without knowledge of a rollback, whatever its version. For example, one side of a partition rolls the canary back
+// while the other side promotes it. The promotion loses, even if the first side has since restarted the canary.
 func (d Decision) merge(o Decision) Decision {
 	all := lastRollbacks(slices.Concat(d.Rollbacks, o.Rollbacks))
 	dHasAll, oHasAll := slices.Equal(d.Rollbacks, all), slices.Equal(o.Rollbacks, all)
@@ -114,7 +115,8 @@ func (d Decision) share(p *config.Promote) float64 {
 }
 
 // passed returns the next decision for a canary that has stayed within its limits for a whole period. A paused canary
-// only begins a new period, so that hours of good results do not hide new errors.
+// keeps its share, but still begins a new period with fresh counts. Otherwise hours of good results would hide new
+// errors.
 func (d Decision) passed(p *config.Promote, reason string) Decision {
 	d.Periods++
 	if d.State == api.CanaryPaused {

@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PackedConfig is a configuration in a control message. The contents of its files are sent alongside the message in a
-// sealed memfd. Embedding them in the JSON would make them a third larger, which matters because every worker keeps a
-// copy for the next supervisor.
+// PackedConfig is a configuration in a control message. The files that the configuration refers to travel separately,
+// in a sealed memfd, because JSON encoding would make them a third larger. Their size matters because every worker
+// keeps the configuration, to hand it to the next supervisor.
 type PackedConfig struct {
 	Generation uint64     `json:"generation"`
 	File       string     `json:"file"`

@@ -103,7 +103,7 @@ func NewConn(u *net.UnixConn) *Conn {
 }
 
 // Call sends a request and waits for its reply. The caller owns the returned descriptors. If the worker has exited,
-// Call returns only after its last messages have been delivered.
+// Call first waits until the worker's last messages have been delivered.
 func (c *Conn) Call(ctx context.Context, op string, body any, fds []int, reply any) ([]int, error) {
 	id, answer, err := c.expect()
 	if err != nil {
@@ -409,9 +409,9 @@ func CloseAll(fds []int) {
 	}
 }
 
-// PeerProcess returns the credentials of the process at the other end, as the kernel reports them. On a dialled
-// connection that is the process that last called listen(2), which is why a worker calls it again on its inherited
-// socket.
+// PeerProcess returns the credentials of the process at the other end. To the side that dialled, the kernel reports
+// whichever process last called listen(2) on the listening socket. A worker inherits its listening socket, so it calls
+// listen(2) again in order to be reported as the peer.
 func PeerProcess(u *net.UnixConn) (*unix.Ucred, error) {
 	raw, err := u.SyscallConn()
 	if err != nil {

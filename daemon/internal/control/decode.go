@@ -31,8 +31,9 @@ func decode(text []byte, into any) error {
 	return nil
 }
 
-// elementSizes records, for each nesting depth of a JSON text, the most bytes that one array element or one object
-// member can allocate. It goes by depth alone, so a sender cannot evade the limit by spelling a field name differently.
+// elementSizes is used to estimate how much memory decoding a JSON text will take. For each nesting depth, it holds the
+// worst-case size in bytes of one array element and of one object member. Field names are ignored, so a sender cannot
+// evade the limit by spelling a name differently.
 type elementSizes [maxDepth]struct{ array, object int }
 
 // add records the element sizes of the slices and maps in type t, which appears at the given depth. It returns the

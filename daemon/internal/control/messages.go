@@ -58,7 +58,8 @@ type HelloRequest struct {
 	Version  string `json:"version"`
 }
 
-// HelloReply describes a worker. When a supervisor adopts the worker, its own records take priority over these values.
+// HelloReply is a worker's description of itself. A supervisor that adopts the worker trusts the supervisor's records
+// more than these values.
 type HelloReply struct {
 	Protocol   int               `json:"protocol"`
 	Version    string            `json:"version"`
@@ -128,8 +129,9 @@ type LogsRequest struct {
 
 // DrainRequest tells a worker to finish its connections and exit. A later request can only shorten the drain.
 type DrainRequest struct {
-	Milliseconds int64 `json:"ms"`                  // time allowed for idle connections and short requests
-	Linger       int64 `json:"linger_ms,omitempty"` // ms until the remaining connections are closed, if longer than Milliseconds
+	Milliseconds int64 `json:"ms"` // time allowed for idle connections and short requests
+	// Linger is how long all other connections may stay open, in ms. It has an effect only if it exceeds Milliseconds.
+	Linger int64 `json:"linger_ms,omitempty"`
 }
 
 // DatagramSockets are the UDP sockets of a worker for one address.
@@ -138,11 +140,14 @@ type DatagramSockets struct {
 	Actual   netip.AddrPort `json:"actual"`
 	Listener string         `json:"listener"` // empty if the worker is only finishing its connections
 	Numbers  []uint16       `json:"numbers"`  // each thread's socket number, as encoded in connection IDs
-	Node     uint32         `json:"node"`     // the node's number in connection IDs, which changes with the secret
+	// Node is the number that identifies this node in QUIC connection IDs. The number changes when
+	// DatagramRequest.Secret does.
+	Node uint32 `json:"node"`
 }
 
-// DatagramRequest is sent with one UDP socket per thread, followed by the steering descriptors, which the worker keeps
-// for the next supervisor. A request without sockets makes the worker close those it has for the address.
+// DatagramRequest gives a worker its UDP sockets for one address. The message carries one socket per thread, followed
+// by the steering descriptors. The worker keeps the steering descriptors for the next supervisor. If the message
+// carries no sockets, the worker closes its sockets for that address.
 type DatagramRequest struct {
 	DatagramSockets
 	Secret []byte `json:"secret"`

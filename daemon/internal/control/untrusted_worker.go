@@ -14,10 +14,11 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// The supervisor is privileged, and a worker may be compromised. A worker can only reply to a
-// request, and send OpBye. It cannot request anything, except certificates in a Pong. Conn passes
-// every reply through decode and checkReply, and closes descriptors that returnsDescriptors does
-// not permit.
+// The supervisor is privileged, and a worker may be compromised. So a worker may only send replies and OpBye. The one
+// thing that it can ask for is certificates, by listing them in a Pong.
+//
+// Conn validates every reply with decode and checkReply. If a reply carries unexpected descriptors (see
+// returnsDescriptors), Conn closes them.
 
 // ErrInvalid reports a message that no genuine worker of any version would send.
 var ErrInvalid = errors.New("invalid message")
@@ -39,9 +40,11 @@ const (
 // MaxSlots is the upper limit for a slot number that a worker reports.
 const MaxSlots = maxProcesses * maxThreads
 
-// checkReply rejects a worker's decoded message if it would mislead the supervisor. In lists that clients can
-// influence, it removes the invalid entries instead of rejecting the message. Some replies are not checked here:
-// booleans, text that is only shown to the operator, and descriptors, which are checked where they are received.
+// checkReply rejects a worker's decoded message if it would mislead the supervisor. Some lists in a message depend on
+// what clients have sent. An invalid entry in such a list is just removed, and the message is accepted.
+//
+// Booleans need no check, nor does text that is only shown to the operator. Descriptors are checked by the code that
+// receives them.
 func checkReply(reply any) error {
 	switch r := reply.(type) {
 	case *HelloReply:

@@ -44,7 +44,7 @@ type Owner string
 // The owners.
 const (
 	OwnedFile   Owner = "file"   // in the configuration file, together with the node's settings
-	OwnedShared Owner = "shared" // data_dir, edited through the admin API
+	OwnedShared Owner = "shared" // in the shared configuration, which is stored in data_dir
 )
 
 // Record is a generation in the history.
@@ -61,9 +61,10 @@ type Record struct {
 	Files    string         `json:"files"`             // digest of the files that the configuration refers to
 	Revision state.Revision `json:"revision,omitzero"` // revision of the shared configuration
 	// Released is the revision number at which the owner changed from OwnedShared back to OwnedFile.
-	Released   uint64 `json:"released,omitempty"`
-	Shared     string `json:"shared,omitempty"` // ID of the files of the shared configuration, see ReadShared
-	SharedData []byte `json:"-"`                // content of those files, which Commit saves separately
+	Released uint64 `json:"released,omitempty"`
+	// Shared identifies the set of files that the shared configuration refers to. Pass it to ReadShared.
+	Shared     string `json:"shared,omitempty"`
+	SharedData []byte `json:"-"` // content of those files, which Commit saves separately
 }
 
 // Overrides are the operator overrides of this node.
@@ -125,8 +126,8 @@ func (s Dir) keep(r Record) error {
 	return writeSealedJSON(s.record(r.Generation), body)
 }
 
-// Point writes current.json. It names g as the current generation, and stores t, the change that is waiting for an
-// operator's confirmation, if any.
+// Point makes g the current generation, by writing current.json. If a change is waiting for an operator's confirmation,
+// t describes that change and is saved too.
 func (s Dir) Point(g state.Generation, t *api.Trial) error {
 	return writeSealed(s.current(), pointer{g, t})
 }

@@ -34,8 +34,8 @@ func (s Dir) CheckFormat() error {
 			continue
 		}
 		if found == format {
-			// One file with the right format is enough. If the other file names a different format, it counts as
-			// damaged.
+			// The directory is accepted if either of the two files has the right format. A different format in the
+			// other file is then treated as damage to that file.
 			return nil
 		}
 		other = fmt.Errorf("the data directory %s has format %s, but this lbd reads format %s; "+

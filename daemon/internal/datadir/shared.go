@@ -16,7 +16,8 @@ import (
 
 func (s Dir) shared() string { return filepath.Join(s.Path, "files") }
 
-// ReadShared returns the saved Record.SharedData for an ID from Record.Shared. The caller verifies the data.
+// ReadShared returns the contents of a generation's shared files (Record.SharedData). id is the value of Record.Shared.
+// The caller verifies the data.
 func (s Dir) ReadShared(id string) ([]byte, error) {
 	return ReadBounded(filepath.Join(s.shared(), id), 2*api.MaxSharedBytes)
 }
@@ -56,8 +57,8 @@ func (s Dir) lastGood() string { return filepath.Join(s.Path, "last-good-files")
 // ReadLastGood returns the data that WriteLastGood saved. The caller verifies it.
 func (s Dir) ReadLastGood() ([]byte, error) { return ReadBounded(s.lastGood(), 2*api.MaxSharedBytes) }
 
-// WriteLastGood saves a copy of the files that the node has read from its own disk. If data is nil, it deletes the
-// copy.
+// WriteLastGood saves a fallback copy of the local files that the configuration refers to, such as network lists. If
+// data is nil, it deletes the copy.
 func (s Dir) WriteLastGood(data []byte) error {
 	if data == nil {
 		return os.RemoveAll(s.lastGood())

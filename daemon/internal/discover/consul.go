@@ -45,8 +45,9 @@ type consulInstance struct {
 	Checks []struct{ Status string } // includes the checks of the node
 }
 
-// weight returns the instance's weight as Consul's own DNS would. If a health check is in the warning state, the
-// Warning weight applies. Only a worse state makes the instance unusable.
+// weight returns the instance's weight, by the same rules as Consul's own DNS. If all health checks pass, the result is
+// Weights.Passing. If a check reports "warning", it is Weights.Warning. Any other check status makes the instance
+// unusable.
 func (i *consulInstance) weight() (weight int, isUsable bool) {
 	weight = i.Service.Weights.Passing
 	for _, check := range i.Checks {

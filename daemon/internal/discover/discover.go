@@ -37,9 +37,9 @@ type Source interface {
 // Watcher is a source that can push its changes.
 type Watcher interface {
 	Source
-	// Watch continues from the last Find. It calls report with the backends once the source has accepted the request,
-	// and again after each change. Watch returns when ctx ends, when the connection closes or fails, or when a new Find
-	// is needed.
+	// Watch waits for changes after the last Find. It calls report() with the current backends as soon as the watch is
+	// established, and again after each change. It returns when ctx ends, when the connection closes or fails, or when
+	// a new Find is needed.
 	Watch(ctx context.Context, report func(Answer)) error
 }
 
@@ -109,8 +109,8 @@ const (
 	// address. Any further sources are polled every pollEvery.
 	maxWatching = 150
 	pollEvery   = 10 * time.Second
-	// watchTime is how long a watch runs. Afterwards a full lookup verifies the state that was built from the watch's
-	// changes.
+	// watchTime is how long a watch runs before the source is looked up in full again. The full lookup corrects any
+	// errors that have built up from applying changes one by one.
 	watchTime = 5 * time.Minute
 )
 
@@ -274,8 +274,8 @@ func (s *Set) Found(d config.Discovery) []config.Backend {
 	return s.recalledFor(d)
 }
 
-// recalledFor returns the answer that an earlier process saved for a source. It returns nil if the source is not a file
-// and the answer contains anything other than IP addresses; see onlyAddresses. Call it with mu held.
+// recalledFor returns the answer that an earlier process saved for a source. All sources except files must list only IP
+// addresses (see onlyAddresses). If the saved answer breaks that rule, the result is nil. Call it with mu held.
 func (s *Set) recalledFor(d config.Discovery) []config.Backend {
 	found := s.recalled[d.String()]
 	if d.File == "" && onlyAddresses(Answer{Backends: found}).Skipped != nil {
@@ -284,8 +284,8 @@ func (s *Set) recalledFor(d config.Discovery) []config.Backend {
 	return found
 }
 
-// Changed signals that an answer has changed, or that a source has started failing or has recovered. Several changes
-// may share one signal.
+// Changed returns a channel that is signalled when a source changes its answer, starts failing or recovers. Several
+// changes may share one signal.
 func (s *Set) Changed() <-chan struct{} { return s.changed }
 
 // Sources returns the status of every source, sorted by name.

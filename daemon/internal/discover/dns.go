@@ -212,8 +212,8 @@ func newHosts(d config.Discovery) *hosts {
 // move on to the next search domain after a failed query, and could find the wrong server.
 var hostResolver = &net.Resolver{PreferGo: true, StrictErrors: true}
 
-// hostsEvery is the interval between lookups with hostResolver. That resolver caches its configuration files for
-// equally long.
+// hostsEvery is the interval between lookups with hostResolver. It matches the time for which Go's resolver caches
+// files such as /etc/hosts.
 const hostsEvery = 5 * time.Second
 
 // askHost resolves the name the way other programs on this host do.

@@ -39,9 +39,9 @@ func exchange(ctx context.Context, server, full string, kind uint16) (*dns.Msg, 
 	return reply, err
 }
 
-// isNearlyFull reports whether a response of the given size in bytes is so large that further records might not have
-// fitted. The TC (truncated) bit does not always reveal this. Some servers omit records without setting the bit, and
-// all servers are allowed to do so for additional records (RFC 2181, section 9).
+// isNearlyFull reports whether a UDP response of `size` bytes is close to the size limit. If so, the server may have
+// left out records without setting the TC (truncated) bit. RFC 2181, section 9, allows that for additional records, and
+// some servers do it for other records too.
 func isNearlyFull(reply *dns.Msg, size int) bool {
 	limit := dns.MinMsgSize
 	if o := reply.IsEdns0(); o != nil {

@@ -32,8 +32,9 @@ func newEtcd(d config.Discovery) *etcd {
 	return e
 }
 
-// prefixEnd returns the first key after all keys with the prefix. For an empty prefix the result is "\x00", which etcd
-// takes as the end of all keys. The prefix is UTF-8, so incrementing its last byte cannot overflow.
+// prefixEnd returns the exclusive end of the key range for a prefix, for example "wec" for "web". Incrementing the last
+// byte cannot overflow, because the prefix is UTF-8. For an empty prefix the result is "\x00", which means "no upper
+// bound" to etcd.
 func prefixEnd(prefix string) []byte {
 	end := []byte(prefix)
 	if len(end) == 0 {

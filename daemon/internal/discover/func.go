@@ -13,10 +13,11 @@ import (
 	"github.com/cirque-lb/lb/internal/config/render"
 )
 
-// funcEvery is the pause before a program's discovery function is called again, after the function has returned nil.
+// funcEvery is how long to wait before calling a DiscoverFunc again, if it returned without an error.
 const funcEvery = 5 * time.Second
 
-// runFunc is the counterpart of runWatch for a program's discovery function, which sends its lists whenever it likes.
+// runFunc is like runWatch, but the source is a discovery function supplied by a Go program. Such a function may report
+// a new list of backends at any time.
 func (s *Set) runFunc(ctx context.Context, w *watch, find public.DiscoverFunc) {
 	asked := sync.OnceFunc(func() { close(w.asked) })
 	learn := func(a Answer, err error) time.Duration {

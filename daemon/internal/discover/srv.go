@@ -147,8 +147,8 @@ func (t *target) addTo(out *Answer, all []*target) {
 	}
 }
 
-// weight scales the record's weight to a backend weight. A record with weight 0 still gets a small share, so all shares
-// are equal if all weights are 0 (RFC 2782).
+// weight converts the SRV record's weight to a backend weight. The result is at least 1, because a record with weight 0
+// should still get a small share (RFC 2782).
 func (t *target) weight(all []*target) int {
 	most := 0
 	for _, o := range all {

@@ -15,9 +15,9 @@ const reportEvery = time.Second
 // errFindAgain ends a stream and asks for a new lookup. This error does not count as a failure.
 var errFindAgain = errors.New("the source no longer has the changes since the last lookup")
 
-// follow decodes JSON values from a response body until the body ends. It passes each value to apply(), and calls
-// report() after changes, at most once per reportEvery. By returning true, report() asks to be called again after that
-// interval.
+// follow decodes JSON values from a response body until the body ends, and passes each value to apply(). If apply() has
+// changed something, follow calls report(), at most once per reportEvery. If report() returns true, it is called again
+// after reportEvery, even without a new change.
 func follow[T any](
 	ctx context.Context, body io.Reader, apply func(T) (changed bool, err error), report func() (again bool, err error),
 ) error {

@@ -28,7 +28,7 @@ const savedFile = "store.json"
 type saved struct {
 	Store  identity `json:"store"`
 	Roster roster   `json:"roster"`
-	Member uint64   `json:"member,omitempty"` // ID of the member whose data is in Store's directory, or 0
+	Member uint64   `json:"member,omitempty"` // ID of the etcd member whose data this node holds, or 0
 	Keys   []string `json:"keys,omitempty"`   // identifies the cluster; see Manager.fingerprints
 }
 
@@ -41,9 +41,9 @@ func (m *Manager) fingerprints() (all []string) {
 	return all
 }
 
-// noteMove handles a node that may have moved to another cluster. It lowers the precedence of the store that the node
-// remembers, so that the node follows the new cluster's store instead. The old store's data is kept, because the node
-// may not have moved at all: a new key or name for the same cluster looks just like a move.
+// noteMove checks whether the cluster's name or all of its keys have changed since the last save. If so, the node may
+// have moved to another cluster, and should use that cluster's store. noteMove therefore lowers the precedence of the
+// saved store. It keeps that store's data, because the same cluster may just have got a new name or key.
 func (m *Manager) noteMove() {
 	now := m.fingerprints()
 	if len(m.saved.Keys) > 0 && !slices.ContainsFunc(m.saved.Keys, func(k string) bool { return slices.Contains(now, k) }) {

@@ -21,8 +21,8 @@ const (
 
 var errExists = errors.New("the cluster already has a store")
 
-// Create starts the store with this node as the first voter. Create fails if a peer already knows of a store, or
-// creates a store at the same time. Even then, Client works afterwards, and uses the peer's store.
+// Create starts the store with this node as the first voter. It fails if the cluster already has a store, or if a peer
+// wins the race to create one. After such a failure, Manager.Client returns a client for that other store.
 func (m *Manager) Create(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, foundTimeout)
 	defer cancel()
@@ -101,9 +101,11 @@ func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source strin
 	return "the configuration that the nodes run", m.createStore(ctx, id, "", nil)
 }
 
-// claimed announces by gossip that this node is about to create a store, and then calls the function `found` to create
-// it. If another node makes the same claim and wins, claimed returns the error `lost` instead. Two nodes that cannot
-// reach each other both create a store, and Manager.choose later selects one of the two.
+// claimed keeps two nodes from creating a store at the same time. It announces this node's intention by gossip, and
+// waits for competing claims. If this node wins, claimed calls found() to create the store. If another node wins, it
+// returns the error passed in `lost`.
+//
+// During a partition, each side may still create a store. Manager.choose later selects one of them.
 func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
 	m.notBefore = (time.Time{})
 	if m.unfit() != nil {
@@ -136,9 +138,9 @@ func (m *Manager) claimed(ctx context.Context, id identity, lost error, found fu
 	}
 }
 
-// createStore creates a store by copying the member directory named by `from`. Without such a directory, the new store
-// is filled from the argument `entries`. The node stays in the old store until the new store is complete, so a failure
-// or a crash changes nothing.
+// createStore creates a store and switches this node to it. The initial data is copied from the etcd data directory
+// `from`. If `from` is "", the data comes from `entries`. The node switches only once the new store is complete, so a
+// failure or a crash changes nothing.
 func (m *Manager) createStore(ctx context.Context, id identity, from string, entries []entry) (err error) {
 	m.stopProcess()
 	dir, mode := m.dir(id.name()), "create"

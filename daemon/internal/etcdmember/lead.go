@@ -20,11 +20,11 @@ import (
 const (
 	rosterKey   = "/lbd-store/roster"
 	stepTimeout = 5 * time.Second
-	// orphanAfter is how long lbd may be down on the leader's node before another voter takes the leadership. It is
-	// longer than an upgrade takes.
+	// orphanAfter applies when etcd's leader is still running, but the lbd on its node is down. After this time,
+	// another voter takes over as leader. The time is long enough for an lbd upgrade to finish.
 	orphanAfter = 30 * time.Second
-	// barFor is how long a node is not added again after it has failed to catch up as a learner, so that other nodes
-	// get a turn.
+	// barFor applies to a node that failed to catch up as a learner. The node must wait this long before it is added
+	// again, so that other nodes get a turn.
 	barFor = time.Minute
 )
 
@@ -60,9 +60,9 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	return true
 }
 
-// takeOver makes the local voter etcd's leader if lbd is not running on the current leader's node. Only the lbd on the
-// leader's node changes the store's membership, so without a takeover all such changes would stall. Of the working
-// voters, only the first takes over.
+// takeOver moves etcd's leadership to this node if lbd is down on the leader's node. Membership changes would otherwise
+// stall, because they are made by that lbd. Every voter may notice the situation, but only the first working voter in
+// `seats` acts.
 func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
 	orphan := slices.IndexFunc(seats, func(s seat) bool { return s.leader && s.down >= orphanAfter })
 	heir := slices.IndexFunc(seats, func(s seat) bool { return s.working && !s.Learner })

@@ -87,11 +87,15 @@ type Manager struct {
 	connection
 	local
 
-	complete      time.Time // when the store last had enough voters for the number of live nodes
+	// complete is the last time that missingVoters found no shortage of voters.
+	complete      time.Time
 	runningVoters int
-	started       time.Time // when runningVoters last rose, or the clients were created
+	// started is the last time that a voter came up or the etcd clients were created. See view.lostQuorum.
+	started time.Time
 
-	lastWorked map[member]time.Time // when each member last worked as a voter, or got its current role
+	// lastWorked is the time from which each member's downtime is counted. It is reset while the member serves as a
+	// voter, and when the member is added or promoted.
+	lastWorked map[member]time.Time
 	barred     map[string]time.Time // by node name: the earliest time to add that node again
 }
 
@@ -146,7 +150,8 @@ func (m *Manager) Client() (c *clientv3.Client, incarnation uint64, err error) {
 	return v.shared, v.status.Incarnation, v.err
 }
 
-// Changed signals that the result of Client, or the quorum, has changed.
+// Changed returns a channel that is signalled when the store gains or loses its quorum, and when Manager.Client would
+// return a different result.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
 // Status returns the result of the last round. The incarnation in the result is 0 if there is no store.
@@ -159,9 +164,9 @@ func (m *Manager) Status() api.StoreStatus {
 	return s
 }
 
-// lostQuorum reports whether a missing quorum is unlikely to return soon. That is so in either of two cases:
-//   - Gossip does not show a majority of the voters as alive.
-//   - No voter has started or come back within deferFor.
+// lostQuorum reports whether a store that has no quorum is likely to stay that way. That is so in either of two cases:
+//   - According to gossip, at most half of the voters are alive.
+//   - The voters have had enough time to elect a leader: the last one came up more than deferFor ago.
 //
 // The caller passes in the current peers, because v may be out of date: without a quorum, a round takes seconds.
 func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
@@ -384,7 +389,7 @@ func (m *Manager) publishView() {
 	}
 	for _, c := range []*clientv3.Client{old.shared, old.own} {
 		if c != nil && c != v.shared && c != v.own {
-			_ = c.Close() // Close only reports that its context has ended
+			_ = c.Close() // the only possible error is that the client's context has ended
 		}
 	}
 }
@@ -408,8 +413,8 @@ func (m *Manager) status() api.StoreStatus {
 	return s
 }
 
-// missingVoters returns how many more voters the store should have. The result is 0 unless the store has a quorum and
-// has lacked voters for longer than a learner may need to catch up.
+// missingVoters returns how many more voters the store should have. A shortage counts only once it has lasted for
+// replaceAfter, which gives a learner time to catch up. While the store has no quorum, the result is 0.
 func (m *Manager) missingVoters() int {
 	nodes := 0
 	for _, p := range m.peers {
@@ -459,8 +464,8 @@ func (m *Manager) released() bool {
 	}
 	voters := m.saved.Roster.voters()
 	if m.noQuorum != nil {
-		// Stop waiting only if the quorum has been gone for a while and no majority of the voters is running. A short
-		// loss may just be an election, or a busy node that looks dead.
+		// A short loss of quorum may just be an election, or a busy node that looks dead. So keep waiting until the
+		// loss has lasted for a while and at least half of the voters are down.
 		return time.Since(m.hadQuorum) > suspectAfter &&
 			len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
 	}
@@ -487,7 +492,7 @@ func (m *Manager) close() {
 	}
 	for _, c := range []*clientv3.Client{m.shared, m.own} {
 		if c != nil {
-			_ = c.Close() // Close only reports that its context has ended
+			_ = c.Close() // the only possible error is that the client's context has ended
 		}
 	}
 }

@@ -49,9 +49,9 @@ func (m *Manager) accept(r roster) {
 	m.saved.Roster = r
 	if id := m.saved.Member; id != 0 {
 		_, listed := r.find(id)
-		// Discard the data if the disk was restored from an old image. The sign is that this node believes it is the
-		// only voter, but has missed a roster version, although a sole voter writes every version itself. If such a
-		// voter ran, it would elect itself and fork the store.
+		// Detect a disk that was restored from an old image. A sole voter writes every roster version itself, so it
+		// cannot miss one. If the saved roster names this node as the sole voter and yet a version was missed, the data
+		// must be an old copy. Discard it, or the member would elect itself and fork the store.
 		if restored := len(old.voters()) == 1 && old.votes(id) && r.Version > old.Version+1; restored {
 			m.discard("its data is older than the store, as after the restore of a disk image")
 		} else if !listed {
@@ -171,8 +171,8 @@ func (m *Manager) resume() {
 	args := []string{"-mode", "resume"}
 	if self, _ := m.saved.Roster.find(m.saved.Member); self.Learner && !self.Started {
 		if m.noQuorum != nil {
-			// Wait for a quorum, so that the roster can be refreshed. The saved roster may list the member as a new
-			// learner although it has since become a voter.
+			// The saved roster lists the member as a new learner, but the member may have become a voter since. Wait
+			// for a quorum, which is needed to read the current roster.
 			return
 		}
 		var all []string
@@ -186,8 +186,8 @@ func (m *Manager) resume() {
 	}
 }
 
-// invitation returns the member that the roster lists for this node, provided that the node does not hold that member's
-// data.
+// invitation looks in the roster for a member that this node is supposed to run but has no data for. Typically that is
+// a learner that the leader has just added.
 func (m *Manager) invitation() (member, bool) {
 	for _, b := range m.saved.Roster.Members {
 		if b.ID != m.saved.Member && (b.Node == m.opts.Node || b.Address == m.address) {
@@ -197,8 +197,9 @@ func (m *Manager) invitation() (member, bool) {
 	return member{}, false
 }
 
-// join starts the learner that the store has added for this node. Call join only after a probe has refreshed the
-// roster, because only a member that has never run may start without data.
+// join starts the learner that the store has added for this node, with an empty data directory. That is safe only if
+// the member has never run before. join relies on the roster to tell, so call it only after a probe has refreshed the
+// roster.
 func (m *Manager) join() {
 	b, invited := m.invitation()
 	if !invited || b.Started || !b.Learner || m.noQuorum != nil || m.saved.Member != 0 || m.leaving() || m.unfit() != nil {

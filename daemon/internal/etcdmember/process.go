@@ -102,9 +102,11 @@ func (l launch) start() (*process, error) {
 	return watch(pidfd, l.tag), nil
 }
 
-// assignData gives the data directory to the store's user, and returns that user. The result is nil if the process must
-// run as lbd's user, for example because lbd may not change the directory's owner. The files in the directory play no
-// part in that decision, because an earlier store process controlled them and is not trusted.
+// assignData makes the store's user the owner of the data directory, and returns that user. It returns nil if the
+// process must run as lbd's own user, for example because lbd may not chown the directory.
+//
+// A failure to chown a file inside the directory is an error instead. An earlier store process controlled those files,
+// and must not be able to make its successor run as lbd's user.
 func (l launch) assignData() (*privilege.User, error) {
 	as := account()
 	// Chown fails with EPERM in some containers.
@@ -189,8 +191,8 @@ func holder(f *os.File) int {
 	return int(lock.Pid)
 }
 
-// watch wraps a pidfd in a process, and starts a goroutine that waits for its exit. The goroutine also reaps it,
-// because after an lbd upgrade even an adopted process is still lbd's child.
+// watch returns a process value for a pidfd. It starts a goroutine that waits for the process to exit and then reaps
+// it. An adopted process may need reaping too, because it remains lbd's child across an upgrade.
 func watch(pidfd int, tag string) *process {
 	_ = unix.SetNonblock(pidfd, true) // so that the Go runtime's poller can wait on the pidfd
 	life, end := context.WithCancel(context.Background())

@@ -33,7 +33,9 @@ type identity struct {
 	Recoveries  uint64 `json:"recoveries,omitempty"` // the number of recoveries that led to this store
 	Incarnation uint64 `json:"incarnation"`
 	Origin      int64  `json:"origin,omitempty"` // for a recovered store, the ID of the original store
-	Since       int64  `json:"since,omitempty"`  // when the original store was created, or when a node brought the store to this cluster
+	// Since is when the store first appeared in this cluster. Normally that is when the original store was created. If
+	// a node brought the store from another cluster, it is the time of that move.
+	Since int64 `json:"since,omitempty"`
 }
 
 func (i identity) exists() bool { return i.ID != 0 }
@@ -56,8 +58,8 @@ func merge(a, b identity) identity {
 	return supersede(a, b)
 }
 
-// supersede returns store a with an Incarnation higher than b's, so that no node sees two stores with the same
-// incarnation number.
+// supersede returns the identity to use when store `a` replaces store `b`. If they are different stores, it raises
+// a.Incarnation above b.Incarnation, so that no node sees two stores with the same number.
 func supersede(a, b identity) identity {
 	if b.exists() && a.ID != b.ID {
 		b.Incarnation++
@@ -69,10 +71,9 @@ func supersede(a, b identity) identity {
 	return a
 }
 
-// rivals reports whether the two stores were created independently. That is the case if the store with lower precedence
-// was created in this cluster without knowledge of the other store. Between rivals, the older store is not always the
-// right one. For example, most nodes may have been reinstalled and have created a new store, while the last node of the
-// old store was down.
+// rivals reports whether two stores compete because the newer one was created in this cluster without knowledge of the
+// older one. For example, most nodes were reinstalled and created a new store while the last node of the old store was
+// down. In such a case, the older store is not always the right one to keep.
 func rivals(a, b identity) bool {
 	if precedence(a, b) > 0 {
 		a, b = b, a
@@ -80,9 +81,11 @@ func rivals(a, b identity) bool {
 	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
 }
 
-// choose decides whether this node stays with its own store or switches to another. If the two were created
-// independently (see rivals), the older store wins if it is in use. If it is not, the node switches only if the other
-// store still has most of its voters, and at least as many live nodes as the node's own store.
+// choose decides whether this node stays with its own store or switches to the other one. Normally precedence decides.
+// For stores that were created independently (see rivals), these rules apply instead:
+//   - If the older store is in use, it wins.
+//   - Otherwise the node switches only to a store that still has most of its voters. That store must also have at least
+//     as many live nodes as the node's own.
 func (m *Manager) choose(own, other identity) identity {
 	if !rivals(own, other) {
 		return merge(own, other)
@@ -100,7 +103,7 @@ func (m *Manager) choose(own, other identity) identity {
 
 // support describes the live nodes that follow a store.
 type support struct {
-	nodes  int  // includes nodes that follow one of the store's successors
+	nodes  int  // includes nodes that use a recovered copy of the store
 	viable bool // these nodes hold the data of most of the store's voters
 	// inUse is set if several voters have formed a quorum. A sole voter does not count, because it forms a quorum at
 	// once, even after years offline.
@@ -108,8 +111,8 @@ type support struct {
 }
 
 func (m *Manager) support(store identity) support {
-	// Build this node's record here, since the record may not be published yet. Take Serving from hadQuorum instead of
-	// the current state, so that the brief loss of quorum during an election does not change the choice of store.
+	// Build this node's record here, because it may not be published yet. The node counts as serving if it has had a
+	// quorum at any time. Otherwise a brief loss of quorum during an election could change the choice of store.
 	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster, Serving: !m.hadQuorum.IsZero()}}
 	for name, p := range m.peers {
 		if p.alive && name != m.opts.Node {
@@ -203,7 +206,7 @@ func (m *Manager) nodeOf(b member) record {
 // publish gossips this node's record if the record has changed. While there is no store, nodes publish no record.
 func (m *Manager) publish() {
 	if !m.saved.Store.exists() && !m.claim.exists() {
-		// Ignore the error. Publishing fails only if a record is too large, and a withdrawal has no content.
+		// Withdraw cannot fail: the only possible error is a record that is too large, and it sends no content.
 		_ = topic.Withdraw(m.opts.Cluster)
 		return
 	}

@@ -9,9 +9,11 @@ import (
 
 // Thresholds for choosing and replacing voters.
 const (
-	largeSite    = 7                // with this many nodes or more, there are five voters instead of three
-	suspectAfter = 5 * time.Second  // downtime before a voter is suspect; a shorter gap may just be an election
-	replaceAfter = time.Minute      // downtime before a spare replaces a voter; also a learner's time to catch up
+	largeSite    = 7               // with this many nodes or more, there are five voters instead of three
+	suspectAfter = 5 * time.Second // downtime before a voter is suspect; a shorter gap may just be an election
+	// replaceAfter is how long a voter may be down before a spare replaces it. A new learner gets the same time to
+	// catch up.
+	replaceAfter = time.Minute
 	forgetAfter  = 30 * time.Minute // downtime before a voter is removed even without a replacement
 )
 
@@ -92,8 +94,8 @@ func next(seats []seat, spares []spare) step {
 	return step{}
 }
 
-// wanted returns how many voters the store should have, given the number of nodes. A store that has five voters keeps
-// five until fewer than five nodes remain.
+// wanted returns how many voters the store should have for this number of nodes: three or five. The store grows to five
+// voters at largeSite nodes. It shrinks back to three when fewer than five nodes remain.
 func wanted(voters []seat, nodes int) int {
 	nodes -= len(filter(voters, seat.replaceable))
 	if nodes >= largeSite || nodes >= 5 && len(voters) >= 5 {
@@ -102,8 +104,8 @@ func wanted(voters []seat, nodes int) int {
 	return 3
 }
 
-// blocksMaintenance reports whether the store would lose its quorum when the leaving voters stop. Only then do they
-// have to give up their votes. Otherwise a leaving voter stays a member, and its vote counts again as soon as it is
+// blocksMaintenance reports whether the store would lose its quorum if the voters marked as leaving were stopped. If
+// so, those voters must give up their votes first. If not, they stay members, and can vote again as soon as they are
 // back.
 func blocksMaintenance(voters []seat) bool {
 	staying := len(filter(voters, seat.stays))

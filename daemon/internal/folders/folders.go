@@ -173,8 +173,9 @@ func unreadable(f *config.Folder, as *privilege.User, err error) Problem {
 		Err: f.ErrorAt(fmt.Sprintf("%s cannot read the folder %s: %v", who, f.Root, err), fix)}
 }
 
-// deployDirectory returns the directory that contains the last symbolic link in the path root. For example, it returns
-// /srv/app for /srv/app/current/public if current is a link. Without a link, it returns the parent of root.
+// deployDirectory returns the directory in which a deploy would replace the folder `root`. That is the parent of the
+// last symbolic link in the path. For example, it is /srv/app for /srv/app/current/public if "current" is a link.
+// Without a link, it is the parent of `root`.
 func deployDirectory(root string) string {
 	for dir := range upwards(root) {
 		if _, err := os.Readlink(dir); err == nil {

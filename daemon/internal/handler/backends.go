@@ -244,13 +244,15 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 	return all
 }
 
-// relateProblems sets PartOf where one fault causes several problems. The problem of the first backend that is down
-// becomes the main problem, and carries the cause and the fix. PartOf points to the main problem from the problems of:
-//   - backends that fail in the same way
-//   - the same server in other pools
-//   - the backend's pool, if no usable backend is left
+// relateProblems groups the problems that one fault causes. Each group has a main problem, which carries the cause and
+// the fix. The other problems name it in their PartOf field.
 //
-// Likewise, if a failing discovery source leaves pools empty, their problems point to the source's problem.
+// When backends are down, the first one has the main problem. Its group includes:
+//   - other backends of the pool that fail in the same way
+//   - the same server in other pools
+//   - the pool itself, if no usable backend is left
+//
+// When a failing discovery source leaves pools empty, the source has the main problem.
 func relateProblems(s *admin.Status) {
 	first := map[[2]string]string{}
 	firstOf := func(group, key, subject string) string {
@@ -311,8 +313,8 @@ func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.
 	})
 }
 
-// primaryProblems lists the pools in which several backends claim to be the primary, unless an operator has excluded
-// all but one of those backends.
+// primaryProblems lists the pools in which several backends claim to be the primary. An operator can resolve the
+// conflict by draining or disabling the extra backends.
 func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Problem) {
 	claims, primary := map[string][]string{}, map[string]string{}
 	for _, b := range backends {

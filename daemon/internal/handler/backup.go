@@ -23,9 +23,11 @@ type backupPart struct {
 	restore func(ctx context.Context, state json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error)
 }
 
-// backupParts lists the parts in the order in which they are restored. The order matters, because the shared
-// configuration needs the certificates and files, and the overrides need the configured backends. The argument
-// `objects` supplies the shared configuration for a backup, and receives that configuration during a restore.
+// backupParts lists the parts of a backup in the order in which they must be restored. The shared configuration needs
+// the certificates and files, and the overrides need the configured backends.
+//
+// For a backup, `objects` is the shared configuration to save. For a restore, pass an empty Draft, which the parts fill
+// in.
 func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 	return []backupPart{
 		{"certificates", func() any { return c.parts.Certificates.Store().List() },

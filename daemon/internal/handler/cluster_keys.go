@@ -125,8 +125,9 @@ func (r *Keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, err
 
 func short(key string) string { return key[:min(len(key), 16)] }
 
-// nodesWhere lists the nodes whose key names satisfy the predicate `so`. Dead nodes are included, because they could
-// not rejoin without a common key. Nodes that have left are not included.
+// nodesWhere calls so() with the names of each node's keys, and lists the nodes for which it returns true. Dead nodes
+// are checked too, because they will need a key in common with the cluster to rejoin. Nodes that have left the cluster
+// are skipped.
 func (r *Keyring) nodesWhere(so func([]string) bool) (names []string) {
 	states := map[string]api.PeerState{}
 	for _, m := range r.Cluster.Peers() {

@@ -416,8 +416,8 @@ func (e *explanation) target(r *config.Route) {
 	e.out.Verdict = at + ": " + e.backendVerdict()
 }
 
-// pool reports for each backend whether the backend may be selected, and why. The report covers the named pool and any
-// fallback pools that are needed. The result is the balancer of the pool that serves the request.
+// pool adds the named pool's backends to the explanation, and says why each one can or cannot be selected. If fallback
+// pools are needed, it adds their backends too. It returns the name of the balancer that would pick the backend.
 func (e *explanation) pool(name string) (balance string) {
 	if e.node == nil {
 		return ""

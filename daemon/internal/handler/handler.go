@@ -36,7 +36,7 @@ type Parts struct {
 	Lookups       *l4.NeighbourCheck     // nil if netlink is not available
 	Voters        Voters                 // nil on a standalone node or with an external store
 	Store         func() api.StoreStatus // nil on a standalone node
-	Problems      []api.Problem          // do not change while this supervisor runs
+	Problems      []api.Problem          // problems that last as long as this supervisor runs
 	UpgradeAwaits func() string          // says what an upgrade is still waiting for; may be nil
 
 	// Reload reads the configuration file again, and performs an upgrade if the change needs one.

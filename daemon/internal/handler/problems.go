@@ -32,8 +32,8 @@ func (c adminHandler) recentTraffic(s *node.Snapshot) *verdict.Report {
 	return c.parts.Timeline.report(s.Name, inService)
 }
 
-// peersPerStep limits how many nodes RecordProblems asks per step, on average. In a larger cluster, the combined
-// traffic is judged less often.
+// peersPerStep limits the cost of judging the cluster's combined traffic. On average, RecordProblems queries at most
+// this many peers per timeline step. In a larger cluster, it skips steps to stay within the limit.
 const peersPerStep = 16
 
 // RecordProblems emits an event when a problem starts and when the problem ends, until ctx is done. Every node judges
@@ -70,8 +70,8 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 	}
 }
 
-// watchedProblems returns the problems for which this node emits events and metrics. Related problems are still listed
-// separately, because verdict.Fold has not merged them.
+// watchedProblems returns the problems for which this node emits events and metrics. It does not merge related problems
+// with verdict.Fold, so each is listed separately.
 func (c adminHandler) watchedProblems(s admin.Status) []api.Problem {
 	own, _ := verdict.Judge(s.Recent)
 	if inSum := c.parts.Timeline.clusterProblems.Load(); inSum != nil {
@@ -115,7 +115,7 @@ func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
 		}
 		events, more = n.Events(after)
 		text := lastChange(events)
-		// Turn waits for one iteration of the node's loop. After that, the snapshot is sure to include the change.
+		// Call n.Turn to wait for one iteration of the node's loop, so that the snapshot below includes the change.
 		if text == "" || n.Turn() != nil {
 			continue
 		}

@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// unselectedVIPs reports VIPs that are announced to no BGP router, because no router's `vips` setting includes them. It
-// skips VIPs for which a node answers ARP.
+// unselectedVIPs reports the VIPs that BGP does not announce because they are missing from every router's `vips`
+// setting. It skips VIPs that are reachable through ARP.
 func unselectedVIPs(c *config.BGPSettings, all []steering.Reach) (problems []api.Problem) {
 	if c == nil {
 		return nil

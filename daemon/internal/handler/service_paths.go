@@ -70,8 +70,9 @@ func pathProblem(b admin.Backend) api.Problem {
 		Do: "on the backend, check /etc/lbd/agent.conf, `systemctl status lbd-agent`, the server and the firewall"}
 }
 
-// addPaths subtracts unreachable backends from each service's usable count. It also reports services that ignore their
-// probe results, or cannot send probes.
+// addPaths adds the results of the L4 services' probes to the status. A backend that a service cannot reach does not
+// count as usable for that service. If this leaves no usable backend, the service ignores the probes, and addPaths
+// reports a problem. If probes cannot be sent at all, it adds a note.
 func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthReport) {
 	for i := range out.Services {
 		v := &out.Services[i]

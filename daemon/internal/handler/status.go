@@ -294,7 +294,8 @@ func differs(theirs, own node.ConfigStatus, views bool) string {
 		return "epoch"
 	case theirs.DiffersFrom(own) != nil:
 		return "objects"
-	// The digests of all parts are equal. Do not compare the whole texts, because the two files may differ in comments.
+	// The previous case has compared the two configurations part by part, and found no difference. Stop here, because
+	// comparing the whole texts would also flag files that differ only in comments.
 	case theirs.Parts != nil && own.Parts != nil && own.Owner == datadir.OwnedFile:
 	case theirs.Objects != own.Objects && !theirs.Witness && !own.Witness:
 		return "objects"

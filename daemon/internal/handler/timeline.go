@@ -37,8 +37,10 @@ const (
 	step      = admin.PointStep
 	span      = time.Hour
 	maxPoints = int(span / step)
-	saveEvery = 12              // points between saves; a supervisor crash loses at most this many
-	minWindow = 2 * time.Second // Earlier skips a reading that is more recent than this
+	saveEvery = 12 // points between saves; a supervisor crash loses at most this many
+	// minWindow is the shortest interval over which to compute a rate. If the last reading is younger than this,
+	// Timeline.Earlier returns the reading before it.
+	minWindow = 2 * time.Second
 )
 
 // TimelineOptions configures where a Timeline reads its data and saves its points.
@@ -108,8 +110,10 @@ func (r *Timeline) load(file string, into any) bool {
 	return err == nil
 }
 
-// Run adds points until ctx is done. The workers must be running. If this supervisor started with an edited
-// configuration, edits is the result of verdict.EditedRoutes, and generation names the new configuration.
+// Run adds points until ctx is done. The workers must be running.
+//
+// The configuration may have changed since the previous supervisor ran. In that case, `generation` names the new
+// configuration, and `edits` describes the changed routes (see verdict.EditedRoutes).
 func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]verdict.Edit) {
 	defer r.save()
 	first := r.reading(r.options.Workers.Stats())
@@ -131,8 +135,8 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 			return
 		case <-pace.After(step):
 		}
-		// A busy worker's cached counters are up to 10 s old and would distort the rates, so fetch fresh counters. An
-		// idle worker's cached counters are exact.
+		// Start with the cached counters, which are exact while the workers are idle. If there is traffic, fetch fresh
+		// counters, because the cached ones can be 10 s old and would distort the rates.
 		reading := r.reading(r.options.Workers.LastStats())
 		now := totalsOf(reading)
 		if busy || now.responses() != then.responses() {
@@ -224,8 +228,8 @@ func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
 	}
 }
 
-// maxLabelledRoutes limits how many routes setPools maps to their pools. If a route beyond this limit is slow, the
-// route gets its own problem instead of being merged into its pool's problem.
+// maxLabelledRoutes limits the size of Timeline.pools, which maps routes to their pools. The map allows a slow route to
+// be reported as part of its pool's problem. A slow route that is not in the map is reported separately.
 const maxLabelledRoutes = 10_000
 
 func (r *Timeline) setPools(c *config.Config) {
@@ -318,8 +322,8 @@ func (t totals) since(then totals) admin.Point {
 	return p
 }
 
-// rates returns the increase per second of the counters that have risen. The maxLines-1 largest rates keep their
-// names, and the others are added up as stats.Other.
+// rates returns the increase per second of each counter that has risen. The result has at most maxLines entries: the
+// highest rates are listed by name, and the rest are added up under stats.Other.
 func rates(now, then map[string]float64, seconds float64) (out map[string]float32) {
 	rise := func(name string) float64 { return now[name] - then[name] }
 	names := slices.SortedFunc(maps.Keys(now), func(a, b string) int { return cmp.Or(cmp.Compare(rise(b), rise(a)), cmp.Compare(a, b)) })

@@ -20,8 +20,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// New makes a logger that writes to w, one line per record. If the program that reads from w stalls, one logging call
-// blocks for 0.1 s. The logger then buffers up to 1024 lines, and drops the rest.
+// New returns a logger that writes to w, one line per record. If the log's reader stalls, logging blocks for at most
+// 0.1 s and then stops waiting. Up to 1024 lines are buffered until the reader resumes, and further lines are dropped.
 func New(w *os.File, level slog.Leveler) *slog.Logger {
 	o := &slog.HandlerOptions{Level: level, ReplaceAttr: public}
 	h, q := handler{}, new(queue)
@@ -100,9 +100,9 @@ func (w *writer) Write(line []byte) (int, error) {
 	return min(n, len(line)), err
 }
 
-// isJournal reports whether f is currently connected to the journal. JOURNAL_STREAM (systemd.exec(5)) alone cannot
-// tell: a worker writes to memory while it starts, and to a new stream after the unit restarts, which leaves the
-// variable out of date. So isJournal also checks the socket's peer address.
+// isJournal reports whether f is currently connected to systemd's journal. It checks the socket's peer address as well
+// as the variable JOURNAL_STREAM (systemd.exec(5)). The variable can be out of date, because a worker's stderr changes.
+// For example, the worker gets a new journal stream when the unit restarts.
 func isJournal(f *os.File) bool {
 	raw, err := f.SyscallConn()
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 )
 
 // CongestionControl returns the algorithm that a listener's congestion_control setting selects. The value "auto"
-// selects BBR if that is available, because BBR keeps its rate on a link with random loss. Without BBR, it selects the
-// host's default. Any other value is an error unless this process may use the algorithm of that name.
+// selects BBR, which keeps its rate on a link with random loss. If BBR is unavailable, "auto" selects the host's
+// default. Any other value names an algorithm. The call fails if this process cannot use that algorithm.
 func CongestionControl(name string) (string, error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -38,8 +38,8 @@ type Group struct {
 	Name   netip.AddrPort // as configured
 	Actual netip.AddrPort // with the assigned port if the configured one is 0
 	FDs    []int          // by slot
-	// Live records which slots were live when Steer last succeeded. nil means that the kernel's own hash selects the
-	// slot.
+	// Live is the argument of the last successful call of Steer: it is true for each slot that may get new connections.
+	// If Live is nil, the kernel's own hash selects the slot.
 	Live    []bool
 	ByQueue bool // the attached program selects slots by receive queue
 
@@ -49,9 +49,11 @@ type Group struct {
 	byQueue []unix.SockFilter // the last queueProgram that Steer tried to attach
 }
 
-// Open binds one socket per slot, without listening. The first one is bound without SO_REUSEPORT, because that option
-// would hide another program on the port: a second lbd of the same user would receive half of the connections. The
-// argument `ours` holds the inodes of this node's own sockets, whose addresses are allowed to overlap with the new one.
+// Open binds one socket per slot, without listening. It binds the first socket without SO_REUSEPORT, so that the bind
+// fails if another program uses the port. Otherwise two lbd instances of the same user could silently share the port,
+// and each would get half of the connections.
+//
+// The new address may overlap with this node's own sockets. The argument `ours` holds their inodes.
 func Open(name netip.AddrPort, slots int, ours map[uint64]bool) (*Group, error) {
 	g := &Group{Name: name, Actual: name}
 	first, err := bindFirst(Endpoint{Bind: name}, ours)

@@ -14,11 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A connection costs less if its packets and its thread stay on one CPU. So slots are matched with the host's receive
-// queues, and worker processes are pinned to NUMA nodes.
+// A connection is cheaper to serve if its thread runs on the CPU that receives its packets. So lbd assigns slots to the
+// host's receive queues, and pins worker processes to NUMA nodes.
 //
-// Every slot gets the same share of the connections, and every process the same number of CPUs. If the host's
-// layout does not allow that, nothing is matched or pinned, and the kernel decides. Start at ReadHost.
+// The load must stay even: all slots must get equally many connections, and all processes equally many CPUs. On a host
+// where that is impossible, lbd leaves the placement to the kernel. Start at ReadHost.
 
 // Host describes the CPUs and network interfaces that this process may use.
 type Host struct {
@@ -113,11 +113,12 @@ func (h Host) queues(sys fs.FS, dir string, numbers []uint32) (all []Queue) {
 	return all
 }
 
-// CPUs returns the CPUs for the worker process with the given index. Processes get whole NUMA nodes, in order. For
-// example, with 2 nodes and 4 processes, processes 0 and 1 get the first node.
+// CPUs returns the CPUs to which the worker process with the given index should be pinned. Processes get whole NUMA
+// nodes, in order. For example, with 2 nodes and 4 processes, processes 0 and 1 get the first node.
 //
-// It returns nil unless each process gets an equal part. The receive queues must also be spread evenly over the nodes,
-// because a pinned process cannot leave CPUs that are busy with interrupts.
+// A nil result means "do not pin". That happens if the CPUs cannot be divided evenly among the processes. It also
+// happens if one NUMA node has more receive queues than another. A process pinned to that node would be stuck on CPUs
+// that are busy with interrupts.
 func (h Host) CPUs(index, processes int) []int {
 	nodes := len(h.Nodes)
 	if nodes < 2 || processes < 2 || processes%nodes != 0 && nodes%processes != 0 || len(h.Interfaces) == 0 {

@@ -8,11 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Steer directs the group's new connections to its live slots. If all slots are live, the receive queue selects the
-// slot where the interface allows that, and the kernel's hash elsewhere. The hash also decides if no slot is live,
-// because clients would hang with an empty group.
+// Steer directs the group's new connections to its live slots. There are three cases:
+//   - All slots are live. The SYN's receive queue determines the slot. On interfaces that do not support this, the
+//     kernel's hash is used.
+//   - Some slots are live. One of them is picked at random.
+//   - No slot is live. The kernel's hash picks among all slots, because clients would hang with an empty group.
 //
-// Steer needs no privileges. Its program is not used while the fast path's sk_lookup program selects the slots.
+// Steer needs no privileges. It has no effect while the fast path's sk_lookup program selects the slots.
 func (g *Group) Steer(live []bool, interfaces []Interface) error {
 	var byQueue []unix.SockFilter
 	if !slices.Contains(live, false) {

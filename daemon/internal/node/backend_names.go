@@ -45,8 +45,8 @@ func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) ma
 	return all
 }
 
-// namedBackends maps each resolved backend's ID to the ID that contains the host name instead of the address. c may be
-// nil.
+// namedBackends returns the host name from which each backend's address was resolved. For example, it maps the backend
+// 10.0.0.1:80 to the backend app.example.com:80 of the same pool. c may be nil.
 func namedBackends(c *config.Config) map[lb.BackendID]lb.BackendID {
 	if c == nil {
 		return nil
@@ -71,9 +71,9 @@ func listsName(c *config.Config, id lb.BackendID) bool {
 	return p != nil && slices.Contains(p.Names, id.Address)
 }
 
-// overrideUpcoming sends the workers the overrides for newly resolved addresses before the workers learn the addresses
-// themselves. In the opposite order, a drained name could briefly get traffic at its new address. Call done when the
-// update has succeeded or failed.
+// overrideUpcoming prepares the workers for configuration c, in which host names may have new addresses. It sends the
+// overrides for those addresses in advance. Otherwise a drained backend could briefly get traffic at its new address.
+// Call the returned function once c has been applied or rejected.
 func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done func()) {
 	if len(n.backends.State().Backends) == 0 || len(namedBackends(c)) == 0 {
 		return func() {}

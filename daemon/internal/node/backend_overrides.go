@@ -111,8 +111,9 @@ func overrideEvent(o api.BackendOverride, by string) lb.Event {
 	return e
 }
 
-// awaitNodes waits until a command is in force on this node and on all other live nodes. If the argument `only` names a
-// node, that node's confirmation is required even if the node is unreachable.
+// awaitNodes waits until a command is in force here and on all live peers. For a command aimed at a single node, the
+// argument `only` is that node's name. awaitNodes then ignores the other peers, and waits for the named one even if it
+// is unreachable.
 func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) error {
 	if err := n.Turn(); err != nil {
 		return errOverrideUnconfirmed

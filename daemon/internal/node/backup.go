@@ -31,8 +31,8 @@ func (lc *Lifecycle) CheckBackup() error {
 	return nil
 }
 
-// BackupObjects returns the text of the running objects, and the files that the objects refer to. The objects may come
-// from the configuration file or from the shared configuration.
+// BackupObjects returns the text of the running listeners, routes, pools and services, together with the files that
+// they refer to. The text may come from the configuration file or from the shared configuration.
 func (lc *Lifecycle) BackupObjects() api.Draft {
 	now := lc.current()
 	d := api.Draft{Text: now.objects, Files: now.shareable()}
@@ -71,8 +71,8 @@ func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api
 	if err != nil && !errors.Is(err, datadir.ErrHanging) || a.DryRun {
 		return err
 	}
-	// If the disk hangs, the listener drains have still taken effect. So restore the other overrides too, and report
-	// the error afterwards.
+	// Any error at this point means that the write to disk is hanging. The listener drains have taken effect anyway, so
+	// restore the other overrides too, and report the error at the end.
 	unsaved := err
 	n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.opts.Now()) })
 	receipt, err := n.backends.Restore(from.Backends, a.By)

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// cacheTopic carries the address at which each node serves the shared HTTP cache and keeps counters for cluster-wide
-// limits.
+// cacheTopic carries one address for each node. Peers connect to that address to use the shared HTTP cache and the
+// counters for cluster-wide limits.
 var cacheTopic = gossip.Topic[netip.AddrPort]{Spec: gossip.PeerAddress}
 
 // publishCache publishes this node's address if it shares its cache or limits, and withdraws the address otherwise.

@@ -30,24 +30,25 @@ type edit struct {
 	mustMatch    bool   // reject the edit if it changes what the node serves
 	entire       bool   // reject the edit unless the whole file takes effect
 	follows      bool   // applies a revision that the cluster has committed
-	alone        bool   // changes the objects without a store
+	alone        bool   // this node applies the edit by itself, because there is no store
 	adopts       bool   // moves the objects from the file to the shared configuration
-	replaces     bool   // does not depend on the previous shared configuration
+	replaces     bool   // overwrites the shared configuration instead of modifying it
 	decided      bool   // skip the review, because this carries out an earlier decision, such as a revert
 	onlyBackends bool   // can change only backends, so a short review is enough
 	command      string // identifies the edit when a request is retried; defaults to action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error
-	// rehearsed, if set, is called after a dry run that changes the shared configuration. The arguments are the
-	// resulting configuration and that configuration's Revision.Adoption.
+	// rehearsed is an optional callback for a dry run on the shared configuration. It receives the configuration that
+	// the edit would produce. It also receives the number of the last revision that switched all nodes to the shared
+	// configuration (Revision.Adoption).
 	rehearsed func(then running, adoption uint64)
 	// next returns the new text, given the running configuration.
 	next func(running) (source, error)
 }
 
-// boot applies the first configuration. If the text is the same as in the previous process, the generation stays the
-// same too, because the workers adopted from that process already serve that generation. Unlike an edit, boot accepts a
-// harmful configuration, because failing to start would be worse.
+// boot applies the first configuration. If the text has not changed since the previous supervisor ran, boot creates no
+// new generation, because any surviving workers already serve the existing one. Unlike an edit, boot accepts a harmful
+// configuration, because failing to start would be worse.
 func (lc *Lifecycle) boot(ctx context.Context) error {
 	first := lc.current()
 	lastGood := first.withContents(running{}, lc.lastGoodFiles())
@@ -231,7 +232,8 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 	}
 	then.generation = lc.next(now.generation)
 	if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner || then.shared.ID() != now.shared.ID()) {
-		// Save the generation in Inherited, in case this configuration later becomes the cluster's revision 1.
+		// This edit is made without a store, so it gets no revision number. Record its local generation instead. If the
+		// cluster later creates a store, this configuration may become the first revision.
 		then.revision = state.Revision{Inherited: then.generation, Adoption: min(now.revision.Adoption, 1)}
 		if e.adopts && lc.replica != nil {
 			then.revision.Adoption = 1
@@ -282,7 +284,8 @@ func (lc *Lifecycle) finish(ctx context.Context, then running, e edit, done api.
 	}
 	done.Generation, done.Changed, done.Trial = then.name(), true, then.shownTrial()
 	lc.log.Info("configuration changed", "generation", then.name(), "action", e.action, "by", e.By, "differences", len(done.Changes))
-	// Wake the replica, unless the change was committed to the store. In that case the store's watch wakes the replica.
+	// The replica must learn of the change. It notices a commit by itself, because it watches the store. For any other
+	// change, wake it.
 	if committed := e.follows || e.commit != nil && then.trial == nil; lc.replica != nil && !committed {
 		lc.replica.Wake()
 	}
@@ -303,8 +306,8 @@ func differs(now running, changes []api.Difference) error {
 
 // build parses and validates the configuration that an edit produces, and reads the files that the configuration names.
 func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then running, err error) {
-	// Error messages name the generation that this node serves. If the node lags behind the cluster, that generation is
-	// older than the one in `now`.
+	// Error messages must name the generation that this node really serves. Do not take it from the argument `now`,
+	// which may be a newer revision that this node has not applied yet.
 	inUse := lc.host.Snapshot().Generation
 	then = running{since: lc.now()}
 	then.source, err = e.next(now)
@@ -338,7 +341,8 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 			return then, err
 		}
 	}
-	// Reuse files from the configuration that this node runs. `now` may name files that this node has not read yet.
+	// Reuse file contents from the configuration that this node really runs. The argument `now` is unsuitable, because
+	// it may be a newer revision whose files this node has not read yet.
 	last := lc.current()
 	sameSet := then.shared == last.shared && len(then.sent) == 0
 	// A reload reads the files again. So does a diff against the configuration file, because it previews a reload.
@@ -385,10 +389,11 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		if unsaved != nil {
 			return unsaved
 		}
-		// Take the steering lock as late as possible, because a failover needs that lock and must not wait for a build,
-		// the store or the disk. It is safe to take the lock only now, because the supervisor has not changed its
-		// sockets yet. Keep the lock until the loop in Node.Run uses the new configuration. Otherwise the loop could
-		// steer the new sockets with the old configuration's VIPs.
+		// The supervisor is about to change its sockets. Take the steering lock, and keep it until the loop in Node.Run
+		// uses the new configuration. Otherwise the loop could combine the new sockets with the old VIPs.
+		//
+		// Taking the lock any earlier would delay failovers, which need it too. They would have to wait for the build,
+		// the store and the disk.
 		release = lc.host.holdSteering()
 		return nil
 	})
@@ -447,8 +452,8 @@ func (e edit) event(then running) lb.Event {
 	return lb.Event{Kind: kind, Subject: then.name().String(), Detail: e.action + " by " + e.By}
 }
 
-// rejected records a failed edit. Only a failed reload appears in the status, because for any other edit the client has
-// received the error.
+// rejected records an event for a failed edit. If the edit was a reload, the failure also appears in the status. Other
+// edits do not need that, because they always have a client that receives the error.
 func (lc *Lifecycle) rejected(e edit, err error) {
 	if e.follows {
 		// This node has failed to apply a revision from the cluster. The status already shows that; see api.Drift.

@@ -162,8 +162,8 @@ func revertAction(back Generation) string {
 	return fmt.Sprintf("revert to %s: not confirmed", back)
 }
 
-// before returns a copy of the running source in which the objects, the files and the revision are replaced by those
-// saved for the earlier generation g.
+// before returns the source for going back to the earlier generation g. The objects, the files and the revision are
+// read from g's record in data_dir. The settings stay as they are now.
 func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 	r, err := lc.dataDir.Read(g)
 	if err != nil {

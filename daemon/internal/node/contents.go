@@ -25,14 +25,15 @@ type knownFile struct {
 	serverNames []string          // the SNI names for which workers serve this certificate
 }
 
-// stableAfter is how old a file must be before lbd trusts that an unchanged stamp (see the type stamp) means unchanged
-// content. Timestamps are coarse, so a file that was written very recently could be written again and keep the same
-// timestamp.
+// stableAfter is how long after a write lbd distrusts a file's metadata. Normally lbd does not reread a file whose
+// metadata is unchanged. But timestamps are coarse, so two writes in quick succession can leave the same timestamp.
 const stableAfter = 2 * time.Second
 
-// withFiles returns a copy of r with the file contents filled in. A file that is unreadable, invalid or harmful keeps
-// the content that it has in last, and badFiles says why. refused is true if a file was rejected as harmful. The same
-// file may be accepted later, because the verdict depends on the current time.
+// withFiles returns a copy of r with the file contents filled in. If a file is unreadable, invalid or harmful, its
+// content is taken from the previous configuration, `last`. The copy's badFiles field then gives the reason.
+//
+// The second result is true if a file was rejected as harmful. It is then worth trying again later: for example, a
+// certificate may not be valid yet.
 func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 	then := lc.readFiles(r, last, nil)
 	if then.filesDigest == last.filesDigest {
@@ -74,9 +75,10 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 				return nil, errNotSent
 			}
 			s := stampOf(PathOf(r.file, name))
-			// Skip the read if the file's stamp is unchanged. Always read files of size 0, because files in /proc
-			// report that size, and files that changed very recently (see stableAfter). Always read certificate
-			// directories too, because their listing also depends on subdirectories.
+			// Skip the read if the file's stamp is unchanged. In three cases the stamp cannot be trusted:
+			//   - The size is 0. Files in /proc report that size whatever they contain.
+			//   - The file changed very recently; see stableAfter.
+			//   - The name is a certificate directory, whose listing also depends on subdirectories.
 			if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
 				r.stamps[name] = s
 				if s == last.stamps[name] {
@@ -98,9 +100,9 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 	return lc.withContents(r, last, contents)
 }
 
-// canDoWithout reports whether an edit may proceed although some of r's files are bad. It may if the bad files come
-// from this node's disk and their previous content is still available. For example, a failed download of a block list
-// must not prevent an edit of a route. But if the client sent a bad file with the edit, the edit may not proceed.
+// canDoWithout reports whether an edit may proceed although some of r's files are bad. A bad file on this node's disk
+// is tolerated if its previous content is still available. For example, a failed download of a block list must not
+// prevent an edit of a route. A bad file that the client sent with the edit is never tolerated.
 func (r running) canDoWithout(last running) bool {
 	if !r.listed.HasFiles(r.contents) {
 		return false

@@ -16,9 +16,9 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// Each node's ConfigStatus includes digests of the configuration that the node read from its own disk. A difference
-// between nodes appears in the status at once, as a note. The note becomes a problem only when no digest has changed
-// for deployTime, so a rolling deploy raises no problem.
+// Nodes compare the configurations on their disks by exchanging digests in ConfigStatus. Differences are normal during
+// a rolling deploy, so at first the status shows them only as a note. If the digests then stay the same for deployTime,
+// the deploy is assumed to be over, and the note becomes a problem.
 const (
 	deployTime = 2 * time.Minute
 	// If there are more than maxNamedParts objects of one kind, such as pools, they all share a single digest.
@@ -28,7 +28,7 @@ const (
 // These are special keys of ConfigStatus.Parts. An object's key is its configuration path.
 const (
 	sourcePart = "source" // the value for this key is a datadir.Owner
-	filePart   = "files"  // files.NAME
+	filePart   = "files"  // prefix of the key for each file, as in "files.cert.pem"
 )
 
 // disagreement tracks how this node's configuration differs from its peers'. Owned by the loop in Node.Run.

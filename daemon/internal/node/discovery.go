@@ -105,7 +105,8 @@ func (n *Node) RefreshNames(pool string) {
 // withoutGoneNames removes the addresses of host names that no longer exist, because those addresses may be reassigned
 // to another application. DNS itself may be at fault, though, so the addresses are kept in two cases:
 //   - Removing them would leave the pool empty.
-//   - The pool has "balance: first", where removing a backend could move the writes to another backend.
+//   - The pool has "balance: first". The backend may then be a primary database, and removing it would cause a
+//     failover.
 func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.SourceStatus) []config.Backend {
 	if p.Names == nil || p.OneAtATime() {
 		return found
@@ -129,8 +130,8 @@ func statusOfName(name string, sources []api.SourceStatus) api.SourceStatus {
 	return sources[i]
 }
 
-// unansweredNames returns the host names whose lookups have never been answered, neither with an address nor with "no
-// such name". Only pools with "balance: first" are considered. sources must be sorted by name.
+// unansweredNames returns the pool's host names that are still waiting for their first DNS answer. "No such name"
+// counts as an answer. The result is always empty for a pool without "balance: first". sources must be sorted by name.
 func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string) {
 	if !p.OneAtATime() {
 		return nil
@@ -143,8 +144,8 @@ func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string
 	return names
 }
 
-// unansweredProblems reports the pools that skip their later backends because an earlier name is unanswered; see
-// unansweredNames.
+// unansweredProblems reports each "balance: first" pool in which a host name has had no DNS answer yet. That host may
+// be the primary, so the pool does not use the backends listed after it.
 func unansweredProblems(s *Snapshot) (all []api.Problem) {
 	for _, p := range s.Config.Pools {
 		if names := unansweredNames(p, s.Sources); names != nil && s.Serving && len(all) < words.MaxNamed {
@@ -280,8 +281,8 @@ func missingFrom(a, b *config.Pool) []string {
 	return all
 }
 
-// sourceProblems reports failing discovery sources, what lbd uses in their place, and the unusable records that lbd
-// skipped.
+// sourceProblems returns a problem for each discovery source that is failing or has unusable records. For a failing
+// source, the text also says which backends lbd uses in the meantime.
 func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 	var out []api.Problem
 	for _, s := range all {

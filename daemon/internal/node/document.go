@@ -47,8 +47,9 @@ func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, err
 	return text, nil
 }
 
-// withOtherErrors extends an Origin.Read error about unset variables with the other errors in the text, so that the
-// operator sees all errors at once. Lines that already have an error are skipped.
+// withOtherErrors lets the operator see all mistakes in a file at once. If Origin.Read failed only because of unset
+// variables, withOtherErrors parses the text anyway and adds the parser's errors. It adds none for the lines that
+// contain those variables.
 func withOtherErrors(unread error, text []byte, o config.Options) error {
 	var all, more config.Errors
 	if !errors.As(unread, &all) || slices.ContainsFunc(all, func(e *config.Error) bool { return e.Code != config.CodeVariable }) {

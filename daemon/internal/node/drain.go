@@ -104,8 +104,10 @@ func drainsThat[K comparable, D any](all map[K]D, match func(D) bool) (out map[K
 }
 
 // countDrains counts the remaining connections and requests of drained objects, in a separate goroutine. Empty backends
-// and closed listeners are skipped. tick calls countDrains before it starts new drains. A drain is therefore first
-// counted on the next tick, when it has already been sent to the workers.
+// and closed listeners are skipped.
+//
+// A new drain should reach the workers before it is counted. Node.tick therefore calls countDrains first, and starts
+// new drains afterwards.
 func (n *Node) countDrains() {
 	listeners, backends := maps.Clone(n.listenerDrains), maps.Clone(n.backendDrains)
 	maps.DeleteFunc(listeners, func(_ string, d *listenerDrain) bool { return d.withdrawing || d.closed && d.empty })

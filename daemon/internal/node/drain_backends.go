@@ -49,9 +49,9 @@ func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
 	return 0
 }
 
-// firstState returns the state for new workers, which start serving before the first reconciliation. The state must say
-// which draining backends still keep their sticky sessions. Without that information, a single request could move a
-// session to another backend.
+// firstState returns the state for new workers, which start serving before the first reconciliation. The state must
+// already say which draining backends keep their sticky sessions. Otherwise a worker could send a session's next
+// request to another backend, and the session would move there.
 func (n *Node) firstState(c *config.Config) state.State {
 	f := plan.Observed{
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),

@@ -79,8 +79,8 @@ func (n *Node) openListener(ctx context.Context, name string) error {
 	return n.do(func() {
 		n.datapath.force = true
 		if d := n.listenerDrains[name]; d != nil {
-			// Record that the sockets are open. If the end of the drain cannot be saved, the drain continues, and a
-			// later tick closes them again.
+			// Record that the sockets are open again. The caller may still fail to end the drain, for example because
+			// of a disk error. A later tick must then know to close the sockets.
 			d.closed = false
 		}
 	})
@@ -134,8 +134,9 @@ func (n *Node) updateListenerDrains() bool {
 	})
 }
 
-// closeListener closes a listener's sockets in a separate goroutine, which holds the overrideChanges semaphore. So if
-// an operator ends the drain at the same time, the sockets either stay open or are reopened.
+// closeListener closes a drained listener's sockets in a separate goroutine. An operator may be ending the drain at the
+// same moment, so the overrideChanges semaphore makes the two take turns. If the operator goes first, the goroutine
+// closes nothing. If the goroutine goes first, the operator's command reopens the sockets.
 func (n *Node) closeListener(name string, d *listenerDrain) {
 	d.closing = true
 	n.group.Go(func() {

@@ -18,8 +18,10 @@ const quietTime = 5 * time.Second
 // nodeDrain is the drain of this node.
 type nodeDrain struct {
 	drain
-	leaving bool          // started by Leave, not by an operator
-	done    chan struct{} // closed when the node is empty, or cutTime after the timeout; nil without a drain
+	leaving bool // started by Leave, not by an operator
+	// done is closed when the node becomes empty. If the drain times out, done is closed at most cutTime later. It is
+	// nil while the node is not draining.
+	done chan struct{}
 
 	accepted float64   // accepted connections at the last count
 	lastBusy time.Time // when a count last found an open or newly accepted connection

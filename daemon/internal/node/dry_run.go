@@ -19,7 +19,8 @@ import (
 
 // In a dry run, the workers of every node build the edited configuration, because nodes differ in their settings,
 // filters and free ports. The editing node polls each peer for its result. The peer fetches the text and the files from
-// the editing node in pieces. Nothing goes through the store, because there is no store before an adoption.
+// the editing node in pieces. The nodes call each other directly, because the store does not exist until an operator
+// has run `lbctl config adopt`.
 
 // Dry runs use these topics for calls between nodes.
 const (
@@ -44,11 +45,13 @@ type Calls interface {
 // proposal describes an edited configuration that a peer should check. The peer fetches the proposal's data separately.
 // That data is the text, followed by the encoded files.
 type proposal struct {
-	ID         string `json:"id"`
-	From       string `json:"from"`
-	Name       string `json:"name"`     // the name used for the configuration in error messages
-	Adoption   uint64 `json:"adoption"` // Revision.Adoption that the edit would get
-	Files      string `json:"files"`    // ID of the shared file set
+	ID   string `json:"id"`
+	From string `json:"from"`
+	Name string `json:"name"` // the name used for the configuration in error messages
+	// Adoption is the number of the last revision that switched all nodes to the shared configuration. That may be the
+	// proposed edit itself.
+	Adoption   uint64 `json:"adoption"`
+	Files      string `json:"files"` // ID of the shared file set
 	TextBytes  int    `json:"text_bytes"`
 	TotalBytes int    `json:"total_bytes"`
 }
@@ -65,8 +68,8 @@ type dryRuns struct {
 	queue   chan proposal
 }
 
-// askPeers has every other node check a configuration, and returns their results. took is how long the check took on
-// this node. The timeout grows with that time.
+// askPeers has every other node check a configuration, and returns their results. The argument `took` is the duration
+// of this node's own check. The longer it was, the more time the peers get.
 func (lc *Lifecycle) askPeers(ctx context.Context, then running, adoption uint64, took time.Duration) []api.NodeResult {
 	if lc.calls == nil {
 		return nil

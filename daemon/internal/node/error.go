@@ -60,8 +60,8 @@ func (e *Error) Public() string {
 func (e *Error) Unwrap() error { return e.Err }
 
 // errStopping tells the client to resend its command to the next supervisor, so the command may run twice. That is
-// harmless for an idempotent command, such as a drain. If any other command has already taken effect, it must pass its
-// error through afterEffect.
+// harmless for an idempotent command, such as a drain. A command that is not idempotent must not return errStopping
+// once it has taken effect. It converts the error with afterEffect instead.
 var errStopping = fail(Restart, "repeat the command", "lbd is stopping")
 
 // afterEffect turns a Restart error into a Late error, so that the client does not repeat a command that would act

@@ -19,9 +19,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// ringSize is how many events the ring holds. When the ring is full, one event must make room for each new event. If
-// more than maxRoutine of the events are routine, the oldest routine event is dropped. Otherwise the oldest event of
-// any kind is dropped.
+// ringSize is how many events the ring holds. A full ring normally drops its oldest event to make room. But routine
+// events (see api.IsRoutine) must not crowd out important ones. So if the ring holds more than maxRoutine routine
+// events, it drops the oldest of those instead.
 const (
 	ringSize   = 1024
 	maxRoutine = ringSize / 8

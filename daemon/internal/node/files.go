@@ -56,9 +56,9 @@ const (
 	maxChecks       = 5                // a file that keeps changing is read anyway after this many checks
 )
 
-// stamp holds the metadata by which lbd notices that a file has changed. Two writes within one tick of the file
-// system's clock can give equal stamps. The watcher does not miss the second write, because it waits until a stamp has
-// stayed the same between two checks before the file is read.
+// stamp holds the metadata by which lbd notices that a file has changed. Timestamps are coarse, so a second write right
+// after the first may leave the stamp unchanged. The watcher therefore does not read a changed file at once. It waits
+// until the next check finds the same stamp, and by then the file contains both writes.
 type stamp struct {
 	device, inode     uint64
 	size              int64
@@ -140,8 +140,8 @@ func (lc *Lifecycle) runFiles(ctx context.Context) {
 }
 
 // reloadFiles sends the current file contents to the workers, without changing the configuration text or the
-// generation. Connections and requests continue. An error means that a retry may succeed even if the files stay the
-// same.
+// generation. Connections and requests continue. It returns an error only for failures that may be temporary, so the
+// caller should retry without waiting for the files to change.
 func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 	if err := lc.changes.acquire(ctx); err != nil {
 		return err

@@ -48,7 +48,8 @@ func (lc *Lifecycle) earlierText(ctx context.Context, generation string) (Text, 
 		text, err := lc.replica.Text(ctx, all[i])
 		return Text{Generation: all[i].Generation, Text: string(text)}, lc.storeError(err)
 	}
-	if lc.isShared() { // the store cannot be read, or has lost the revision in a recovery
+	// The store did not supply the revision: it is unreadable, or lost the revision in a recovery. Look in data_dir.
+	if lc.isShared() {
 		for _, r := range lc.savedRevisions() {
 			if names(generation, r.Revision.Generation) {
 				return Text{Generation: r.Revision.Generation, Text: r.Objects}, nil
@@ -72,7 +73,7 @@ func names(text string, g Generation) bool {
 	return g.String() == text || strings.HasPrefix(g.String(), text+"@")
 }
 
-// named parses "42@edge-1", or "42" if only one node created a generation 42.
+// named finds a saved generation by its name, such as "42@edge-1". The short form "42" works too, if it is unambiguous.
 func (lc *Lifecycle) named(text string) (Generation, error) {
 	found := slices.DeleteFunc(lc.dataDir.List(), func(g Generation) bool { return !names(text, g) })
 	switch len(found) {

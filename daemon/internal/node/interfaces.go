@@ -23,8 +23,10 @@ type Supervisor interface {
 	// Apply opens missing sockets, has every worker build the update, calls Persist, and then switches to the update.
 	// Either all workers switch or none does.
 	Apply(context.Context, Update) error
-	Adopted() map[string][]byte // contents of the files that adopted workers use, by name
-	SetState(state.State)       // does not wait for the workers
+	// Adopted returns the files in use by the workers that were taken over from the previous supervisor. It maps each
+	// file's name to its content.
+	Adopted() map[string][]byte
+	SetState(state.State) // does not wait for the workers
 	// Hold(true) stops the workers from accepting connections, and Hold(false) lets them accept again. Hold does not
 	// wait for the workers.
 	Hold(bool)
@@ -48,7 +50,8 @@ type Supervisor interface {
 	Sockets() []steering.SteeredBind
 	PathProblems() []api.Problem
 	Notes() []string // status notes about workers that run in an unexpected way
-	// Changed signals a change of Workers or Sockets. Several changes may share one signal.
+	// Changed returns a channel that signals when the workers or the sockets have changed. Several changes may share
+	// one signal.
 	Changed() <-chan struct{}
 	Events() <-chan lb.Event
 }
@@ -60,22 +63,24 @@ type Certificates interface {
 	Files(*config.Config) map[string][]byte
 	// Applied tells the issuer which configuration and files the workers now serve.
 	Applied(*config.Config, map[string][]byte)
-	// Changed signals that the workers' files no longer match the result of Files.
+	// Changed returns a channel that signals when the workers' certificate files are out of date. Call Files to get the
+	// new ones.
 	Changed() <-chan struct{}
 	Wake() // call after the cluster changes; does not block
 	Samples() []stats.Sample
 }
 
-// Update is a configuration to send to the workers. Each worker parses Document itself, with the same filters as the
-// node, and takes file contents from Files. Config is the node's own parsed form.
+// Update is a configuration to send to the workers. The Document field holds its text, which each worker parses with
+// the same filters as the node. The Config field holds the same configuration, already parsed by the node.
 type Update struct {
 	Generation uint64
 	File       string // the name of the configuration file, for error messages
 	Document   []byte
 	Files      map[string][]byte // contents of every file that the configuration names, by path
 	Config     *config.Config
-	Drained    []string // listeners whose sockets Apply must not open; Apply leaves open sockets alone
-	// State carries the operator overrides for the first workers, until SetState is called.
+	// Drained names the drained listeners. Apply does not open sockets for them, but keeps any that are still open.
+	Drained []string
+	// State holds the operator overrides with which the first workers start. A call of SetState supersedes it.
 	State state.State
 	// Persist is called once, after every worker has built the update, and before any worker switches to the update. An
 	// error leaves everything unchanged.
@@ -88,8 +93,8 @@ type Update struct {
 	// BeforeAccept, if set, is called after the first workers have switched to the configuration and before they accept
 	// connections. BeforeAccept is not called for adopted workers, because they are accepting already.
 	BeforeAccept func()
-	// FullState is used instead of State for workers that replace adopted workers. Only the first Apply may call
-	// FullState.
+	// FullState is needed when a new supervisor replaces its predecessor's workers during boot. It returns the initial
+	// state for the replacements, which is used instead of the State field. Only the first Apply may call it.
 	FullState func() state.State
 }
 
@@ -101,9 +106,9 @@ type Datapath interface {
 	SilentPeers() []netip.Addr // peers whose datapath sends no heartbeat replies
 	CutOffPeers() []netip.Addr // silent peers that may still be alive
 	DeadPeers() []netip.Addr   // silent peers with no sign of life for 14 s
-	// PinnedFlows lists this node's connections whose rows now belong to other nodes. EndNATFlows removes all flows of
-	// NAT services, and returns the number of removed flows.
+	// PinnedFlows lists this node's connections whose rows now belong to other nodes.
 	PinnedFlows() ([]steering.PinnedFlow, error)
+	// EndNATFlows removes all flows of NAT services, and returns how many there were.
 	EndNATFlows() (int, error)
 	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
 	Samples() []stats.Sample
@@ -160,8 +165,8 @@ type Path struct {
 type Monitor interface {
 	// Update replaces the health check targets. Pools listed in unchanged keep their existing targets.
 	Update(targets []plan.Target, unchanged map[string]bool)
-	// Results returns the targets that are down or busy, and each pool's addresses that are up. The caller owns the
-	// maps.
+	// Results returns two maps, which the caller then owns. The first holds the backends that are down or busy. The
+	// second holds the addresses of the healthy backends, by pool.
 	Results() (failing map[lb.BackendID]lb.Health, up map[string]state.AddressSet)
 	Reports() []api.HealthReport // sorted by identity
 }
@@ -196,10 +201,11 @@ type Cluster interface {
 	SetWeight(int)            // sets the node's weight in the next epoch; 0 drains the node
 	Epochs() []steering.Epoch // newest first; do not modify them
 	Peers() []api.Peer        // sorted by name, including this node
-	Roster() []api.Peer       // Peers, plus members known only from before the last restart
+	Roster() []api.Peer       // like Peers, but also lists members not seen since this node restarted
 	Dismiss(name string)      // treats a dead member as if it had left
-	Forget([]uint64)          // removes exactly these earlier epochs, by digest
-	// Changed signals a change of Epochs or Peers. Several changes may share one signal.
+	Forget([]uint64)          // removes the earlier epochs that have the given digests
+	// Changed returns a channel that signals when the epochs or the peers have changed. Several changes may share one
+	// signal.
 	Changed() <-chan struct{}
 	Seed() [16]byte          // secret key for hashing flows to rows
 	Tags() []uint32          // tags that authenticate tunnel packets

@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// When a file becomes invalid, a running node keeps using the file's previous content. To allow the same after a
-// restart, data_dir holds a copy of the files that the workers use from this node's disk.
+// When a file such as a certificate becomes invalid, a running node keeps using the last good content. That must also
+// work after a restart, so the node saves the last good content of its local files in data_dir.
 
 // lastGoodFiles returns the file contents that were in use before this process started. If the adopted workers still
 // serve a file, their version is returned. All other files come from the copy in data_dir.
@@ -66,8 +66,8 @@ func (lc *Lifecycle) saveFiles(r running) error {
 		}
 	}
 	if total > api.MaxSharedBytes {
-		// The files are too large to save them all. Keep only the network lists, which break most often because they
-		// are downloaded.
+		// The files are too large to save them all. Save only the network lists. They are downloaded, so they are the
+		// files most likely to break.
 		lists := r.listed.Lists()
 		maps.DeleteFunc(files, func(name string, _ api.File) bool { return !slices.Contains(lists, name) })
 	}

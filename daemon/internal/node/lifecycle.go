@@ -53,8 +53,10 @@ type Lifecycle struct {
 	savedFiles   map[string]api.File // the files saved in data_dir; after boot, owned by runSaveFiles
 
 	// These fields are guarded by the changes semaphore.
-	keptFound                  map[string][]config.Backend // the discovered backends saved in data_dir
-	foundByPool, foundBySource discovered.Cache            // encoders for the workers and for data_dir, respectively
+	keptFound map[string][]config.Backend // the discovered backends saved in data_dir
+	// These caches encode the discovered backends. The workers get them grouped by pool, and data_dir stores them
+	// grouped by source.
+	foundByPool, foundBySource discovered.Cache
 
 	// Only the node's loop uses these fields.
 	reload                Reload
@@ -134,8 +136,8 @@ func (lc *Lifecycle) tick() bool {
 	return lc.tickCertificates()
 }
 
-// report adds the configuration's problems and notes to a new snapshot. settled is false while the workers are about to
-// be started or replaced. Called by the node's loop.
+// report adds the configuration's problems and notes to a new snapshot. Pass settled as false if the workers have yet
+// to be started or replaced. Called by the node's loop.
 func (lc *Lifecycle) report(s *Snapshot, settled bool) {
 	add := func(subject, text, do string) {
 		s.Problems = append(s.Problems, api.Problem{Subject: subject, Text: text, Do: do})

@@ -13,17 +13,18 @@ import (
 type liveness struct {
 	goneSince  time.Time // zero while there is a live slot
 	gone       bool      // no live slot for slotsGoneAfter, or none since startup
-	unattended bool      // slots exist, but no thread has accepted on them since goneSince
+	unattended bool      // there are live slots, but no worker thread is accepting their connections
 }
 
-// observe records when the node lost its last live slot, or its last thread that accepts connections on a slot.
+// observe records when the node stopped taking new connections. That happens if no slot is live, or if no worker thread
+// accepts the connections of the live slots.
 func (l *liveness) observe(sockets []steering.SteeredBind, now time.Time) {
 	_, live := plan.CountSlots(sockets)
 	switch {
 	case live > 0 && !sockets[0].Unattended:
 		*l = liveness{}
-	// There are live slots, but no thread accepts on them. Start the grace period. This also happens at startup, so
-	// that a restart moves no traffic to other nodes.
+	// There are live slots, but no thread accepts their connections. Give the workers slotsGoneAfter to come back. A
+	// starting node gets this grace period too, so that a restart moves no traffic to other nodes.
 	case live > 0 && !l.unattended:
 		*l = liveness{goneSince: now, unattended: true}
 	case l.goneSince.IsZero():

@@ -39,7 +39,8 @@ type State struct {
 	reloadedBy string // the user whose reload started this process, if any
 	forced     bool   // the reload that started this process used --force
 	rejected   error  // why the file was rejected; the node then runs State.current instead
-	// refused is the file's text, if the only reason for not running it is that an earlier reload rejected it.
+	// refused holds the file's text if lbd skipped a valid file because an earlier reload had rejected it. FallBack can
+	// still try this text.
 	refused  []byte
 	isRetry  bool     // the start has already failed once
 	warnings []string // problems found in data_dir
@@ -198,10 +199,10 @@ func (s *State) rejectBlank() {
 	}
 }
 
-// checkEdit checks a configuration file that has changed since the last generation. It rejects the file if an earlier
-// reload has rejected the same edit, or if the file looks truncated because it has no listeners and no services. The
-// test for truncation is skipped on a cluster member, whose operator may have removed those sections in order to follow
-// the shared configuration.
+// checkEdit checks a configuration file that has changed since the last generation. It rejects the file in two cases:
+//   - An earlier reload has rejected the same edit.
+//   - The file looks truncated: it has no listeners and no services. A cluster member may have such a file, though,
+//     because it can get these objects from the shared configuration.
 func (s *State) checkEdit() error {
 	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
 	if refused == nil && (!LooksTruncated(s.config) || s.config.Cluster != nil) {
@@ -230,10 +231,10 @@ func (s *State) isEdited() bool {
 // CanFallBack reports whether there is another configuration text for FallBack to try.
 func (s *State) CanFallBack() bool { return !s.isRetry && (s.isEdited() || s.refused != nil) }
 
-// FallBack selects another configuration text after the first choice has failed to start. The argument `why` is the
-// error from that attempt. Usually the first choice was the file, and FallBack selects the text that ran last. But if a
-// reload had rejected the file, the first choice was already the text that ran last. FallBack then selects the rejected
-// file, because running it is better than not starting.
+// FallBack selects another configuration text after the start has failed with the given error. There are two cases:
+//   - Usually lbd has tried the file. FallBack then selects the text that ran last.
+//   - If an earlier reload rejected the file, lbd has tried the text that ran last. FallBack then selects the file
+//     after all, because that is better than not starting.
 func (s *State) FallBack(why error) (err error) {
 	s.isRetry = true
 	if s.refused == nil {
@@ -247,8 +248,8 @@ func (s *State) FallBack(why error) (err error) {
 	return nil
 }
 
-// useLast selects the text that the file had in the last generation. The argument `why` says why the file's present
-// text is not used.
+// useLast rejects the configuration file's present text with the given error. It selects the text that the file had in
+// the last generation instead.
 func (s *State) useLast(why error) (err error) {
 	s.source.settings, s.rejected = []byte(s.current.Settings), why
 	s.config, err = s.source.parse(s.origin.Filters, nil)
@@ -265,8 +266,8 @@ func (s *State) currentSource() source {
 	return last
 }
 
-// Replaced returns the configuration that ran before this process. The result is nil if no configuration ran, or if the
-// earlier text is unchanged or no longer valid.
+// Replaced returns the previous process's configuration, if this process starts with a different one. Otherwise it
+// returns nil. It also returns nil if the previous text no longer parses.
 func (s *State) Replaced() *config.Config {
 	if !s.hasRun() || s.source.same(s.currentSource()) {
 		return nil

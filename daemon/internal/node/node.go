@@ -85,8 +85,8 @@ const (
 	addressesEvery = 5 * time.Second
 	retryEvery     = 5 * time.Second // retry delay after a datapath error
 	slotsGoneAfter = 3 * time.Second // the node's weight drops to 0 after this long without a live slot
-	catchUpTime    = 2 * time.Second // how long the first workers' start waits for other nodes' gossip records
-	purgesTime     = 5 * time.Second // how long the first workers wait for missed purges before accepting
+	catchUpTime    = 2 * time.Second // how long a starting node waits for its peers' gossip records
+	purgesTime     = 5 * time.Second // how long a starting node may spend on the cache purges that it missed
 	maxWaiting     = 16              // changes that may queue behind the current one
 )
 
@@ -111,8 +111,8 @@ type Node struct {
 	snapshot        atomic.Pointer[Snapshot] // written by the loop, read by anyone; immutable
 	group           sync.WaitGroup           // goroutines that the loop started
 
-	// sockets is locked while the datapath uses the supervisor's socket descriptors, and also while the supervisor may
-	// close descriptors. So the supervisor never closes a descriptor that the datapath is using.
+	// The sockets mutex stops the supervisor from closing a socket descriptor that the datapath is using. Hold it while
+	// passing descriptors to the datapath, and during supervisor calls that may close them.
 	sockets sync.Mutex
 
 	diskTests datadir.Writer // runs the writes of testDisk
@@ -127,7 +127,7 @@ type Node struct {
 	running        running
 	overrides      datadir.Overrides
 	banned         banView
-	awaitsWorkers  bool // the reload that started this supervisor has yet to replace the workers
+	awaitsWorkers  bool // this supervisor was started by a reload, and has not replaced the workers yet
 	nodeDrain      nodeDrain
 	listenerDrains map[string]*listenerDrain
 	backendDrains  map[lb.BackendID]*drain
@@ -140,7 +140,7 @@ type Node struct {
 	datapath       datapathState
 	live           liveness
 	firstChecks    firstChecks
-	newChecks      expiringSet[string] // pools with a new health check that await its first results
+	newChecks      expiringSet[string] // pools that are waiting for the first results of a new health check
 	primaries      primaries
 	addresses      addressWatch
 	spread         vipSpread

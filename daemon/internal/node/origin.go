@@ -15,9 +15,9 @@ type Origin struct {
 	// File is the path of the configuration file. Relative names in the configuration are resolved against this file's
 	// directory.
 	File string
-	// Compiled is the text of a configuration that is built into the program, or nil. If Compiled is set, File serves
-	// only as the configuration's name. Edits and saved generations cannot replace a compiled configuration, because
-	// their text could refer to functions from another build.
+	// Compiled is the text of a configuration that is built into the program, or nil. If it is set, the File field is
+	// only a name, and is not read from disk. A compiled configuration can refer to Go functions in this build of the
+	// program. It cannot be replaced by an edit or a saved generation, which may have been written for another build.
 	Compiled []byte
 
 	// The following functions validate the configuration. Each field may be nil.
@@ -28,10 +28,11 @@ type Origin struct {
 	Probe func(c *config.Config, files map[string][]byte) (config.Errors, error)
 }
 
-// Read returns the text with included files inserted and environment variables expanded. All other code, including the
-// workers, uses this result instead of expanding the text again, because each process may have a different environment.
-// A problem with a variable or an included file is returned as config.Errors, and the returned text still contains the
-// other settings.
+// Read returns the text with included files inserted and environment variables expanded. The workers receive this
+// expanded text, because their own environment may be different.
+//
+// If a variable or an included file is faulty, Read returns config.Errors. It returns the text even then, so that the
+// caller can use the unaffected settings.
 func (o Origin) Read() ([]byte, error) { return o.readFor(datadir.OwnedFile) }
 
 // ReadMain is like Read, but neither includes files nor expands variables.

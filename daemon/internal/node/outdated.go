@@ -10,13 +10,14 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// A node that lacks its cluster's current shared configuration is outdated. It takes no traffic, as long as another
-// node serves that configuration. If the outdated node is starting, it accepts no connections and does not become ready
-// (see holdVIPs). If the outdated node is already in service, package readiness withdraws it.
+// A node is outdated if it lacks its cluster's current shared configuration. It then leaves the traffic to the nodes
+// that are up to date, if there are any. A starting node does so by accepting no connections and delaying its readiness
+// (see holdVIPs). A node that is already in service is withdrawn by package readiness.
 
 const (
-	holdTime  = 3 * time.Second // how long a starting node waits to learn whether it is outdated
-	storeTime = 7 * time.Second // extra wait for the store, if the node's peers can read the store
+	holdTime = 3 * time.Second // how long a starting node waits to learn whether it is outdated
+	// storeTime is extra time for a starting node to connect to the store. It applies only if a peer is connected.
+	storeTime = 7 * time.Second
 	// lagTime is how long a serving node may be outdated, for example after an adoption, before it is withdrawn. A node
 	// that has failed to apply the shared configuration does not get this grace period.
 	lagTime = 5 * time.Second
@@ -24,13 +25,16 @@ const (
 
 // configFreshness records whether this node's configuration lags behind its cluster's. Owned by the loop in Node.Run.
 type configFreshness struct {
-	outdated  string    // why the node is outdated; empty if the node seems up to date
-	since     time.Time // when the node became outdated
-	holdUntil time.Time // zero unless the node is waiting before it becomes ready
+	outdated string    // why the node is outdated; empty if the node seems up to date
+	since    time.Time // when the node became outdated
+	// A starting node waits to learn whether it is outdated. holdUntil is the deadline for that wait. It is reset to
+	// zero once the node may accept connections.
+	holdUntil time.Time
 }
 
-// holdVIPs delays a starting node's readiness until the node has received the edits that it missed, and its first
-// health check results. A node with adopted workers does not wait, because those workers already carry traffic.
+// holdVIPs keeps a starting node from becoming ready too early. The node first needs the edits that it missed while it
+// was down. It also needs its first health check results. There is no wait if the previous supervisor's workers are
+// still running, because they already carry traffic.
 func (n *Node) holdVIPs() {
 	if n.opts.Cluster == nil || n.hasAdopted() {
 		return
@@ -76,7 +80,8 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	}
 	until := c.holdUntil
 	if slices.ContainsFunc(n.opts.Cluster.Peers(), func(p api.Peer) bool { return serves(p) && peers[p.Name].Runs.IsZero() }) {
-		// A serving peer reports its revision only through the store, so allow extra time to read the store.
+		// A peer is connected to the store, and so does not gossip its revision. This node can learn that revision only
+		// from the store, so allow extra time to connect to it.
 		until = until.Add(storeTime)
 	}
 	waits := unsure && now.Before(until) || c.outdated != "" && slices.ContainsFunc(n.opts.Cluster.Peers(), serves)

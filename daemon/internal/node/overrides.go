@@ -65,12 +65,12 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 // override within milliseconds.
 const overrideTimeout = 5 * time.Second
 
-// errOverrideUnconfirmed tells the client to repeat the command. The repeated command sets the same state again and
-// waits for the new workers.
+// errOverrideUnconfirmed means that lbd stopped after saving an override, but before all workers had confirmed it. The
+// client repeats the command on the next supervisor. That is harmless, and resumes the wait for the workers.
 var errOverrideUnconfirmed = fail(Restart, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
 
-// awaitOverrides waits until the saved overrides are in force. After that, a single reading of the counters shows
-// whether a drained backend is empty.
+// awaitOverrides waits until the saved overrides are in force. From then on a drained backend gets no new traffic, so a
+// caller that sees its request count at zero can trust that it is empty.
 func (n *Node) awaitOverrides(ctx context.Context) error {
 	defer n.stats.forget()
 	ctx, cancel := context.WithTimeout(ctx, overrideTimeout)

@@ -22,7 +22,7 @@ import (
 
 const (
 	examineEvery = 5 * time.Second
-	// Clients are asked to reconnect only this long after their row has moved, in case the row soon moves back.
+	// After a row has moved, the node waits this long before it asks clients to reconnect. The row may soon move back.
 	rebalanceAfter = 7500 * time.Millisecond
 	movedAtOnce    = 8192 // maximum number of connections that one examination starts to drain
 )
@@ -52,12 +52,12 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 	return s.ledger.Flows(), n.awaitsFlows(now)
 }
 
-// awaitsFlows reports whether some node's pinned flows may still be unknown. While the result is true, this node
-// deliberately advertises a membership view that differs from all others. A view mismatch stops all nodes from
-// resetting connections that they do not know.
+// awaitsFlows reports whether some node's pinned flows may still be unknown. During that time no node may reset a
+// connection that it does not recognise. Nodes send no such resets while their views of the membership differ. So this
+// node prevents the resets by deliberately advertising a view that matches no other.
 //
-// The result is also true while a peer is cut off. This node may be the only one that receives the peer's beacons, and
-// so the only one that knows the peer is alive. The other nodes might otherwise reset the peer's connections.
+// The result is also true while a peer is cut off. The peer's beacons may reach only this node. The other nodes would
+// then take the peer for dead, and might reset its connections.
 func (n *Node) awaitsFlows(now time.Time) bool {
 	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
 }
@@ -88,8 +88,8 @@ func (n *Node) tickPinnedFlows() (changed bool) {
 func (n *Node) steers() bool { return n.fastpath().Forwards() }
 
 // goneMembers returns a predicate that reports whether a member has lost its connections. That is the case if the
-// member has left, or if neither gossip nor heartbeats show it to be alive. Only members listed in probed are sent
-// heartbeats.
+// member has left, or if both gossip and heartbeats say that it is dead. Heartbeats go only to the members of the
+// epochs in `probed`. For any other member, gossip alone decides.
 func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) func(steering.Member) bool {
 	states := map[string]api.PeerState{}
 	for _, p := range peers {
@@ -159,13 +159,14 @@ func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Pinn
 	}
 }
 
-// rebalance selects the connections to drain. A connection qualifies if its epoch is forgotten, or was replaced at
-// least rebalanceAfter ago. If more than movedAtOnce qualify, rebalance picks at random. The choice is random because
-// tunnelled connections never drain. With a fixed order, they could fill the list every time, and the other connections
-// would never be picked.
+// rebalance selects the pinned connections whose clients are asked to reconnect. A connection qualifies once its epoch
+// has been out of date for rebalanceAfter, or has been forgotten.
 //
-// rebalance also schedules the next examination for no later than the moment when an epoch's age reaches rebalanceAfter
-// or retention.FreshFor.
+// At most movedAtOnce connections are selected, at random. A fixed order would not work, because tunnels such as
+// WebSockets stay open when drained. The same tunnels could then fill the list every time.
+//
+// rebalance may also bring the next examination forward. Two are due after an epoch is replaced: one when
+// rebalanceAfter has passed, and one when retention.FreshFor has passed.
 func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.PinnedFlow, now time.Time) {
 	s.moved = nil
 	for _, f := range found {

@@ -25,8 +25,10 @@ func protectProblems(s *Snapshot) []api.Problem {
 	}}
 }
 
-// protectNotes returns status notes about active blocks and bans, about a protect section that is ignored or applies
-// only to this node, and about limits that act only after the TCP handshake.
+// protectNotes returns the status notes about the protect section. They tell the operator:
+//   - if the section in the configuration file is ignored, or applies only to this node
+//   - how many networks are blocked or banned
+//   - if the fast path is off, so that clients are rejected only after the TCP handshake
 func protectNotes(s *Snapshot) (notes []string) {
 	switch r := s.running; {
 	case r.owner != datadir.OwnedShared || !r.fileProtects:

@@ -48,8 +48,9 @@ func (n *Node) observeAll() plan.Observed {
 	return f
 }
 
-// updateTargets sends the monitor the health check targets of a new configuration. updateTargets must run before health
-// is sent to the workers, because the monitor reports saved results only for its current targets.
+// updateTargets tells the monitor which backends to check in a new configuration. Call it before sending the backends'
+// health to the workers. The monitor may have a saved result for a backend, but does not report it until it has been
+// told to check that backend.
 func (n *Node) updateTargets() {
 	c := n.running.config
 	if n.opts.Monitor == nil || n.probing == c {
@@ -146,9 +147,8 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
 	n.newChecks.expire(n.opts.Now())
 	for _, p := range n.running.config.Pools {
-		// Do not delete a pool that has a busy backend. The deletion would make the backends that have passed look
-		// unchecked. state.Select prefers a busy backend to an unchecked one, so the traffic would go to the busy
-		// backend.
+		// Deleting a pool from `up` makes its healthy backends look unchecked. That is harmful if the pool also has a
+		// busy backend, because state.Select prefers busy backends to unchecked ones. So keep such a pool in the map.
 		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy }
 		if _, isNew := n.newChecks[p.Name]; isNew && up[p.Name].Len() < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
 			delete(up, p.Name)

@@ -17,20 +17,23 @@ import (
 
 // A reload is all or nothing: either the whole file takes effect, or nothing changes (docs/decisions/0088).
 
-// Reload reads the file again, for SIGHUP and `lbctl config reload`. If the result's Upgrade is set, the change needs
-// new processes and the file was only checked. The caller then starts a new supervisor, which calls State.ReloadedBy.
-// If the new processes fail, State.Revoke restores the old settings.
+// Reload reads the file again, for SIGHUP and `lbctl config reload`.
+//
+// Some changes need new processes. In that case Reload only checks the file, and sets the Upgrade field of its result.
+// The caller then starts a new supervisor, which calls State.ReloadedBy. If the new processes fail, State.Revoke
+// restores the old settings.
 func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
 		next = now.source
-		// Read as if the file owned the objects, even if it does not, because checkEntire needs the included files.
+		// Always pass OwnedFile, even with a shared configuration. It makes an unreadable included file an error, and
+		// checkEntire needs all included files.
 		next.settings, err = lc.readSettings(now, datadir.OwnedFile)
 		return next, err
 	}})
 }
 
-// ReloadBeforeRestart applies the parts of the file that need no new supervisor. Like the restart that follows, this
-// reload skips the review, and rejects an edit only if an earlier reload has rejected the same edit.
+// ReloadBeforeRestart applies the parts of the file that need no new supervisor. It follows the same rules as the
+// coming restart: it does not review the file for harm, but it does refuse an edit that an earlier reload rejected.
 func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
 	_, err := lc.changeHere(ctx,
 		edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
@@ -201,9 +204,11 @@ type wholeFile struct {
 	config *config.Config
 }
 
-// splitOwnFile lets an operator apply a whole configuration file. If the draft's settings equal this node's running
-// settings, or the settings in this node's file, splitOwnFile returns a draft with only the objects. Otherwise it
-// returns the draft unchanged and an empty wholeFile, so that the parser rejects the settings.
+// splitOwnFile lets an operator apply a whole configuration file, although a draft may normally contain only objects.
+// It removes the settings from the draft, provided that they are this node's own. They may match either the running
+// settings or those on disk.
+//
+// A draft with other settings is returned unchanged, with an empty wholeFile. The parser then rejects it.
 func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole wholeFile, err error) {
 	if len(config.Settings(d.Text)) == 0 {
 		return d, wholeFile{}, nil

@@ -24,9 +24,10 @@ const verdictTime = 5 * time.Second
 
 var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 
-// ConfigStatus is what a node publishes about its configuration, for the other nodes to show in their status. The
-// fields Runs, Document, Revision and Objects change with every edit. So that edits cause no gossip traffic, a node
-// leaves them zero as long as it can report its revision through the store.
+// ConfigStatus is what a node gossips about its configuration, for the other nodes to show in their status.
+//
+// The fields Runs, SharedGeneration, Revision and Objects change with every edit, which would cause gossip traffic. A
+// node therefore leaves them zero while it can report its revision through the store.
 type ConfigStatus struct {
 	Runs             Generation     `json:"runs,omitzero"`
 	Owner            datadir.Owner  `json:"owner"`
@@ -40,8 +41,8 @@ type ConfigStatus struct {
 	Witness  bool   `json:"witness,omitempty"`
 	Store    string `json:"store,omitempty"`    // result of storeKind; empty if the file owns the objects
 	Adoption uint64 `json:"adoption,omitempty"` // Revision.Adoption of the running revision
-	// Newest is the revision that this node runs. It is set only while a peer gossips an older revision, so that a peer
-	// without access to the store can learn that it is outdated.
+	// Newest lets a peer without access to the store learn that it is outdated. When a peer gossips an older revision,
+	// this node puts its own revision here. Otherwise the field is zero.
 	Newest state.Revision    `json:"newest,omitzero"`
 	Parts  map[string]string `json:"parts,omitempty"` // digests of what the node read from its disk
 
@@ -60,8 +61,8 @@ func (r running) local() sharedconfig.Local {
 	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
 	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
 	if r.isWitness() {
-		// Pretend that the witness has released every revision. It then keeps using its own file, even when another
-		// node adopts a shared configuration.
+		// A witness must always keep using its own file. A node switches to the shared configuration only if that was
+		// adopted in a revision above l.Released, so use a number that no revision can exceed.
 		l.Released = math.MaxUint64
 	}
 	return l

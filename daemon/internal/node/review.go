@@ -102,8 +102,8 @@ func fileNote(file, hint, message string) *config.Error {
 	return note
 }
 
-// without returns notes minus the entries that are also in existing. A fault that the running configuration already has
-// must not block an edit, because the edit may be unrelated to the fault, or may be repairing it.
+// without removes the notes that also appear in `existing`, so that only new faults remain. A fault in the running
+// configuration must not block an edit, which may be unrelated or may be part of the repair.
 func without(notes, existing config.Errors) config.Errors {
 	known := map[string]bool{}
 	for _, n := range existing {
@@ -135,8 +135,9 @@ func (r running) blankLists() (all config.Errors) {
 	return all
 }
 
-// emptiedLists returns a fatal note for each network list that has become empty. A list at a new path may just have
-// been renamed, so it is compared with the lists that the edit removes.
+// emptiedLists returns a fatal note for each network list that has become empty. Normally it compares the old and new
+// contents of the same file. A newly named file has no old content, but it may be a renamed list. It is therefore
+// compared with each list that the edit removes.
 func emptiedLists(now, then running) (all config.Errors) {
 	var removed []string
 	if now.listed != nil {
@@ -235,8 +236,8 @@ func (v poolView) serves(name string) bool {
 	return false
 }
 
-// lostPools returns the pools whose traffic had a usable backend before the change, and has no usable backend
-// afterwards.
+// lostPools returns the pools that lose their last usable backend in a change. A pool is not listed if another pool can
+// take over its traffic.
 func lostPools(before, after poolView) (names []string) {
 	for pools := range after.config.Destinations {
 		if i := slices.IndexFunc(pools, before.serves); i >= 0 && !slices.ContainsFunc(pools, after.serves) {

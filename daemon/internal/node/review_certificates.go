@@ -127,8 +127,9 @@ type routedHost struct {
 	route int
 }
 
-// uncertifiedHosts returns the routed hosts for which none of the route's HTTPS listeners has a certificate. It omits
-// IP addresses and single-label names such as localhost, which usually serve probes over plain HTTP.
+// uncertifiedHosts returns the hosts that have an HTTPS route but no certificate. A certificate on any of the route's
+// listeners is enough. IP addresses and names without a dot, such as localhost, are omitted, because they are usually
+// meant for probes over plain HTTP.
 func (r running) uncertifiedHosts() (all []routedHost) {
 	coverages, seen := r.coverages(time.Time{}), map[string]bool{}
 	for i, route := range r.listed.Routes {
@@ -185,9 +186,9 @@ func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 	return all
 }
 
-// lostNames returns the names that lose their certificate when the configuration changes from `now` to `then`. The
-// function `among` selects the names to consider. The result is sorted, and grouped by the file that currently covers
-// the names.
+// lostNames returns the host names that have a certificate in the old configuration (`now`) but not in the new one
+// (`then`). It checks only the names that the callback returns. The result maps each old certificate file to its lost
+// names, sorted.
 func lostNames(now, then running, validAt time.Time, among func(coverage, *config.Config, coverage) map[string]bool) map[string][]string {
 	before := now.coverages(validAt)
 	lost := map[string][]string{}

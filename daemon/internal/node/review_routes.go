@@ -19,9 +19,9 @@ func lostRoutes(before, after *config.Config) config.Errors {
 	return nil
 }
 
-// deadEnds finds traffic that has a usable backend now, but that an edit would move to a pool without a usable backend.
-// It returns those pools. A new route is allowed to start with an empty pool. listed is the new configuration without
-// discovered backends.
+// deadEnds detects an edit that redirects working traffic to pools without a usable backend, and returns those pools. A
+// new route has no traffic yet, so it may start with an empty pool. The argument `listed` is the new configuration
+// without discovered backends.
 func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 	dead := map[string]bool{}
 	for pools := range after.config.Destinations {

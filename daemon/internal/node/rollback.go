@@ -57,9 +57,9 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 		}})
 }
 
-// withEarlierText returns a copy of the running source whose text is replaced by an earlier generation's text. If that
-// text names files that are no longer in use, each such file is restored with its most recent content. history yields
-// the earlier file sets, newest first.
+// withEarlierText returns the source for a rollback to the given text. The old text may name a file that has since been
+// dropped from the shared configuration. The most recent version of that file is then restored from `history`, which
+// yields the earlier file sets, newest first.
 func (lc *Lifecycle) withEarlierText(now running, text []byte, of Generation, history iter.Seq[*sharedfiles.Set]) source {
 	next := now.withDraft(api.Draft{Text: text, Name: "generation " + of.String()})
 	c, err := next.parse(lc.origin.Filters, now.listed)

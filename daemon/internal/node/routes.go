@@ -17,9 +17,9 @@ type routes struct {
 	addresses []netip.Addr
 }
 
-// announceRoutes passes changed routes to the BGP speaker. After lbd restarts, announceRoutes first waits briefly for
-// the workers. The routers may still hold the previous process's routes, and a node that is not ready yet would
-// withdraw those routes.
+// announceRoutes passes changed routes to the BGP speaker. Just after a restart, it holds back until the workers have
+// had time to become ready. The routers may still have the previous process's routes, and an announcement made too
+// early would withdraw them.
 func (n *Node) announceRoutes(d plan.Desired) {
 	r := &n.routes
 	if n.opts.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {

@@ -39,8 +39,8 @@ func (r running) name() Generation {
 	switch g := r.revision.Generation; {
 	case g.IsZero():
 		return r.generation
-	// Give an unconfirmed change a name of its own. If the change is reverted, the next edit reuses its number, and an
-	// --if-match that names the unconfirmed change must not match that edit.
+	// Add a suffix to the name of an unconfirmed change. Suppose that change 43 is reverted: the next edit is then also
+	// numbered 43. Without the suffix, --if-match could not tell the two apart.
 	case r.trial != nil:
 		return Generation{Counter: g.Counter + 1, Node: r.generation.Node + "+unconfirmed"}
 	default:
@@ -48,8 +48,8 @@ func (r running) name() Generation {
 	}
 }
 
-// shownTrial returns the pending confirmation for display. Back, the generation to revert to, is converted to the name
-// that operators see; see running.name.
+// shownTrial returns the pending confirmation as operators should see it. Its Back field names the generation to revert
+// to. In a cluster with a store, the result uses that generation's cluster-wide name; see running.name.
 func (r running) shownTrial() *api.Trial {
 	if r.trial == nil || r.revision.Generation.IsZero() {
 		return r.trial

@@ -36,9 +36,9 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	}
 	result, err := lc.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
-		// Usually there is no need to apply the store's newest revision (the head) first, because the edit builds on
-		// the head and so includes it. An edit with --confirm is an exception: without a confirmation, the node has to
-		// revert to the head.
+		// This node may lag behind the store's newest revision, the head. Usually it need not catch up first, because
+		// the edit's result includes the head's changes. But an edit with --confirm may have to be reverted to the
+		// head, so the node must run the head beforehand.
 		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
 			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may repair the head revision
 		}
@@ -52,8 +52,8 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	if err != nil {
 		return api.ChangeResult{}, lc.storeError(err)
 	}
-	// Report a committed edit as a change, even if the attempt saw an error. The store's response may have been lost,
-	// or this node may have failed to save the revision.
+	// If the store has committed the edit, report that the configuration changed. lc.attempt may have failed all the
+	// same, because the store's response was lost or this node could not save the revision.
 	if result.Committed {
 		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
 	}
@@ -118,8 +118,9 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 	return done, err
 }
 
-// baseOf returns the configuration to which an edit is applied. That is normally the running configuration. The
-// exception is a node that has not applied the store's head revision yet, or is adopting that revision.
+// baseOf returns the configuration to which an edit is applied. That is normally the running configuration. The store's
+// newest revision (the head) is used instead if this node lags behind it. The head is also used if the edit switches
+// this node from its own file to an existing shared configuration.
 func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (base running, err error) {
 	base = now
 	if !now.local().Needs(head) {
@@ -148,8 +149,9 @@ func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head share
 	return base, nil
 }
 
-// baseAt returns a copy of the running configuration whose source is replaced by the head revision. If that revision's
-// files are lost, baseAt fails unless the edit replaces those files.
+// baseAt returns a copy of the running configuration with the objects and files of the store's newest revision. It
+// fails if those files are lost or cannot be decrypted. An edit that overwrites the whole shared configuration may
+// proceed without them, though.
 func (lc *Lifecycle) baseAt(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
 	files, err := lc.replica.Files(ctx, head.Entry)
 	if e.replaces && (errors.Is(err, sharedfiles.ErrKey) || errors.Is(err, sharedconfig.ErrNotKept)) {
@@ -167,8 +169,8 @@ func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconf
 	}
 	reports, err := lc.replica.Reports(ctx) // includes stopped nodes
 	for name, r := range reports {
-		// Ignore a peer that was removed from the cluster, provided that the shared configuration has not been edited
-		// since this node went back to its own file.
+		// A peer that was removed from the cluster leaves its last report in the store. Normally, ignore that report.
+		// It still counts if the shared configuration was edited after this node went back to its own file.
 		gone := r.Removed && now.released == head.Generation.Counter
 		if name != lc.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
@@ -231,8 +233,8 @@ func (lc *Lifecycle) joinSharedConfig(ctx context.Context) error {
 	return lc.storeError(err)
 }
 
-// awaitRevision waits for all nodes to apply r, and returns their results. took is how long this node needed. The
-// timeout grows with that time.
+// awaitRevision waits for all nodes to apply r, and returns their results. The argument `took` is the time that this
+// node needed. The longer it was, the more time the other nodes get.
 func (lc *Lifecycle) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
 	defer cancel()

@@ -165,7 +165,7 @@ func fileDifferences(old, then running) (all []api.Difference) {
 	if old.filesDigest == then.filesDigest {
 		return nil
 	}
-	// Add the network lists, since the lists in the section `trusted` are not shared files.
+	// Compare the shared files and all network lists. SharedFiles alone would miss the lists in the `trusted` section.
 	names := slices.AppendSeq(then.listed.Lists(), then.listed.SharedFiles(then.contents))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
@@ -178,8 +178,9 @@ func fileDifferences(old, then running) (all []api.Difference) {
 	return all
 }
 
-// droppedNames describes the names that a replacement certificate no longer covers, or returns "". The names are shown
-// because a catch-all route may serve any of them, so only the operator knows whether clients still use them.
+// droppedNames returns a warning if a new certificate lacks host names that the old one covered, and "" otherwise. The
+// warning includes names that no route mentions, because a catch-all route may serve them. Only the operator knows
+// whether clients still use them.
 func droppedNames(old, then *knownFile) string {
 	if old == nil || then == nil || old.leaf == nil || then.leaf == nil {
 		return ""

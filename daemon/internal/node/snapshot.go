@@ -53,10 +53,10 @@ type Snapshot struct {
 	Reach            []steering.Reach // sorted by VIP address
 	SharedGeneration Generation       // the edit that produced the shared configuration; zero if the file owns the objects
 	Drift            *api.Drift       // set if this node cannot apply the cluster's shared configuration
-	// Outdated says why this node must take no traffic while another node serves the newer shared configuration. The
-	// field is normally empty.
+	// Outdated is normally empty. If this node lags behind the shared configuration, it holds the reason. The node must
+	// then leave the traffic to the nodes that are up to date, if there are any.
 	Outdated           string
-	AwaitsSharedConfig bool // the node has not become ready since startup, because it may lack the shared configuration
+	AwaitsSharedConfig bool // the node is starting, and delays its readiness because it may be outdated
 	ConfigStatuses     map[string]ConfigStatus
 	Epochs             []steering.Epoch
 	Peers              []api.Peer

@@ -8,13 +8,16 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Standbys returns the backends that are down by design, and so should not be reported as failed:
-//   - databases whose role is not the one that the pool asks for
-//   - in a pool with balance: first, the backends that decline the check, if exactly one backend (the writer) passes
-//   - the writer itself, if it is down in another pool whose check uses the same port, such as a pool of readers
+// Standbys returns the backends that are expected to fail their check, and so should not be reported as failed. There
+// are three kinds:
+//   - A database has a different role from the one that the pool asks for.
+//   - In a pool with "balance: first", exactly one backend passes the check, and so is the writer. The backends that
+//     decline the check are its standbys.
+//   - The writer is also in a second pool, such as a pool of readers, and is down there. Both pools' checks must use
+//     the same port.
 //
-// A node that does not probe a backend itself cannot see why the backend is down. Such a node reports no failure, and
-// leaves that to the nodes that probe the backend.
+// Only the nodes that probe a backend can see why it is down. The other nodes treat a possible standby as a real one,
+// and leave it to the probing nodes to report a failure.
 func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]bool {
 	up := map[string][]api.HealthReport{}
 	for _, r := range reports {
@@ -59,9 +62,9 @@ func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]boo
 // maxFailover is how long both the old and the new writer may claim to be the writer during a failover.
 const maxFailover = time.Minute
 
-// passedTogether reports whether the backend `down` and the writer both used to pass check c at the same time, for
-// longer than a failover could explain. If so, the check does not tell writers from standbys, so the backend's failure
-// is a real outage.
+// passedTogether tells a failed backend from a standby. A standby and the writer pass the check at the same time only
+// briefly, during a failover. passedTogether reports whether the two given backends both passed for longer than that.
+// If so, the one that is now down has really failed.
 func passedTogether(down, writer api.HealthReport, c *config.Check) bool {
 	both := min(down.Since.Sub(down.UpSince), down.Since.Sub(writer.Since))
 	return !down.UpSince.IsZero() && both > maxFailover+time.Duration(c.Fall)*c.Interval

@@ -14,13 +14,15 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Normally a connection is served by the node that owns the connection's row in the forwarding table. But if the
-// connection starts while its VIP is partially deployed or withdrawn, it ends up on another node. That node publishes
-// the connection as a pinned flow, which takes a while. In the meantime, a mark on the VIP tells the fast path to look
-// for the connection on other nodes. A file preserves the marks for the next supervisor.
+// Normally a connection is served by the node that owns its row in the forwarding table. But some nodes may not serve
+// the VIP, because they have not configured it (it is partially deployed) or have withdrawn it. New connections then
+// end up on other nodes. Those nodes publish them as pinned flows, but that takes a while.
+//
+// To bridge the gap, lbd marks the VIP. For a marked VIP, the fast path also looks for connections on other nodes. The
+// marks are saved in a file for the next supervisor.
 
-// markFor is how long a VIP stays marked after it has stopped being partially deployed or withdrawn. The period starts
-// again whenever some node is unable to publish a connection.
+// markFor is how long a VIP stays marked once all nodes serve it again. The countdown restarts as long as any node has
+// pinned flows that it could not publish.
 const markFor = 30 * time.Second
 
 // vipHistory holds the marked VIPs. A VIP is marked if it is, or recently was, partially deployed (localOnly) or

@@ -21,9 +21,9 @@ const spreadTime = 2 * time.Second
 // vipsTopic carries the VIPs that each node serves.
 var vipsTopic = gossip.Topic[[]steering.VIP]{Spec: gossip.VIPs}
 
-// publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a member publishes no record
-// at all, not even an empty list. An empty list could still be in force on the peers when the node joins an epoch, and
-// the peers would then believe that the new member serves no VIPs.
+// publishVIPs publishes the VIPs that this node serves. The node starts publishing once it is ready or belongs to an
+// epoch. Before that it must not even publish an empty list. The peers might still hold that list when the node joins,
+// and would conclude that it serves no VIPs.
 func (n *Node) publishVIPs(d plan.Desired) {
 	vips := []steering.VIP{} // an empty list is published as well
 	if d.Ready {
@@ -57,9 +57,9 @@ type vipSpread struct {
 	added expiringSet[steering.VIP]
 }
 
-// note starts a grace period of spreadTime for each VIP that is new to the whole cluster, and reports whether there is
-// such a VIP. A VIP that is new only to this node gets no grace period. Such a VIP already has clients, and their
-// connections must not go to nodes that lack the VIP.
+// note looks for VIPs that no node has served before, and reports whether it found any. Each gets a grace period; see
+// spreadTime. There is no grace period if this node adds a VIP that a peer already serves. That VIP has clients, and
+// their connections must not go to nodes that lack it.
 func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]steering.VIP) (added bool) {
 	before := s.known
 	s.known = make(map[steering.VIP]bool, len(before))
@@ -99,8 +99,9 @@ func (n *Node) stalePeers(peers []api.Peer, epochs []steering.Epoch) (names []st
 		if p.State != api.PeerUnresponsive || len(epochs) == 0 || n.observed.readiness.Excluded {
 			continue
 		}
-		// A peer whose supervisor is starting has not published an epoch yet. Count that peer as stale only if an
-		// earlier epoch exists, because an earlier epoch suggests a recent change.
+		// The digest is 0 if the peer's supervisor is still starting, so the peer's epoch is unknown. If this node
+		// holds several epochs, the membership has probably changed recently. In that case, assume that the peer is
+		// stale.
 		theirs := n.configStatuses()[p.Name].Epoch
 		if theirs != epochs[0].Digest() && (theirs != 0 || len(epochs) > 1) {
 			names = append(names, p.Name)

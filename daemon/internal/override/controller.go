@@ -49,12 +49,15 @@ type Options struct {
 	Log     *slog.Logger
 	Now     func() time.Time
 
-	// Count waits, within its own time limit, until the workers and the fast path have applied the last State. Count
-	// then returns the number of requests in progress for each drained or disabled backend that is still busy. A
-	// backend that may still have sticky sessions or uncounted flows is included even if it has no requests.
-	Count   func(context.Context) (map[lb.BackendID]int, error)
-	Event   func(lb.Event) // reports changes not made by a command on this node; must not block
-	Changed func()         // called after State changes; must not block
+	// Count returns the number of requests in progress on each drained or disabled backend. Idle backends are omitted.
+	// But a backend that may still have sticky sessions or uncounted flows is listed, even with 0 requests.
+	//
+	// Before counting, the function waits until the workers and the fast path have applied the latest overrides. It
+	// must set its own timeout for that wait.
+	Count func(context.Context) (map[lb.BackendID]int, error)
+	// Event is called when an override changes, except for changes made by a command on this node. It must not block.
+	Event   func(lb.Event)
+	Changed func() // called after State changes; must not block
 }
 
 // Controller holds a node's backend overrides, saves them to disk, and exchanges them with the cluster.
@@ -83,7 +86,7 @@ type Controller struct {
 // State is the immutable state of a Controller.
 type State struct {
 	Backends map[lb.BackendID]state.Admin // the overrides in force on this node
-	Unsaved  error                        // set if the last attempt to save a change that is in force failed
+	Unsaved  error                        // why the overrides in force could not be saved, or nil
 
 	replica replica
 }
@@ -179,7 +182,8 @@ func (c *Controller) write(r replica) error {
 }
 
 // Configure tells the Controller about the running configuration. The caller must report every configuration, without
-// skipping any. Configure does not wait for the disk. If shared is set, all nodes receive the same edits.
+// skipping any. The argument `shared` is true if the node runs the cluster's shared configuration. Configure does not
+// wait for the disk.
 func (c *Controller) Configure(now *config.Config, shared bool) {
 	c.mu.Lock()
 	same := c.config == now

@@ -10,9 +10,9 @@ import (
 
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
-// publishers is how many nodes publish each table. One is not enough, because if that node were reinstalled, it might
-// not get the table back. It cannot read the record that it published under its old identity. And its peers would not
-// step in as long as they count the old identity as a live publisher.
+// publishers is how many nodes publish each table. Suppose that there were only one, and that it was reinstalled. It
+// would need the table back, but it cannot read its own old gossip record. Its peers would still see that record, and
+// so would find no reason to publish the table themselves.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.
@@ -47,9 +47,9 @@ func (c *Controller) exchange() {
 	}
 }
 
-// receive updates c.tables, and returns the tables that are new or changed. It ignores the tables of dead nodes. Gossip
-// keeps a dead node's record for a long time, during which this node's table may forget that an override was cancelled
-// (see maxWriters). Merging the old record would then bring the override back.
+// receive updates c.tables, and returns the tables that are new or changed. It ignores the tables of dead nodes, which
+// stay in gossip for a long time. Such an old table may contain an override that has since been cancelled. This node
+// does not remember cancellations for ever (see maxWriters), so a merge could bring the override back.
 func (c *Controller) receive() (fresh []table) {
 	if c.opts.Cluster == nil {
 		return nil

@@ -35,14 +35,16 @@ type backend struct {
 	Absent   bool     `json:"absent,omitempty"`
 	// Ending identifies the marks (overrides) that the backend had when it left this node's configuration.
 	Ending []dot `json:"ending,omitempty"`
-	// Retained is set while a live node still lists the backend in that node's configuration file. The backend's marks
-	// then survive if the backend is added to this node again.
+	// Retained is set if this node has removed the backend, but a live peer's configuration file still lists it. If
+	// this node then adds the backend again, its overrides stay in force.
 	Retained bool `json:"retained,omitempty"`
 }
 
-// commanded returns the table after applying a command, and the command's unique ID (a dot). Repeating a command
-// creates a new mark. If another node has cancelled the old mark and that cancellation is still on its way, the new
-// mark keeps the override in force.
+// commanded applies a command, and returns the new table and the command's unique ID (a dot).
+//
+// Each override is stored as a mark. A repeated command creates a new mark, even though the override already exists.
+// This matters if another node has just cancelled the override: when that cancellation arrives, it removes only the old
+// mark.
 func (t table) commanded(o api.BackendOverride, writer string, origin mark) (table, dot) {
 	origin.ID, origin.Node = o.ID, o.Node
 	var added []mark
@@ -116,9 +118,9 @@ func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 	return all
 }
 
-// observe updates the replica after a configuration change. Removing a backend does not remove its marks, which are its
-// overrides. Other nodes may still have the backend, and without the marks they would send it requests again. The marks
-// end when an operator adds the backend again, or when collect removes them.
+// observe updates the replica after a configuration change. When this node removes a backend, the backend's overrides
+// stay in the table. Otherwise nodes that still have the backend would start sending it requests again. The overrides
+// end when an operator adds the backend again, or when replica.collect removes them.
 func (r *replica) observe(find func(lb.BackendID) presence) {
 	dots := map[lb.BackendID][]dot{}
 	for _, m := range r.Table.Marks {
@@ -130,8 +132,8 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 		switch now := find(id); {
 		case now != absent:
 			for _, d := range b.Ending {
-				// The backend is back, which normally ends its old marks. A discovered backend keeps them, because it
-				// may have disappeared only from this node's discovery results.
+				// The backend was removed and is now back. If an operator added it again, it normally loses its old
+				// overrides. A discovered backend keeps them, because the other nodes may have seen it all along.
 				ended[d] = b.Presence == listed && !b.Retained
 			}
 			b = backend{Presence: now}
@@ -145,10 +147,11 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 	r.Backends, r.Table = next, r.Table.without(func(m mark) bool { return ended[m.dot] })
 }
 
-// collect removes a backend's marks once this node has removed the backend and no peer has it either. Normally dead
-// peers count too, so collect waits for them to return. For a discovered backend, only the live peers count, provided
-// that a majority of the nodes is alive. The reason is that a discovered backend's marks end in no other way, so a dead
-// peer could keep them for ever.
+// collect deletes the overrides of backends that every node has removed. A dead peer may still have the backend, so
+// collect normally waits for that peer to return.
+//
+// Discovered backends are an exception. Nothing else cleans up their overrides, so a peer that never returns would keep
+// them in the table for ever. For these backends collect ignores dead peers, as long as most nodes are alive.
 func (r *replica) collect(peers []peer) {
 	live := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
 	ended := map[dot]bool{}
@@ -187,11 +190,11 @@ func (r *replica) hasEnding() bool {
 }
 
 // inForce returns the overrides in force on a node, and records when new drains start. A drain normally starts when the
-// node receives the command. The time in the command is not used, because a difference between the nodes' clocks could
-// abort requests early.
+// node receives the command. The command's own timestamp comes from another node's clock, and could make the drain time
+// out too early and abort requests.
 //
-// A node that is just starting has no requests to abort, so it does use the time in the command. If it began the drain
-// afresh, sticky sessions would return to a backend that was already empty.
+// A starting node has no requests to abort, so it does use the timestamp. Otherwise it would restart an old drain, and
+// send sticky sessions back to a backend that was already empty.
 func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.BackendID]state.Admin {
 	all, since := r.Table.overrides(node), map[lb.BackendID]time.Time{}
 	for _, m := range r.Table.on(node) {

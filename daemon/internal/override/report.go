@@ -17,7 +17,9 @@ var reportTopic = gossip.Topic[report]{Spec: gossip.OverridesApplied}
 
 // report is the record in which a node publishes the overrides that its workers and fast path have applied.
 type report struct {
-	Applied map[string]uint64    `json:"applied"`          // number of the last applied change, by writer
+	// Applied has an entry for each lbd process that has issued commands. The value is the sequence number of the last
+	// change from that process that this node has applied.
+	Applied map[string]uint64    `json:"applied"`
 	Busy    map[lb.BackendID]int `json:"busy,omitempty"`   // requests left on each drained backend
 	More    bool                 `json:"more,omitempty"`   // Busy is incomplete
 	Absent  []lb.BackendID       `json:"absent,omitempty"` // backends that have marks but are not in the node's configuration

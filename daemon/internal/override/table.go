@@ -8,9 +8,11 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// maxWriters limits how many writers a table remembers after all their marks have been removed. A writer is an lbd
-// process that has executed a command. If more than maxWriters processes execute commands while a node is unreachable,
-// that node can bring back a cancelled override when it rejoins.
+// maxWriters limits how many writers without marks a table remembers. A writer is an lbd process that has executed a
+// command. The table needs to remember a writer in order to know that the writer's marks were removed.
+//
+// Suppose that a node is unreachable while more than maxWriters processes execute commands. When that node rejoins, it
+// can bring back an override that was cancelled.
 const maxWriters = 512
 
 // table holds the cluster's overrides. A table is an observed-remove set without tombstones (Bieniusa et al., "An
@@ -129,8 +131,9 @@ func (t table) without(match func(mark) bool) table {
 	return out.normalized()
 }
 
-// with adds the named writer's new marks. It returns the resulting table, and the dot by which nodes confirm the
-// change. A command that only removes marks also gets a dot.
+// with returns a copy of the table to which the given marks are added, on behalf of the named writer. It also returns a
+// dot that identifies this change, so that other nodes can confirm that they have applied it. There is such a dot even
+// if no marks are given, as for a command that only removes marks.
 func (t table) with(name string, marks []mark) (table, dot) {
 	out, last := table{slices.Clone(t.Marks), map[string]writer{}}, dot{name, t.clock() + 1}
 	maps.Copy(out.Writers, t.Writers)

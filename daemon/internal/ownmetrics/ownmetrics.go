@@ -1,5 +1,6 @@
-// Package ownmetrics turns the Prometheus collectors of a program into the samples that a worker reports. Only the
-// supervisor serves /metrics, and the program's code runs in the workers.
+// Package ownmetrics exports the metrics of a Go program that embeds Cirque. The program's code runs in the workers,
+// but only the supervisor serves /metrics. So this package reads the program's Prometheus collectors in a worker, and
+// turns their values into samples that the worker reports to the supervisor.
 package ownmetrics
 
 import (

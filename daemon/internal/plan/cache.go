@@ -4,9 +4,10 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// cacheSharing returns the nodes that share the HTTP cache or rate limits, or nil if this node shares neither. A member
-// with weight 0 is draining, so it owns no responses but still receives invalidations. A member that seems dead is
-// treated in the same way until an epoch removes that member.
+// cacheSharing returns the nodes that share the HTTP cache or rate limits, or nil if this node shares neither.
+//
+// The cached responses are divided among the members in Nodes. The members in Others get no share, but still receive
+// invalidations. These are mainly members that are draining (weight 0), or that seem dead but are still in the epoch.
 func cacheSharing(f Observed) *state.CacheSharing {
 	if !f.Clustered || !f.Config.ConnectsNodes() || f.Config.Cluster == nil {
 		return nil
@@ -25,6 +26,7 @@ func cacheSharing(f Observed) *state.CacheSharing {
 	return s
 }
 
-// SharesCache reports whether other nodes can use this node's cache and limits. The result is false until the node is
-// ready, because a record published any earlier would not be gossiped again soon.
+// SharesCache reports whether other nodes can use this node's cache and rate limits. The node tells its peers by
+// publishing a gossip record. It waits until it is ready, because peers could miss a record published earlier, and
+// gossip would not repeat the record soon.
 func (d *Desired) SharesCache() bool { return d.Ready && !d.Stalled && d.State.Cache != nil }

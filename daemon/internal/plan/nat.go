@@ -48,7 +48,8 @@ func natNotes(f Observed, s *config.Service) []string {
 	return nil
 }
 
-// NATProblems reports each NAT service in which no backend has the same IP version as the service's VIP.
+// NATProblems reports the NAT services whose backends all have the wrong IP version, such as a service with an IPv6 VIP
+// and only IPv4 backends.
 func NATProblems(c *config.Config) (all []api.Problem) {
 	for _, s := range c.Services {
 		if !s.IsNAT() {

@@ -92,8 +92,8 @@ func assignment(f Observed) steering.Assignment {
 	return a
 }
 
-// repliedByPeer reports whether another node's last record shows that this peer replied for a VIP and found no foreign
-// host using the address.
+// repliedByPeer reports whether some peer last said that it answers ARP or neighbour discovery for the VIP. A peer does
+// not count if it has also seen a host outside the cluster using the address.
 func repliedByPeer(f Observed, vip netip.Addr) bool {
 	for name, n := range f.Neighbours {
 		for _, c := range n.Claims {

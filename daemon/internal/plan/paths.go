@@ -43,9 +43,9 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 	return all
 }
 
-// CheckPath returns the path over which a udp or dns check should reach a backend. That path belongs to the first UDP
-// service without NAT that uses the pool and the port. The check takes the service's path because the backend may
-// listen only on the VIP.
+// CheckPath returns the path over which a udp or dns health check should reach the backend with the given address. A
+// service's backend may listen only on the VIP, so the check must travel like the service's packets. CheckPath uses the
+// first non-NAT UDP service that has this pool and serves the port being checked.
 func CheckPath(c *config.Config, pool string, at netip.AddrPort) (path steering.BackendPath, found bool) {
 	for _, s := range c.Services {
 		if s.Pool == pool && !s.IsNAT() && s.Transport() == lb.UDP && s.Bind.HasPort(at.Port()) {
@@ -77,8 +77,9 @@ func pathOf(s *config.Service) steering.BackendPath {
 // Disputes lists the backends that are down or busy from this node's point of view, but up for all other nodes.
 type Disputes struct {
 	Backends map[lb.BackendID]bool
-	// Replying lists the paths that lead to a disputed backend and whose last probe was answered. For such a backend,
-	// only this node's health check is failing, so the service keeps using the backend.
+	// Replying lists the service paths on which a disputed backend answered the last probe. The service's packets
+	// evidently reach that backend, and only this node's health check fails. The service therefore keeps using the
+	// backend.
 	Replying map[lb.BackendID]bool
 }
 
@@ -106,9 +107,9 @@ func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
 	return d
 }
 
-// reachableBackends is like serviceBackends, but excludes backends whose path is down. If no backend would be left,
-// path health is ignored, because a filter may be dropping the replies to probes while letting the replies to clients
-// pass.
+// reachableBackends is like serviceBackends, but sends no new flows to backends whose path is down. If that would leave
+// no backend, it ignores the health of the paths. The paths may then only seem to be down: a firewall could be dropping
+// the replies to probes, while the replies to clients get through.
 func reachableBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
 	all := serviceBackends(f, s, p, func(b *config.Backend) bool { return f.Health[steering.PathID(s.Name, b.Address)] != lb.Down })
 	for _, b := range all {

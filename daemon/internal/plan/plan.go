@@ -36,7 +36,7 @@ type Observed struct {
 	Overdue   bool               // the drain has exceeded drain.timeout
 
 	OverdueListeners     map[string]bool // listeners whose drain has exceeded drain.timeout
-	WithdrawingListeners map[string]bool // drained listeners whose withdrawal may not have reached all peers
+	WithdrawingListeners map[string]bool // listeners drained so recently that some peers may not know it yet
 	OverdueBackends      map[lb.BackendID]bool
 	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
 
@@ -49,7 +49,7 @@ type Observed struct {
 	WasReady  bool // the previous result of Derive was ready
 	// AwaitsSharedConfig is set briefly after startup, while the cluster may have a newer shared configuration.
 	AwaitsSharedConfig bool
-	Starting           bool // the node has never been ready, and may still wait for health checks
+	Starting           bool // the node has not been ready yet, and may still wait for its first health check results
 	Clustered          bool
 	Epochs             []steering.Epoch
 	Seed               [16]byte
@@ -57,7 +57,7 @@ type Observed struct {
 	Addresses          []netip.Addr // addresses of the interfaces other than lo
 	Fastpath           string       // mode of the datapath
 
-	PartlyAttached bool // the mode is off, but some interfaces have the XDP program
+	PartlyAttached bool // some interfaces have the XDP program, although Fastpath is "off"
 	Withdrawal     Withdrawal
 
 	Peers             []api.Peer
@@ -66,7 +66,7 @@ type Observed struct {
 	Stale             []string                  // unresponsive peers that lack the current epoch
 	Served            map[string][]steering.VIP // the VIPs that each node serves, by node name
 	AddedVIPs         []steering.VIP            // VIPs that are new to the cluster in the last few seconds
-	RecentlyLocalOnly []steering.VIP            // VIPs that some member lacked recently
+	RecentlyLocalOnly []steering.VIP            // VIPs that, until recently, were not configured on every member
 	RecentlyWithdrawn []steering.VIP            // VIPs that were withdrawn recently
 
 	Neighbours map[string]Neighbour // each node's ARP and neighbour discovery state, by node name
@@ -74,7 +74,8 @@ type Observed struct {
 	CacheAddresses map[string]netip.AddrPort // where nodes serve the shared HTTP cache, by node
 	CacheSecrets   [][]byte
 
-	Moved       []netip.AddrPort    // clients whose connections drain, because their rows have moved
+	// Client addresses of connections to drain, because another node now owns their rows.
+	Moved       []netip.AddrPort
 	Published   map[string][]uint64 // the keys of each member's pinned flows
 	AwaitsFlows bool
 }
@@ -115,9 +116,9 @@ func Derive(f Observed) Desired {
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
-	// When this node's workers stop accepting, the other nodes' workers may have stopped too. In that case the node
-	// should keep its rows and routes, because connections wait in the accept queues and services need no worker. A
-	// cluster member therefore stays ready, and leaves the decision to package readiness, which asks the peers.
+	// A cluster member stays ready even if its workers stop accepting, because all other nodes may have the same
+	// problem. It is then best to keep the rows and routes: connections wait in the accept queues, and services need no
+	// worker. Package readiness asks the peers, and withdraws this node if they are doing better.
 	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
 	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsSharedConfig
 	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
@@ -218,9 +219,11 @@ func secretFrom(f Observed, purpose string) []byte {
 	return key
 }
 
-// drainingListeners returns the drained listeners whose withdrawal has reached the peers. Each listener maps to true if
-// its drain is overdue. The result ignores overrides for listeners that are not configured. Such overrides are kept in
-// case the listener comes back.
+// drainingListeners returns the listeners that an operator has drained, once the peers have had time to learn of the
+// drain. A listener maps to true if its drain has exceeded drain.timeout.
+//
+// A drain override outlives the removal of its listener, in case the listener comes back. Such overrides are ignored
+// here.
 func drainingListeners(f Observed) map[string]bool {
 	var out map[string]bool
 	for _, l := range f.Config.Listeners {
@@ -388,12 +391,12 @@ type Target struct {
 	Check config.Check
 	Name  string               // the host name and port that resolved to the address, if any
 	IPv6  netip.Addr           // fallback address; see config.Backend.IPv6
-	Path  steering.BackendPath // zero, except in PathTargets
+	Path  steering.BackendPath // the service path to probe; only PathTargets sets it
 }
 
-// AttractsMoreThan reports whether the node has become ready or announces an additional address, compared with old. If
-// so, the fast path must be updated before routers and peers are told, because the fast path's old sockets and rows
-// would reset the new connections.
+// AttractsMoreThan reports whether d brings the node traffic that the old state did not. That is so if the node has
+// become ready, or announces a new address. The caller must then update the fast path before it tells routers and
+// peers. Otherwise new connections would meet outdated sockets and rows, and be reset.
 func (d Desired) AttractsMoreThan(old *Desired) bool {
 	return d.Ready && !old.Ready || slices.ContainsFunc(d.Announced, func(a netip.Addr) bool {
 		_, had := slices.BinarySearchFunc(old.Announced, a, netip.Addr.Compare)

@@ -19,9 +19,9 @@ type Primary struct {
 	Name    string `json:"name,omitempty"`   // host name, so that the backend stays the primary if its address changes
 	Term    uint64 `json:"term"`             // grows with each replacement
 	Passes  bool   `json:"passes,omitempty"` // the node sees the backend as up, and the backend is not drained
-	// Contested is set if a second backend was also passing the check when the primary last passed. That backend is
-	// then not a newly elected successor, because it claimed the role before the primary failed. So it does not take
-	// over if the primary is merely busy.
+	// Contested is set if, when the primary last passed its check, a rival backend passed too. The rival cannot be a
+	// newly elected successor, because it claimed the role while the primary still worked. A contested primary is
+	// therefore not replaced just for being busy.
 	Contested bool `json:"contested,omitempty"`
 }
 
@@ -54,9 +54,12 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	best := strongest(p, claims)
 	i, term := best.indexIn(p), best.Term
 	contested := own.Contested && i == own.indexIn(p)
-	// Keep the primary if it passes the check on any node, is usable here, or is merely busy while contested. Otherwise
-	// switch to the pool's first choice, if that backend passes the check. A primary without a check result yet counts
-	// as usable, so the pool waits for that result.
+	// Keep the primary in any of these cases:
+	//   - It passes the check on some node.
+	//   - It is usable on this node. That includes a primary that still awaits its first check result.
+	//   - It is only busy, and Primary.Contested is set.
+	//
+	// Otherwise switch to the pool's first choice, if that backend passes the check.
 	if stays := best.Passes || i >= 0 && (facts[i].Verdict() == state.Usable || contested && facts[i].Verdict() == state.Busy); !stays {
 		if first := state.Select(state.PolicyOf(p), facts).Selected; len(first) > 0 && passes(first[0]) {
 			i, term = first[0], max(term, own.Term)+1

@@ -8,10 +8,13 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Draining a listener withdraws only one port of a VIP. IP routes apply to the whole address, so the router keeps
-// sending that port's packets to this node. The node keeps its established connections, and forwards new connections to
-// members that serve the VIP, using a separate set of rows. After the withdrawal ends, segments that match no local
-// connection still go to those members, until the members have published their connections.
+// Draining a listener closes only one port of a VIP. An IP route covers the whole address, so the router keeps sending
+// that port's packets to this node. The node still serves its established connections. It forwards new connections to
+// other members that serve the VIP, and uses a separate set of rows to choose among them.
+//
+// When the drain is cancelled, the forwarded connections are still open on those members. So for a while, the node
+// keeps forwarding segments that match none of its own connections. It can stop once the members have published their
+// connections as pinned flows.
 
 // planFailover selects the VIPs whose new connections go to other members, and the members that receive those
 // connections. Each of these members must serve all of the selected VIPs.
@@ -48,9 +51,11 @@ func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (n
 	return notes
 }
 
-// failoverNodes returns the other members that serve a VIP. A member that has published no record is starting, and is
-// assumed to serve all VIPs. The same is assumed of a member that gossip has not reported yet, so that a new supervisor
-// keeps forwarding its predecessor's connections.
+// failoverNodes returns the other members that serve a VIP. If a member's VIPs are unknown, it is assumed to serve them
+// all. This happens in two cases:
+//   - The member is starting, and has not published its VIPs yet.
+//   - This supervisor is new, and gossip has not reported the member yet. Connections that the previous supervisor
+//     forwarded to the member must keep going there.
 func failoverNodes(f Observed, v steering.VIP) (names []string) {
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]

@@ -10,11 +10,12 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A VIP is partially deployed while some member lacks it. Peers cannot forward the VIP's connections to that member, so
-// each node keeps the new connections that it receives. Until such a connection is published as a pinned flow, only the
-// node that has the connection can find it, by looking locally first. If the router switches to another node in that
-// period, the connection breaks. Because of this risk, a mere gossip delay must not make a VIP count as partially
-// deployed.
+// A VIP is partially deployed while it is configured on only some members. The other members could not serve its
+// connections, so each node keeps the new connections that it receives, instead of forwarding them by row.
+//
+// This carries a risk. Other nodes cannot find such a connection until it is published as a pinned flow. If the router
+// sends its packets to another node before then, the connection breaks. So a VIP must not count as partially deployed
+// just because gossip is slow.
 
 // MarkVIPs marks the VIPs whose new connections stay on the receiving node.
 func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
@@ -106,8 +107,8 @@ func DeadPeers(f Observed) (names, notes []string) {
 	return names, notes
 }
 
-// AwaitsJoin reports whether the node knows of a cluster that it has not joined yet. Until the node joins, the members
-// would drop any packets that it forwarded to them.
+// AwaitsJoin reports whether the node knows of a cluster that it has not joined yet. Such a node cannot forward packets
+// to the members, because they would drop the packets.
 func AwaitsJoin(epochs []steering.Epoch, name string) bool {
 	return len(epochs) > 0 && !ListedEver(epochs, name)
 }

@@ -22,10 +22,12 @@ func writers(c *config.Config, s *state.State) (all map[string][]string) {
 	return all
 }
 
-// writersOf returns the addresses of the backends that may be the pool's writer. If the pool has a primary, the result
-// holds only the primary. Otherwise the result is the first backend that is up, plus earlier backends that have no
-// check result yet. If no backend is up, the busy backends are included too. The unchecked and busy backends are listed
-// because the workers keep using such a backend if it is already the writer.
+// writersOf returns the addresses of the backends that may be the pool's writer, the one backend that gets its traffic.
+// If the pool has a primary, that is the only candidate.
+//
+// Otherwise the writer is normally the first backend that is up. But workers stay with their current writer while it is
+// unchecked or busy. So the result also includes unchecked backends that come earlier in the pool. If no backend is up,
+// it includes the busy ones too.
 func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	if primary, has := s.Primaries[p.Name]; has {
 		return []string{primary}

@@ -34,9 +34,11 @@ func (h history) newestFirst() []purgeLog { return slices.SortedFunc(maps.Values
 
 func byAge(a, b purgeLog) int { return cmp.Or(cmp.Compare(b.Time, a.Time), cmp.Compare(a.ID, b.ID)) }
 
-// trim enforces the size limits. The oldest logs are emptied first, and a node that still lacks their purges then
-// clears its whole cache instead. A log is kept while its author publishes it, because this node would otherwise
-// execute it again.
+// trim enforces two limits on the history:
+//   - Beyond maxHistoryBytes, it empties the oldest logs. A node that still needs their purges will have to clear its
+//     whole cache.
+//   - Beyond maxLogs, it deletes the oldest logs. It spares any log that is still published, because this node would
+//     otherwise take that log for a new one and execute it again.
 func (h history) trim(published map[string]bool) {
 	size := 0
 	for i, l := range h.newestFirst() {

@@ -75,7 +75,7 @@ type Options struct {
 	Await func(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult
 }
 
-// Workers removes stored responses on this node, within its own time limit.
+// Workers removes responses from this node's cache. The implementation must apply its own timeout.
 type Workers interface {
 	PurgeCache(context.Context, api.CachePurge) error
 }
@@ -166,9 +166,11 @@ func (l *purgeLog) after(m purgeMark) []api.CachePurge {
 	return l.Purges[m.Number-l.Dropped:]
 }
 
-// Purge removes stored responses on this node and, unless c.Local is set, on all nodes of the cluster. It returns when
-// this node has removed them and the reachable nodes have responded, or when Options.Await gives up. A failure on this
-// node is returned as the error if no other node is involved, and otherwise appears in the results.
+// Purge removes stored responses on all nodes, or only on this node if c.Local is set. It purges this node's cache, and
+// then waits until the reachable peers have responded or Options.Await gives up.
+//
+// In a cluster-wide purge, each node's failure appears in the results, including this node's. A purge of this node
+// alone returns its failure as the error.
 func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
 	own := api.NodeResult{Node: p.opts.Node, State: api.PurgeDone}
 	if p.opts.Cluster == nil || c.Local {
@@ -185,9 +187,9 @@ func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult,
 	return append([]api.NodeResult{own}, others...), nil
 }
 
-// purgeHere removes responses from this node's cache, and counts the purge in the metrics. It carries on if ctx is
-// cancelled, so that an upgrade does not abort the purge. (An upgrade cancels all admin API requests, and then waits
-// for their responses.) The supervisor applies its own timeout.
+// purgeHere removes responses from this node's cache, and counts the purge in the metrics. It ignores the cancellation
+// of ctx, because an upgrade cancels all admin API requests and would otherwise abort the purge. The upgrade waits for
+// the purge instead. That wait is bounded, because PurgeCache has its own timeout.
 func (p *Purger) purgeHere(ctx context.Context, c api.CachePurge) error {
 	began := time.Now()
 	err := p.opts.Workers.PurgeCache(context.WithoutCancel(ctx), c)
@@ -344,7 +346,7 @@ func (p *Purger) executePurges(ctx context.Context) {
 // executeLogs executes the purges that this node has not executed yet, and reports whether there were any.
 func (p *Purger) executeLogs(ctx context.Context, logs []purgeLog) (progressed bool) {
 	clear(p.failed)
-	emptied := false // whether the whole cache was cleared after these logs arrived
+	emptied := false // set once this call has cleared the whole cache
 	for _, l := range logs {
 		p.mu.Lock()
 		missing := l.after(purgeMark{l.ID, p.history.done(l.ID)})
@@ -401,7 +403,8 @@ type savedPurges struct {
 	Logs []purgeLog `json:"logs"`
 }
 
-// savePurges writes purgesFile. After an error, the next process executes the purges again. The caller holds mu.
+// savePurges writes the history to purgesFile. If that fails, lbd merely repeats the purges after its next restart. The
+// caller holds mu.
 func (p *Purger) savePurges() {
 	if err := p.opts.DataDir.Save(purgesFile, savedPurges{Logs: p.history.newestFirst()}); err != nil {
 		p.opts.Log.Warn("save the executed purges", "err", err)

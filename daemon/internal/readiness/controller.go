@@ -43,8 +43,8 @@ type Options struct {
 	Changed func()              // called after each change of State
 	// Marker is a file that exists while the node is withdrawn, so that the withdrawal survives a restart.
 	Marker string
-	// Suspect is set if the node joins with a known fault. The node then starts out withdrawn, so that it gets no rows
-	// while it waits for a peer to confirm the fault.
+	// Suspect makes the node start out withdrawn. Set it if the node already has a fault when it joins the cluster.
+	// Otherwise the node would get rows until a peer confirmed the fault.
 	Suspect bool
 	Log     *slog.Logger
 }
@@ -57,7 +57,7 @@ type View struct {
 	Accepting    bool              // at least one worker is responsive on all its threads
 	Stalled      bool              // no thread has accepted connections for some seconds
 	VIPs         []netip.Addr      // the VIPs that the node can serve, sorted
-	Replying     []netip.Addr      // the VIPs from which the node sends replies; excludes direct server return
+	Replying     []netip.Addr      // the VIPs whose replies to clients leave from this node, not directly from backends
 	Detached     string            // why a fast path interface lacks the XDP program; empty if all have it
 	Attached     bool              // there are fast path interfaces, and all have the XDP program
 	Undiscovered map[string]bool   // pools without backends, because their discovery has never succeeded
@@ -68,10 +68,9 @@ type View struct {
 	Current      bool   // the node runs the cluster's shared configuration
 }
 
-// inUse returns a copy of v without the backends that get no new requests. The second result is the set of those unused
-// backends. They are left out because reaching them says nothing about real traffic. For example, if this node can
-// reach only a drained backend of a pool, the node has lost the pool. It must report that loss, and must not tell a
-// peer that the pool works.
+// inUse returns a copy of v without the backends that get no new requests, and also returns the set of those backends.
+// Being able to reach them does not help clients. For example, suppose that the only backend this node can reach in a
+// pool is drained. The node must then report the pool as unreachable, and must not tell a peer that the pool works.
 func (v View) inUse() (View, map[lb.BackendID]bool) {
 	c, unused := *v.Config, map[lb.BackendID]bool{}
 	c.Pools = slices.Clone(c.Pools)
@@ -81,9 +80,9 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 			facts[k] = state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: v.Overrides[b.ID(p.Name)]}
 		}
 		verdicts := state.Select(state.Policy{}, facts).Verdicts
-		// An idle backup counts as unused if it can never replace the main backends. That is so if the pool has no
-		// health check and cannot eject all its other backends. The backup then only ever gets retries of failed
-		// requests.
+		// A backup takes over when the main backends are down or ejected. That takes either a health check, or
+		// permission to eject all backends. In a pool with neither, an idle backup only ever gets retries, so it counts
+		// as unused.
 		isUnused := func(v state.Verdict) bool {
 			return v.IsExcluded() || v == state.IdleBackup && p.Check == nil && p.Outlier.MaxEjected < 1
 		}

@@ -36,7 +36,7 @@ type Check string
 // prefix, followed by the name of the pool, path or listener.
 const (
 	linkCheck      Check = "link"   // the interfaces and gateways towards clients work
-	pathCheck      Check = "link "  // one of the paths that make up linkCheck works; see UplinkStatus
+	pathCheck      Check = "link "  // like linkCheck, but for a single path, such as "link gateway4"
 	route4Check    Check = "route4" // replies from IPv4 VIPs have a default route
 	route6Check    Check = "route6"
 	xdpCheck       Check = "xdp"      // every fast path interface has the XDP program
@@ -45,7 +45,7 @@ const (
 	workersCheck   Check = "workers"  // a thread accepts connections
 	connectCheck   Check = "traffic " // real client traffic reaches a backend of the pool
 	nameCheck      Check = "name "    // a host name in a pool with balance: first has an address
-	handshakeCheck Check = "tcp "     // a listener, or the NAT services of a VIP, complete handshakes
+	handshakeCheck Check = "tcp "     // TCP handshakes succeed at a listener, or at a VIP's NAT services
 	// tunnelCheck is not a measurement. In report.Confirms it means "I have read your report that you cannot reach me".
 	tunnelCheck Check = "tunnel"
 )
@@ -96,13 +96,15 @@ func (c Check) severity() severity {
 // report is the gossip record that each node publishes. A node without a report counts as healthy, and confirms
 // nothing.
 type report struct {
-	Standby      bool               `json:"standby,omitempty"` // the node is draining or starting, so it cannot take over
-	Withdrawn    bool               `json:"withdrawn,omitempty"`
-	Faults       map[Check]string   `json:"faults,omitempty"`        // the failing checks, with what each has found
-	Indirect     []Check            `json:"indirect,omitempty"`      // the faults that rest on indirect evidence only
-	Suspicion    Check              `json:"suspicion,omitempty"`     // the check that withdrew the node, if the evidence was indirect
-	Unreachable  []string           `json:"unreachable,omitempty"`   // members that answer gossip, but not this node's heartbeats
-	Confirms     map[string][]Check `json:"confirms,omitempty"`      // for each member, the member's faults that this node does not share
+	Standby   bool             `json:"standby,omitempty"` // the node is draining or starting, so it cannot take over
+	Withdrawn bool             `json:"withdrawn,omitempty"`
+	Faults    map[Check]string `json:"faults,omitempty"`   // the failing checks, with what each has found
+	Indirect  []Check          `json:"indirect,omitempty"` // the faults that rest on indirect evidence only
+	// Suspicion is the check that made the node withdraw. It is set only if the evidence was indirect.
+	Suspicion   Check    `json:"suspicion,omitempty"`
+	Unreachable []string `json:"unreachable,omitempty"` // members that answer gossip, but not this node's heartbeats
+	// Confirms lists, for each peer, the checks that fail on that peer but pass on this node.
+	Confirms     map[string][]Check `json:"confirms,omitempty"`
 	VIPs         []netip.Addr       `json:"vips"`                    // the VIPs that the node can serve, sorted
 	ProbeTargets []netip.Addr       `json:"probe_targets,omitempty"` // see UplinkStatus
 }
@@ -110,9 +112,10 @@ type report struct {
 // reports maps a member's name to its report. The map covers the live members that are not on standby.
 type reports map[string]report
 
-// decision maps each member that should take no traffic to the reasons why. The list is empty for a member that
-// withdrew on indirect evidence (report.Suspicion) and has no confirmed fault at present. Such a member is allowed to
-// stay withdrawn.
+// decision maps each member that should take no traffic to its failing checks.
+//
+// An empty list means that the member may stay withdrawn, although it has no confirmed fault right now. This applies to
+// a member that withdrew earlier on indirect evidence; see report.Suspicion.
 type decision map[string][]Check
 
 // decide applies the rules. The result depends on the reports alone, so nodes with equal reports agree.
@@ -223,10 +226,12 @@ func bySeverity(a, b Check) int {
 	return cmp.Or(cmp.Compare(b.severity(), a.severity()), cmp.Compare(a, b))
 }
 
-// toleratedSeverity returns the worst severity at which a member still stays in service, given every member's severity
-// in ascending order. At least a third of the members with a working link stay. For example, if five of six nodes lose
-// their route to one pool, all six stay, instead of one node getting all the traffic. Members with an outdated
-// configuration stay only if no other member can serve.
+// toleratedSeverity returns the worst severity that a member may have and still stay in service. The argument holds
+// each member's severity, in ascending order.
+//
+// The threshold is chosen so that, of the members whose link works, at least a third stay in service. For example, if
+// five of six nodes lose their route to one pool, all six stay. Otherwise one node would get all the traffic. As an
+// exception, an outdated configuration is tolerated only if no member is in a better state.
 func toleratedSeverity(sorted []severity) severity {
 	linked, _ := slices.BinarySearch(sorted, lostLink)
 	if linked == 0 {
@@ -265,8 +270,9 @@ func (all reports) isolated() (names []string) {
 	return names
 }
 
-// mostBroken returns the member with the most broken tunnels. In a tie, a receiver is preferred to a sender, and a
-// withdrawn member to a member in service, so that the choice does not alternate.
+// mostBroken returns the member with the most broken tunnels. In a tie, it picks the member with more broken incoming
+// tunnels. If that is a tie too, it picks a member that is already withdrawn, so that members do not take turns at
+// withdrawing.
 func (all reports) mostBroken(broken []tunnel) string {
 	ends, incoming := map[string]int{}, map[string]int{}
 	for _, t := range broken {

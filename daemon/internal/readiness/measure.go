@@ -99,10 +99,12 @@ func (r ProbeResult) result() result {
 	return result{failed: r.fault != "", indirect: r.silent, detail: r.fault, stale: r.stale, passed: r.passed, settle: linkSettle}
 }
 
-// measureNames adds a result for each host name in pools with balance: first. Such a pool sends all writes to its first
-// usable backend, so a node that cannot resolve a name might write to a different backend than its peers. For a name to
-// pass, its backend must also be usable. Having an address is not enough, because nodes keep the last address of a name
-// that has been deleted.
+// measureNames checks that this node can resolve the host names in pools with `balance: first`. Such a pool sends all
+// writes to its first usable backend. A node that cannot resolve a name might therefore write to a different backend
+// than its peers do.
+//
+// The check passes only if the name leads to a usable backend. An address alone proves little, because nodes keep a
+// name's last address even after the name is deleted from DNS.
 func (m *measurer) measureNames(v View, now time.Time) {
 	for _, p := range v.Config.Pools {
 		if !p.OneAtATime() || p.Names == nil {

@@ -45,7 +45,8 @@ type State struct {
 	// Unlinked is set if a peer can reach the clients and this node cannot. Unlinked is set even if the node stays in
 	// service because too many nodes have the same fault.
 	Unlinked bool
-	// Kept lists the VIPs that a withdrawn node still announces, because no node in service is sure to announce them.
+	// Kept lists the VIPs that this node keeps announcing although it is withdrawn. It may be the only node that
+	// announces them.
 	Kept []netip.Addr
 	// LocalOnly is set if new connections must stay on this node, because some member that owns rows cannot take them.
 	LocalOnly      bool
@@ -78,17 +79,17 @@ type result struct {
 	indirect bool   // a failure means only that something did not reply
 	doubtful bool   // the check has not failed, but is too unreliable here to confirm a peer's fault
 	detail   string // what a failed check has found
-	// stale is when the last failed probe started, or zero if the result is current. The fault may have ended since
-	// that probe.
+	// Some failures are known only from an earlier probe, and may have ended since. The field stale then holds the time
+	// when that probe started. It is zero if the result is current.
 	stale  time.Time
 	passed time.Time // when the last measurement started, if it passed
-	// settle is how long the check must have been passing before this node confirms a peer's fault. After the end of a
-	// fault that affected both nodes, the peer may take up to this much longer to notice.
+	// settle is how long the check must have been passing here before this node confirms a peer's fault. When an outage
+	// of both nodes ends, this node may notice first. The delay gives the peer time to notice too.
 	settle time.Duration
 
 	// The remaining fields apply only to checks that need client traffic.
 	succeeded  time.Time // when an attempt last succeeded
-	unanswered int       // recent attempts since that success, except attempts that may still succeed
+	unanswered int       // recent failed attempts since the last success; pending attempts do not count
 }
 
 // peerFault is a fault that a member has reported.
@@ -103,7 +104,7 @@ type tracker struct {
 	started time.Time
 
 	failing   map[Check]time.Time     // when each failing check started to fail
-	failed    map[Check]time.Time     // when each current check last failed or was doubtful
+	failed    map[Check]time.Time     // when each check was last seen failing or doubtful
 	received  map[peerFault]time.Time // when this node first read each peer fault
 	confirmed map[Check]time.Time     // when each of this node's faults became a reason to withdraw
 	listed    map[string]time.Time    // when each peer became a live member
@@ -126,8 +127,8 @@ func newTracker(self string, withdrawn bool, now time.Time) *tracker {
 	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown, causes: map[Check]bool{}}
 }
 
-// step processes one input, and returns this node's report and state. fresh lists the checks that a peer has just
-// reported or confirmed, which this node should repeat soon.
+// step processes one input, and returns this node's report and state. The third result lists checks that this node
+// should repeat soon. For each of them, a peer has just reported a fault of its own or confirmed a fault of this node.
 func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Check) {
 	own = report{Standby: in.standby, Withdrawn: t.withdrawn, Suspicion: t.suspicion, VIPs: in.vips, ProbeTargets: in.probeTargets}
 	own.Faults, own.Unreachable = t.faults(in, now), t.unreachable(in, now)
@@ -193,10 +194,12 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	return own, s, append(fresh, again...)
 }
 
-// outlasts reports whether some cause was still present after a peer confirmed it. A confirmation alone is not enough.
-// For example, during a short outage of a pool, this node may be the only one that probes the pool. The peers probe
-// later, find the pool working, and so confirm a fault that has already ended. The second result lists the causes that
-// need a new probe before outlasts can decide.
+// outlasts reports whether any of the given faults was still present after a peer had confirmed it. It also returns the
+// faults that must be probed again to find out.
+//
+// A confirmation alone is no reason to withdraw. Suppose that a pool is down for a moment, and only this node probes it
+// then. The peers probe later and find the pool working. So they confirm this node's fault, although it has already
+// ended.
 func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool, again []Check) {
 	confirmed := map[Check]time.Time{}
 	for _, c := range causes {
@@ -238,12 +241,14 @@ func (t *tracker) restore(now time.Time) {
 	}
 }
 
-// advanceTrial tests a withdrawn node with a small share of the traffic, when only real clients can show whether its
-// fault has ended. The node withdrew because no attempt succeeded, so a single success puts the node back into service.
-// The node also goes back into service if its share reaches the full weight without any client arriving.
+// advanceTrial runs the next step of a trial. In a trial, a withdrawn node takes a small share of the traffic, because
+// only real clients can show whether its fault has ended.
 //
-// The trial fails after trialFailures failed attempts. The trial also fails if a single failed attempt expires from the
-// traffic history with no success since.
+// The node withdrew because every attempt failed, so one success puts it back into service. While no client arrives,
+// the share grows. If it reaches the full weight, the node goes back into service too.
+//
+// The trial fails after trialFailures failed attempts. Even one failed attempt is enough, if no success follows for as
+// long as the traffic history remembers it.
 func (t *tracker) advanceTrial(r result, now time.Time) {
 	switch {
 	case t.trial == 0 && r.unanswered > 0:
@@ -267,9 +272,11 @@ func (t *tracker) advanceTrial(r result, now time.Time) {
 	}
 }
 
-// faults returns the failing checks. If there are more than maxFaults, only the newest are kept, because old faults may
-// belong to pools that are dead for all nodes. A withdrawn node gets no traffic to evaluate, so it keeps reporting the
-// traffic fault for which it withdrew.
+// faults returns up to maxFaults failing checks. It prefers severe faults, and then new ones, because an old fault may
+// just be a pool that is dead for all nodes.
+//
+// If the node withdrew because client traffic was failing, that fault stays in the result. A withdrawn node gets no
+// traffic with which to measure it again.
 func (t *tracker) faults(in input, now time.Time) map[Check]string {
 	failing, failed := map[Check]time.Time{}, map[Check]time.Time{}
 	for c, r := range in.results {
@@ -329,8 +336,8 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 			f := peerFault{name, c}
 			r, measured := in.results[c]
 			if !measured {
-				// This node has no result for the check yet. Do not mark the fault as received. Once there is a result,
-				// the fault then still counts as new, and triggers a probe.
+				// This node has not run the check yet. Leave the fault out of `received`, so that a later call still
+				// treats it as new and triggers a probe.
 				continue
 			}
 			received[f] = cmp.Or(t.received[f], now)
@@ -357,9 +364,10 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 	return confirms, fresh
 }
 
-// keepsConnections reports whether this node must keep its new connections because some member in service cannot take
-// them. That is the case if the tunnel to that member is broken, or if both nodes have lost a link, perhaps on
-// different networks.
+// keepsConnections reports whether this node must serve all new connections itself, instead of forwarding them. It must
+// do so if forwarding to some member in service could fail, for either of two reasons:
+//   - The tunnel to that member is broken.
+//   - This node and that member have each lost a link, perhaps to different networks.
 func keepsConnections(own report, in input, serving, unreachable []string) bool {
 	_, unlinked := own.Faults[linkCheck]
 	return slices.ContainsFunc(serving, func(name string) bool {
@@ -369,9 +377,11 @@ func keepsConnections(own report, in input, serving, unreachable []string) bool 
 }
 
 // lackedBy returns this node's VIPs that none of the named peers can serve. A peer without a report is assumed to serve
-// all VIPs. A peer that does not answer gossip is assumed to serve none, because its supervisor may have stopped, and
-// routers drop the routes of a stopped supervisor. If the cluster has excluded this node, no peer answers its gossip.
-// The node then learns from the heartbeats whether a peer's supervisor runs.
+// all VIPs.
+//
+// A peer that does not answer gossip is assumed to serve no VIP. Its supervisor may have stopped, and routers then drop
+// its routes. But if the cluster has excluded this node, unanswered gossip says nothing about the peer. In that case
+// the peer still counts, as long as its heartbeats show that its supervisor runs.
 func lackedBy(in input, names []string) (vips []netip.Addr) {
 	for _, vip := range in.vips {
 		served := slices.ContainsFunc(names, func(name string) bool {

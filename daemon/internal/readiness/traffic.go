@@ -16,19 +16,18 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// No set of probes can cover every firewall, filter and route between a client and a worker. But a fault in any of them
-// has the same symptom: SYNs arrive, and no handshake completes. Likewise, any fault between a worker and a pool makes
-// the worker's connections fail.
+// Probes cannot cover every firewall, filter and route between a client and a worker. But a fault in any of them has
+// the same symptom: SYNs arrive, and no handshake completes. Likewise, any fault between a worker and a pool makes the
+// worker's connections fail.
 //
-// A SYN flood also produces SYNs without handshakes, if no real client connects. These rules keep a flood from
-// withdrawing a node:
-//   - The secret hash spreads a flood over all nodes, so a peer confirms the fault only if most of its own SYNs
-//     complete.
-//   - A flood with only a few flows may miss that peer, so a fault requires several flows.
-//   - All handshakes of one flow reach the same peer, so the handshakes that confirm a fault must come from different
-//     flows.
-//   - An attacker could still imitate all this at a listener without clients, so a node reports no fault while it
-//     completes handshakes at any of its VIPs.
+// A SYN flood has that symptom too, if no real client connects. Four rules keep a flood from withdrawing a node:
+//   - A peer confirms the fault only if most of its own handshakes complete. A flood prevents that, because the secret
+//     hash spreads it over all nodes.
+//   - Several different flows must fail. A flood of just a few flows could miss the peer.
+//   - The peer's successful handshakes must come from different flows. Otherwise an attacker could repeat one flow,
+//     which always reaches the same peer.
+//   - A node reports no fault while handshakes complete at any of its VIPs. Otherwise an attacker could stage a fault
+//     at a listener that has no real clients.
 const (
 	stallMemory = 10 * time.Second // how long an unsuccessful attempt counts towards a fault
 	stallAfter  = 2 * time.Second  // how long after the first SYN a missing handshake counts as a fault
@@ -39,10 +38,9 @@ const (
 	manyConnects  = 8 // with this many failures, wait only measureEvery instead of stallAfter
 	// successMemory is how long one success of real traffic outweighs a pool's failed health checks.
 	successMemory = 3 * time.Second
-	// The status reports a problem sooner than the node withdraws: problemFlows stalled flows are enough if the clients
-	// retransmit their SYNs. Retransmissions indicate real clients, because scanners do not retransmit. These flows are
-	// remembered for passMemory instead of stallMemory, because a quiet site may take longer than stallMemory to see
-	// three clients.
+	// It takes less evidence to show a problem in the status than to withdraw the node. It is enough that problemFlows
+	// flows stall and retransmit their SYNs. Real clients retransmit, whereas scanners do not. A quiet site may not see
+	// that many clients within stallMemory, so these flows are remembered for passMemory.
 	problemFlows, synsPerFlow = 3, 2
 
 	// A check passes after this many handshakes, provided that they make up passShare of the SYNs and come from enough
@@ -72,7 +70,8 @@ type Counts struct {
 	Pools   map[string]PoolCounts
 }
 
-// PoolCounts counts the attempts that reached a backend, whatever it replied, and those that failed to connect.
+// PoolCounts counts a pool's attempts by outcome. Reached counts those that got through to a backend, even if the
+// backend replied with an error. Unconnected counts those that failed to connect.
 type PoolCounts struct{ Reached, Unconnected uint64 }
 
 // Traffic compares the attempts of real clients with their successes. A node without a cluster uses a Traffic in place
@@ -102,9 +101,10 @@ type trafficResults struct {
 	stalled []string // sorted
 }
 
-// NewTraffic returns a Traffic. The callback `take` must return the counts since its previous call. If its argument is
-// false, no earlier attempt is still pending, so it may omit the handshakes unless a new SYN has arrived. The callback
-// `changed` is called after each change of State.
+// NewTraffic returns a Traffic that uses two callbacks:
+//   - take(pending) must return the counts since its previous call. If pending is false, no earlier handshake can still
+//     complete. The callback then needs to read the handshake counts only if a new SYN has arrived.
+//   - changed() is called whenever the result of the State method changes.
 func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
 	t := &Traffic{
 		take: take, changed: changed, hurries: make(chan struct{}, 1), hurriedReading: make(chan struct{}, 1),
@@ -199,8 +199,8 @@ func (t *Traffic) add(counts Counts, began, now time.Time) {
 	}
 }
 
-// lastHandshake returns when a client last connected to any VIP. Handshakes for which no SYN was counted are ignored,
-// because they come from this host or go to its own addresses.
+// lastHandshake returns when a client last connected to any VIP. It skips listeners that have completed handshakes but
+// counted no SYNs. Their clients are on this host, or connect to one of the host's own addresses rather than to a VIP.
 func (t *Traffic) lastHandshake() (last time.Time) {
 	for _, all := range t.history {
 		if at := all.lastSuccess(); at.After(last) && all.sum().Flows != 0 {
@@ -313,9 +313,10 @@ func targetName(at netip.AddrPort) string {
 	return at.String()
 }
 
-// measure copies the latest results into `results`. The map `wanted` holds the checks that peers report as failing. If
-// one of them has seen no traffic here yet, measure adds an empty result for it, so that traffic arriving after the
-// peer's report can confirm the peer's fault.
+// measure copies the latest results into `results`. The map `wanted` holds the checks that fail on peers.
+//
+// A wanted check gets an empty result if this node has seen no traffic for it yet. That makes the tracker note the
+// peer's report now, so that the next traffic to arrive can confirm the peer's fault.
 func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
 	for c := range wanted {
 		if c.needsTraffic() {
@@ -325,7 +326,7 @@ func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
 	maps.Copy(results, t.latest.Load().checks)
 }
 
-// State returns a State that contains only the problem of stalled handshakes, if there is one.
+// State reports the VIPs that receive SYNs but complete no handshake. It sets only the Problems field.
 func (t *Traffic) State() (s State) {
 	if stalled := t.latest.Load().stalled; stalled != nil {
 		s.Problems = []api.Problem{{Subject: "VIP " + words.SomeOf(stalled), Text: "receives SYNs on this node, but completes no handshake",

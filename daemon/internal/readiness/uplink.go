@@ -49,7 +49,7 @@ type UplinkTargets struct {
 type ProbeResult struct {
 	fault  string    // a clause such as "eth0 has no link", or empty
 	silent bool      // the only evidence for the fault is unanswered probes
-	passed time.Time // every link and gateway was seen working at this time or later; zero if unknown
+	passed time.Time // the oldest of the times at which each link and gateway last worked; zero if unknown
 	stale  time.Time // if silent, when the last unanswered probe was sent
 }
 
@@ -59,8 +59,8 @@ type UplinkStatus struct {
 	// paths breaks ProbeResult down by path. The names are the same on all nodes: lan0, lan1 and so on for the
 	// interfaces in UplinkTargets.announce, then gateway4, gateway6, routers and static.
 	paths map[string]ProbeResult
-	// routed has one entry per IP version. If any VIP of that version lacks a default route, the entry maps the first
-	// such VIP to false. Otherwise the entry maps one of the VIPs to true.
+	// routed tells whether replies from the VIPs have a default route. One VIP stands for each IP version. If some VIPs
+	// lack a route, the first of them is chosen, and maps to false.
 	routed map[netip.Addr]bool
 	// probeTargets lists addresses that other nodes can probe in the networks of UplinkTargets.announce. The addresses
 	// belong to this host and its neighbours.
@@ -370,8 +370,8 @@ func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr
 	})
 	p.status.probeTargets = append(p.status.probeTargets, g.probeTargets()...)
 	if g.silent {
-		// Publish more probe targets. If this node were the only neighbour that a peer knows, the peer would have
-		// nothing else to probe, and could not confirm this node's fault.
+		// To confirm this node's fault, a peer must get a reply from some other host on the LAN. The peer may know no
+		// other host, so publish some of this node's neighbours for it to probe.
 		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
 		p.status.probeTargets = append(p.status.probeTargets, known[:min(len(known), maxHosts/2)]...)
 		return passed, silenceError{fmt.Errorf("no host responds on %s", name), g.failed}

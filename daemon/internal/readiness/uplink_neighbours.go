@@ -24,9 +24,9 @@ const (
 	// probes.
 	workingRate = 100
 
-	// If doubtProbes consecutive probes were needed to get a reply, there was a short outage, and the check does not
-	// count as passed until doubtFor has elapsed. The reason is that a peer may have lost more probes in the same
-	// outage. This node must not confirm the peer's fault before the peer has measured again.
+	// If it took doubtProbes probes to get a reply, there was a short outage. A peer may have lost even more probes in
+	// that outage, and reported a fault. This node therefore waits for doubtFor before it counts its own check as
+	// passed. Otherwise it could confirm the fault before the peer has measured again.
 	doubtFor, doubtProbes = time.Second, 3
 
 	slowAfter = 10 * time.Second // after this much silence, probe only every slowEvery, since probes are broadcasts
@@ -100,9 +100,9 @@ func openProbes() *probes {
 			&unix.SockFprog{Len: uint16(len(onlyReplies)), Filter: &onlyReplies[0]})
 	})
 	p.icmp = openSocket(unix.AF_INET6, unix.SOCK_RAW, unix.IPPROTO_ICMPV6, func(fd int) error {
-		// Remove any device binding. ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at the
-		// VRF's member interfaces. Ignore the error, because the call needs only the capability that was required to
-		// open the socket.
+		// Under ip-vrf(8), a new socket is bound to the VRF device. Undo that, because neighbour discovery arrives only
+		// at the VRF's member interfaces. The error can be ignored: a process that may open this socket may also unbind
+		// it.
 		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "")
 		return errors.Join(netdev.PassICMPv6(fd, advertisement),
 			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)) // RFC 4861 section 7.1.1
@@ -241,9 +241,9 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 		}
 	}
 	g.failed = g.last
-	// A saturated link drops some probes, so unanswered probes do not count as a fault while the interface is busy.
-	// This exception lasts only for slowAfter, for two reasons. Saturation does not drop every probe for that long. And
-	// the traffic that keeps the interface busy may come only from the LAN.
+	// A saturated link drops some probes, so excuse unanswered probes while the interface is busy. Stop excusing them
+	// after slowAfter, because saturation would not drop every probe for that long. The gateway may really be gone,
+	// while traffic from the LAN keeps the interface busy.
 	isExcused := g.isBusy && now.Sub(g.first) < slowAfter
 	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter && !isExcused
 	return false

@@ -90,8 +90,8 @@ func (g *Group) Descriptors() []int {
 	return []int{g.objects.QuicSockets.FD(), g.objects.QuicBind.FD()}
 }
 
-// SetKey installs a key for decoding connection IDs. node is the number that identifies this node in IDs made with that
-// key. Only the key with the same key.Number is replaced, so IDs made with other keys stay valid.
+// SetKey installs a key for decoding connection IDs. The second argument is this node's number in the IDs made with
+// that key. A group holds one key per key.Number. The other keys stay installed, so their IDs stay valid.
 func (g *Group) SetKey(key quicid.Key, node uint32) error {
 	k := bpf.QUICKey{Hash: key.Hash, Node: uint64(node)}
 	if g.bind.Key[key.Number] == k {

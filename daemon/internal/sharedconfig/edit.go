@@ -23,7 +23,7 @@ const (
 	waitTime    = time.Minute           // how long to wait for each edit that is ahead in the queue
 	checkEvery  = 20 * time.Millisecond // polling interval for local conditions
 	meetTime    = 10 * time.Second      // wait after startup for the peers' first records
-	lockLease   = time.Minute           // how long a dead node with an unconfirmed change blocks edits
+	lockLease   = time.Minute           // longest time for which the lock blocks edits after its holder has died
 	maxFailures = 3                     // failed commits before an edit gives up
 )
 
@@ -34,8 +34,8 @@ type Request struct {
 	Command    string // includes all arguments; must be the same when the ID is repeated
 	Adopts     bool   // create the store if there is none
 	DryRun     bool   // does not commit, so needs neither a store nor a turn in the queue
-	// Outdated, if set, predicts whether the function `try` that is passed to Edit will reject the given head revision.
-	// If so, the edit does not wait in the queue, since it is going to fail anyway.
+	// Outdated is optional. It reports whether the edit is bound to fail on the given head revision, for example
+	// because the caller expects a different generation. Such an edit skips the queue, so that it fails at once.
 	Outdated func(Entry) bool
 }
 
@@ -65,9 +65,12 @@ type Attempt struct {
 	err     error  // the error from Commit or Lock
 }
 
-// Edit calls the function try with the newest revision, and calls try again if another edit commits first. try derives
-// a text from Head, and then calls Commit, Lock or neither. If Commit was called or Lock has failed, Edit ignores the
-// error that try returns.
+// Edit changes the shared configuration through the callback `try`. The callback gets the newest revision in
+// Attempt.Head, and derives a new text from it. It may then call Attempt.Commit or Attempt.Lock. If another edit
+// commits first, Edit runs the callback again.
+//
+// Edit normally returns the callback's error. But after any call to Commit, or a failed call to Lock, the outcome of
+// that call counts instead.
 func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error) (Result, error) {
 	if err := r.checkQuorum(ctx); err != nil {
 		return Result{}, err
@@ -135,8 +138,9 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 	return api.ErrNoStore
 }
 
-// awaitStore gives a newly installed node time to find its cluster's store, if the cluster has one. If gossip has
-// reached no peer by the end of the wait, the objects in the node's own file apply.
+// awaitStore gives a newly installed node time to find its cluster's store, and returns nil once it has. It returns
+// api.ErrNoStore if the peers have no shared configuration, and ErrJoining if a store may still turn up. A node that
+// reaches no peer also gets api.ErrNoStore, provided that its own file defines listeners, routes, pools or services.
 func (r *Replica) awaitStore(ctx context.Context) error {
 	var met, shared bool
 	known := func() bool {
@@ -225,8 +229,8 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 			return Result{a.Next, true}, nil
 		case a.err == nil:
 			return Result{Revision: v.head.Revision}, err
-		// Do not count this attempt's time against the deadline. This applies only while the edit is not in the queue,
-		// so that repeated conflicts cannot prolong it forever.
+		// The edit has not joined the queue yet, so extend its deadline by the time that this attempt took. A queued
+		// edit gets no such extension, or repeated conflicts could keep it going forever.
 		case e.ticket == "":
 			e.deadline = e.deadline.Add(time.Since(began))
 		}
@@ -234,11 +238,12 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 	}
 }
 
-// awaitTurn waits until nothing blocks an attempt, and returns a view of the store without the head's text.
+// awaitTurn waits until the edit may make its next attempt. It returns the store's current state, but does not fetch
+// the text of the head revision.
 func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 	for {
-		// Get this node's revision before reading the store. With this order, a head that is older than the node's
-		// revision proves that the store has lost data.
+		// Get this node's revision first, and read the store second. If the store then turns out to be behind the node,
+		// it must have lost data. In the opposite order, an edit between the two reads would look the same.
 		own := e.r.opts.Local()
 		v, err := e.r.readKeys(ctx)
 		if err != nil {
@@ -303,8 +308,8 @@ func (e *editor) hasTurn(v view) bool {
 	return len(v.queue) == 0 && !e.conflicted || len(v.queue) > 0 && v.queue[0] == e.ticket
 }
 
-// queue enters the queue if necessary, and waits briefly for this edit's turn. The deadline restarts for each edit that
-// is ahead of this one.
+// queue adds this edit to the store's queue if it is not there yet, and waits briefly for its turn. Whenever another
+// edit reaches the front, the queue is making progress, so this edit's deadline starts afresh.
 func (e *editor) queue(ctx context.Context, v view) (err error) {
 	if !slices.Contains(v.queue, e.ticket) {
 		e.entered++
@@ -341,8 +346,8 @@ func (e *editor) leave(unreachable bool) {
 	e.session, e.ticket = nil, ""
 }
 
-// earlier checks whether the request was already committed, and if so returns the revision that the request created.
-// earlier returns an error if the edit must give up.
+// earlier looks for a previous attempt that has already committed this request, and returns the revision that it
+// created. An error means that the edit must give up, for example after too many failures.
 func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 	if e.repeats || e.failures > 0 {
 		if done, err := e.committed(ctx, v); done.Committed || err != nil {

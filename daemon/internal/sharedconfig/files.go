@@ -72,8 +72,8 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 	for _, kv := range found[0] {
 		switch old := strings.TrimPrefix(string(kv.Key), r.keys.fileKey("")); {
 		case old == id, old == v.head.Files:
-		// Keep the newest old sets. Stop counting at 1, because the head's set, which is always kept, also counts
-		// towards the limit.
+		// Keep the newest of the old sets. The variable `earlier` counts how many more may stay. The last place is
+		// reserved for the head's set, which is always kept.
 		case earlier > 1:
 			earlier--
 		case len(prune) < keptTexts:
@@ -91,8 +91,9 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 	return prune, nil
 }
 
-// KeysChanged rewraps the file keys in the store, so that exactly the current cluster keys can decrypt the files. A
-// failure is only logged, because cluster keys may change while there is no quorum. Run catches up later.
+// KeysChanged must be called when the cluster keys change. It re-encrypts the file keys in the store, so that only the
+// current cluster keys can decrypt the files. This can fail, because the keys may change while the store has no quorum.
+// The failure is then logged, and Replica.Run tries again later.
 func (r *Replica) KeysChanged(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
@@ -119,9 +120,10 @@ func (r *Replica) tendFileKeys(ctx context.Context, v view) {
 	}
 }
 
-// rewrap re-encrypts each file set's key with the current cluster keys. Unless `all` is set, it skips file keys that
-// every cluster key can already decrypt. The key of the set that this node uses is in memory, so it can be rewrapped
-// even if the old cluster key is gone.
+// rewrap re-encrypts the file keys in the store. Each set of files has its own file key, which is stored encrypted with
+// each cluster key. If `all` is false, a file key is rewritten only if some current cluster key cannot decrypt it.
+//
+// The node has the file key of its own set in memory. So it can rewrite that one even if the old cluster key is gone.
 func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	to, found, err := r.get(ctx, clientv3.OpGet(r.keys.fileKey(""), clientv3.WithPrefix()))
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 
 // These intervals pace how the node compares itself with the store.
 const (
-	compareEvery = 10 * time.Second       // polls in case the watch's connection is dead; also renews the lock
+	compareEvery = 10 * time.Second       // how often to renew the lock, and to poll in case the watch is dead
 	retryEvery   = 500 * time.Millisecond // retry delay after a store error
 	gatherFor    = 200 * time.Millisecond // longest delay before applying a revision when more edits are queued
 	rebuildFirst = time.Second            // first retry delay for a revision that cannot be applied; doubles with each retry
-	rebuildMost  = 5 * time.Second        // longest retry delay, or four times the duration of the last attempt if that is more
+	rebuildMost  = 5 * time.Second        // the doubling stops here; the delay can still be longer after a slow attempt
 	createAfter  = 5 * time.Second        // how long gossip must show no store before this node creates one
 
 	maxDriftBytes = 600
@@ -141,8 +141,8 @@ func (f *follower) pause(err error) time.Duration {
 
 // compare brings the node or the store up to date, and reports the result.
 func (f *follower) compare(ctx context.Context) error {
-	// Get the local revision before reading the store. In this order, the store's head can be older than the local
-	// revision only if the store has lost data.
+	// Get this node's revision first, and read the store second. If the store then turns out to be behind the node, it
+	// must have lost data. In the opposite order, an edit between the two reads would look the same.
 	own := f.opts.Local()
 	v, err := f.read(ctx)
 	if errors.Is(err, api.ErrNoStore) {
@@ -241,8 +241,8 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	return nil
 }
 
-// create starts a store for a shared configuration that has no store yet, for example after other nodes have joined a
-// standalone node.
+// create starts the store if this node has a shared configuration but the cluster has no store yet. This happens, for
+// example, when a standalone node is joined by other nodes.
 func (f *follower) create(ctx context.Context, own Local) error {
 	switch {
 	case f.Alone() || !creates(f.opts.Node, own, f.opts.Peers(), f.opts.Seeds):

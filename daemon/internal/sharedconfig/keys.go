@@ -81,7 +81,7 @@ const (
 	textTime    = 30 * time.Second
 )
 
-// connection is a result of Store.Client.
+// connection is an etcd client, together with the incarnation of the store that it talks to.
 type connection struct {
 	client      *clientv3.Client
 	incarnation uint64
@@ -288,9 +288,10 @@ func pack(text []byte) []byte {
 // errConflict reports that the store has changed since a view was read.
 var errConflict = errors.New("another edit came first")
 
-// write makes d the newest revision, unless the head or the lock has changed since v. A large text is written in
-// pieces, and only the last request changes the head. That request also carries the last piece, so most configurations
-// need only one request.
+// write makes d the newest revision. It fails if the head or the lock has changed since v was read.
+//
+// The text is split into pieces, with one etcd request per piece. The last request also updates the head. Most
+// configurations fit in one piece, and so need only one request.
 func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfiles.Set, more ...clientv3.Op) error {
 	oldFiles, err := r.writeFiles(ctx, v, files)
 	if err != nil {
@@ -329,8 +330,10 @@ func (r *Replica) swap(ctx context.Context, v view, ops ...clientv3.Op) error {
 	return err
 }
 
-// prune returns the deletions that limit the store's size when e becomes the head. The deletions also cover the pieces
-// of edits that lost the race against e, and any higher-numbered revisions from an earlier incarnation of the store.
+// prune returns the delete operations to run when e becomes the head. They remove:
+//   - old texts, log entries and receipts, to limit the store's size;
+//   - pieces of text written by competing edits that lost to e;
+//   - revisions numbered higher than e, left over from an earlier incarnation of the store.
 func (k keys) prune(e Entry, packedBytes int) []clientv3.Op {
 	n := e.Generation.Counter
 	between := func(from, to string) clientv3.Op { return clientv3.OpDelete(from, clientv3.WithRange(to)) }

@@ -107,8 +107,9 @@ func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	return all, nil
 }
 
-// unheard returns the name of a live node that has not yet reported seeing the head, and so may hold a newer shared
-// configuration. It returns "" if there is no such node, which is always the case after the store's first edit.
+// unheard looks for a live node that may have a newer shared configuration than the store. In a new or restored store,
+// that is possible until the node reports that it has seen the head. The result is the node's name, or "" if there is
+// none. Once an edit has been committed to this store, the result is always "".
 func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	if v.head.Exists() && !v.head.Offered && v.head.Incarnation >= v.incarnation {
 		return "", nil

@@ -15,9 +15,9 @@ import (
 
 const (
 	sessionIdle = 2 * time.Second        // how long a session stays open after the last edit
-	pollEvery   = 250 * time.Millisecond // polling backs up the watch, which misses events while it connects
+	pollEvery   = 250 * time.Millisecond // how often to poll for events that the watch missed while connecting
 	turnLease   = 2 * time.Second        // how long a dead node can delay the edits queued behind it
-	maxLeft     = 1000                   // size limit of session.left; edits with more tickets ahead rely on polling
+	maxLeft     = 1000                   // size limit of session.left; beyond it, an edit finds its turn by polling
 )
 
 // A session watches the queue and the reports on behalf of this node's edits, and holds the lease for those edits'

@@ -28,12 +28,14 @@ import (
 
 // Store is the etcd cluster that orders the edits.
 type Store interface {
-	// Client returns a client and the incarnation of the store, without waiting for a quorum. The caller must not close
-	// the client, and calls Client again after Changed. The error is api.ErrNoStore if no node has a store.
+	// Client returns an etcd client and the store's incarnation, without waiting for a quorum. It returns
+	// api.ErrNoStore if no node has a store. The caller must not close the client, and must fetch it again after each
+	// signal from Changed().
 	Client() (c *clientv3.Client, incarnation uint64, err error)
 	// Create starts the store, with this node as the first voter. Create fails if a peer has a store.
 	Create(ctx context.Context) error
-	// Changed signals a change of Client or of the quorum. Only the Replica may read from the channel.
+	// Changed returns a channel that is signalled when the etcd client is replaced, or the quorum is lost or regained.
+	// Only the Replica may read from the channel.
 	Changed() <-chan struct{}
 	Status() api.StoreStatus // does not block
 }
@@ -66,8 +68,9 @@ type Local struct {
 	Text     []byte
 	Files    *sharedfiles.Set
 	Trial    bool // Text is an unconfirmed change on top of Revision
-	// Independent is set if the node's own file defines listeners, routes, pools or services. The node keeps using
-	// those until the cluster adopts a configuration in a revision numbered higher than the Released field.
+	// Independent is set if the node runs listeners, routes, pools or services from its own file. Such a node switches
+	// to the shared configuration only after a new `lbctl config adopt`. An adoption counts as new if its revision
+	// number is above Released.
 	Independent bool
 	Released    uint64
 }
@@ -96,7 +99,7 @@ type Peer struct {
 	Starting       bool           // the peer has not published the fields below yet
 	Holds          bool           // the peer runs a shared configuration rather than its own file
 	UsesOtherStore bool           // the peer's store is external and this node's is embedded, or vice versa
-	Runs           state.Revision // the revision that the peer runs; zero while it is connected to the store
+	Runs           state.Revision // the peer's current revision; gossiped only while the peer is cut off from the store
 }
 
 // Options connect a Replica to its node.
@@ -151,8 +154,8 @@ func (r *Replica) State() State {
 	return r.state
 }
 
-// Alone reports whether the node is a cluster of one that has never had a store. Such a node orders its edits by
-// itself, and Run creates the store when a second node joins.
+// Alone reports whether the node is a cluster of one that has never had a store. Such a node needs no store to put its
+// edits in order. Replica.Run creates the store when a second node joins.
 func (r *Replica) Alone() bool {
 	return r.opts.Seeds == 0 && len(r.opts.Peers()) == 0 && !r.hasStore() && r.opts.Local().Revision.Generation.IsZero()
 }

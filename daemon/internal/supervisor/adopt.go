@@ -38,8 +38,8 @@ func (sv *Supervisor) adopt(ctx context.Context) error {
 	return sv.adoptWorkers(ctx, all)
 }
 
-// adoptWorkers takes over the given workers. Any worker may exit in the meantime. Such an exit is safe, because each
-// worker holds the complete state, and if no worker is left there is nothing to adopt.
+// adoptWorkers takes over the given workers. It copes with workers that exit during the adoption, because any one
+// survivor can supply the complete state. If they all exit, the supervisor starts afresh.
 func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error {
 	reapStrays(all)
 	current := currentSet(all)
@@ -60,7 +60,7 @@ func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error
 	}
 	u, err := sv.recoverConfig(ctx, current)
 	sv.update, sv.adopted = u, u // nil after an error
-	sv.dropOthers(all, current)  // must come after sv.update is set, which supplies the drain timeout
+	sv.dropOthers(all, current)  // reads the drain timeout from sv.update, so that must be set first
 	if err == nil {
 		err = sv.recoverSockets(ctx, current)
 	}
@@ -89,8 +89,9 @@ func (sv *Supervisor) forgetSet() {
 	sv.killSet(set)
 }
 
-// reapStrays reaps child processes other than the workers to adopt. These strays were started by the binary that ran in
-// this process before the exec. The caller must not have started any process yet.
+// reapStrays reaps all child processes except the workers to adopt. A supervisor can have such children from the start,
+// because an upgrade uses exec, which keeps the old supervisor's children. Call it before starting any process, or it
+// would reap that process too.
 func reapStrays(all []foundWorker) {
 	tasks, _ := filepath.Glob("/proc/self/task/*/children")
 	for _, path := range tasks {
@@ -151,11 +152,11 @@ const (
 // errGone means that the worker behind a control socket has exited.
 var errGone = errors.New("the worker has exited")
 
-// reach connects to a worker and opens its pidfd. If either step fails, reach kills the worker and returns errGone,
-// because an unusable worker must not prevent the supervisor from starting. The worker is killed rather than ignored,
-// because it may still be running even if it refuses the connection.
+// reach connects to a worker and opens its pidfd. An unusable worker must not prevent the supervisor from starting, so
+// if either step fails, the worker is killed and the error is errGone. Ignoring the worker would not do, because it may
+// still be running even if it refuses the connection.
 //
-// A worker with an unsupported protocol version is not killed. For such a worker, reach returns errForeign.
+// A worker with an unsupported protocol version is left running, and the error is errForeign.
 func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, err error) {
 	bounded, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
@@ -265,7 +266,8 @@ func kill(path string) (pid int, err error) {
 		return 0, err
 	}
 	fd, err := unix.PidfdOpen(pid, 0)
-	if err == unix.ESRCH || err == unix.EINVAL || err == unix.ENOENT { // EINVAL and ENOENT mean that the pid now belongs to a thread
+	// The worker is gone. ESRCH means that its pid is unused, and the other errors mean that a thread has reused it.
+	if err == unix.ESRCH || err == unix.EINVAL || err == unix.ENOENT {
 		return 0, nil
 	}
 	if err != nil {
@@ -285,9 +287,12 @@ func kill(path string) (pid int, err error) {
 	return pid, nil
 }
 
-// processOf returns the pid of the worker behind a control socket, or 0. The returned function isWorker checks that the
-// pid has not been reused, by comparing the process's start time with the recorded one. If none is recorded, it falls
-// back on the socket and the command line, both of which a worker can tamper with.
+// processOf returns the pid of the worker behind a control socket, or 0. It also returns a function that checks whether
+// the pid still belongs to that worker.
+//
+// Normally the pid comes from the worker's record, and the check compares the process's start time with the recorded
+// one. If no start time is available, the pid comes from the socket, and the check looks at the process's user and
+// command line. That is less safe, because a worker can tamper with its socket and its command line.
 func processOf(path string) (pid int, isWorker func() bool, err error) {
 	r, err := recordOf(path)
 	if err != nil {
@@ -351,8 +356,9 @@ func (sv *Supervisor) identify(ctx context.Context, w *worker, c *control.Conn, 
 	return nil
 }
 
-// runsAs reports whether the peer's pid still belongs to the peer's user. A socket can outlive its process, and the
-// supervisor must not signal another user's process that has reused the pid.
+// runsAs takes the credentials of a Unix socket's other end, and reports whether the process with that pid still has
+// that uid. A socket can outlive its process, so another user's process may have reused the pid. The supervisor must
+// not signal such a process.
 func runsAs(peer *unix.Ucred) bool {
 	var st unix.Stat_t
 	// Accept the pid if Stat fails, because /proc mounted with hidepid may hide the worker from a non-root supervisor.

@@ -61,7 +61,8 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 	return err
 }
 
-// adjust applies the settings that affect workers started from now on. undo restores the previous settings.
+// adjust applies the settings that affect workers started from now on. It returns a function that restores the previous
+// settings.
 func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
 	access := c.Log.Access
 	if c.Log.Syslog.Network != "" {
@@ -132,7 +133,7 @@ func (sv *Supervisor) readyTimeout(u *Update) time.Duration {
 
 func (u *Update) buildTime() time.Duration { return config.BuildTime(u.Document, u.Files) }
 
-// BuildTime returns config.BuildTime of the running configuration.
+// BuildTime returns how much extra time a timeout should allow for building the running configuration.
 func (sv *Supervisor) BuildTime() time.Duration {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -257,9 +258,9 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 	}
 }
 
-// killDissenters kills the adopted workers that rejected this supervisor's first configuration, because they would
-// prevent lbd from starting. It does so only if another worker has built that configuration, which shows that it is
-// valid. It reports whether it killed any worker.
+// killDissenters handles adopted workers that disagree about this supervisor's first configuration. If one worker has
+// built the configuration, it must be valid. The workers that rejected it are then killed, because they would otherwise
+// prevent lbd from starting. The result is true if any worker was killed.
 func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
 	sv.mu.Lock()
 	first := sv.update == sv.adopted
@@ -289,9 +290,8 @@ func (sv *Supervisor) prepare(ctx context.Context, w *worker, u Update) error {
 	return err
 }
 
-// restartSet starts a worker with the new configuration u when the set has no running worker left. It does not use the
-// current configuration, because that may be what killed the workers. It needs a worker because only a worker can test
-// u.
+// restartSet starts one worker in a set whose workers have all exited, because it takes a worker to test the new
+// configuration u. The worker starts directly with u, since the current configuration may be what killed the others.
 func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
 	sv.mu.Lock()
 	groups := append(slices.Clone(sv.groups), opened...)
@@ -317,7 +317,8 @@ func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*
 	return err
 }
 
-// each calls do(w) for all workers concurrently, and returns the most informative error.
+// each runs the given function on all workers concurrently. If several calls fail, a configuration error is returned in
+// preference to other errors.
 func each(workers []*worker, do func(*worker) error) error {
 	var all sync.WaitGroup
 	errs := make([]error, len(workers))
@@ -365,8 +366,9 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	sv.mu.Unlock()
 
 	if u.BeforeAccept != nil {
-		// Switch the workers before calling BeforeAccept. Errors can be ignored here: the loop below repeats the
-		// commit, handles its errors, and lets the workers accept connections.
+		// The workers must run the new configuration by the time BeforeAccept is called, so commit it early. Ignore
+		// errors here, because the commit is sent again below. That second round handles errors, and lets the workers
+		// accept connections.
 		_ = each(sv.workers(set), func(w *worker) error { return commitConfig(sv.ctx, w.conn, u.Generation) })
 		u.BeforeAccept()
 	}

@@ -23,12 +23,15 @@ type assignment struct {
 	live     []bool                 // for each slot, whether the slot takes new connections
 }
 
-// assign gives every slot a thread that accepts on it. Slot i belongs to thread i%threads of worker i/threads. For
-// example, with 4 threads per worker, slot 6 belongs to thread 2 of worker 1.
+// assign decides which thread accepts the connections of each slot. Slot i normally belongs to thread i%threads of
+// worker i/threads. For example, with 4 threads per worker, slot 6 belongs to thread 2 of worker 1.
 //
-// If a slot's own thread is not serving, or the set is too small to have that thread, the thread with the fewest extra
-// slots takes over. Such a slot is not live: its queue is still served, but new connections go elsewhere. If no thread
-// is serving at all, every slot stays live and keeps its own thread, ready for the first thread that recovers.
+// That thread may be out of service, or may not exist in this set. The slot then goes to the serving thread that has
+// the fewest slots. The substitute only empties the accept queue: the slot is marked as not live, so new connections go
+// elsewhere.
+//
+// If no thread is serving at all, each thread keeps its own slot and the slot stays live. A thread can then accept as
+// soon as it recovers.
 func assign(slots, threads int, set []readiness) assignment {
 	d := assignment{make([][]control.SlotThread, len(set)), make([]bool, slots)}
 	load := servingThreads(threads, set)

@@ -168,8 +168,8 @@ func (sv *Supervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	return fmt.Errorf("purge the cache: %w", err)
 }
 
-// unrecordedFile is a marker file. It exists if the last purge could not be written to any cache disk. The disks may
-// then still hold purged responses, so they are emptied before they are used again.
+// unrecordedFile is a marker file. It exists if all cache disks failed to record the last purge. The disks may then
+// still hold purged responses, so they are emptied before they are used again.
 const unrecordedFile = "cache-disks-unrecorded"
 
 // notePurge creates unrecordedFile if no disk recorded a purge, and removes it otherwise. Removing it is safe, because
@@ -204,7 +204,7 @@ func (sv *Supervisor) ExplainCache(ctx context.Context, q api.CacheQuery) (e api
 	return e, fmt.Errorf("explain the cache: %w", err)
 }
 
-// describeDisks returns the value of DisksVariable.
+// describeDisks lists the disks' timeouts, separated by spaces, for the environment variable control.DisksVariable.
 func describeDisks(disks []proxy.CacheDisk) string {
 	var timeouts []string
 	for _, d := range disks {

@@ -131,7 +131,7 @@ func (sv *Supervisor) datagramListeners() (all []*config.Listener) {
 	return all
 }
 
-// datagramBind returns the bind of an address, and creates it if there is none.
+// datagramBind returns an address's entry in sv.datagrams, and adds the entry if it is missing.
 func (sv *Supervisor) datagramBind(name netip.AddrPort) *datagramBind {
 	at := slices.IndexFunc(sv.datagrams, func(b *datagramBind) bool { return b.name == name })
 	if at < 0 {
@@ -141,8 +141,8 @@ func (sv *Supervisor) datagramBind(name netip.AddrPort) *datagramBind {
 	return sv.datagrams[at]
 }
 
-// newDatagramBind loads the BPF program that steers packets to an address's sockets. If descriptors are given, they
-// come from an earlier supervisor's steering program.
+// newDatagramBind loads the BPF program that steers packets to an address's sockets. To take over from an earlier
+// supervisor, pass the descriptors of its BPF maps.
 func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors []int) *datagramBind {
 	b := &datagramBind{name: name, actual: actual}
 	var err error

@@ -15,9 +15,10 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// A worker that an operator drains passes its slots to the other workers, and where possible its live connections too.
-// The worker then finishes the remaining connections and exits. Its position stays empty until the operator ends the
-// drain or an upgrade replaces the worker set. The drain survives a supervisor restart.
+// When an operator drains a worker, the other workers take over its slots, and as many of its connections as can be
+// moved. The worker finishes the remaining connections and exits. It is not replaced: its position in the worker set
+// stays empty until the operator ends the drain or an upgrade replaces the set. The drain survives a supervisor
+// restart.
 
 // Errors returned by DrainWorker.
 var (

@@ -20,7 +20,7 @@ import (
 
 const (
 	surveyEvery = 2 * time.Second
-	surveyShare = 50 // runFolders pauses for this many times as long as its last check took
+	surveyShare = 50 // runFolders aims to spend at most 1/surveyShare of its time checking folders
 	// renewEvery is the minimum time between worker replacements caused by a moved folder. It gives the workers from
 	// the previous replacement time to drain.
 	renewEvery = 30 * time.Second
@@ -72,7 +72,8 @@ func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
 		s.Grants = append(s.Grants, s.Safe(before.Grants)...)
 	}
 	sv.useSurvey(s)
-	// If there is no previous update to start new workers with, runFolders replaces the adopted workers later.
+	// Replacement workers would start with the previous configuration. If there is none, keep the adopted workers for
+	// now, and let runFolders replace them later.
 	if fit || last == nil {
 		return nil
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// SetHeartbeat makes all current and future workers write heartbeats into the shared array behind the given descriptor.
-// The descriptor must stay open.
+// SetHeartbeat takes the descriptor of an array in shared memory, and makes all current and future workers write their
+// heartbeats there. The descriptor must stay open.
 func (sv *Supervisor) SetHeartbeat(array int) {
 	sv.mu.Lock()
 	sv.heartbeatFD = array

@@ -21,14 +21,16 @@ import (
 const (
 	maxLingeringSets = 3
 	maxDrainingSets  = 16              // includes sets that are still handing over connections
-	maxQUICSockets   = 1024            // per address; the lower of the limits of the two ways to steer QUIC packets
+	maxQUICSockets   = 1024            // per address; a number that QUIC steering supports both with and without BPF
 	evictionTime     = 3 * time.Second // time for an evicted worker to hand over what it can
 	endGrace         = 3 * time.Second // how long a worker may overrun its drain deadline
 )
 
-// retire tells workers that have stopped accepting to hand over their connections, and to linger with the connections
-// that cannot move. retire also finds new receivers for the workers of earlier drains, because the old receivers may be
-// among the workers now leaving.
+// retire drains workers that have stopped accepting. They hand their connections over to the current workers, and stay
+// alive (linger) to serve any connections that cannot be moved.
+//
+// Workers from earlier drains may have been handing connections to the workers that now leave. So those earlier workers
+// get new receivers too.
 func (sv *Supervisor) retire(leaving []*worker) {
 	sv.mu.Lock()
 	earlier := slices.DeleteFunc(slices.Clone(sv.draining), func(w *worker) bool { return slices.Contains(leaving, w) || w.unresponsive })
@@ -60,8 +62,8 @@ func (sv *Supervisor) linger(workers []*worker) {
 	})
 }
 
-// drain tells workers to finish their connections and exit, at the latest after timeout or linger, whichever is longer.
-// An earlier deadline stays in force.
+// drain tells workers to finish their connections and exit. The longer of the two durations sets the deadline. A worker
+// that already has an earlier deadline keeps it.
 func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 	request := control.DrainRequest{Milliseconds: timeout.Milliseconds(), Linger: linger.Milliseconds()}
 	_ = each(workers, func(w *worker) error {
@@ -73,8 +75,9 @@ func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 		if c != nil {
 			_, err = c.Quick(sv.ctx, control.OpDrain, request, nil, nil)
 		}
-		// If the request failed, send SIGTERM instead. SIGTERM makes a worker drain without lingering, so skip it if
-		// the worker is meant to linger and was merely slow to reply.
+		// If the request failed, fall back on SIGTERM, which also starts a drain. But SIGTERM does not let the worker
+		// linger. So if the worker should linger and its control connection still works, assume that it is only slow,
+		// and send no signal.
 		if err != nil && sv.ctx.Err() == nil && (c == nil || c.Failure() != nil || linger <= timeout) {
 			w.signal(unix.SIGTERM)
 		}
@@ -110,9 +113,11 @@ func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 	}
 }
 
-// runFollow sends each new configuration to a lingering worker, so that updated revocation lists and removed listeners
-// apply to that worker's connections too. No change waits for this worker or fails because of it. The argument `has` is
-// the configuration that the worker runs, or nil if that configuration is out of date.
+// runFollow sends each new configuration to a lingering worker. That way, changes such as a new revocation list or a
+// removed listener also affect its connections. This happens in the background, so the worker cannot delay a change or
+// make it fail.
+//
+// The argument `has` is the configuration that the worker already runs. Pass nil to send the current one at once.
 func (sv *Supervisor) runFollow(w *worker, has *Update) {
 	for {
 		sv.mu.Lock()
@@ -221,9 +226,10 @@ func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest [
 	return nil, ""
 }
 
-// setsOf groups the matching workers by worker set. If two processes come from the same position of a set, the second
-// goes into a separate group. Draining one position again and again therefore adds groups just as repeated upgrades do,
-// and both count against the same limit.
+// setsOf groups the matching workers by worker set, so that the caller can limit the number of old sets.
+//
+// A group holds at most one process per position. For example, if an operator drains the same position three times, its
+// three old processes are in three groups. They then count towards the limit as three upgrades would.
 func setsOf(workers []*worker, match func(*worker) bool) (sets [][]*worker) {
 	for _, w := range workers {
 		if !match(w) {

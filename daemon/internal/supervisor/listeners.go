@@ -10,9 +10,9 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
-// A drained listener has no sockets, so the kernel rejects new connections. This package does not record which
-// listeners are drained. Instead, Update.Drained lists the listeners that stay closed, and restarts, upgrades and
-// adoption keep the socket groups as they are.
+// A drained listener has no sockets, so the kernel rejects new connections. This package keeps no list of drained
+// listeners. With each configuration change, the caller names them in Update.Drained. Restarts, upgrades and adoption
+// need no list, because they carry over only the sockets that are open.
 
 // CloseListener closes a listener's sockets in all processes, but leaves the listener's connections open. The result is
 // true if the listener had any sockets.

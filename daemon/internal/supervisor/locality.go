@@ -11,14 +11,15 @@ import (
 // hostLifetime is how often steering rereads the host's receive queues, to follow changes such as ethtool -L.
 const hostLifetime = 10 * time.Second
 
-// hostCache caches the host's topology, so that not every slot assignment has to walk sysfs.
+// hostCache caches the host's topology, to avoid walking sysfs for each slot assignment.
 type hostCache struct {
 	listen.Host
 	readAt time.Time
 }
 
 func (c *hostCache) refresh(read func() listen.Host) {
-	// Use only an eighth of hostLifetime, because the pace.After timer that triggers the refresh may fire that early.
+	// The periodic refresh uses pace.After(hostLifetime), which may fire after only an eighth of that time. The cache
+	// must have expired by then, or the refresh would be skipped.
 	if time.Since(c.readAt) > hostLifetime/8 {
 		c.Host, c.readAt = read(), time.Now()
 	}
@@ -48,9 +49,8 @@ func (sv *Supervisor) cpusOf(set *workerSet, index int) []int {
 	return sv.options.Host().CPUs(index, set.processes)
 }
 
-// bindThread restricts the calling thread to cpus, along with any process that the thread starts. The kernel then
-// allocates memory for both on the NUMA nodes of those CPUs. If the kernel rejects the set, the process runs on all
-// CPUs.
+// bindThread restricts the calling thread to the given CPUs. A process that the thread starts inherits the restriction,
+// and gets its memory from the NUMA nodes of those CPUs. If the kernel rejects the CPUs, nothing changes.
 func bindThread(cpus []int) {
 	var set unix.CPUSet
 	for _, cpu := range cpus {

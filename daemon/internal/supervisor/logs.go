@@ -8,9 +8,11 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// openAccess opens the configured access log, unless that log is already open. Workers receive the descriptor, so they
-// never open the path. undo restores the previous log. If the log cannot be opened, an edit fails, but startup
-// continues without the log.
+// openAccess opens the configured access log, unless it is already open. It returns a function that restores the
+// previous log. Workers never open the path themselves, but receive the descriptor.
+//
+// At startup, lbd carries on without a log that it cannot open. During a later configuration change, that failure is an
+// error.
 func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
 	sv.mu.Lock()
 	before, was, wasErr := sv.access, sv.accessName, sv.accessErr

@@ -157,8 +157,8 @@ func (w *worker) wait() string {
 	}
 }
 
-// reap returns an adopted worker's exit status, if available. The worker may be a child of this process, started by the
-// binary that this process ran before the exec.
+// reap returns an adopted worker's exit status, or just "exited" if the worker is not a child of this process. An
+// adopted worker can be a child after an upgrade, because the old supervisor becomes the new one through exec.
 func reap(pid int) string {
 	var status unix.WaitStatus
 	if n, err := unix.Wait4(pid, &status, unix.WNOHANG, nil); err != nil || n != pid {
@@ -202,7 +202,7 @@ func (w *worker) failedStart(err error) error {
 
 func (w *worker) name() string { return fmt.Sprintf("%d.%d", w.set.number, w.index) }
 
-// readiness describes the worker for assign. The caller holds Supervisor.mu.
+// readiness returns which of the worker's threads can be given slots. The caller holds Supervisor.mu.
 func (w *worker) readiness() readiness {
 	if w == nil || w.phase != ready || w.unresponsive || w.gone() {
 		return readiness{}

@@ -117,9 +117,9 @@ func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRec
 	return r, nil
 }
 
-// deriveRecord reconstructs a lost record. It takes the worker's position from the socket's name, and the worker's
-// disks from data_dir. The result identifies no binary, so the supervisor uses its own binary to restart workers in
-// this set.
+// deriveRecord reconstructs a worker's lost record. It takes the worker's position from the socket's name, and the
+// cache disks from data_dir. It cannot tell which binary the worker runs. So if a worker in this set has to be
+// restarted, the supervisor uses its own binary.
 func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerRecord, error) {
 	r := workerRecord{Processes: h.Processes, Threads: h.Threads}
 	if _, err := fmt.Sscanf(filepath.Base(socket), "worker-%d-%d", &r.Set, &r.Index); err != nil || r.Index < 0 || r.Index >= r.Processes {
@@ -203,7 +203,8 @@ func (sv *Supervisor) checkRecorded(u *Update) error {
 }
 
 // saveRecord replaces a file atomically. It does not sync, because no worker survives a reboot. A failure is only
-// logged, since without the record the next supervisor merely accepts less from the workers.
+// logged. The next supervisor can still adopt the workers, but will not take over a binary or configuration that it
+// cannot verify.
 func (sv *Supervisor) saveRecord(path string, record any) {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path))
 	if err == nil {

@@ -21,12 +21,12 @@ import (
 // errNoState means that no worker returned the configuration or the sockets: each has exited or failed the request.
 var errNoState = errors.New("no worker returns its state")
 
-// recoverConfig fetches the configuration from the worker with the highest generation. That choice is safe, because a
-// generation is persisted before any worker commits it. If that worker does not respond, recoverConfig asks the next
-// worker.
+// recoverConfig fetches the running configuration from the adopted workers. It asks them in turn, highest generation
+// first. Even if only one worker has that generation, it is safe to use, because it was saved before any worker
+// switched to it. Every error wraps errNoState.
 //
-// If run_dir has no record of the configuration, recoverConfig returns nil without an error, and no worker is started
-// before the next Apply. Every error wraps errNoState.
+// The configuration is trusted only if its digest is recorded in run_dir. Otherwise recoverConfig returns nil, nil. The
+// supervisor then has to wait for the next Apply before it can start workers.
 func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) (*Update, error) {
 	byGeneration := slices.Clone(current)
 	slices.SortStableFunc(byGeneration, func(a, b foundWorker) int { return cmp.Compare(b.hello.Generation, a.hello.Generation) })
@@ -141,9 +141,9 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	return nil
 }
 
-// countSlots returns the number of slots that the recovered sockets need, or the given minimum if that is greater. The
-// result exceeds the minimum if an earlier, larger worker set has left slots that are not closed yet. These slots must
-// be counted, because workers still hold their sockets open, and so the kernel still assigns connections to them.
+// countSlots returns how many slots the recovered sockets cover, but no fewer than the given minimum. An earlier,
+// larger worker set may have left extra slots behind. These count too, because their sockets are still open, so the
+// kernel still sends connections to them.
 func countSlots(have map[netip.AddrPort]map[int]int, least int) int {
 	slots := least
 	for _, fds := range have {

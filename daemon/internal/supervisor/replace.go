@@ -10,11 +10,15 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A configuration that is compiled into a program refers to functions in that build, so no other build can run the
-// configuration. An upgrade of such a program therefore replaces the supervisor first. In its first Apply, the new
-// supervisor compares its configuration text with the text that the adopted workers run. If the texts differ, it starts
-// new workers, and the adopted workers hand their connections over. This one rule covers three cases: an upgrade, the
-// return to the old binary after a failure, and the start of another binary after a crash.
+// A Go program can have its configuration compiled in. That configuration refers to the program's functions, so only
+// workers of the same build can run it.
+//
+// An upgrade of such a program therefore replaces the supervisor first. In its first Apply, the new supervisor compares
+// its configuration text with that of the adopted workers. If the texts differ, it starts new workers, and the adopted
+// ones hand their connections over.
+//
+// The same comparison also handles a return to the old binary after a failed upgrade, and the start of a different
+// binary after a crash.
 
 // mustReplace reports whether u needs new workers, instead of being sent to the running workers. The caller holds mu.
 func (sv *Supervisor) mustReplace(u *Update) bool {

@@ -230,7 +230,8 @@ func (sv *Supervisor) redirectLogs(ctx context.Context, w *worker) {
 	}
 }
 
-// restartMissing starts workers for the vacant positions, whose workers exited before the set began serving.
+// restartMissing fills the vacant positions of a set. A position can be vacant because its worker exited before the set
+// began serving.
 func (sv *Supervisor) restartMissing(set *workerSet) {
 	sv.mu.Lock()
 	var empty []int

@@ -74,8 +74,8 @@ func (sv *Supervisor) assignSlots() {
 	sv.steer(live)
 	sv.applySlots(changes, func(o slotChange) []control.SlotThread { return o.want })
 	sv.assignDatagrams()
-	// Signal a change even if no slot moved. For example, none moves when the last working thread gets stuck, or when
-	// the first one recovers.
+	// Signal a change even if no slot has moved, because the workers' state may have changed anyway. For example, the
+	// last working thread may have got stuck, with no other thread to take its slots.
 	wake(sv.changed)
 }
 
@@ -171,8 +171,8 @@ func (sv *Supervisor) steer(live []bool) {
 			wake(sv.changed)
 		}
 		if err != nil && isNew {
-			// Record the live slots despite the error, because the datapath may still be able to steer connections to
-			// them.
+			// Steering within the socket group has failed. Record the live slots anyway, because the fast path may
+			// still be able to direct connections to them.
 			g.Live = now
 			sv.notes["steer"] = "cannot steer new connections away from failed slots: " + err.Error()
 			sv.options.Log.Warn("steer", "err", err)

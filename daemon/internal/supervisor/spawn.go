@@ -29,8 +29,10 @@ const fallbackUID = 65534
 const defaultUser = "lbd"
 
 // workerUser returns the user that workers run as, or nil for the supervisor's own user. If the choice may surprise the
-// operator, it also returns a note for the status output. If root cannot change users, as in some containers, workers
-// stay root unless the configuration names a user.
+// operator, it also returns a note for the status output.
+//
+// In some containers, even root may not switch to another user. With the default user, workers then run as root. There
+// is no such fallback if the configuration names a different user.
 func workerUser(name string, store privilege.User) (as *privilege.User, note string, err error) {
 	if uid := os.Geteuid(); uid != 0 {
 		return nil, fmt.Sprintf("workers run as uid %d, like lbd: without root, lbd cannot isolate them", uid), nil
@@ -58,8 +60,8 @@ func workerUser(name string, store privilege.User) (as *privilege.User, note str
 // workers' user is a member.
 var controlGroups = []string{"lbd-admin", "lbd-deploy", "lbd-store"}
 
-// AsWorker runs f with the permissions of the running workers. These permissions differ from the current permissions of
-// the workers' user if that user has joined a group since the workers started.
+// AsWorker runs f with the permissions of the running workers. It uses the user and groups that the workers started
+// with. If their user has joined another group since, the workers lack that group, and so does f.
 func (sv *Supervisor) AsWorker(f func() error) error {
 	sv.mu.Lock()
 	set := sv.current
@@ -146,7 +148,8 @@ func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *
 	if set.cache != nil {
 		env = append(env, control.CacheVariable+"=1")
 	}
-	files := []*os.File{socket, set.binary, access, set.cache} // a nil entry is closed in the worker
+	// For a nil entry, the worker starts with that descriptor closed.
+	files := []*os.File{socket, set.binary, access, set.cache}
 	if len(set.disks) > 0 {
 		env = append(env, control.DisksVariable+"="+describeDisks(set.disks))
 		for _, d := range set.disks {
@@ -166,9 +169,9 @@ func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *
 	}
 }
 
-// Workers always inherit these environment variables. Some configure the Go runtime, libraries and logging, and the
-// operator sets the others for filters. Variables that are not listed here may hold secrets, such as the tokens for
-// ACME hooks.
+// Workers always inherit these environment variables. Most configure the Go runtime, libraries and logging. The prefix
+// LBD_WORKER_ lets the operator pass values to filters. Other variables are withheld by default, because they may hold
+// secrets, such as the tokens for ACME hooks.
 var (
 	inheritedVariables = []string{
 		"GOGC", "GOMEMLIMIT", "GODEBUG", "GOTRACEBACK", "GORACE", "GOCOVERDIR", "TZ", "SSL_CERT_FILE", "SSL_CERT_DIR", "JOURNAL_STREAM",
@@ -176,7 +179,8 @@ var (
 	inheritedPrefixes = []string{"QUIC_GO_", "LBD_WORKER_"}
 )
 
-// isForSupervisor reports whether systemd uses an environment variable to talk to its main process.
+// isForSupervisor reports whether an environment variable is one that systemd intends only for the supervisor, such as
+// NOTIFY_SOCKET.
 func isForSupervisor(variable string) bool {
 	name, _, _ := strings.Cut(variable, "=")
 	return slices.Contains([]string{"NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "WATCHDOG_PID", "WATCHDOG_USEC"}, name)

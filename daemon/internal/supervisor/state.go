@@ -101,8 +101,9 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
 	state, version, has := sv.state.value, sv.state.version, w.stateVersion
 	if w.phase != draining {
-		// Send Writers only to draining workers, which may run an older configuration. For other workers, the list
-		// might contradict the configuration that they run.
+		// Writers lists the backends that may serve each pool with `balance: first`. Only a draining worker needs this
+		// list, because its configuration may be out of date. Leave it out for other workers, whose configuration it
+		// might contradict.
 		state.Writers = nil
 	}
 	sv.mu.Unlock()
@@ -122,8 +123,8 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 // acceptTimeout bounds how long OpenListener waits for the workers to receive the state.
 const acceptTimeout = time.Second
 
-// acceptAgain ends a listener's drain in the workers' state, and waits until no worker rejects the listener's
-// connections.
+// acceptAgain tells the workers that a listener is no longer drained. It waits up to acceptTimeout for all of them to
+// receive this change.
 func (sv *Supervisor) acceptAgain(ctx context.Context, name string) {
 	sv.mu.Lock()
 	s := sv.state.value

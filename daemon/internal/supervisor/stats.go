@@ -64,7 +64,9 @@ func (sv *Supervisor) LastStats() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sum := newSum()
-	if all := sv.allWorkers(); len(all) > 0 { // preallocate, since growing to 10 000 backends would cost more than adding them
+	// Preallocate room for the backends. With 10 000 backends, growing the map and the slice would take longer than
+	// computing the sum.
+	if all := sv.allWorkers(); len(all) > 0 {
 		n := len(all[0].stats.Backends)
 		sum.backends, sum.stats.Backends = make(map[lb.BackendID]int, n), slices.Grow(sum.stats.Backends, n)
 	}
@@ -104,7 +106,8 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 		// Keep the previous counts. This report is older, and was overtaken by a concurrent reply.
 		s.Handover = h
 	} else if h == nil && s.Handover != nil {
-		// The worker has begun its handover. Wake runFollow, in case it has skipped a configuration.
+		// The worker has begun its handover. Wake runFollow, which checks whether the worker needs a newer
+		// configuration.
 		wake(w.updated)
 	}
 	w.stats = s
@@ -283,7 +286,9 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	for _, w := range all {
 		received := w.worker.stats
 		w.worker.stats = t.Live[w.worker.pid]
-		if w.worker.finalStats { // the worker finished draining during the adoption
+		// If the worker finished draining while it was being adopted, it has already sent its final counters. They are
+		// newer than the saved ones.
+		if w.worker.finalStats {
 			sv.setStats(w.worker, received)
 		}
 		delete(t.Live, w.worker.pid)

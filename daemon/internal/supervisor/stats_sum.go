@@ -85,7 +85,9 @@ func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 func (s *statsSum) backend(b stats.BackendLoad) {
 	i, ok := s.backends[b.ID]
 	if !ok {
-		b.Serves = false // only countWorker sets Serves, so that it reflects running workers alone
+		// This report may come from a worker that has exited, so clear Serves. Later, countWorker sets the field from
+		// the reports of the running workers.
+		b.Serves = false
 		s.backends[b.ID] = len(s.stats.Backends)
 		s.stats.Backends = append(s.stats.Backends, b)
 		return

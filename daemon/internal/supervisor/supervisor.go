@@ -40,8 +40,8 @@ import (
 type Options struct {
 	RunDir string // directory for sockets and the lock; created if missing
 
-	// DataDir is where the list of cache disks is kept. If DataDir is empty, even a disk that has missed purges is
-	// used.
+	// DataDir is the directory in which the supervisor records which cache disks are up to date. This lets it empty a
+	// disk that has missed a cache purge. If DataDir is "", all disks are used without that check.
 	DataDir string
 
 	// Binary is the path of lbd, resolved at startup. The command "lbd worker" runs a worker.
@@ -53,8 +53,7 @@ type Options struct {
 
 	// Compiled says that the configuration is part of this binary, see replace.go.
 	Compiled bool
-	// ReplaceAdopted lets the first Apply replace adopted workers even if they could run the configuration being
-	// applied.
+	// ReplaceAdopted makes the first Apply always start new workers in place of the adopted ones.
 	ReplaceAdopted bool
 
 	// Parse parses the configuration of adopted workers, in the same way as the caller parses a configuration.
@@ -82,8 +81,9 @@ type Update struct {
 	Document   []byte            // the configuration text, which each worker parses itself
 	Files      map[string][]byte // contents of the files that the document names
 	Config     *config.Config    // the parsed document
-	Drained    []string          // listeners whose sockets Apply must not open; Apply does not close them
-	State      state.State       // the state for the first workers, until SetState replaces it
+	// Drained names the drained listeners. Apply opens no new sockets for them, and leaves their existing sockets open.
+	Drained []string
+	State   state.State // the state for the first workers, until SetState replaces it
 
 	// Persist, if set, is called after every worker has built the configuration, and before any worker switches to it.
 	// An error leaves everything unchanged.
@@ -96,7 +96,8 @@ type Update struct {
 	// BeforeAccept, if set, is called after the first workers have switched to the configuration and before they accept
 	// connections. BeforeAccept is not called for adopted workers, which are already accepting.
 	BeforeAccept func()
-	// FullState, if set, overrides the State field when new workers replace adopted ones. It is called after Persist.
+	// FullState is optional, and is used only when new workers replace adopted ones. It is called after Persist. The
+	// new workers then get its result instead of Update.State.
 	FullState func() state.State
 
 	folders *folders.Policy
@@ -118,11 +119,13 @@ type Supervisor struct {
 	cancel  context.CancelFunc
 	work    sync.WaitGroup
 
-	changing       chan struct{}          // semaphore held during a change of workers, sockets or configuration
-	held           atomic.Bool            // see Hold
-	launching      atomic.Pointer[Launch] // overrides Options.Launch if set
-	reassign       chan struct{}          // signals runAssign that slots may need reassigning
-	assignRequests chan chan struct{}     // like reassign, but the sent channel is closed when done
+	changing  chan struct{}          // semaphore held during a change of workers, sockets or configuration
+	held      atomic.Bool            // see Hold
+	launching atomic.Pointer[Launch] // overrides Options.Launch if set
+	reassign  chan struct{}          // signals runAssign that slots may need reassigning
+	// assignRequests is for callers that must wait until the slots are reassigned. The caller sends a channel, and
+	// runAssign closes that channel when it has finished.
+	assignRequests chan chan struct{}
 	changed        chan struct{}
 	requested      chan struct{} // see CertificateRequested
 	banReports     chan stats.BanReport
@@ -350,7 +353,8 @@ func (sv *Supervisor) note(about, line string) {
 	}
 }
 
-// Changed signals a change of Sockets or Workers. Several changes may share one signal.
+// Changed returns a channel that receives a value when the listening sockets or the workers change. Several changes may
+// produce only one value.
 func (sv *Supervisor) Changed() <-chan struct{} { return sv.changed }
 
 // Events returns events about workers: worker.start, worker.adopt, worker.exit,

@@ -79,8 +79,8 @@ func (sv *Supervisor) startConfigured(ctx context.Context, set *workerSet, group
 	return sv.start(ready, set, func(w *worker) error { return sv.configure(ready, w, groups, u) })
 }
 
-// nextSetNumber returns the number for the next worker set. The numbering survives a supervisor restart through the
-// names of the control sockets.
+// nextSetNumber returns the number for the next worker set. A restarted supervisor continues from the highest number
+// among the workers that it finds.
 func (sv *Supervisor) nextSetNumber() int {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -140,7 +140,8 @@ func (sv *Supervisor) markDraining(set *workerSet) []*worker {
 	return out
 }
 
-// addSlots binds sockets for a larger set, without listening.
+// addSlots prepares for a worker set that needs more slots. It binds the additional sockets for each address, but does
+// not call listen(2) on them yet.
 func (sv *Supervisor) addSlots(slots int) ([]*listen.Group, error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -164,8 +165,8 @@ func (sv *Supervisor) removeSlots() {
 	}
 }
 
-// After an upgrade to a smaller worker set, the surplus slots are served until their queues are empty, but at most for
-// removeSlotsTimeout.
+// An upgrade to a smaller worker set leaves surplus slots. These stay open until their accept queues are empty, or
+// until removeSlotsTimeout has passed.
 const (
 	removeSlotsTick    = 100 * time.Millisecond
 	removeSlotsTimeout = 10 * time.Second

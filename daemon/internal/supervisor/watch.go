@@ -17,10 +17,11 @@ import (
 // These limits apply to unresponsive workers. If a worker does not respond for a second, other workers accept on its
 // slots. A worker that does not recover is killed and replaced. If only one thread hangs, the worker is drained first.
 const (
-	pingInterval     = 500 * time.Millisecond
-	idleInterval     = 2 * time.Second // ping interval for a worker without traffic
-	pingTimeout      = time.Second
-	threadTimeout    = 1500 * time.Millisecond // how long an event loop may overrun its planned sleep
+	pingInterval = 500 * time.Millisecond
+	idleInterval = 2 * time.Second // ping interval for a worker without traffic
+	pingTimeout  = time.Second
+	// An event loop counts as stuck if it is more than threadTimeout late in waking up.
+	threadTimeout    = 1500 * time.Millisecond
 	stuckTimeout     = 30 * time.Second
 	statsInterval    = 2 * time.Second
 	idlePullInterval = time.Minute // stats interval for a worker with no connections and no activity
@@ -32,7 +33,8 @@ const (
 	firstDelay   = 100 * time.Millisecond
 	maxDelay     = 10 * time.Second
 	stableUptime = 10 * time.Second // uptime that resets the delay
-	exitTimeout  = time.Second      // wait for a process to exit after its control connection closes
+	// exitTimeout is how long to wait for a worker to exit after its control connection has closed.
+	exitTimeout = time.Second
 )
 
 // runWatch waits for a worker process to exit, and then cleans up.
@@ -115,7 +117,9 @@ func (sv *Supervisor) awaitFinalStats(w *worker) {
 	if c == nil {
 		return
 	}
-	c.Shutdown() // bounds the wait even if the worker has passed its socket to another process
+	// The worker may have passed its end of the socket to another process, which could keep it open for ever. Shut the
+	// connection down, so that the wait below always ends.
+	c.Shutdown()
 	select {
 	case <-c.Ended:
 	case <-sv.ctx.Done():
@@ -250,9 +254,9 @@ func (sv *Supervisor) runPing(w *worker) {
 	}
 }
 
-// pullPause returns the pause before the next pull of a worker's counters. The longer the last pull took, the longer
-// the pause, because the counters for 10 000 backends run to megabytes. Pulls use about 1 % of the time, or 10 % while
-// the worker drains, because its counters then show the progress.
+// pullPause returns how long to wait before fetching a worker's counters again. Fetching can be slow, because the
+// counters for 10 000 backends take megabytes. So the pause is 100 times as long as the last fetch, within fixed
+// bounds. For a draining worker it is only 10 times as long, so that the progress of the drain stays up to date.
 func pullPause(took time.Duration, drains bool) time.Duration {
 	if drains {
 		return min(10*took, statsInterval)
@@ -266,8 +270,9 @@ func (sv *Supervisor) hasConnections(w *worker) bool {
 	return w.stats.Connections > 0
 }
 
-// isHandingOver reports whether a worker is draining and not merely lingering. Such a worker's counters are read more
-// often, to show progress.
+// isHandingOver reports whether a worker is draining and may still have connections to hand over. It returns false once
+// the worker has only lingering connections, which stay where they are. During the handover, the worker's counters are
+// read more often, to show the progress.
 func (sv *Supervisor) isHandingOver(w *worker) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -327,7 +332,8 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 // maxCertificateRequests limits how many domains can queue for CertificateRequests.
 const maxCertificateRequests = 1000
 
-// CertificateRequested signals that CertificateRequests has new domains.
+// CertificateRequested returns a channel that receives a value when more domains need a certificate. Call
+// CertificateRequests to get the domains.
 func (sv *Supervisor) CertificateRequested() <-chan struct{} { return sv.requested }
 
 // CertificateRequests returns the domains that clients have asked for since the last call but that have no certificate.

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
-// basePercent is a worker's GOGC. The value can be low because requests allocate nothing. A low value keeps the garbage
-// from TLS handshakes from doubling an idle heap.
+// basePercent is a worker's GOGC. With Go's default of 100, the garbage from TLS handshakes would double the heap of an
+// idle worker. The lower value costs little, because requests allocate nothing.
 const basePercent = 50
 
 // garbageH3 is the minimum number of bytes that a worker with HTTP/3 may allocate between two garbage collections.

@@ -43,8 +43,10 @@ func restrictCalls(g Grants) error {
 	}
 	program := seccompFilter(uint32(os.Getpid()), g)
 	filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
-	// The supervisor has set no_new_privs. Without SPEC_ALLOW, Linux before 5.16 turns off
-	// speculative stores, which slows all code of the process.
+	// Installing a filter requires no_new_privs, which the supervisor has already set.
+	//
+	// Before version 5.16, Linux turns off speculative store bypass for a process with a filter, which slows down the
+	// whole process. SPEC_ALLOW prevents that.
 	const flags = unix.SECCOMP_FILTER_FLAG_TSYNC | unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW
 	thread, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&filter)))
 	switch {
@@ -56,8 +58,8 @@ func restrictCalls(g Grants) error {
 	return nil
 }
 
-// Offsets in struct seccomp_data. The filter reads the low half of an argument, and that half comes first on amd64 and
-// arm64. The kernel ignores the high half of the arguments that the filter checks.
+// Offsets in struct seccomp_data. Each argument has 64 bits, but the filter reads only the low 32, which come first on
+// amd64 and arm64. That is safe, because the kernel also uses only the low 32 bits of the arguments in question.
 const (
 	seccompNumber = 0
 	seccompArch   = 4

@@ -9,9 +9,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// openCrashLog makes the runtime also write crash output to the start log, a fixed-size memory file that the supervisor
-// reads after the process has exited. The result is a descriptor through which a later supervisor can open the log, or
-// 0 on failure.
+// openCrashLog arranges for crash output to reach the supervisor. When a worker starts, its stderr is the start log: a
+// fixed-size memory file that the supervisor reads after the worker has exited. openCrashLog makes the runtime write
+// crash output there even after stderr has been redirected.
+//
+// It returns a descriptor of the start log, which a later supervisor can request. On failure it returns 0.
 func openCrashLog() int {
 	fd, err := unix.FcntlInt(os.Stderr.Fd(), unix.F_DUPFD_CLOEXEC, 10)
 	if err != nil {

@@ -66,8 +66,8 @@ func (p *process) runDrain(overdue <-chan time.Time) {
 	}
 }
 
-// sendBye sends the final counters, and returns nil. If no supervisor can receive the counters now, sendBye instead
-// returns a channel that is closed once a supervisor can.
+// sendBye tries to send the final counters to the supervisor. If the worker has to wait for a new supervisor first,
+// sendBye returns a channel that is closed when the worker is adopted. Otherwise it returns nil.
 func (p *process) sendBye() <-chan struct{} {
 	// Hold p.executing, so that no reply to OpDetach goes out while the counters are being sent. The supervisor saves
 	// its totals when it gets that reply, so the counters must arrive first.

@@ -13,10 +13,12 @@ import (
 )
 
 const (
-	maxBatchBytes = 4 << 20 // may be exceeded by one group, whose size proxy.Handover.Encode limits
+	// A batch is full once it reaches maxBatchBytes, so its last group may take it over the limit. The size of a single
+	// group is limited by proxy.Handover.Encode.
+	maxBatchBytes = 4 << 20
 	replyTimeout  = 10 * time.Second
-	// peerTimeout limits the wait for a replacement receiver. The wait can be short, because a running supervisor
-	// notices at once when a receiver dies.
+	// peerTimeout is how long the sender waits for a new receiver after the previous one has died. A short time is
+	// enough, because a running supervisor notices the death at once.
 	peerTimeout = 3 * time.Second
 )
 
@@ -51,8 +53,8 @@ func (p *process) sendTo(server handoverServer, c *control.Conn) {
 	defer p.mu.Unlock()
 	if p.sender == nil {
 		p.sender = &connSender{process: p, server: server, wake: make(chan struct{}, 1), peers: make(chan *control.Conn, 1)}
-		// With no formats (0), nothing is exported yet. The call makes the coming drain keep the connections open for
-		// the handover.
+		// Tell the server that a handover is coming, so that the drain keeps the connections open. The receiver's
+		// formats are not known yet, so pass 0, which exports nothing for now.
 		server.Export(0, p.sender.enqueue)
 		go p.sender.run()
 	}
@@ -207,8 +209,8 @@ func (g *connSender) send(peer *control.Conn, all []*proxy.Handover, b batch, ti
 	return err
 }
 
-// exchange sends a batch and returns the reply. After any error other than errInDoubt, the receiver certainly does not
-// serve the batch.
+// exchange sends a batch and returns the reply. If the error is errInDoubt, the receiver may be serving the batch's
+// connections. Any other error guarantees that it is not.
 func exchange(peer *control.Conn, b batch, fds []int, timeout time.Duration) (reply batchReply, err error) {
 	for ; len(fds) > control.MaxFDs; fds = fds[control.MaxFDs:] {
 		if err := peer.Send(control.Message{ID: 1, Op: opSockets}, nil, fds[:control.MaxFDs]); err != nil {

@@ -14,9 +14,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// controlListener opens the listening socket that the supervisor passed, and calls listen(2) on it again. When a
-// supervisor connects and asks the kernel for its peer's pid, the kernel names the last process that called listen.
-// After the second call, that process is this worker.
+// controlListener opens the listening socket that the supervisor passed to this worker.
+//
+// A supervisor that connects to this socket asks the kernel for the pid at the other end. The kernel reports the last
+// process that called listen(2). So controlListener calls listen again, to make the kernel report this worker.
 func controlListener() (*net.UnixListener, error) {
 	unix.CloseOnExec(control.FDControl)
 	if err := unix.Listen(control.FDControl, 16); err != nil {

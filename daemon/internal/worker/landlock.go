@@ -19,8 +19,8 @@ import (
 var systemPaths = []string{
 	// Limits and usage of memory and sockets.
 	"/proc/self", "/proc/sys/net", "/sys/fs/cgroup",
-	// For resolving host names of log servers and collectors, and in custom filters. resolv.conf may be a link into
-	// /run.
+	// The resolver's files. A worker looks up the host names of log servers and collectors, and custom filters may look
+	// up others. The paths under /run are needed because resolv.conf may be a link to a file there.
 	hostsFile, resolverFile, "/etc/nsswitch.conf", "/etc/services", "/etc/protocols", "/run/systemd/resolve", "/run/resolvconf",
 	// The CA certificates for crypto/x509, and the targets of their links. The parent directories are excluded, because
 	// they hold private keys.
@@ -48,14 +48,16 @@ func landlockABI() (int, error) {
 	return int(abi), nil
 }
 
-// restrictFiles confines this process to reading systemPaths and to the paths in g. Descriptors that are already open
-// and memory files are not affected. Landlock also denies access to the memory and descriptors of all other processes.
+// restrictFiles uses Landlock to limit which files this process can open. The process may read systemPaths, and may use
+// the paths in g as declared there. The limit does not apply to memory files, or to descriptors that are already open.
+// Landlock also denies access to the memory and descriptors of all other processes.
 func restrictFiles(abi int, g Grants) error {
 	// Load the local time zone before Landlock applies, because TZ may name a file that will then be unreadable.
 	_, _ = time.Now().Zone()
 	rights := unix.LandlockRulesetAttr{Handled_access_fs: firstRights}
 	if abi >= referABI {
-		// Unless the ruleset handles this right, Landlock forbids every move of a file to another directory.
+		// By default, Landlock forbids moving a file to another directory. Add the REFER right to the ruleset, so that
+		// rules can permit such moves.
 		rights.Handled_access_fs |= unix.LANDLOCK_ACCESS_FS_REFER
 	}
 	if abi >= truncateABI {
@@ -99,8 +101,8 @@ func permit(rules uintptr, path string, rights uint64) error {
 	if err != nil {
 		return nil
 	}
-	// Leave paths under /proc open on purpose. The rule is tied to the inode, and procfs may replace an inode that
-	// nobody holds open.
+	// For a path under /proc, keep the descriptor open on purpose. Otherwise procfs might give the path a new inode,
+	// and the rule applies only to the old one.
 	if !strings.HasPrefix(path, "/proc/") {
 		defer unix.Close(fd)
 	}

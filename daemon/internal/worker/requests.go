@@ -151,7 +151,8 @@ func (p *process) executeForSockets(m control.Message) (body any, fds []int, err
 	return nil, nil, fmt.Errorf("this worker (lbd %s) does not support the operation %q", p.program.Version, m.Op)
 }
 
-// descriptor returns the requested descriptor, if it is one that the process keeps open for supervisors.
+// descriptor handles a supervisor's request for one of this worker's descriptors, such as the cache's memory. It
+// refuses descriptors that are not meant for supervisors.
 func (p *process) descriptor(m control.Message) (fds []int, err error) {
 	err = decodeAndRun(m, func(fd int) error {
 		if !p.args.keeps(fd) {

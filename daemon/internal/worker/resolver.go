@@ -78,7 +78,8 @@ func isDenied(path string) bool {
 	return errors.Is(err, os.ErrPermission)
 }
 
-// resolve replies from the saved hosts, or else from the saved servers with the saved search domains.
+// resolve answers a DNS query. It first looks for the name in the saved hosts file. If the name is not there, it asks
+// the name servers from the saved resolv.conf, using that file's search domains.
 func (r *savedResolver) resolve(ctx context.Context, network string, query *dns.Msg) *dns.Msg {
 	q, reply := query.Question[0], new(dns.Msg).SetReply(query)
 	reply.RecursionAvailable = true

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// socketStore holds a worker's listening sockets. The store has a duplicate of each of the node's sockets, and a second
-// duplicate of each socket on which an event loop accepts.
+// socketStore holds a worker's descriptors for all of the node's listening sockets. An event loop that accepts on a
+// socket gets its own duplicate of the descriptor.
 type socketStore struct {
 	stored    map[control.SocketName]int
 	running   map[control.SocketName]accepting

@@ -85,7 +85,8 @@ type Program struct {
 
 // Timeouts of a worker process.
 const (
-	orphanTimeout = 30 * time.Second // wait for a supervisor before exiting, if the worker is not serving yet
+	// A worker that is not serving yet exits if no supervisor connects within orphanTimeout.
+	orphanTimeout = 30 * time.Second
 	exitGrace     = 2 * time.Second  // extra time to exit after the drain deadline
 	byeTimeout    = 10 * time.Second // wait for the next supervisor, to send it the final counters
 	flushTimeout  = time.Second      // wait for the last log lines and spans to be written
@@ -125,7 +126,7 @@ type process struct {
 
 	preparing sync.Mutex // one configuration is built at a time
 	profiling sync.Mutex // one profile is recorded at a time
-	executing sync.Mutex // serialises requests, and keeps them from running while the supervisor changes
+	executing sync.Mutex // held while a request runs, and while a new supervisor takes over
 
 	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
 
@@ -156,7 +157,7 @@ type built struct {
 	commit   func()
 }
 
-// Main runs a worker process, and returns its exit code. args follow the command's name.
+// Main runs a worker process, and returns its exit code. It takes the command-line arguments after "worker".
 func (pr Program) Main(args []string) int {
 	id, err := parseArguments(args)
 	if err != nil {
@@ -297,7 +298,7 @@ func (p *process) quit(code int) {
 	}
 }
 
-// isOrphan reports whether the worker neither serves nor has a supervisor.
+// isOrphan reports whether the worker is not serving yet and has no supervisor.
 func (p *process) isOrphan() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -420,9 +421,9 @@ func (p *process) expectDetach() {
 	p.markUnattended()
 }
 
-// supervisorLost handles the closing of a control connection. A serving worker then accepts on all slots, because it
-// may be the only worker left. A worker that is not serving yet exits, because its listening sockets would keep their
-// addresses in use.
+// supervisorLost is called when a control connection closes. If the worker is serving, it starts to accept on all
+// slots, because it may be the only worker left. If it is not serving yet, it exits. Otherwise it would occupy the
+// listening addresses without serving them.
 func (p *process) supervisorLost(c *control.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

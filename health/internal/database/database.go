@@ -46,7 +46,8 @@ func newSession(conn net.Conn, protocol string) session {
 
 func limited(conn net.Conn) *bufio.Reader { return bufio.NewReader(io.LimitReader(conn, maxInput)) }
 
-// secure switches to TLS. It discards buffered input, which an attacker could have sent.
+// secure switches the session to TLS. It discards any plaintext that is still buffered, because an attacker could have
+// injected it before the handshake.
 func (s *session) secure(start StartTLS) error {
 	conn, err := start()
 	if err == nil {

@@ -20,8 +20,9 @@ import (
 
 // MySQL checks a MySQL or MariaDB server.
 //
-// These servers block a host after max_connect_errors incomplete handshakes. So the check completes the handshake even
-// when it cannot succeed, because a rejected password does not count towards that limit.
+// These servers block a host after max_connect_errors incomplete handshakes. A handshake that ends with a rejected
+// password does not count as incomplete. So the check goes through with the handshake even if it knows that the login
+// will fail.
 func MySQL(conn net.Conn, c *config.MySQLCheck, startTLS StartTLS) (detail string, err error) {
 	m := mysql{session: newSession(conn, "MySQL")}
 	if err := m.logIn(c, startTLS); err != nil {
@@ -39,9 +40,10 @@ type mysql struct {
 
 // Capabilities of the handshake.
 const (
-	clientSSL    = 1 << 11
-	protocol41   = 1 << 9
-	capabilities = 1 | protocol41 | 1<<15 | 1<<19 // with LONG_PASSWORD, SECURE_CONNECTION and PLUGIN_AUTH
+	clientSSL  = 1 << 11
+	protocol41 = 1 << 9
+	// The three unnamed bits are LONG_PASSWORD, SECURE_CONNECTION and PLUGIN_AUTH.
+	capabilities = 1 | protocol41 | 1<<15 | 1<<19
 )
 
 // Packet types, given by a packet's first byte.

@@ -21,8 +21,9 @@ import (
 
 // Postgres checks a PostgreSQL server, using protocol version 3.0.
 //
-// A server that is starting, stopping or full sends an error before it asks for a password. So a check that has neither
-// a password nor a role passes as soon as the server asks for one.
+// The check can work without a password, as long as it does not require a primary or a replica. It then passes as soon
+// as the server asks for a password. A server that is starting, stopping or full would have sent an error before that
+// point.
 func Postgres(conn net.Conn, c *config.PostgresCheck, startTLS StartTLS) (detail string, err error) {
 	p := postgres{newSession(conn, "PostgreSQL")}
 	if startTLS != nil {

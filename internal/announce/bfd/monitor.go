@@ -157,8 +157,9 @@ func (l *Link) run() {
 	}
 }
 
-// runSession runs the session until it ends or needs a new socket. A connected socket keeps its original interface and source
-// address, so it can become stale.
+// runSession exchanges packets with the peer until the session ends. It returns early if the caller should replace the
+// socket. That can be necessary after a network change, because a connected socket keeps its original interface and
+// source address.
 func (l *Link) runSession(conn *net.UDPConn) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -180,8 +181,8 @@ func (l *Link) runSession(conn *net.UDPConn) {
 			if errors.Is(err, unix.ECONNREFUSED) {
 				l.setError(errRefused)
 			} else if err != nil {
-				// After a send error, replace the socket unless the session is up. A session that is up must keep
-				// running, so that its timers can detect the failure.
+				// The socket may be stale, but do not replace it while the session is up. This loop must first run the
+				// timers until they detect the failure.
 				stale = p.State != Up
 			}
 		}

@@ -22,7 +22,7 @@ func (s State) String() string { return [...]string{"admin down", "down", "init"
 
 // Diagnostic codes, which say why the session last went down (RFC 5880, section 4.1).
 const (
-	expired      = 1 // the control detection time is over
+	expired      = 1 // no packet arrived within the detection time
 	peerReported = 3 // the peer signalled that the session is down
 	adminDown    = 7
 )
@@ -34,7 +34,7 @@ type Packet struct {
 	Poll, Final   bool
 	Multiplier    uint8
 	Sender        uint32 // discriminator of the sender
-	Receiver      uint32 // discriminator of the receiver, or 0 until the sender has received it
+	Receiver      uint32 // discriminator of the receiver; 0 if the sender does not know it yet
 	DesiredMinTx  time.Duration
 	RequiredMinRx time.Duration // 0 if the sender wants no periodic packets
 }
@@ -53,8 +53,8 @@ func (p Packet) Encode() []byte {
 
 var errPacket = errors.New("invalid BFD packet")
 
-// Decode reads a control packet, and applies the checks of RFC 5880, section 6.8.6, that
-// need no session.
+// Decode parses a control packet and validates it (RFC 5880, section 6.8.6). Checks that depend on the session's state
+// are left to Session.Receive.
 func Decode(b []byte) (Packet, error) {
 	if len(b) > 3 {
 		// Cut off any bytes after the stated length. The RFC allows them, but the decoder would reject them.

@@ -35,7 +35,7 @@ type Session struct {
 	Diagnostic    uint8
 
 	Interval time.Duration // between the packets that this node sends
-	Wanted   time.Duration // the advertised interval; it replaces Interval at the end of a poll
+	Wanted   time.Duration // the interval proposed to the peer; it replaces Interval once the peer confirms it
 	Polling  bool          // the peer has not confirmed Wanted yet
 
 	Peer Packet // the last packet of the peer
@@ -59,8 +59,8 @@ func (s *Session) Resume(t Timers, now time.Time) {
 	}
 }
 
-// Pause lengthens the intervals, so that the peer tolerates the time until a successor
-// resumes the session. IsPaused reports whether the peer has confirmed that.
+// Pause prepares for a handover, during which no process sends packets. It proposes a longer interval, so that the peer
+// does not take the gap for a failure. IsPaused reports whether the peer has agreed.
 func (s *Session) Pause(now time.Time) {
 	if s.State == Up {
 		s.want(idleInterval, now)
@@ -130,8 +130,8 @@ func (s *Session) Disabled() bool {
 
 // Advance runs the timers, and returns the packet that is due, or nil.
 func (s *Session) Advance(now time.Time) *Packet {
-	// If this process was stalled, the peer's packets are waiting in the socket. So the stall does not count as silence
-	// from the peer.
+	// If this call is late, the process was stalled, and packets from the peer may be waiting unread. So do not count
+	// the stall as time in which the peer was silent.
 	if due := s.Next(); s.State >= Init && s.heard.Before(due) && now.Sub(due) > s.timers.Interval/2 {
 		s.heard = s.heard.Add(now.Sub(due))
 	}

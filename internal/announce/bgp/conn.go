@@ -190,7 +190,7 @@ func (r *reader) release() { r.free <- struct{}{} }
 
 func (r *reader) stop() { close(r.quit) }
 
-// drain stops reading, and passes bytes that were read already to the session.
+// drain stops reading from the connection. Any bytes that the reader still holds are passed to the session.
 func (r *reader) drain(s *Session) error {
 	_ = r.conn.SetReadDeadline(time.Now())
 	for b := range r.received {

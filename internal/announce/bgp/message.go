@@ -11,7 +11,7 @@ import (
 const (
 	prefixesPerUpdate = 150
 	transitionAS      = 23456 // sent in place of an AS number that does not fit into 2 bytes (RFC 6793)
-	localPreference   = 100   // required within an AS
+	localPreference   = 100   // the LOCAL_PREF attribute, which is required for a peer in the same AS
 )
 
 // families are the address families that a session can announce.
@@ -60,9 +60,9 @@ func (s *Session) updates(f bgp.Family, prefixes []netip.Prefix, hop netip.Addr)
 	for part := range slices.Chunk(prefixes, prefixesPerUpdate) {
 		attributes := s.attributes()
 		if hop.Is6() {
-			// Pass hop as both the first and the second next hop. The format requires a link-local next hop to come
-			// second (RFC 2545, section 3), so such an address must be sent twice. A global address is still sent only
-			// once, because the library omits a second hop that is not link-local.
+			// IPv6 routes have two next-hop fields, and a link-local address must appear in the second (RFC 2545,
+			// section 3). So pass the same address for both. If the address is global, the library omits the second
+			// field.
 			reach, _ := bgp.NewPathAttributeMpReachNLRI(f, nlri(part), hop, hop)
 			all = append(all, bgp.NewBGPUpdateMessage(nil, append(attributes, reach), nil))
 			continue

@@ -25,7 +25,8 @@ func (p *peer) hops(local netip.Addr, s *Session) (ipv4, ipv6 netip.Addr) {
 	return ipv4, ipv6
 }
 
-// nextHops selects the next hops among the addresses of the interface that owns the address local.
+// nextHops finds the interface that has the session's local address, and picks the next hops from that interface's
+// addresses.
 func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
 	interfaces, _ := net.Interfaces() // if the listing fails, only the local address is a next hop
 	for _, i := range interfaces {
@@ -40,8 +41,11 @@ func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
 	return chooseHops(local, nil, false)
 }
 
-// chooseHops returns the first address of each family that a router can reach, trying local first. It never returns a
-// loopback address. On the loopback interface, it also skips link-local addresses other than local.
+// chooseHops picks one IPv4 and one IPv6 next hop. It takes the first suitable address of each family, and tries the
+// session's local address before the others.
+//
+// Global unicast addresses are always suitable. A link-local IPv4 address is suitable if it is the session's own
+// address, or if it is on a non-loopback interface.
 func chooseHops(local netip.Addr, others []netip.Addr, loopback bool) (ipv4, ipv6 netip.Addr) {
 	for _, a := range append([]netip.Addr{local}, others...) {
 		switch {

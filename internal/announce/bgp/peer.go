@@ -21,7 +21,7 @@ import (
 // Time limits and intervals for a session.
 const (
 	firstPause   = time.Second     // between attempts; the pause doubles up to maxPause
-	maxPause     = 5 * time.Second // after a link comes back, the VIP may have no route for this long
+	maxPause     = 5 * time.Second // kept short, because a VIP may have no route until the next attempt
 	writeTimeout = 10 * time.Second
 	closeTimeout = time.Second
 	stableAfter  = time.Minute     // once a session has lasted this long, the pause returns to firstPause
@@ -33,11 +33,11 @@ const (
 // crash. The workers serve meanwhile.
 const restartTime = 10 * time.Second
 
-// handOver is a reason for ending a session, used alongside the Cease subcodes. This reason means that another process
-// continues the session.
+// handOver is passed to peer.end in place of a BGP Cease subcode. It means that the session stays open, because another
+// process will continue it.
 const handOver uint8 = 255
 
-// connecting is the state without a connection.
+// connecting is the state shown for a peer while there is no TCP connection to the router.
 const connecting = "connecting"
 
 // peer maintains the session with one router, and reconnects whenever the session fails.
@@ -53,16 +53,18 @@ type peer struct {
 	handover Handover     // valid once done is closed
 	tried    []netip.Addr // routers tried on the interface since the last session; only run uses this field
 
-	mu        sync.Mutex // guards the fields below
-	prefixes  []netip.Prefix
-	hasRoutes bool // Announce has been called; until then, the previous process's routes are kept
+	mu       sync.Mutex // guards the fields below
+	prefixes []netip.Prefix
+	// hasRoutes is set by the first call of Announce. Until then, the router keeps the routes that the previous process
+	// announced.
+	hasRoutes bool
 	why       uint8
 	state     api.BGPPeer
 	link      *bfd.Link // nil if the peer has no BFD session
 }
 
-// start connects to a router, or continues the session in h. The last argument, if not nil, is closed when the previous
-// session with this router has ended. The new peer waits for that first.
+// start creates a peer that connects to a router, or continues the session in h. An old session with the same router
+// may still be closing. In that case, pass a channel as `after`, and the new peer waits until that channel is closed.
 func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan struct{}) *peer {
 	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}),
 		handover: Handover{AS: as, Config: c},
@@ -200,9 +202,10 @@ func (p *peer) bfd() *bfd.Link {
 	return p.link
 }
 
-// runSession runs a session until the session fails or the peer ends, and then closes the connection. The first routes
-// are delayed until BFD is up, because the router cannot detect a failure without BFD. If the node announced routes and
-// died before BFD was up, the router would keep sending traffic to the dead node until the hold time expired.
+// runSession runs a session until it fails or peer.end is called, and then closes the connection.
+//
+// If BFD is configured, runSession waits up to bfdPatience for it to come up before announcing the first routes.
+// Otherwise, if this node died in that period, the router would keep sending it traffic until the hold time expired.
 func (p *peer) runSession(conn *net.TCPConn, s *Session) error {
 	defer conn.Close()
 	in := newReader(conn)

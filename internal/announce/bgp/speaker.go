@@ -46,8 +46,9 @@ type Handover struct {
 	Config config.BGPPeer `json:"config"`
 }
 
-// Resume continues the sessions of a previous process, and takes ownership of the sockets. The sessions' routes stay
-// until the first call of Announce. That call also ends the sessions whose settings have changed.
+// Resume continues the sessions of a previous process, and takes ownership of their sockets. The sessions keep their
+// old routes and settings until Announce is called. Announce then updates the routes, and ends any session whose
+// settings have changed.
 func (s *Speaker) Resume(previous []Handover) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -27,9 +27,9 @@ var (
 	allRouters = netip.MustParseAddr("ff02::2")
 )
 
-// locate returns the router's address. For a peer that is configured by interface, locate searches again before each
-// connection. A replaced router has a different address. And a restarted router has forgotten this node's address,
-// which it learns again from the search.
+// locate returns the router's address. If the configuration names only an interface, locate searches for the router
+// there. The search is repeated before each connection, for two reasons. The router may have been replaced by one with
+// a different address. Or it may have restarted, and need the search's packets to learn this node's address again.
 func (p *peer) locate() (netip.Addr, error) {
 	if p.config.Interface == "" {
 		return p.config.Address, nil
@@ -93,9 +93,9 @@ const watchEvery = 2 * time.Second
 // maxTried limits how many hosts on a link are tried, one after another, as the BGP router.
 const maxTried = 64
 
-// findRouter returns the link-local address, with zone, of a router on an interface. Any host that forwards packets may
-// respond, not just the BGP router. tried lists the hosts that earlier attempts have used, and findRouter returns one
-// of them only if no other host responds.
+// findRouter searches for a router on an interface, and returns its link-local address with the zone. Any host that
+// forwards packets may respond, not just the BGP router. So the caller passes the hosts that it has already tried, and
+// findRouter prefers a new one.
 func findRouter(ctx context.Context, name string, tried []netip.Addr) (netip.Addr, error) {
 	i, conn, err := listenAt(name)
 	if err != nil {
@@ -131,8 +131,8 @@ func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
 		return nil, nil, &Error{"the interface " + name +
 			" has no link-local IPv6 address", "enable IPv6 on it: ip -6 address show " + name}
 	}
-	// Package net caches the index for an interface name for a minute, so it may use the old index of a recreated
-	// interface. Passing the numeric index as the zone refreshes that cache.
+	// Give the zone as the interface's index, not its name. Package net caches the mapping from names to indexes for a
+	// minute, so it may be stale after an interface is recreated. A numeric zone also refreshes that cache.
 	conn, err := icmp.ListenPacket("ip6:58", addresses[at].WithZone(strconv.Itoa(i.Index)).String())
 	if errors.Is(err, os.ErrPermission) {
 		return nil, nil, &Error{"search for the router: " + err.Error(), "give lbd CAP_NET_RAW"}
@@ -175,10 +175,11 @@ func solicit(conn *icmp.PacketConn, i *net.Interface) error {
 	return send(allRouters, ipv6.ICMPTypeRouterSolicitation, append(make([]byte, 4), source...))
 }
 
-// awaitRouter returns the first router that responds and is not among tried. If no such router responds by the deadline
-// of conn, the result is a router from tried that has responded, or else the zero address.
+// awaitRouter waits for responses, and returns the first router that has not been tried yet. When conn's deadline
+// passes, it falls back to a router that responded but was tried before. If no router responded, it returns the zero
+// address.
 func awaitRouter(conn *icmp.PacketConn, tried []netip.Addr) netip.Addr {
-	first := len(tried) // index of the responder that was tried longest ago
+	first := len(tried) // the fallback: the lowest index in `tried` whose router has responded
 	b := make([]byte, 1)
 	for {
 		_, from, err := conn.ReadFrom(b)

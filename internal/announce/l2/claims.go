@@ -19,16 +19,19 @@ const (
 	// owner's probing, so that some node replies at all times.
 	yieldFor      = 2 * time.Second
 	announceEvery = time.Minute
-	defendEvery   = 10 * time.Second // between announcements against a foreign host (RFC 5227, section 2.4)
-	forgetAfter   = 2 * time.Minute  // a conflict is over when the foreign host was silent for so long
+	// If a foreign host also replies for a VIP, this node defends the VIP by announcing it again. defendEvery is the
+	// pause between those announcements (RFC 5227, section 2.4).
+	defendEvery = 10 * time.Second
+	forgetAfter = 2 * time.Minute // a conflict ends once the foreign host has been silent for this long
 )
 
 const conflictEvent = "vip.conflict"
 
-// pauses are the delays between the first announcements of a VIP. The announcement is repeated because a frame may be
-// lost, and because the VIP's previous owner may still be replying. If that node is dead, its BPF programs have stopped
-// replying by the end of the second pause (LOOPS_FAILED_AFTER in bpf/resolve.h). If it is alive, it has stopped by the
-// end of the last pause.
+// pauses are the delays between the announcements of a newly claimed VIP. One announcement is not enough: the frame may
+// be lost, or the VIP's previous owner may still be replying to lookups.
+//
+// The first two pauses outlast a previous owner that has died, whose BPF programs keep replying briefly
+// (LOOPS_FAILED_AFTER in bpf/resolve.h). The last pause outlasts a previous owner that is still alive.
 var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
 
 // claims decides for which VIPs this node probes, replies and sends announcements. The type uses no clock and no I/O.
@@ -60,7 +63,7 @@ type output struct {
 func newClaims(held []netip.Addr, now time.Time) *claims {
 	c := &claims{byVIP: map[netip.Addr]*claim{}}
 	for _, vip := range held {
-		// Schedule only the periodic announcement. claims.assign triggers the first one.
+		// Do not announce the VIP right away. claims.assign does that when the cluster's assignment arrives.
 		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)}
 	}
 	return c
@@ -121,8 +124,8 @@ func (c *claims) hear(m message, now time.Time) {
 		one.dueAt = earlier(one.dueAt, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
 	default:
-		// The host may be a peer, because a node that has just started does not know its peers' MAC addresses yet. So
-		// report a conflict only if the same host also answers a later probe.
+		// An unknown host is using the VIP. It could be another node of the cluster, because just after a start, this
+		// node does not know their MAC addresses. So report a conflict only if the host also answers a later probe.
 		if again := one.foreign == mac && now.Sub(one.heard) >= retryAfter; again {
 			c.reportConflict(m.vip, one, "has the address, so this node does not reply for it")
 		} else if one.foreign == mac && !one.reported {
@@ -162,7 +165,7 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 			lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
 		return nil
 	case c.unlinked:
-		one.dueAt = now.Add(announceEvery) // relink brings this time forward when a link comes back
+		one.dueAt = now.Add(announceEvery) // wait; claims.relink reschedules the claim when a link comes back
 		return nil
 	case one.state != steering.ClaimReplying && one.sent < probes:
 		one.sent, one.dueAt = one.sent+1, now.Add(probeEvery)

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Numbers of ARP (RFC 826) and neighbour discovery (RFC 4861).
+// Protocol constants for ARP (RFC 826) and neighbour discovery (RFC 4861).
 const (
 	arpSize, arpRequest, arpReply = 28, 1, 2
 
@@ -90,8 +90,8 @@ func parseARP(b []byte) (m message, ok bool) {
 	return m, m.asks || !sender.IsUnspecified()
 }
 
-// neighbourFrame returns a neighbour discovery frame about vip. Unless option is 0, the MAC address is included as an
-// option of that type.
+// neighbourFrame builds a neighbour discovery frame whose target is vip. The frame can carry mac in a link-layer
+// address option. The last argument is that option's type, or 0 to leave the option out.
 func neighbourFrame(kind byte, flags uint32, mac, to net.HardwareAddr, source, destination, vip netip.Addr, option byte) []byte {
 	body := binary.BigEndian.AppendUint32([]byte{kind, 0, 0, 0}, flags)
 	body = append(body, vip.AsSlice()...)
@@ -105,8 +105,8 @@ func neighbourFrame(kind byte, flags uint32, mac, to net.HardwareAddr, source, d
 	return append(f, body...)
 }
 
-// checksum computes the ICMPv6 checksum of body. addresses holds the source and destination address (RFC 8200, section
-// 8.1).
+// checksum computes the ICMPv6 checksum of body (RFC 8200, section 8.1). The first argument is the packet's source
+// address followed by its destination address.
 func checksum(addresses, body []byte) uint16 {
 	sum := uint32(len(body)) + unix.IPPROTO_ICMPV6
 	for _, part := range [][]byte{addresses, body} {

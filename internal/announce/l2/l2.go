@@ -120,8 +120,8 @@ func (a *Announcer) close() {
 	a.receivers.Wait()
 }
 
-// assign passes the assigned VIPs to the claims. A VIP is left out if it belongs to a network in which this node does
-// not announce.
+// assign passes the cluster's latest VIP assignment to a.claims. It leaves out any VIP for which this node has no
+// suitable link.
 func (a *Announcer) assign() {
 	a.mu.Lock()
 	assigned := a.assigned

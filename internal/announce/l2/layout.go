@@ -14,7 +14,7 @@ type layout struct {
 	links    []*link
 	own      map[string]bool      // MAC addresses of all interfaces of this host
 	networks []netip.Prefix       // networks of all those interfaces
-	replies  map[int][]netip.Addr // VIPs by interface index, as last passed to layout.moved
+	replies  map[int][]netip.Addr // the VIPs last announced on each interface, by index; used to detect moves
 }
 
 // read records the MAC addresses and networks of the host.
@@ -28,7 +28,8 @@ func (y *layout) read(h *netdev.Host) {
 	}
 }
 
-// networksOf returns the networks of addresses. Link-local networks are equal on all links, so they are omitted.
+// networksOf returns the networks to which the given addresses belong. It omits link-local networks, because every link
+// has the same ones.
 func networksOf(addresses []netip.Prefix) (networks []netip.Prefix) {
 	for _, p := range addresses {
 		if !p.IsSingleIP() && !p.Addr().IsLinkLocalUnicast() {
@@ -61,11 +62,13 @@ func (y *layout) homes(vip netip.Addr) (homes []*link) {
 	return homes
 }
 
-// candidates returns the links that have the most specific network containing vip. If no link's network contains vip,
-// every link is a candidate, because a router may route the VIP to a link that has no address in the VIP's network.
+// candidates returns the links on which vip could be announced. Normally these are the links whose network contains
+// vip, and the longest prefix wins.
 //
-// There is one exception. If the VIP belongs to another interface's network, or might belong to a missing interface,
-// then links with a different network of the same IP version are not candidates.
+// If no link matches, all links are candidates, because a router could send the VIP's packets to any of them.
+//
+// That fallback is narrower if the VIP may belong elsewhere: another interface of the host matches it, or a configured
+// interface is missing. An IPv4 VIP is then limited to links without an IPv4 network, and likewise for IPv6.
 func (y *layout) candidates(vip netip.Addr) (found []*link) {
 	best := -1
 	for _, l := range y.links {
@@ -97,11 +100,13 @@ func (l *link) sharesLAN(earlier *link) bool {
 		slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return slices.Contains(earlier.networks, p) })
 }
 
-// noteTwin records that a frame sent by this host has arrived on a link, and reports whether the frame reveals two
-// links in one LAN.
+// noteTwin is called when this host receives one of its own frames. If the frame was sent on one link and arrived on
+// another, the two links are in the same LAN. noteTwin records that in link.twin, and reports whether the field
+// changed.
 func (y *layout) noteTwin(on *link, from net.HardwareAddr) bool {
 	sender := slices.IndexFunc(y.links, func(l *link) bool { return l != on && slices.Equal(l.mac, from) })
-	// A frame with this link's own MAC address proves nothing, because VLANs share their parent interface's address.
+	// If the source MAC address is the receiving link's own, it does not identify the sending link. All VLANs on an
+	// interface share one address.
 	if sender < 0 || slices.Equal(on.mac, from) {
 		return false
 	}

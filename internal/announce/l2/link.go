@@ -128,7 +128,7 @@ func control(f *os.File, do func(fd int) error) error {
 
 const retryReceive = 100 * time.Millisecond // after an error
 
-// receiveARP passes ARP messages on until the socket is closed.
+// receiveARP calls deliver() for each ARP message that arrives. It returns when the socket is closed.
 func receiveARP(from *os.File, deliver func(message)) {
 	frame := make([]byte, 128)
 	for {
@@ -146,7 +146,8 @@ func receiveARP(from *os.File, deliver func(message)) {
 	}
 }
 
-// receiveNeighbours passes messages of neighbour discovery on until the socket is closed.
+// receiveNeighbours calls deliver() for each neighbour discovery message that arrives. It returns when the socket is
+// closed.
 func receiveNeighbours(from *os.File, deliver func(message)) {
 	raw, err := from.SyscallConn()
 	if err != nil {

@@ -85,12 +85,15 @@ func candidates(name string, groups []string) []string {
 	return all
 }
 
-// CacheProblem describes a placeholder that would let one client influence the cached response that others get, or
-// returns "". The arguments are the headers in the route's cache key, and whether the filter runs after the cache.
+// CacheProblem checks a filter's template on a route with a cache. A placeholder must not let one client influence the
+// cached response that other clients get. CacheProblem describes the first unsafe placeholder, or returns "". `keyed`
+// lists the headers in the cache key, and `after` says whether the filter runs after the cache.
 //
-// The cache builds its key after the earlier filters have changed the request. So a host or path that those filters set
-// is always part of the key, but a header is part of it only if the key lists that header. Filters after the cache run
-// only when the cache fetches from a backend, and all clients share the fetched response.
+// If the filter runs before the cache, the key is built from the changed request. The key always includes the host and
+// the path, but it includes only the listed headers.
+//
+// If the filter runs after the cache, it sees only the request that fetches from the backend. All clients then share
+// the response to that one request.
 func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint string) {
 	use := t.Use
 	inKey := slices.ContainsFunc(keyed, func(name string) bool { return strings.EqualFold(name, use.Field) })
@@ -115,7 +118,8 @@ func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint strin
 	return "", ""
 }
 
-// cacheHint is the fix for a request header whose value is not in the key of a cache.
+// cacheHint returns advice for the operator when a filter puts a placeholder into a request header, but the cache key
+// does not include that header.
 func cacheHint(k Kind, field string) string {
 	switch {
 	case k == Client && strings.EqualFold(field, "x-real-ip"):

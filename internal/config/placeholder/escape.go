@@ -23,9 +23,9 @@ const punctuation = "!\"#$%&'()*+,/:;<=>?@[\\]^`{|}~"
 
 var (
 	inLabel = visibleExcept(punctuation)
-	// Within one path segment or query value.
+	// The bytes that need no escaping within one path segment or query value.
 	inComponent = visibleExcept(strings.NewReplacer("~", "", ":", "", "@", "").Replace(punctuation))
-	// A part of a path that is inserted into a query.
+	// The bytes that need no escaping when text captured from the path is inserted into a query.
 	inEncoded = visibleExcept(strings.NewReplacer("~", "", "%", "", "/", "").Replace(punctuation))
 	inPath    = visibleExcept(`?#\`)
 	inQuery   = visibleExcept("#")
@@ -38,8 +38,9 @@ var (
 	}()
 )
 
-// Append appends text, which is a value for part p, and percent-encodes the bytes that have a meaning at the
-// destination. Pass a query parameter's text still encoded, because Append decodes it.
+// Append escapes text, the value of placeholder p, and appends it to dst. It percent-encodes the bytes that have a
+// special meaning at the template's destination. If text comes from a query parameter, do not decode it first: Append
+// does that itself.
 func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 	const hex = "0123456789ABCDEF"
 	kept := t.Use.keeps(p, kind)
@@ -100,8 +101,8 @@ func (u Use) keeps(p *Part, kind Kind) *byteSet {
 	return &inComponent
 }
 
-// copiesCookies reports whether p reads no headers other than Cookie or Set-Cookie. When a whole cookie header is
-// copied, its semicolons must not be escaped.
+// copiesCookies reports whether every header that p reads is Cookie or Set-Cookie. Such a placeholder copies a whole
+// cookie header, so the semicolons in its value must stay unescaped.
 func (p *Part) copiesCookies() bool {
 	return !slices.ContainsFunc(p.OneOf, func(v Value) bool { return v.Kind == Header && !isCookieField(v.Name) })
 }

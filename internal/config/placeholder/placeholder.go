@@ -76,8 +76,8 @@ func (v Value) String() string { return "{" + names[v.Kind] + v.Name + "}" }
 type Use struct {
 	Into  Destination
 	Field string // name of the header or log field
-	// BeforeCache is set if the text is expanded before the request reaches the cache or a backend, and the result goes
-	// to neither. An example is a header that forward_auth sends to the auth server.
+	// BeforeCache is set if a filter expands the text for its own use, before the request reaches the cache or a
+	// backend. For example, forward_auth builds headers that only the auth server sees.
 	BeforeCache bool
 }
 
@@ -101,13 +101,13 @@ const (
 )
 
 var (
-	// braces finds placeholders, including those that are escaped with doubled braces or a leading $. It matches
-	// nothing in JSON.
+	// This pattern finds placeholders such as {host}, and also the escaped forms {{host}} and ${host}. It does not
+	// mistake a JSON object for a placeholder.
 	braces = regexp.MustCompile(`\{\{ *\w[^{}"':,]*\}\}|\$?\{ *\w[^{}"':,]*\}`)
 	// numbered finds references to groups as nginx and HAProxy write them.
 	numbered = regexp.MustCompile(`[$\\]\{?(\d)`)
-	// alone matches a reference such as $1 only if it is a whole value or path segment. Elsewhere in a header, $1 may
-	// be part of a price or a password.
+	// This pattern is stricter: the reference, such as $1, must be the whole value or a whole path segment. It is used
+	// for texts such as header values, where $1 may also be part of a price or a password.
 	alone = regexp.MustCompile(`(?:^|/)[$\\][1-9](?:/|$)`)
 )
 

@@ -103,9 +103,12 @@ func (w *writer) filter(indent, place string, f public.Filter) {
 	}
 }
 
-// reference writes the name and ID of a program's filter. The ID must stay the same across builds, because the cache
-// uses this text to tell the responses of different routes apart, and cached responses survive upgrades. So the ID
-// depends only on the conditions of the filter's own route, and adding another route does not change it.
+// reference writes the YAML line that stands for one of the program's own filters. The line has the filter's name and
+// an ID.
+//
+// The cache uses this line to tell the responses of different routes apart. Cached responses survive upgrades, so the
+// ID must be the same in the next build. It is therefore derived only from the filter's own route or listener. Adding a
+// route with other conditions does not change it.
 func (w *writer) reference(indent, place string, f l7.Filter) {
 	f.Name = cmp.Or(f.Name, functionName(f))
 	keepFirst(w.seen, "Start", &f.Start)
@@ -119,8 +122,8 @@ func (w *writer) reference(indent, place string, f l7.Filter) {
 	w.filters[id] = f
 }
 
-// functionName returns a default name for a filter: the Go name of one of its functions, such as main.checkToken. It
-// uses the last function field that is set, ignoring Movable.
+// functionName returns a default name for a filter, such as main.checkToken. This is the Go name of a function in one
+// of f's fields. If several fields are set, the last one wins. The Movable field never supplies the name.
 func functionName(f l7.Filter) string {
 	name := "func"
 	for field, v := range reflect.ValueOf(f).Fields() {

@@ -37,8 +37,8 @@ type Document struct {
 func Config(c *public.Config, build string) (*Document, error) {
 	w := newWriter()
 	w.line("", "Config", "") // reserve the first line for the signature
-	// Leave a blank line after the signature comment. Otherwise it would count as part of the first section, and
-	// cluster nodes compare their sections.
+	// Leave a blank line after the signature comment, so that the comment does not count as part of the first section.
+	// This matters because the nodes of a cluster compare their configurations section by section.
 	w.line("", "Config", "")
 	w.fields("", "Config", reflect.ValueOf(*c))
 	if w.errs != nil {
@@ -56,8 +56,8 @@ func Backends(all []public.Backend) *Document {
 	return &w.Document
 }
 
-// Owns reports whether the filter references in a text refer to d's filters. They do if the same executable rendered
-// the text, with the filters on the same listeners and routes.
+// Owns reports whether d's filters can be used with a rendered text, which names filters only by ID. The text must have
+// been rendered by the same executable as d, with the filters on the same listeners and routes.
 func (d *Document) Owns(text []byte) bool {
 	return bytes.HasPrefix(text, d.Text[:bytes.IndexByte(d.Text, '\n')+1])
 }
@@ -83,7 +83,7 @@ type writer struct {
 	Document
 	errs   config.Errors
 	layout hash.Hash                 // hashes the positions of the program's filters
-	counts map[[sha256.Size]byte]int // filters written so far, per route or listener digest
+	counts map[[sha256.Size]byte]int // the number of filters written so far, keyed by the digest of w.owner
 	seen   map[sharedFunc]bool
 
 	pool      string // the name of the pool that is being written
@@ -100,7 +100,8 @@ func (w *writer) errorf(place, format string, args ...any) {
 	w.errs = append(w.errs, &config.Error{Code: config.CodeType, File: place, Message: fmt.Sprintf(format, args...)})
 }
 
-// line begins a line with a key or a dash. The first key of a list's element follows its dash.
+// line writes text, which is a key or a list dash, on a new line. If the current line has only a dash so far, the text
+// goes on that line instead, as in "- name:".
 func (w *writer) line(indent, place, text string) {
 	if w.afterDash {
 		w.places[len(w.places)-1] = place

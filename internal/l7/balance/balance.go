@@ -36,8 +36,9 @@ type Candidate struct {
 type Options struct {
 	Monitor *Monitor       // monitors the candidates; used by ewma
 	Counter *atomic.Uint64 // counts the turns, so that other balancers and processes can share the same rotation
-	// InProgress returns the number of TCP connections and tunnels that the whole node has to candidate i. For
-	// least_request, it also counts all requests. If InProgress is nil, Candidate.Active is used.
+	// InProgress returns the load on candidate i, summed over the whole node. The load is the number of TCP connections
+	// and tunnels. With least_request, it includes the requests in progress too. If InProgress is nil, Candidate.Active
+	// is used.
 	InProgress func(i int) int
 	// MaxLoad bounds each candidate's requests in progress under maglev or ring_hash, as a multiple of the candidate's
 	// fair share. For example, 1.25 allows 25 % above that share. 0 means no bound.
@@ -57,8 +58,9 @@ type PickOptions struct {
 	Key       uint64        // for maglev and ring_hash: picks with the same key get the same candidate
 	Now       time.Duration // the current time on the Monitor's clock
 	OutOfTurn bool          // pick at a random point in the rotation, without advancing the rotation
-	// HasLongQueues is set if requests wait in long queues inside the candidates. ewma then takes no request away from a
-	// candidate for being busy, slow or silent. A TCP connection or a tunnel still goes to the least busy candidate.
+	// HasLongQueues is set if requests wait in long queues inside the backends. The ewma balancer then gives a request
+	// to the candidate whose turn it is, even if that candidate is busy, slow or silent. TCP connections and tunnels
+	// are not affected: they still go to the least busy candidate.
 	HasLongQueues bool
 	IsConnection  bool   // the pick is for a TCP connection or a tunnel
 	Excluded      []int  // indices of candidates that Pick must not return

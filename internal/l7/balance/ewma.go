@@ -33,13 +33,14 @@ const (
 	// maxChoices bounds how many candidates' counters one pick reads. Each read is costly, because other cores write
 	// those counters.
 	maxChoices = 8
-	// If a pool's typical latency is within fastPool, a pick compares only two candidates. In such a pool a short queue
-	// costs little, and picks are frequent.
+	// fastPool is the typical latency below which a pool counts as fast. In a fast pool, a pick normally compares only
+	// two candidates, because picks are frequent and a short queue costs little.
 	fastPool = latencyFloor + 2*time.Millisecond
 
-	// Debt is measured in percent of a request. A candidate earns 1.55 requests with each of its own turns, and may
-	// take up to 4 requests more than it has earned. For example, in 80 turns it gets at most 80*1.55 + 4 = 128
-	// requests, which is 1.6 times its share. Over more turns, the factor is lower.
+	// These constants cap a candidate's share of the requests. Their unit is a hundredth of a request. Each of a
+	// candidate's own turns entitles it to 1.55 requests, and it may overdraw this allowance by 4 requests.
+	//
+	// For example, a candidate with 80 turns gets at most 80*1.55 + 4 = 128 requests, or 1.6 times its share.
 	earnedPerTurn = 155
 	maxDebt       = 400
 )
@@ -117,8 +118,8 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	}
 	errors := s.requestErrors.Count(o.Now)
 	if s.penalty.Load() != 0 || s.Silence(o.Now) > e.monitor.Late() && s.backlog() > 1 {
-		// The candidate whose turn it is looks slow or hung, so let others take the turn even if they have had a few
-		// errors. Those errors were probably the fault of the requests.
+		// Normally, a candidate cannot take a turn from one that has fewer errors. But s looks slow or hung, so relax
+		// that rule. A few errors at another candidate were probably caused by bad requests.
 		errors = max(errors, maxErrors-1)
 	}
 	best, least := turn, e.cost(turn, compared, o)/float64(e.weight[turn])
@@ -151,15 +152,16 @@ func (e *ewma) cost(i int, compared group, o *PickOptions) float64 {
 	s := e.stats[i]
 	load, slowness := float64(s.Waiting()), 1.0
 	if penalty := s.penalty.Load(); penalty != 0 {
-		// The penalty was measured at the last trial, and may now be too high. The other backends have since taken over
-		// this backend's requests, which may have slowed them down too. So cap the penalty by comparing with the pool's
-		// current latency.
+		// The penalty says how much slower than expected this backend was at its last trial request. Since then, the
+		// other backends have taken over its requests, and may have slowed down too. So also compare this backend with
+		// the pool's current latency, and use the smaller factor.
 		slowness = max(1, min(float64(penalty)/100, float64(s.recentLatency.Load())/float64(e.monitor.typical.Load())))
 	}
 	if compared.weight > 0 {
-		// Long polls spread evenly. So if far more requests are waiting at this backend than at the others, those
-		// requests are stuck, even though quick requests overtake them. For example, a web server may still send files
-		// while its application hangs.
+		// The pool has long polls, so normally only the backlog counts as load (see load.go). But stuck requests can
+		// look like long polls. For example, a web server may still send files while its application hangs. Real long
+		// polls spread evenly over the backends. So if far more requests wait here than at the others, count the excess
+		// as load.
 		weight := float64(e.weight[i])
 		expected := (compared.waiting - load) / (compared.weight - weight) * weight
 		load = max(float64(s.backlog()), load-2*expected-4)

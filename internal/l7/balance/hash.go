@@ -29,9 +29,9 @@ type loadBound struct {
 	factor float64 // 0 means no bound
 	sum    uint64  // the sum of all weights
 
-	// active caches the total of requests in progress at all candidates. The total is recounted after every
-	// countInterval checks, and countInterval is a sixteenth of the number of candidates. So a check reads 16 counters
-	// on average, and requests need not update a shared total.
+	// The bound depends on the total number of requests in progress. Requests do not update a shared total. Instead,
+	// the candidates' counters are added up once every countInterval checks, and the sum is cached in `active`. The
+	// interval grows with the pool, so that a check reads about 16 counters on average.
 	countInterval uint64
 	checks        atomic.Uint64
 	active        atomic.Int64

@@ -18,16 +18,18 @@ const (
 	usualSpan   = 256 // samples in a backend's long-term average
 	maxStep     = 1.8 // a sample counts as at most e^1.8 = 6 times the average
 
-	// A backend counts as slow if its latency is twice the latency of the other backends. The difference must also be
-	// too large for chance: at least slowDeviations times the standard deviation of a single request. The latency that
-	// is tested is an average over backendSpan samples, which varies less. For that average, the threshold amounts to
-	// about 3 standard deviations.
+	// A backend counts as slow if its recent latency is at least twice that of the other backends. To rule out chance,
+	// the difference must also be at least slowDeviations standard deviations of a single request's latency.
+	//
+	// 1.2 is stricter than it looks, because the recent latency is an average, which varies less than single requests
+	// do. It equals about 3 standard deviations of that average.
 	slowDeviations = 1.2
 	maxSlowness    = 16
 	firstSlowTrial = 250 * time.Millisecond
 
-	// A new backend has cold caches and JIT compilers, and only requests warm them up. So a new backend is not avoided
-	// for being slower than its pool until the backend has served for warmUp and has usualSpan samples.
+	// A new backend is slow at first, and needs requests to warm up its caches and JIT compilers. So it gets a grace
+	// period, in which it may be slower than its pool without being avoided. The period ends once the backend has
+	// served for this long and has usualSpan samples.
 	warmUp = time.Minute
 )
 
@@ -133,8 +135,9 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	}
 }
 
-// slowness returns the recent latency in percent of the expected latency, or 0 if the logarithms of the two differ by
-// less than limit.
+// slowness returns the recent latency as a percentage of the expected latency: 300 means three times as slow. It
+// returns 0 if the recent latency exceeds the expected one by less than limit. Both arguments are on a logarithmic
+// scale.
 func (l *backendLatency) slowness(expected, limit float64) int32 {
 	excess := l.recent.value - expected
 	if l.recent.samples < backendSpan || excess < limit {
@@ -143,8 +146,8 @@ func (l *backendLatency) slowness(expected, limit float64) int32 {
 	return int32(100 * min(math.Exp(excess), maxSlowness))
 }
 
-// Slowness returns the factor, up to 16, by which a backend is slower than it used to be or than the majority of its
-// pool. The result is 0 if the backend is not slow.
+// Slowness returns how many times slower than expected the backend is, up to 16. The expected latency comes from the
+// backend's own past, or from the majority of its pool. The result is 0 if the backend is not slow.
 func (s *Stats) Slowness() int { return int(s.slowness.Load() / 100) }
 
 // storeRoughly stores d unless d differs from the stored value by less than an eighth. Writes are kept rare because all
@@ -156,13 +159,15 @@ func storeRoughly(to *atomic.Int64, d time.Duration) {
 }
 
 // latencyOfOthers samples up to eight backends, and returns three latencies as logarithms:
-//   - peers is the lower median of the backends other than s.
-//   - majority is the latency that more than half of the pool achieves, both by number and by weight.
-//   - fastest is the lowest recent latency, including that of s.
+//   - peers: the lower median of the backends other than s.
+//   - majority: the latency that more than half of the sample achieves, both by number and by weight.
+//   - fastest: the lowest recent latency, including that of s.
 //
-// Each result is infinite if too few backends have samples. For example, one backend out of two is never a majority.
-// For peers and majority, a backend counts as no faster than it usually is, because a sudden gain may mean that the
-// backend has stopped doing its work.
+// A result is infinite if there are too few backends to compute it. For example, in a pool of two, the one other
+// backend is not a majority.
+//
+// A backend that suddenly gets faster may have stopped doing its work. So the first two results use each backend's
+// recent or usual latency, whichever is higher.
 func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
 	fastest = s.latency.recent.value
 	latency := func(s *Stats) float64 { return max(s.latency.recent.value, s.latency.usual.value) }
@@ -195,16 +200,16 @@ func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
 	return peers, math.Inf(1), fastest
 }
 
-// hasFarFasterPeer reports whether some peer responds in under a third of the time that s usually needs. Such a peer
-// may be sending the same page for every URL. If s were compared with that peer, every long poll and every broken URL
-// would look like a fault in s.
+// hasFarFasterPeer reports whether another backend responds in under a third of the time that s usually needs. That
+// backend may be broken, and send the same page at once for every URL. Comparing s with it would be unfair: s would
+// seem to be the only backend that keeps long polls waiting, or that fails on bad URLs.
 func (m *Monitor) hasFarFasterPeer(s *Stats) bool {
 	limit := m.farSlower.Load()
 	return limit > 0 && s.usualLatency.Load() > limit
 }
 
-// thrice triples the part of a latency that exceeds latencyFloor, but adds at least latencyFloor. For example, 15 ms
-// becomes 35 ms, and 6 ms becomes 11 ms.
+// thrice triples a latency. Both the argument and the result include the 5 ms of latencyFloor, which is not tripled. So
+// 15 ms (5 + 10) becomes 35 ms (5 + 30). The result is always at least 5 ms above the argument.
 func thrice(latency time.Duration) time.Duration {
 	return latency + max(2*(latency-latencyFloor), latencyFloor)
 }

@@ -41,8 +41,8 @@ const (
 	// long-lived connections: a restarted backend would seldom be one of the two, and would never catch up with the
 	// backends that kept their connections.
 	maxCompared = 64
-	// newRequest is a handicap added to the load of every candidate except the one whose turn it is. At equal weights,
-	// a handicapped candidate wins only if it has at least one request fewer.
+	// newRequest favours the candidate whose turn it is. It is added to the load of all other candidates. So at equal
+	// weights, another candidate takes the turn only if it has fewer requests in progress.
 	newRequest = 0.75
 )
 

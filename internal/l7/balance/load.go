@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// The requests that wait for a backend are the quickest sign of the backend's load. But a long poll waits too, and
-// costs the backend nothing. The order of the responses tells queued requests from long polls. Once a backend has
-// responded to a later request, an earlier request cannot be in the backend's queue. We call that earlier request
-// overtaken. The backlog is the number of waiting requests that are not overtaken.
+// The number of requests that wait for a backend is the quickest sign of its load. But that number includes long polls,
+// which cost the backend nothing. They can be recognised by the order of the responses. If the backend has already
+// responded to a later request, an earlier request cannot still be in its queue. We call the earlier request
+// "overtaken". The "backlog" is the number of waiting requests that are not overtaken.
 //
-// For example, a backend gets two polls and then three pages, and responds to the first page. Four requests wait, and the
-// backlog is two.
+// For example, a backend gets two long polls and then three page requests. It responds to the first page request, which
+// overtakes both polls. Four requests are still waiting, but the backlog is only two.
 
 // A Ticket is a request's sequence number at its backend. The first ticket is 1.
 type Ticket int64
@@ -25,8 +25,8 @@ func (s *Stats) Begin(now time.Duration) Ticket {
 	return Ticket(s.lastTicket.Add(1))
 }
 
-// End records that the request with ticket t is no longer waiting. If two threads report responses at once, the backlog
-// can be too high until the next response.
+// End records that the request with ticket t is no longer waiting. If two threads report responses at once, the lower
+// ticket may end up in lastServed. The backend then looks a little too busy until its next response.
 func (s *Stats) End(t Ticket, hasResponded bool) {
 	s.waiting.Add(-1)
 	if hasResponded && !s.IsOvertaken(t) {
@@ -78,9 +78,9 @@ func (m *Monitor) hasPolls(now time.Duration) bool { return int64(now) < m.polls
 // longWait is the shortest wait that can indicate a long poll, or a backend that has stopped.
 const longWait = time.Second
 
-// isOverlooked reports whether s has had no request for some time, and should therefore keep its turn however loaded it
-// looks. Its waiting requests may be just long polls, and only the response to a new request can show that. While s
-// stays silent, the time between such new requests doubles.
+// isOverlooked reports whether s has had no request for so long that it should get one, even though it looks busy. The
+// requests that wait at s may be just long polls. The only way to find out is to send a new request, and see whether s
+// responds. As long as s does not respond, the interval between these requests doubles.
 func (m *Monitor) isOverlooked(s *Stats, now time.Duration) bool {
 	last, first := time.Duration(s.lastRequest.Load()), max(2*longWait, m.Late())
 	if m.hasPolls(now) {
@@ -108,8 +108,8 @@ type Errors struct {
 
 const maxErrors = 8
 
-// ErrorsOf returns one of the backend's two error counts. If connections is set, the count covers TCP connections and
-// tunnels, and otherwise all other requests. The counts are separate because a backend that serves pages may still fail
+// ErrorsOf returns one of the backend's two error counts. Pass true for the errors of TCP connections and tunnels, or
+// false for those of ordinary requests. The counts are separate because a backend that serves pages may still fail
 // every WebSocket.
 func (s *Stats) ErrorsOf(connections bool) *Errors {
 	if connections {

@@ -33,7 +33,7 @@ type claimant struct {
 	i          int
 	slot, step uint32
 	weight     uint64
-	due        uint64 // the value of round*weight at which the candidate claims its next entry
+	due        uint64 // the candidate claims its next entry when round*weight reaches this value
 }
 
 func (m *maglev) fill(candidates []Candidate) {

@@ -25,8 +25,9 @@ type Monitor struct {
 	pollsUntil   atomic.Int64 // the pool counts as having long polls until this time
 	episodes     atomic.Int32 // number of backends being watched after a failure; see outlier.go
 	isOverloaded atomic.Bool  // see overload.go
-	// countsBound is set if the policy does not compare backends. Observe then also counts the outcomes that have
-	// IsBound set, which it otherwise ignores.
+	// countsBound makes Observe count requests that were tied to one backend (see Outcome.IsBound). Normally Observe
+	// ignores them, because they would distort the comparison between backends. The flag is set if the policy makes no
+	// such comparison.
 	countsBound atomic.Bool
 	reorder     atomic.Bool // see Reorders
 	_           [64]byte
@@ -51,7 +52,7 @@ type Stats struct {
 	lastTicket  atomic.Int64
 	lastServed  atomic.Int64 // the highest ticket that has a response
 	lastRequest atomic.Int64 // when Begin was last called
-	silentSince atomic.Int64 // when the last response came, or the first request after an idle time
+	silentSince atomic.Int64 // the start of the current silence; see ResetSilence
 	waiting     atomic.Int32
 	debt        atomic.Int32 // see earnedPerTurn
 	penalty     atomic.Int32 // the slowness in percent that ewma applies to the backend; 0 during warm-up
@@ -69,8 +70,8 @@ type Stats struct {
 	backoff  time.Duration // the current time between trials
 	latency  backendLatency
 	episode  *episode // nil while the backend is healthy
-	// Before the time needsTwoClientsUntil, it takes failures from at least two clients to suspend the backend. The
-	// time is set when one client's requests failed while the backend served other clients.
+	// If one client's requests fail while the backend serves other clients, that client is probably to blame. For a
+	// while afterwards, failures from a single client cannot suspend the backend. This field is the end of that period.
 	needsTwoClientsUntil time.Duration
 }
 
@@ -112,9 +113,9 @@ const (
 	maxBackoff = 10 * time.Second
 )
 
-// Configure sets the policy and the members. Members are the backends that get requests or are ejected. Configure
-// forgets the history of former members, because a backend usually leaves in order to be repaired. The result is true
-// if Ejected has changed.
+// Configure sets the policy and the backends to monitor. Pass all backends that get requests, and the ejected ones. If
+// a backend is no longer in the list, its history is forgotten, because it has probably left to be repaired. Configure
+// reports whether the set of ejected backends has changed.
 func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -145,7 +146,7 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 	return len(m.ejected) != before
 }
 
-// Observe records the outcome of an attempt at s, and reports whether Ejected has changed.
+// Observe records the outcome of an attempt at backend s. It reports whether the set of ejected backends has changed.
 func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool) {
 	if o.IsBound && !m.countsBound.Load() {
 		return false
@@ -195,7 +196,8 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 	return changed
 }
 
-// SampleLatency replaces Observe for a monitor whose only purpose is to report Stats.Slowness.
+// SampleLatency records only the latency of a successful attempt. Call it instead of Observe if all that you need from
+// the monitor is Stats.Slowness.
 func (m *Monitor) SampleLatency(s *Stats, now time.Duration, o *Outcome) {
 	if o.Result != Succeeded || o.Latency < 0 || int64(now) < m.nextSample.Load() {
 		return
@@ -221,12 +223,12 @@ func (s *Stats) isTrialDue(now time.Duration) bool {
 
 // BeginTrial reports whether the request that was just given to the backend is a trial.
 func (s *Stats) BeginTrial(now time.Duration) bool {
-	// Schedule the next trial as late as possible. This trial's outcome usually replaces that time with an earlier one.
+	// For now, put off the next trial by maxBackoff. It is usually brought forward once this trial's outcome is known.
 	return s.isTrialDue(now) && s.nextTrial.Swap(int64(now+maxBackoff)) <= int64(now)
 }
 
-// backOff doubles the time between trials, and schedules the next trial. The argument first is the initial time between
-// trials.
+// backOff doubles the interval between trials, and schedules the next trial. The interval starts at `first`, and grows
+// up to maxBackoff.
 func (s *Stats) backOff(now, first time.Duration) {
 	s.backoff = min(max(2*s.backoff, first), maxBackoff)
 	s.nextTrial.Store(int64(now + s.backoff))

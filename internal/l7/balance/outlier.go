@@ -21,12 +21,14 @@ const (
 )
 
 const (
-	// Evidence is a log-likelihood ratio: chance produces evidence x in fewer than one of e^x episodes. Suspension
-	// needs less evidence than ejection, because a wrong suspension ends after firstTrial.
+	// These thresholds say how sure the monitor must be that a backend fails more often than the others. The evidence
+	// is a log-likelihood ratio: a healthy backend reaches the value x by chance with a probability below e^-x. A
+	// suspension needs less evidence than an ejection, because trial requests soon correct a wrong suspension.
 	evidenceToSuspend = 4
 	evidenceToEject   = 16
-	// A short episode includes too few attempts at the other backends for a good comparison. So there is a second test:
-	// at the pool's usual failure rate, the probability of the episode's failures must be below this value.
+	// Early in an episode, the other backends have had too few attempts for a good comparison. So a backend is
+	// suspended only if its failures are also unlikely at the pool's usual failure rate. Their probability must be
+	// below this value.
 	unusual = 1e-4
 	// A backend counts as an outlier only if its success rate is below outlierSuccess times that of the other backends.
 	outlierSuccess = 0.9
@@ -76,8 +78,9 @@ func (t tally) likelihood() float64 {
 
 type episode struct {
 	own tally
-	// excluded is subtracted from the pool's counts to get the other backends' counts for this episode. It covers the
-	// attempts before the episode, and this backend's own attempts.
+	// The monitor counts attempts only for the pool as a whole. This field is the part of those counts to leave out of
+	// the comparison: attempts before the episode, and attempts at this backend. What remains are the other backends'
+	// attempts during the episode.
 	excluded    tally
 	onlyClient  netip.Addr // the client that had all the failures; invalid if there were several
 	passed      int        // successes in a row
@@ -150,9 +153,10 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		}
 		s.backOff(now, firstTrial)
 	}
-	// Ignore the failure if the backend is already ejected. A policy that compares backends also ignores it if there is no
-	// other backend, or if this one is unreachable. The caller avoids an unreachable backend anyway, and notices its
-	// recovery sooner than a trial would.
+	// Ignore the failure if the backend is already ejected. If the policy compares backends, ignore it in two more
+	// cases:
+	//   - There is no other backend to compare with.
+	//   - The backend is unreachable. The caller avoids it anyway, and notices its recovery sooner than a trial would.
 	if s.standing.Load() == ejected || m.policy.compares() && (o.Result == Unreachable || len(m.members) < 2) {
 		return false
 	}
@@ -180,8 +184,8 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	case isAlike:
 		m.setStanding(s, healthy)
 	case evidence < evidenceToSuspend, e.onlyClient.IsValid() && now < s.needsTwoClientsUntil:
-	// A far faster peer may be doing no real work, so the comparison is unreliable. Leave s alone if it has succeeded
-	// recently, or if the client may just have given up waiting in its queue.
+	// Another backend is so much faster than s that it may be doing no real work, so its successes prove little. Give s
+	// the benefit of the doubt if s has succeeded recently. Do the same if the client gave up and s had a queue.
 	case m.hasFarFasterPeer(s) && (now-s.latency.lastSuccess < maxBackoff || o.Result == Abandoned && s.hadQueue):
 	case standing == halfOpen,
 		evidence >= evidenceToEject && e.own.failures >= int64(m.policy.Failures) && e.suspendedAt > 0 && now-e.suspendedAt >= confirmAfter:

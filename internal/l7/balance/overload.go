@@ -5,43 +5,49 @@ import (
 	"time"
 )
 
-// To spare a slow or failing backend means to send its requests to the other backends. That helps only while they have
-// enough capacity. Otherwise their queues grow until all requests time out, which is worse than one backend's failures.
-// So the monitor declares the pool overloaded while its latency is far above normal (the baseline), or while the other
-// backends fail most of their requests too. In an overloaded pool, every backend gets its normal share again.
+// This file decides whether a pool is overloaded. Normally, a slow or failing backend is "spared": its requests go to
+// the other backends. If those lack the capacity, their queues grow until all requests time out. That is worse than one
+// backend's failures. So in an overloaded pool, every backend gets its normal share again.
 //
-// A slow database behind all backends also raises the latency, and at first looks like a queue. Normally the baseline
-// adapts to the higher latency within minutes. But the baseline is frozen while a backend is suspended, so that a queue
-// caused by the suspension does not come to count as normal. The monitor then tells the two cases apart by what happens
-// once every backend gets its share again: a queue shrinks or keeps growing, whereas a database's delay stays constant.
-// See plateau.go.
+// A pool counts as overloaded while its latency is far above the normal latency, called the baseline. It also counts as
+// overloaded while the other backends fail most of their requests too.
+//
+// High latency does not always come from a queue. The backends may share a database that has become slow. Normally, the
+// baseline adapts to that within minutes. But the baseline is frozen while a backend is suspended, because it would
+// otherwise also adapt to a queue that the suspension has caused.
+//
+// During a suspension, the monitor therefore watches the latency after every backend has got its share back. If the
+// latency falls or keeps rising, the cause is a queue. If it stays constant, the cause is something else, such as the
+// database. See plateau.go.
 
 const (
 	// A pool is overloaded when its latency has grown both by overloadFactor and by overloadDelay. For example, with a
 	// baseline of 100 ms, the pool is overloaded above 350 ms.
 	overloadFactor = 3
 	overloadDelay  = 250 * time.Millisecond
-	// While a backend is suspended, the latency indicates overload only if it also exceeds plateauMargin times the
-	// pool's steady latency (plateau.level). So if a database has slowed the pool down to 500 ms, avoiding the
-	// suspended backend may raise that to 800 ms.
+	// A pool's latency may settle at a high level without any overload (see plateau.go). While a backend is suspended,
+	// the latency may rise to plateauMargin times that level before it counts as overload. For example, if a slow
+	// database keeps the latency at 500 ms, overload begins above 800 ms.
 	plateauMargin = 1.6
-	// During a suspension, an overload lasts until the latency has fallen to this fraction of the threshold. Otherwise a
-	// latency close to the threshold would switch the overload on and off, and no plateau would ever be measured.
+	// overloadEnd adds hysteresis while a backend is suspended. An overload then ends only when the latency falls to
+	// this fraction of the overload threshold. Otherwise the overload could keep switching on and off, and the latency
+	// would never settle for long enough to be measured (see plateau.go).
 	overloadEnd = 0.5
-	// overloadFailing is the failure rate above which the other backends are no better than a suspended one. With a lower
-	// value, a popular URL that fails everywhere would bring a dead backend back.
+	// If the other backends' failure rate exceeds overloadFailing, avoiding a suspended backend is pointless, so it
+	// gets its share again. The value must be high. Otherwise one popular URL that fails on all backends would be
+	// enough to send requests to a dead backend.
 	overloadFailing = 0.75
 	// overloadHold is how long the pool stays marked as overloaded after clients have timed out during a suspension.
 	// Each new attempt to avoid the suspended backend would cause more timeouts, so such attempts must be rare.
 	overloadHold = 30 * time.Second
-	// A pool has collapsed if most clients give up while queued. If avoiding a suspended backend may have caused this,
-	// the pool stays marked as overloaded for collapseHold times the duration of the collapse, up to maxHold. For
-	// example, after a collapse of 5 s, the monitor waits 50 s before it avoids the backend again.
+	// A pool has "collapsed" if most clients give up while they are queued. Avoiding a suspended backend can cause
+	// this, so the monitor waits before it tries that again. The wait is collapseHold times as long as the collapse,
+	// but at most maxHold. For example, after a collapse of 5 s, the pool stays marked as overloaded for 50 s.
 	collapseHold = 10
 	maxHold      = 5 * time.Minute
-	// Once the other backends have handled a suspended backend's requests for roomProvenAfter, they evidently have
-	// enough capacity. For the next roomProvenFor, collapseHold does not apply, because a collapse must have another
-	// cause, such as a stalled database.
+	// If the other backends cope with a suspended backend's requests for 15 s, they have proved that they have enough
+	// capacity. The proof is valid for 2 minutes. A collapse in that time must have another cause, such as a stalled
+	// database, so the wait described above does not apply.
 	roomProvenAfter = 15 * time.Second
 	roomProvenFor   = 2 * time.Minute
 
@@ -49,8 +55,8 @@ const (
 	failingSpan  = 32   // samples in the recent failure rate
 	baselineSpan = 1024 // samples in the baseline
 	minBaseline  = 32   // the first samples always count in the baseline, even those from sick backends
-	// baselineLag is the time constant with which the baseline follows a latency that has more than doubled. A busy pool
-	// collects baselineSpan samples in 4 s, so without this lag a growing queue would soon count as normal.
+	// When the latency has more than doubled, the baseline adapts only slowly, with baselineLag as its time constant.
+	// Otherwise the baseline of a busy pool would adapt in about 4 s, and a growing queue would soon count as normal.
 	baselineLag = 2 * time.Minute
 )
 
@@ -63,7 +69,7 @@ type poolLoad struct {
 	givingUp         float64       // the fraction of recent clients that gave up waiting
 	collapsedAt      time.Duration // when the current collapse began; 0 if there is none
 	heldUntil        time.Duration // see overloadHold and collapseHold
-	sparingSince     time.Duration // since when a suspended backend has been avoided without a break
+	sparingSince     time.Duration // the start of the current period of avoiding a suspended backend
 	hasRoomUntil     time.Duration // see roomProvenAfter
 	noEjectionBefore time.Duration
 	plateau          plateau
@@ -111,10 +117,10 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	return changed
 }
 
-// observeImpatience handles a client that gave up so early that the backend is not to blame. It reports whether any
-// ejections ended as a result. During a suspension, such clients can be the only sign of a queue: once the wait exceeds
-// their timeout, no responses arrive at all. The real latency is unknown, so it is estimated as twice the client's
-// wait.
+// observeImpatience handles a client that gave up too early for the backend to be blamed. Such clients still matter
+// while a backend is suspended. If the queues at the other backends grow so long that every client gives up, there are
+// no responses left to measure. So observeImpatience records twice the client's wait as an estimate of the latency. It
+// reports whether this sample ended any ejections.
 func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (changed bool) {
 	if o.IsOvertaken || o.Latency < overloadDelay/2 || m.episodes.Load() == 0 {
 		return false
@@ -136,8 +142,8 @@ func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (ch
 // addLatency adds a sample to the recent latency. If isHealthy is set, the sample also counts in the baseline.
 func (l *poolLoad) addLatency(latency, now time.Duration, isHealthy bool) {
 	x := logOf(latency)
-	// Compute hasDoubled before adding x to l.recent. Otherwise a slow sample would reduce its own weight in the
-	// baseline, and the baseline would be too low.
+	// Samples count less in the baseline once the recent latency has doubled. Test for that before adding x to
+	// l.recent. Otherwise slow samples would tend to count less than fast ones, and the baseline would be too low.
 	hasDoubled := l.recent.value >= l.baseline.value+math.Ln2
 	switch {
 	case l.baseline.samples < minBaseline, isHealthy && !hasDoubled:

@@ -6,20 +6,24 @@ import (
 )
 
 const (
-	// Latencies are averaged over windows. A window has at least windowSamples samples, and lasts at least
-	// windowLatencies times the mean latency. The latency counts as steady if the means of two consecutive windows are
-	// within about 10 %, that is, if their logarithms differ by less than levelTolerance.
+	// Latencies are averaged over time windows. A window has at least 32 samples, and lasts at least 4 times the mean
+	// latency. The latency counts as steady if the means of two consecutive windows differ by less than about 10 %
+	// (levelTolerance).
 	//
-	// A queue seldom passes that test. At a load of 105 %, the wait grows by 50 ms per second. In a window that lasts
-	// four times the wait, it grows by 20 %, however long the queue already is. Apart from noise, a queue looks steady
-	// only between 97 and 103 % load.
+	// Because the window grows with the latency, even a long queue seldom looks steady. For example, at 105 % load, the
+	// wait grows by 50 ms per second. A wait of 1 s gives a window of 4 s, in which the wait grows by 20 %. A wait of
+	// 10 s gives a window of 40 s, and again 20 %. Apart from noise, a queue looks steady only between 97 and 103 %
+	// load.
 	windowSamples   = 32
 	windowLatencies = 4
 	levelTolerance  = 0.1
-	// A latency is accepted as steady only if no suspended backend has been avoided for drainLatencies times that
-	// latency, such as 30 s for 500 ms. Avoiding a backend can leave the others with a queue that shrinks very slowly.
-	// If that queue counted as normal, the next attempt could build a longer one, and so on. Up to a load of 98 %, a
-	// queue usually drains within this time.
+	// Avoiding a suspended backend can leave the other backends with a queue. That queue may drain so slowly that the
+	// latency looks steady. If the monitor accepted this latency as normal, it would allow an even longer queue next
+	// time.
+	//
+	// So after a backend was last avoided, the monitor waits before it accepts any latency as steady. The wait is
+	// drainLatencies times the latency, such as 30 s for 500 ms. Up to a load of 98 %, a queue usually drains in this
+	// time.
 	drainLatencies = 60
 	// A window does not count as steady if the share of clients that gave up exceeds maxAbandoned. Their timeouts cap
 	// the measured latency, so even a growing queue would look steady. A limit of a tenth would be too low: a few

@@ -45,7 +45,8 @@ func newAlias(weight []uint64) alias {
 	if a.even {
 		return a
 	}
-	// Each of the n entries has a capacity of total. Index i needs a capacity of weight[i]*n, spread over the entries.
+	// Think of the n entries as buckets that each hold `total` units. Index i has weight[i]*n units to put into the
+	// buckets, and left[i] is how many of them remain.
 	left := make([]uint64, n)
 	var small, large []int
 	for i, w := range weight {

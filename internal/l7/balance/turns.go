@@ -5,10 +5,12 @@ import (
 	"time"
 )
 
-// Turns holds the turns that one thread has reserved in advance, so that the thread need not write to a balancer's
-// shared counter for each pick. A thread that picks less than once a second reserves one turn at a time. A busier
-// thread reserves a run of consecutive turns, and discards unused turns only at the end of a long burst. So each
-// candidate still gets its share, but picks are in order only within each thread. The zero value is ready to use.
+// Turns holds the round-robin turns that one thread has reserved in advance. This saves the thread from writing to a
+// balancer's shared counter for each pick. The zero value is ready to use.
+//
+// A thread that picks less than once a second reserves one turn at a time. A busier thread reserves several consecutive
+// turns, called a run. Picks then follow the round-robin order within each thread, but not across threads. Each
+// candidate still gets its share, because reserved turns are discarded only at the end of a long burst.
 type Turns [16]run
 
 type run struct {
@@ -19,8 +21,8 @@ type run struct {
 }
 
 const (
-	// runPause is how long a thread must go without a pick for its run to count as paused. After such a pause, the
-	// thread reserves one turn at a time again, and another balancer may take over the run's slot in Turns.
+	// If a thread does not use a balancer for runPause, it goes back to reserving one turn at a time. Another balancer
+	// may then also take over that balancer's element of the Turns array.
 	runPause = time.Second
 	// A run grows by one turn for every runGrowth picks, up to maxRun.
 	runGrowth = 8

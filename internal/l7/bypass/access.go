@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// futileDenials adds a note for each access filter whose deny list appears to block a network that its allow list still
-// lets through.
+// futileDenials warns about access filters with a deny entry that has no effect. The entry seems to block a network,
+// but a longer prefix in the allow list overrides it.
 func (s *search) futileDenials(filters []config.FilterSpec) {
 	for i := range filters {
 		f := &filters[i]
@@ -24,9 +24,12 @@ func (s *search) futileDenials(filters []config.FilterSpec) {
 	}
 }
 
-// allowedInDenied returns an allowed network that lies within a denied network, such as 10.1.0.0/16 within 10.0.0.0/8.
-// Such a denial has no effect, because an allow list already rejects what it does not name. Denials that make an
-// exception to a wider allowed network are skipped. So is a denial of all addresses, which only repeats the default.
+// allowedInDenied looks for an allowed network inside a denied one, and returns both. An example is "allow 10.1.0.0/16"
+// with "deny 10.0.0.0/8". The /16 still passes, because the longest prefix wins. The rest of the /8 would be rejected
+// anyway, because it is not in the allow list.
+//
+// A denied network inside a wider allowed one does have an effect, so it is not reported. A deny entry for all
+// addresses is not reported either, because it only repeats the default.
 func allowedInDenied(allow, deny []netip.Prefix) (inner, outer netip.Prefix) {
 	allowed := map[netip.Prefix]bool{}
 	for _, p := range allow {

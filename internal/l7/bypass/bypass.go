@@ -87,7 +87,7 @@ type outcome struct {
 	session   *l7.Session
 	authority h1.Authority
 	rule      *route.Rule // nil if the proxy responds with 400 or 404
-	named     route.Host  // the route host that the request matched, or zero
+	named     route.Host  // the configured host name or pattern that matched; zero if none did
 	checks    []check     // the checks that apply to the request
 }
 
@@ -176,8 +176,8 @@ func (s *search) missedBy(g *guard, o outcome) string {
 	return pools[0]
 }
 
-// report adds a note about a request that gets around the guard. If the backend receives a different path from the
-// requested one, pass that path in `as`.
+// report adds a note about a request that gets around the guard. The parameter `as` is the path that the backend
+// receives after a rewrite, or "" if the path is unchanged.
 func (s *search) report(g *guard, o outcome, as, hint string) {
 	without := "although this route rejects similar requests"
 	switch {

@@ -16,8 +16,10 @@ type guard struct {
 	pools    []string      // the protected pools; for a listener's filter, search.stopped finds them
 	checks   []check       // the checks that a request must pass; for kind == authorizes
 
-	filter     *config.FilterSpec // the guard's only check, if that check is conditional
-	exceptions *config.FilterSpec // a copy of filter without its `when` conditions
+	// A check with `when` or `unless` conditions gets guards of its own. filter is that check, or nil in other guards.
+	filter *config.FilterSpec
+	// exceptions is a copy of filter without `when`. It is used to recognise the requests that `unless` exempts.
+	exceptions *config.FilterSpec
 }
 
 type kind int
@@ -98,8 +100,8 @@ func conditionalGuards(owner guard, filters []config.FilterSpec) (all []*guard) 
 	return all
 }
 
-// narrowed combines m with the conditions in one entry of a `when` list. The result is not their exact intersection,
-// and serves only to guess requests.
+// narrowed adds the conditions from one entry of a filter's `when` list to m. If both restrict the same thing, such as
+// the path, only one of the two conditions is kept. That is good enough for guessing requests.
 func narrowed(m, when config.Match) *config.Match {
 	m.Listener, m.Host, m.SNI = either(m.Listener, when.Listener), either(when.Host, m.Host), either(when.SNI, m.SNI)
 	m.Path, m.Method, m.Client = either(when.Path, m.Path), either(when.Method, m.Method), either(when.Client, m.Client)

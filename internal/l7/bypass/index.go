@@ -30,7 +30,7 @@ type place struct{ pool, host, segment string }
 
 // These special values can appear in the fields of a place.
 const (
-	several = "*" // selects the routes that match many values, such as those with a host pattern
+	several = "*" // the key for routes that are not tied to one value, such as a route with a host pattern
 	every   = ""  // all routes
 )
 
@@ -137,8 +137,8 @@ func (s *search) servesAnyHost(r *config.Route) bool {
 	return slices.ContainsFunc(poolsOf(r), func(pool string) bool { return len(s.forwarding[place{pool, several, every}]) > 0 })
 }
 
-// hostsFor returns the host names with which to test a guard. These are the guard's own hosts. If it has none, they are
-// unknownHost and the hosts under which its backends can be reached.
+// hostsFor returns the host names with which to test a guard. If the guard lists hosts, hostsFor uses those. Otherwise
+// it uses unknownHost, and the hosts of the routes that lead to the guard's backends.
 func (s *search) hostsFor(g *guard) (names []string) {
 	hosts := g.match.Host
 	if len(hosts) == 0 {

@@ -20,7 +20,8 @@ import (
 // maxRedirects is the number of redirects after which browsers give up.
 const maxRedirects = 20
 
-// redirectLoops follows a request from each route that redirects.
+// redirectLoops tests each redirecting route by following its redirects. It adds a fatal note for each route that has a
+// problem, such as a loop.
 func (s *search) redirectLoops() {
 	for _, rule := range s.router.Rules {
 		if !redirects(rule) || s.steps < 0 || len(s.notes) >= maxNotes/2 {
@@ -85,8 +86,9 @@ func (s *search) follow(first *route.Rule, r request) (message, hint string) {
 
 func (r request) location() string { return string(r.listener.Protocol) + "://" + r.host + r.path }
 
-// isDeadEnd reports whether a request found no route because the proxy skipped a redirect to itself, and no other
-// guessed request would have found a route either.
+// isDeadEnd examines a request that found no route. It reports whether the route `skipped` is to blame: that route
+// matched, but the proxy skipped it because it would redirect the request to its own URL. The request is only a guess,
+// so isDeadEnd returns false if another route might serve a similar request.
 func (s *search) isDeadEnd(skipped *route.Rule, o outcome) bool {
 	if !skipped.IsOn(o.listener.Name) || skipped.Mismatch(o.session, o.authority) != "redirect" {
 		return false
@@ -106,8 +108,8 @@ func (s *search) isDeadEnd(skipped *route.Rule, o outcome) bool {
 	})
 }
 
-// redirects reports whether a route redirects and sets no cookie. With a new cookie, the browser's next request might
-// match a different route.
+// redirects reports whether a route sends a redirect that the search can follow. Routes that also set a cookie do not
+// count, because the cookie might make the browser's next request match a different route.
 func redirects(rule *route.Rule) bool {
 	if rule == nil || rule.Config.Redirect == nil && fixedLocation(rule.Config.Respond) == "" {
 		return false
@@ -158,9 +160,10 @@ func (s *search) redirected(o outcome) (next request, ok bool) {
 	return next, next.listener != nil
 }
 
-// listenerFor returns the listener that serves a URL's scheme and port, or nil. If the URL has no port and only one
-// listener uses the scheme, that listener matches whatever its port is. A container or a firewall often maps the
-// default port to it.
+// listenerFor returns the listener that serves a URL's scheme and port, or nil.
+//
+// A container or a firewall often maps the default port to another one, such as 443 to 8443. So if a scheme has only
+// one listener, a URL without a port is assumed to reach that listener.
 func (s *search) listenerFor(scheme, port string) *config.Listener {
 	all := slices.DeleteFunc(slices.Clone(s.listeners), func(l *config.Listener) bool { return string(l.Protocol) != scheme })
 	if port != "" || len(all) > 1 {

@@ -143,7 +143,7 @@ func sampleValues(conditions map[string]config.Values, add func(name, value stri
 	}
 }
 
-// maxTexts bounds the samples of one pattern.
+// maxTexts limits how many sample strings are generated for one regular expression.
 const maxTexts = 16
 
 // samples returns example paths that match the given conditions. The conditions use the syntax of match.path.

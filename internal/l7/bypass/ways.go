@@ -51,9 +51,11 @@ func names(r *config.Route, path string) bool {
 
 var writes = []string{"DELETE", "POST", "PUT", "PATCH"}
 
-// otherMethods tries methods that the guard does not list. If the guard checks clients, it tries the write methods, but
-// not reads, which may be public on purpose. If the guard simply rejects some methods, its list is assumed to be
-// complete. In both cases, it tries HEAD if the guard lists GET.
+// otherMethods tries to get around a guard with a method that the guard does not list. If the guard lists GET,
+// otherMethods tries HEAD.
+//
+// If the guard checks clients, for example by password, the write methods are tried too. Other read methods are not,
+// because reading may be public on purpose.
 func (s *search) otherMethods(g *guard) {
 	if g.kind == selects || len(g.match.Method) == 0 {
 		return
@@ -201,9 +203,10 @@ func (s *search) earlierRoutes(g *guard) {
 	}
 }
 
-// crossing looks for a request that matches the guard, but is taken by the earlier route instead. It finds none if that
-// route lies within the guard's scope, as /admin/login lies within /admin, because that is the usual way to write an
-// exception.
+// crossing looks for a request that the guard should stop, but that an earlier route takes first.
+//
+// An earlier route for a subset of the guard's requests, such as /admin/login before /admin, is the usual way to write
+// an exception. crossing ignores such a route.
 func (s *search) crossing(g *guard, scope, earlier *route.Rule) (_ outcome, found bool) {
 	m := &earlier.Config.Match
 	both, ok := s.requestFor(g.match, m)
@@ -299,8 +302,9 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 			if guarded := s.send(direct); !g.stops(guarded) || s.isElsewhere(guarded, rule) {
 				continue
 			}
-			// A rewrite from another host always counts as a bypass. Within one host, it counts only if the guard names
-			// paths. If the guard covers the whole host, the route is taken as a deliberate exception.
+			// The route rewrites this request into a guarded one. If it changes the host, that is always a bypass. If
+			// it changes only the path, that is a bypass of a guard for specific paths. But if the guard covers the
+			// whole host, assume that the route is a deliberate exception.
 			if direct.host != r.host {
 				return o, direct.host + direct.path
 			} else if len(g.match.Path) > 0 && !s.covers(g, o) {
@@ -311,10 +315,13 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 	return outcome{}, ""
 }
 
-// isElsewhere reports whether the guard protects a different resource from the one that the unguarded route `open`
-// reaches. That is so if they use different pools, or if the guard's route shortens the path. For example, a guard for
-// /app/admin that strips /app protects the backends' /admin. If the guard's route has no pool, the next matching route
-// with a pool is compared instead.
+// isElsewhere rules out false alarms. The unguarded route `open` sends its backend a path that looks guarded, but the
+// guard may protect a different resource. isElsewhere reports true in two such cases:
+//   - The two routes have no pool in common.
+//   - The guard's route shortens the path. For example, a guard for /app/admin that strips /app protects the backend's
+//     /admin, not its /app/admin.
+//
+// If the guard's route has no pool, the next matching route with a pool stands in for it.
 func (s *search) isElsewhere(guarded outcome, open *route.Rule) bool {
 	for _, r := range s.router.Rules[guarded.rule.Position:] {
 		s.steps--
@@ -342,7 +349,8 @@ func (s *search) upstream(o outcome) (_ request, ok bool) {
 	return o.request, true
 }
 
-// rewriter builds a filter only if it is the stock filter that rewrites paths. Other filters may need a running proxy.
+// rewriter returns the filter for spec if spec is the built-in rewrite filter, and otherwise nil. Other filters are not
+// built here, because they may need a running proxy.
 func (s *search) rewriter(spec *config.FilterSpec) l7.Filter {
 	f, built := s.rewriters[spec]
 	if !built && isRewrite(*spec) {

@@ -61,7 +61,7 @@ func (ca *Cache) OwnersChanged() {
 type index struct {
 	snapshot   *engine.Snapshot
 	caches     map[*engine.Route]*RouteCache
-	KeyEnds    []string                   // see cacheKeyEnds
+	KeyEnds    []string                   // the suffixes that can follow the URL in a cache key; see cacheKeyEnds
 	NodeRoutes map[nodeRouteKey]nodeRoute // selects the route for a request from another node
 }
 

@@ -12,7 +12,7 @@ import (
 type directBody struct {
 	on     bool
 	from   int64  // body offset at which the direct part begins
-	buffer []byte // received and not sent; the fetch pauses above HighWater
+	buffer []byte // bytes not yet sent to the client; the fetch pauses if they exceed engine.HighWater
 	ended  bool   // buffer holds the last byte
 	tried  bool   // the request has already started a direct fetch
 }
@@ -139,8 +139,8 @@ func (f *fetch) endDirect() {
 	f.cancel()
 }
 
-// sendBuffered sends the client the bytes that the direct fetch has buffered. It reports false if the response ends or
-// waits.
+// sendBuffered sends the client the bytes that the direct fetch has buffered. It returns false if the caller must stop
+// sending, because the response has ended or no bytes are available yet.
 func (r *Reader) sendBuffered() bool {
 	b, d := &r.Body, &r.Body.direct
 	p, f := d.buffer, r.ownFetch()

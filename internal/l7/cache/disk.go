@@ -97,8 +97,8 @@ func (m *sharedMemory) reportDisk(name string) func(error) {
 	}
 }
 
-// maxRestores limits how many disk reads a request waits for: one for the list of variants, one for the response, and
-// one more in case memory is short.
+// maxRestores limits how many disk reads one request may start. A request may need one read for the URL's list of
+// variants, and one for the response. The third is a spare, in case the memory had no room for what was read.
 const maxRestores = 3
 
 // restore starts to read the response from a disk. It reports false if no disk has it.

@@ -31,7 +31,8 @@ type fetch struct {
 
 	request l7.Request
 	text    []byte // backing memory for the strings in f.request and f.stored
-	// parsed is set to f.text if the HTTP/1 parser has already validated those header fields. Otherwise it is nil.
+	// parsed marks the request's header fields as already validated by the HTTP/1 parser. It is f.text, the memory that
+	// holds those fields, or nil if they still need validating.
 	parsed []byte
 	// requestFields holds the request headers as they leave the cache, before any later filter edits them.
 	requestFields []l7.Field
@@ -50,7 +51,7 @@ type fetch struct {
 	background bool      // no request is waiting for this fetch
 	refreshes  bool      // this fetch revalidates a stored response
 	owner      ownerFetch
-	opens      bool // this fetch gets only the first slice of a requested range; see slice.go
+	opens      bool // the client wants a range, and this fetch gets the slice where it begins; see slice.go
 	// part is the byte range to fetch for a stored response. It is empty if the whole response is fetched.
 	part   httpcache.ByteRange
 	total  int64 // length of the whole body, when only f.part is fetched
@@ -59,22 +60,22 @@ type fetch struct {
 
 	// version identifies the object that f.fill is storing.
 	version  uint64
-	replaces uint64 // version of the stored response whose slice is fetched
-	// backend is a hash of the backend's address. If other parts of the response are already stored, it identifies the
-	// backend that sent them.
+	replaces uint64 // when fetching a slice: the stored version to remove if the backend's has changed
+	// backend is the hash of the address of the backend that sent the response. The hash is stored with the response,
+	// so that a later fetch can ask the same backend for a missing part of the body.
 	backend uint64
 
 	waitsForStore bool // the backend is paused until f.timer fires
 
-	direct bool // the request gets the rest of its body without the store, see direct.go
+	direct bool // the rest of the response body goes straight to the client, not to the store; see direct.go
 	// window selects the bytes that the request gets from a body that is not stored.
 	window bodyWindow
 
 	// These fields account for a fetch that outlives its request, see shares.go.
 	network networkIndex  // network of the client that caused the fetch
 	counted *clientCounts // nil if the fetch counts against no client's share
-	// forAll is set if this fetch replaces a failed one. It then keeps running until the response head arrives, even
-	// without readers on this thread, because requests on other threads may be waiting for it.
+	// forAll is set if this fetch replaces one that failed. Requests on other threads may be waiting for such a fetch.
+	// So it runs at least until the response head arrives, even if no request on this thread needs it.
 	forAll   bool
 	reviewer loop.Timer
 	readAt   time.Duration // loop time at which this fetch last had a reader
@@ -106,7 +107,8 @@ func (f *fetch) Reset() {
 const (
 	// uncacheableFor is how long requests for a key bypass the cache after a response that may not be stored.
 	uncacheableFor = 2 * time.Minute
-	// brokenFor replaces uncacheableFor after a 5xx response, or if the store had no free memory.
+	// brokenFor is how long requests for a key bypass the cache after a 5xx response, or after the store ran out of
+	// memory.
 	brokenFor = time.Second
 	// retryStaleAfter is how long a stale response is served without another refresh after
 	// one that failed.
@@ -118,9 +120,10 @@ const (
 	storeTick       = 5 * time.Millisecond
 )
 
-// start starts a fetch for r. While the fetch holds the claim, no other request fetches the same key. The exchange with
-// the backend begins later in this turn of the event loop, because it may fail at once and must not call r back before
-// start returns.
+// start starts a fetch for r. The claim keeps other requests from fetching the same key.
+//
+// The backend is contacted only later in this turn of the event loop. Otherwise an immediate failure would call back
+// into r before start has returned.
 func (r *Reader) start(claim *cachestore.Fill, refreshes bool) *fetch {
 	f := r.newWholeFetch(claim, refreshes)
 	f.link(r)
@@ -396,9 +399,12 @@ func (f *fetch) Room() int {
 	return loop.MaxIO
 }
 
-// Buffered pauses the backend by returning more than engine.HighWater. A response that is relayed without being stored
-// is paused only while the client's exchange is paused; a full client connection is not enough. Only that exchange can
-// resume the fetch, so a pause at any other time would never end.
+// Buffered tells the engine how much of the response is waiting to be passed on. A result above engine.HighWater makes
+// the engine stop reading from the backend.
+//
+// When the fetch relays a response without storing it, only the client's exchange can resume the fetch. So Buffered
+// asks for a pause only while that exchange is itself paused. If it looked at the client's connection instead, it could
+// start a pause that nothing would end.
 func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
 	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:

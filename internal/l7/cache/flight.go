@@ -27,7 +27,7 @@ type flight struct {
 
 	follower  *cachestore.Follower // subscription to a fetch on another thread
 	posted    atomic.Bool          // a call to flight.reported is queued on this thread's loop
-	advanced  bool                 // the follower reported progress, so the fetch may have ended
+	advanced  bool                 // the fetch on another thread has reported progress, and may have ended
 	timer     loop.Timer           // polls a fetch in another process
 	renewal   loop.Timer           // renews the readers' leases, see signalFetch
 	recheck   loop.Timer           // see cacheRecheck
@@ -45,9 +45,10 @@ func (w *flight) Reset() {
 // cachePoll is how often a thread polls a fetch that runs in another process.
 const cachePoll = 2 * time.Millisecond
 
-// cacheRecheck is how often readers are woken even if no progress was reported. A flight watches only one fetch, but a
-// reader may depend on another fetch of the same key. This happens because a fetch keeps running alongside its
-// successor if its response was invalidated or is not being stored.
+// cacheRecheck is how often a flight wakes its readers even without progress.
+//
+// Two fetches of one key can run at once: if a response is invalidated or is not being stored, a new fetch may start
+// before the old one ends. A flight watches only one of them, but a reader may be waiting for the other.
 const cacheRecheck = 100 * time.Millisecond
 
 // flightOf finds the flight of a key, or makes one.

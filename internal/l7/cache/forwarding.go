@@ -43,8 +43,8 @@ func (r *Reader) appendForwarding(key []byte) []byte {
 	return hex.AppendEncode(append(key[:end], "\x00forwarded="...), sum[:])
 }
 
-// appendPort appends the port that proxy_headers reports to the backend, unless it equals the port in the client's URL.
-// The two can differ, because a client can send any Host to any port of a listener.
+// appendPort adds to the key the port that proxy_headers reports to the backend. The URL in the key is not enough,
+// because a client can name any port in Host. Usually the two ports are equal, and nothing needs to be added.
 func (r *Reader) appendPort(key []byte) []byte {
 	s := &r.x.Session
 	port := httpmsg.ClientPort(s)
@@ -73,9 +73,9 @@ func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
 	return dst
 }
 
-// appendWithoutAddress appends one list item from a field such as X-Forwarded-For, unless the item is just an IP
-// address. In a Forwarded field, an item consists of name=value pairs (RFC 7239 section 4), and only the for= and by=
-// pairs that hold an address are left out.
+// appendWithoutAddress appends one list item from a field such as X-Forwarded-For, leaving out IP addresses. An item
+// that is just an address is skipped. In a Forwarded field (RFC 7239 section 4), the addresses are in the for= and by=
+// pairs. For example, of "for=192.0.2.1;proto=https", only "proto=https" is appended.
 func appendWithoutAddress(dst []byte, name, item string) []byte {
 	pairs := httpfield.EqualFold(name, "forwarded")
 	item = strings.Trim(item, " \t")
@@ -122,8 +122,8 @@ func isAddressField(name string) bool {
 	return false
 }
 
-// urlFields lists fields from which frameworks read the scheme or the path of the client's URL. The proxy forwards
-// these fields from all clients, unlike the fields that httpfield.IsFromProxy matches.
+// urlFields lists header fields from which frameworks read the scheme or the path of the client's URL. Any client can
+// set them, because the proxy forwards them even from clients that it does not trust.
 var urlFields = httpfield.ByLength("x-scheme", "x-url-scheme", "front-end-https", "x-script-name", "x-original-uri")
 
 func isURLField(name string) bool {

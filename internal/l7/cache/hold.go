@@ -11,16 +11,17 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A response that has begun must not be broken by eviction, because the backend may not send the same bytes again. So
-// before a request sends the head, it pins all the slices that it needs. Slices from a running fetch are pinned as they
-// arrive. Each slice is released once the client has received it. If slices are missing, the request loads them first,
-// fetches the whole response again, or bypasses the cache.
+// A large body is stored in slices, which the store can evict one by one. That must not break a response that has
+// begun, because the backend may not send the same bytes again. So a request pins all the slices that it needs before
+// it sends the head, and releases each one once the client has it. If the body is still being fetched, the request pins
+// the slices as they arrive.
 //
-// Only two kinds of responses load slices after their head: long ranges, and large files on a disk. Loading all their
-// slices first would delay the first byte too long. Both need a strong validator.
+// If slices are missing, the request loads them first, fetches the whole response again, or bypasses the cache. For a
+// long range, or a large file on a disk, loading everything first would delay the first byte too long. Only these
+// responses load slices after their head is sent, and they need a strong validator to do so.
 //
-// A fetch keeps pace with its fastest reader, so a slower reader could pin more and more slices. pinsEnough sets a
-// limit. Beyond that limit, the slower reader gets the slices that are still stored, and fetches the rest for itself.
+// A fetch keeps pace with its fastest reader, so a slower reader could pin more and more slices. That reader stops
+// pinning at a limit (see pinsEnough). It later uses the slices that are still stored, and fetches the rest itself.
 
 const (
 	// maxPreload and maxDiskPreload limit how many slices a request loads from the backend and from a disk,
@@ -38,22 +39,22 @@ type heldBody struct {
 	first  int // index of the first piece that has not been released
 
 	at, end int64 // next offset and end of the range being pinned
-	ranges  int   // how many ranges of the response have been begun
+	ranges  int   // index of the next requested range to pin
 	done    bool  // no more pieces will be pinned
 	gaps    bool  // some pieces are not pinned
 
-	counts  *pinCounts // where pins count against the client's share; nil until the first pin
+	counts  *pinCounts // the counters of pinned segments per client; nil until the first pin
 	network networkIndex
 	head    int   // segment that holds the object's head
 	charged int32 // number of segments charged to the client
-	adds    bool  // this response was the first to pin at least one of its segments
+	adds    bool  // this response has pinned a segment that no other response had pinned
 }
 
 type heldPiece struct {
 	start, end int64
 	part       cachestore.Slice
-	// charged is set if releasing this piece must also lower the client's pin count. Consecutive pieces in one segment
-	// count only once, so only the last of them has it set.
+	// charged is set if releasing this piece lowers the client's count of pinned segments. When consecutive pieces lie
+	// in the same segment, that segment is counted once, and only the last piece is marked as charged.
 	charged bool
 }
 
@@ -102,9 +103,10 @@ func (r *Reader) hold() (missing bool) {
 	return false
 }
 
-// pinsEnough reports whether a request that lags behind another reader should stop pinning pieces for now. It returns
-// true if the client has used up its share of the memory. It also returns true if the pinned bytes exceed the limit,
-// provided that a validator lets the request fetch the rest later.
+// pinsEnough reports whether the request should stop pinning pieces for now. This concerns only a request that lags
+// behind another reader of the same fetch. It stops in either of two cases:
+//   - Its client has used up its share of the memory.
+//   - It has pinned too many bytes, and the response has a validator with which it can fetch the rest later.
 func (r *Reader) pinsEnough() bool {
 	b := &r.Body
 	pinned := b.held.at - b.offset
@@ -138,8 +140,8 @@ func (r *Reader) holdMore() {
 	if b := &r.Body; !b.lost && r.hold() {
 		b.held.done, b.held.gaps = true, true
 		if r.readsOwnFetch() {
-			// Detach from the fetch. It no longer slows down for this request, so this request must not keep it alive
-			// either.
+			// A piece is missing, so this request has stopped pinning, and the fetch will no longer wait for it. Detach
+			// the request, so that it does not keep the fetch running.
 			r.leaveFetch()
 		}
 	}
@@ -256,10 +258,11 @@ func (r *Reader) resumable() bool {
 	return r.Body.length >= 0 && r.combinable() && httpfield.EqualFold(l7.Header(r.fields).Get("accept-ranges"), "bytes")
 }
 
-// signalFetch signals to the fetch whose body this request is reading. It either renews the leases that keep the fetch
-// running, or asks for a pause. A fetch that is ahead of all readers is paused in two cases: the body has outgrown the
-// size limit, or the client has used up its share of the memory. Without the pause, the pinned bytes would grow without
-// bound.
+// signalFetch is the flow control for a body that the request reads while it is being fetched. It tells the fetch how
+// far the request has read, and that the body is still wanted.
+//
+// A fetch that runs ahead of all its readers makes them pin more and more memory. signalFetch pauses such a fetch if
+// the body has outgrown the size limit, or if the client has used up its share of the memory.
 func (r *Reader) signalFetch() {
 	b, l := &r.Body, r.thread.Loop
 	if !b.active || b.lost || b.held.done || b.Object.State() != cachestore.Filling {
@@ -293,7 +296,8 @@ func (b *cacheBody) piece() (part cachestore.Slice, found bool) {
 	return b.Object.Body(b.offset)
 }
 
-// sent releases the first piece if it ends at this offset.
+// sent is called when the body has been sent up to offset. It releases the oldest pinned piece if that piece ends
+// there.
 func (h *heldBody) sent(offset int64) {
 	if h.first == len(h.pieces) || h.pieces[h.first].end != offset {
 		return

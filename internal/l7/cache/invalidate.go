@@ -19,7 +19,7 @@ type invalidationState struct {
 	announced uint64 // sequence number that other nodes must confirm, or 0
 
 	seen  uint64 // Store.InvalidatedAt when the request last began to wait for a fetch
-	looks int    // how many different values `seen` has had
+	looks int    // 1 at the first wait, plus 1 each time the request finds its URL invalidated again
 }
 
 // Observe inspects the backend's response to this request, and removes any stored responses that it invalidates.
@@ -39,8 +39,9 @@ func (r *Reader) Observe(res *l7.Response) {
 	}
 }
 
-// Unanswered handles a complete request whose exchange ended before the backend responded. It invalidates the request's
-// URLs as if the request had succeeded. The backend may have executed it, even though the client has left or got a 504.
+// Unanswered is called when a request was complete, but its exchange ended before the backend responded. For example,
+// the client left or got a 504. The backend may still have executed the request, so Unanswered invalidates the same
+// URLs as after a success.
 func (r *Reader) Unanswered() {
 
 	if r.result == telemetry.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
@@ -55,7 +56,7 @@ func (r *Reader) invalidateOwnURLs() {
 	}
 	r.invalidation.done = true
 	if r.cache.edits {
-		_ = r.edit() // cannot fail: the same phases have already succeeded for the backend request
+		_ = r.edit() // cannot fail, because the same filters have already edited this request once
 	}
 	r.invalidateTarget(r.target())
 	req := r.x.Session.Request
@@ -115,8 +116,8 @@ func (r *Reader) invalidate(name cachestore.Name) {
 	}
 }
 
-// awaitsInvalidation reports whether the response must wait until other nodes have confirmed its invalidations. If so,
-// the response continues later.
+// awaitsInvalidation holds the response back if other nodes have yet to confirm the invalidations that the request
+// caused. It reports whether it did so. The exchange resumes by itself when the wait is over.
 func (r *Reader) awaitsInvalidation() bool {
 	number, sender := r.invalidation.announced, &r.thread.sender
 	if number == 0 || sender.confirmed() >= number {
@@ -132,9 +133,9 @@ func (r *Reader) awaitsInvalidation() bool {
 // A request stops waiting for other requests' fetches once MaxInvalidatedWaits of those fetches have been invalidated.
 const MaxInvalidatedWaits = 2
 
-// keepsBeingInvalidated reports whether invalidations keep removing the responses that the request waits for. The
-// request should then stop waiting. An invalidated fetch serves only the request that caused it, so the waiting
-// requests would be served one at a time.
+// keepsBeingInvalidated reports whether the request should stop waiting for other requests' fetches, because its URL is
+// invalidated again and again. If a URL is invalidated during a fetch, only the request that caused the fetch gets the
+// response. Without this limit, the waiting requests would be served one at a time.
 func (r *Reader) keepsBeingInvalidated() bool {
 	s := &r.invalidation
 	if at := r.cache.Store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {

@@ -46,7 +46,7 @@ type invalidationSender struct {
 	waiters   []invalidationWaiter // the oldest first
 	// timer runs while there are waiters. It ends retry pauses and times out the oldest waiter.
 	timer   loop.Timer
-	overdue uint64 // value of Store.Announced when resendInvalidations last ran
+	overdue uint64 // the latest invalidation's sequence number when resendInvalidations last ran
 }
 
 // invalidationWaiter is a response that is held back until the other nodes have confirmed an invalidation's sequence
@@ -122,8 +122,9 @@ func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	if len(names) == 0 && !lost {
-		// Another thread has just received the confirmation. Do not send an empty message. A failure stays on record until
-		// the node confirms more invalidations, and at present there are none to confirm.
+		// Nothing is left to send, because another thread has just received the confirmation. An empty message could do
+		// harm: if it failed, the failure would count against the node until there is a new invalidation for it to
+		// confirm.
 		return
 	}
 	text := allNames
@@ -155,8 +156,8 @@ func (s *invalidationSender) send(n *peers.Node) {
 	})
 }
 
-// resendInvalidations resends invalidations that already existed at its previous call, if some node has still not
-// confirmed them. Newer ones are left to the thread that announced them.
+// resendInvalidations sends overdue invalidations again. An invalidation is overdue if it already existed at the
+// previous call, and some node has still not confirmed it. A newer invalidation is sent by the thread that created it.
 func (t *thread) resendInvalidations() {
 	c := t.cache.owners()
 	if c == nil {

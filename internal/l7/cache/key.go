@@ -98,8 +98,9 @@ func isComposedField(name string) bool {
 	return httpfield.IsForwarded(name) || httpfield.IsFromProxy(name) || name == "via"
 }
 
-// appendCookie appends all values of the named cookie, because backends differ in which one they use if a request sends
-// several. If backends might even parse different values out of the Cookie field, it appends the whole field.
+// appendCookie appends the named cookie to a key. If the request repeats the cookie, all values are appended, because
+// backends differ in which one they use. If backends might parse the Cookie field in different ways (see
+// isAmbiguousCookie), the whole field is appended instead.
 func appendCookie(dst []byte, fields []l7.Field, name string) []byte {
 	from := len(dst)
 	for c := range httpfield.Cookies(fields) {
@@ -245,13 +246,13 @@ const userMark = "\x00user"
 
 // find looks the request up in the store. If the state is Filling or Whole, the returned object is pinned.
 //
-// An identified user is one whose request has credentials; see identified. A backend may mark its response to such a
-// user as private, but allow caching of the same URL for anonymous users. The private response must not make anonymous
-// users bypass the cache, and they must not wait for its fetch either. So identified users read the same stored
-// responses as everyone else, but use a separate key for their fetches and for the "do not store" marker.
+// A backend may allow caching of a URL for anonymous users, but mark it as private for users with credentials. A
+// private response must not make anonymous users wait for its fetch, or bypass the cache afterwards. So a request with
+// credentials first looks under the common key. If nothing is stored there, it switches to a key that ends in userMark.
+// Its fetch and any "do not store" marker then use that key.
 //
-// If the policy sets a lifetime, that lifetime applies only to anonymous requests. So the separate key is then also
-// used for any request that may be personal, for example because it has a cookie.
+// If the route configures its own lifetime for responses, that lifetime is only for anonymous requests. On such a
+// route, every request that may be personal, such as one with a cookie, switches keys in the same way.
 func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
 	o, state := r.look(now)

@@ -32,9 +32,10 @@ func rulesOf(s *stock.CacheSettings) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// nodeRouteKey selects the route that serves a request from another node. It includes the digest of the storage rules
-// (rulesOf), because routes that share cache keys can differ in what they store. For example, if the owner picked an
-// image route for a user's private page, it would apply that route's ttl and store the page.
+// nodeRouteKey selects the route that serves a request from another node. The cache key is not enough for that, because
+// two routes can share keys but have different rules for what to store. For example, the owner might pick a route for
+// images to fetch a private page, and that route's ttl would get the page stored. So nodeRouteKey also holds a digest
+// of the rules (rulesOf).
 type nodeRouteKey struct{ Space, rules string }
 
 // routesForNodes builds the table that selects a route and a cache for requests from other nodes.

@@ -28,8 +28,8 @@ type ownerFetch struct {
 	fetchedAt time.Time   // when the owner's fetch started; zero if no owner sent the response
 	status    string      // the owner's Cache-Status value
 
-	rest     bool  // the backend completes a body that the owner sent only in part
-	repeats  int64 // bytes already stored that the backend sends again
+	rest     bool  // the owner sent only part of the body, and the backend is being asked for the rest
+	repeats  int64 // length of the part that the owner has sent, if the backend sends that part again
 	repeated int64 // how many of those bytes have arrived
 }
 
@@ -37,8 +37,8 @@ const (
 	// DefaultOwnerWait is how long the owner may take to accept a connection or show a first sign of life. That sign is
 	// the response, or a 102 while the owner fetches the response itself.
 	DefaultOwnerWait = 100 * time.Millisecond
-	// workEvery is how often the owner repeats the 102. The requesting node gives up on an owner that sends none for
-	// maxSilence times OwnerWait.
+	// While the owner waits for a response, it sends a 102 at intervals of workEvery. The requesting node gives up if
+	// it hears nothing for maxSilence * OwnerWait.
 	workEvery  = 250 * time.Millisecond
 	maxSilence = 10
 	// ownerIdle is the longest pause allowed in a body from an owner.
@@ -180,7 +180,8 @@ func (f *fetch) takesFromOwner(res *l7.Response) bool {
 	return true
 }
 
-// leaveAfter makes the fetch continue at the backend when the exchange with the owner has ended.
+// leaveAfter gives up on the owner, and counts r as the reason. The fetch switches to the backend later, once its
+// exchange with the owner has ended.
 func (f *fetch) leaveAfter(r ownerResult) {
 	f.owner.failed = true
 	f.countOwner(r)
@@ -216,8 +217,8 @@ func (f *fetch) requestRest() {
 	f.request.Header = f.object.AppendFetchPart(f.request.Header[:0], &f.query, f.stored, f.part)
 }
 
-// continues reports whether the backend can complete a body of which the owner has sent a
-// part.
+// continues is used when the owner stops in the middle of a body. It reports whether the fetch can get the rest from
+// the backend.
 func (f *fetch) continues() bool {
 	return f.owner.node != nil && f.fill != nil && !f.bodyEnded && len(f.pending) == 0 && (f.part.Length == 0 || f.size < f.part.Length)
 }

@@ -16,8 +16,9 @@ import (
 const ownerName = "owner"
 
 // serveNode answers another node's request from the cache. The filters before the cache have already run on that node.
-// An owner sends only responses that it stores. For everything else it refuses the stream, and the other node uses the
-// backend. So an owner never passes on its own errors, or a response meant for one user.
+//
+// Only stored responses are sent, so the other node never gets this node's errors, or a response meant for one user. If
+// the response cannot be stored, the request is refused, and the other node asks the backend itself.
 func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	x.Session.Request.Header.Del(peers.Field)
 	q, err := readNodeQuery(text)
@@ -37,8 +38,9 @@ func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	r.handle()
 }
 
-// describeToNode adds peers.Field to a response for another node. The value is "age:backend", where age is how many
-// milliseconds before this request the fetch started, and backend is fetchRecord.backend in hex.
+// describeToNode tells the requesting node when and where the response was fetched. It adds peers.Field with the value
+// "age:backend". The age is the time from the start of the fetch to the start of this request, in milliseconds. The
+// backend is the hash of its address, in hex.
 func (r *Reader) describeToNode() {
 	from, age := len(r.text), r.x.Session.Start.Sub(r.Body.Object.Fetched())
 	r.text = append(strconv.AppendInt(r.text, max((age+time.Millisecond-1).Milliseconds(), 0), 10), ':')
@@ -58,16 +60,18 @@ func (q *NodeQuery) keySpace() string {
 // errNotStored is the error with which this node refuses a request from another node.
 var errNotStored = &l7.Error{Status: 503, Reason: lb.NotCached}
 
-// refusesNode reports whether the requesting node must use the backend itself. That is the case if this node has no
-// stored response and does not consider itself the owner. Waiting for a running fetch could then deadlock: while the
-// two nodes disagree about the owner, that fetch may be waiting for the requesting node.
+// refusesNode reports whether to refuse a request from another node. Two nodes can disagree about which of them owns a
+// key. If each waited for the other's fetch, they would deadlock. So a node that does not consider itself the owner
+// serves only what it has already stored.
 func (r *Reader) refusesNode(state cachestore.State) bool {
 	q := r.fromNode
 	return q != nil && !q.owned && !isStored(state)
 }
 
-// longestWait returns how long a request waits for a fetch before TimedOut is called. If the request comes from another
-// node, it also sends a 102, which is repeated every workEvery so that the other node can tell when this node has died.
+// longestWait returns how long a request waits for a fetch before TimedOut is called.
+//
+// If the request comes from another node, longestWait also sends a 102 to show that this node is alive. It then returns
+// at most workEvery, so that TimedOut can send the next 102.
 func (r *Reader) longestWait() time.Duration {
 	x := r.x
 	longest := x.Timeout.Request

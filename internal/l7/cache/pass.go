@@ -12,9 +12,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Response is the cache filter's Response phase for requests that pass, that is, requests that are neither served from
-// the cache nor stored in it. It returns true if it holds the response back until other nodes have confirmed the
-// invalidations that the request caused.
+// Response is the cache filter's Response phase, which handles requests that bypassed the cache. Such a request, a POST
+// for example, may have invalidated stored responses. Its own response then waits until the other nodes confirm the
+// invalidations, and Response returns true.
 func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	c.protectDroppedCookies(x.Session.Request, x.Session.Response)
 	r, _ := x.Responder.(*Reader)
@@ -36,9 +36,9 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	return r.awaitsInvalidation()
 }
 
-// protectDroppedCookies removes a Set-Cookie field if the client sent that cookie but the cache did not forward it to
-// the backend. For example, many frameworks start a new session if a request has no session cookie, and the new cookie
-// would sign the user out.
+// protectDroppedCookies keeps a backend from overwriting a cookie that the cache removed from the request. It deletes
+// any Set-Cookie field for such a cookie. For example, many frameworks start a new session when they see no session
+// cookie. The new cookie would sign the user out.
 func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 	if drops := c.settings.DropsCookies; drops == nil || !drops(req) {
 		return
@@ -57,9 +57,9 @@ func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 	})
 }
 
-// endRefusal removes the marker that makes requests for a key bypass the cache, if res would have been storable. The
-// marker was left by an earlier response that could not be stored. The next request then fetches and stores the
-// response.
+// endRefusal lets a key be cached again. After a response that cannot be stored, requests for its key bypass the cache
+// for a while. res is the response to such a request. If res could have been stored, endRefusal ends that period early,
+// so that the next request fetches and stores the response.
 func (r *Reader) endRefusal(res *l7.Response) {
 	if !r.cache.policy.MayStore(res.Header) {
 		return
@@ -84,8 +84,8 @@ var passStatus = func() (texts [32]string) {
 	return texts
 }()
 
-// cacheKeyEnds returns the key suffix that follows the URL, for each cache. A suffix that depends on the request is
-// returned as "".
+// cacheKeyEnds lists the suffixes that can follow the URL in a cache key, across all routes and pools. If a route adds
+// header fields or cookies to its keys, its suffix is not known in advance, and is listed as "".
 func (x *index) cacheKeyEnds() (ends []string) {
 	for r, c := range x.all {
 		for _, s := range r.Splits {

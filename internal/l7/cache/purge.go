@@ -56,8 +56,8 @@ func (ca *Cache) PurgesRecorded() bool {
 	return store.Recorded()
 }
 
-// Existing returns the store if it may hold responses. With shared memory, that is possible even if only other
-// processes have used the cache.
+// Existing returns the store, or nil if nothing can have been cached yet. It opens shared memory even if this process
+// has never used the cache, because other processes may have stored responses there.
 func (m *sharedMemory) Existing() (*cachestore.Store, error) {
 	if m.shared != nil {
 		return m.open(0)
@@ -107,9 +107,9 @@ func (ca *Cache) keyURLs(ctx context.Context, text string) ([]string, error) {
 	return httpfield.Union(ca.IndexOf(v.Snapshot).keyURLs(u), edited), err
 }
 
-// editedPrefixes returns further key prefixes that a host or prefix purge must cover, because filters rewrite some
-// requests to URLs outside that host or prefix. It finds them by applying the filters to the path of each affected
-// route.
+// editedPrefixes returns the extra prefixes to remove when an operator purges a host or a prefix. For example, if a
+// filter rewrites /shop/img to /static, a purge of /shop must also remove /static. editedPrefixes finds such prefixes
+// by running the filters on the paths of the affected routes.
 func (ca *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
 	var roots, starts []keyURL
 	v := ca.engine.View.Load()
@@ -179,8 +179,9 @@ func (t *thread) editedURLs(v *engine.View, u keyURL) (urls []string) {
 	return urls
 }
 
-// keyURLs returns all URLs under which a request for u may be stored, not counting edits by filters. These are u
-// itself, and u after applying each cache's key.without and each listener's normalize. Any goroutine may call it.
+// keyURLs returns the forms that u may take in a cache key. Besides u itself, these are the forms with a normalised
+// path (the listener setting `normalize`) and with query parameters removed (the cache setting `key.without`). Rewrites
+// by filters are not included. Any goroutine may call it.
 func (x *index) keyURLs(u keyURL) []string {
 	targets := []string{u.target}
 	for _, l := range x.snapshot.Listeners {

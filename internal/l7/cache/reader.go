@@ -16,9 +16,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The filter `cache` divides the filters of its route. Those before it belong to the
-// client's exchange and shape what is served. Those after it belong to the fetch, an
-// exchange of its own whose client is the cache, and shape what is stored:
+// The `cache` filter splits its route's filters into two groups. The filters before it run in the client's exchange,
+// and affect what the client gets. The filters after it run in the fetch, and affect what is stored. A fetch is a
+// separate exchange, in which the cache acts as the client:
 //
 //	client ── filters before ── Reader ◀── store ◀── fetch ── filters after ── backend
 //
@@ -67,8 +67,8 @@ type Reader struct {
 	failure  *l7.Error // error from the last failed fetch
 	// stale is the version of the stored response that must be revalidated for this request.
 	stale uint64
-	// accepts is a version that the request accepts even if stale, because it was fetched or revalidated for this
-	// request.
+	// accepts is the version of the response that was fetched or revalidated for this request. The request may use that
+	// version even if it is already stale.
 	accepts    uint64
 	replaced   bool // the backend has a different version, so do not send a conditional request
 	incomplete bool // the stored response lacked slices and was removed
@@ -79,7 +79,7 @@ type Reader struct {
 	length    int64            // stored body length; -1 if unknown
 	received  int64            // as in fetchRecord
 	backend   uint64           // as in fetchRecord
-	updated   l7.Header        // replaces the stored fields after a 304 that may not be stored
+	updated   l7.Header        // header fields to send instead of the stored ones; see fetch.giveUpdated
 	confirmed bool             // a 304 revalidated the response for this request
 	Body      cacheBody
 	text      []byte // backing memory for the strings in r.response
@@ -90,8 +90,8 @@ type Reader struct {
 	explains  bool // a dry run for an operator, whose lookups do not count as hits
 }
 
-// Reset clears the reader in place. Assigning a struct literal with fields would build a temporary value and then copy
-// it.
+// Reset clears the reader for reuse. It zeroes the struct and then puts back the fields to keep. Writing *r =
+// Reader{key: key, ...} instead would build a temporary Reader and copy it.
 func (r *Reader) Reset() {
 	clear(r.fields)
 	b := &r.Body
@@ -135,7 +135,8 @@ func (r *Reader) Release() {
 	t.readers.Put(r)
 }
 
-// handle reports whether the cache responds. Otherwise the exchange continues with the next filter.
+// handle runs the request through the cache. It returns true if the cache will respond, and false if the request must
+// continue with the next filter.
 func (r *Reader) handle() bool {
 	if reason := r.bypassReason(); reason != httpcache.None {
 		return r.pass(reason)
@@ -225,7 +226,8 @@ func (r *Reader) compose() {
 	r.removeIgnored()
 }
 
-// maxStarts limits how many fetches one request starts when it cannot use their responses.
+// maxStarts limits how many fetches one request may start. If none brings a usable response, the request bypasses the
+// cache.
 const maxStarts = 4
 
 // lookUp serves the request, waits or starts a fetch. It returns false if the request
@@ -296,8 +298,8 @@ func (r *Reader) miss(now time.Time) bool {
 	return r.lookUp()
 }
 
-// unfetchedReason returns why the cache does not fetch the response to the request itself, or
-// httpcache.None.
+// unfetchedReason decides whether a request that missed may start a fetch. It returns httpcache.None if so, and
+// otherwise the reason why the request must bypass the cache.
 func (r *Reader) unfetchedReason(now time.Time) httpcache.Reason {
 	switch {
 	case r.request.Method != "GET":
@@ -342,9 +344,10 @@ func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time)
 	return r.validate(o, now)
 }
 
-// waitedForIt reports whether the stored response arrived while the request was waiting, and had a lifetime. The
-// request then accepts the response even if it is stale by now. For example, a response that takes 3 s to fetch and
-// lives for 1 s is always stale on arrival. Without this rule, each waiting request would fetch it again in turn.
+// waitedForIt reports whether the request may use a stale response because the response arrived while it was waiting.
+// For example, a response that takes 3 s to fetch and lives for 1 s is always stale on arrival. Without this rule, each
+// waiting request would fetch it again in turn. The rule covers only responses that were fresh when the backend created
+// them.
 func (r *Reader) waitedForIt() bool {
 	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.FreshAtOrigin(&r.query)
 }
@@ -355,8 +358,8 @@ func (r *Reader) isForOthers() bool {
 	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
 }
 
-// passStored bypasses the cache for a request that must not get the stored response. Its result means the same as
-// lookUp's.
+// passStored bypasses the cache for a request that must not get the stored response. A request with only-if-cached gets
+// a 504 instead. Like lookUp, it returns false if the request continues without the cache.
 func (r *Reader) passStored() bool {
 	if r.query.OnlyIfCached() {
 		return r.failNotCached()
@@ -370,8 +373,8 @@ func (r *Reader) mayUseOnError(now time.Time) bool {
 	return (r.failures > 0 || now.Before(r.retry)) && r.stored.UseOnError(now)
 }
 
-// validate revalidates a stale response, or waits for another request that is doing so. If the response has no
-// lifetime, requests bypass the cache instead of waiting for each other.
+// validate revalidates a stale response. If another request is already doing so, this request normally waits for the
+// result. But a response with a lifetime of 0 would be stale again at once, so in that case it bypasses the cache.
 func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	if r.refusesNode(cachestore.Missing) {
 		o.Release()
@@ -404,9 +407,9 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	return r.wait()
 }
 
-// Refresh fetches the response again while the stale one is served. version identifies the response whose head the
-// request has loaded. Another thread may have replaced that response by now, and the loaded head must not be combined
-// with the new body.
+// Refresh fetches a stale response again in the background. version identifies the response that the request found. If
+// another thread has replaced that response since, Refresh does nothing. This keeps the old head, which the request has
+// loaded, from being stored with the new body.
 func (r *Reader) Refresh(version uint64, now time.Time) {
 	o, state := r.cache.Store.Find(r.key, now)
 	if state == cachestore.Whole && o.Version() == version {
@@ -420,8 +423,8 @@ func (r *Reader) Refresh(version uint64, now time.Time) {
 	}
 }
 
-// pass lets the request continue without the cache, and returns false as the result for lookUp. A request from another
-// node is rejected instead.
+// pass lets the request continue without the cache, and returns false. A request from another node may not bypass the
+// cache, so pass rejects it and returns true.
 func (r *Reader) pass(reason httpcache.Reason) bool {
 	r.releaseAll()
 	r.result, r.reason = telemetry.CachePass, reason
@@ -445,8 +448,8 @@ func (r *Reader) proceed() {
 	}
 }
 
-// retryLookUp is lookUp for a request that has waited. The request may already have found its response, and have waited
-// only for slices.
+// retryLookUp continues a request after a wait, usually by calling lookUp again. If the request had already found its
+// response and was waiting for missing slices, it carries on with that response instead.
 func (r *Reader) retryLookUp() bool {
 	if r.Body.preloading {
 		return r.pinAndBegin(r.thread.Loop.Time())
@@ -454,8 +457,8 @@ func (r *Reader) retryLookUp() bool {
 	return r.lookUp()
 }
 
-// failNotCached ends a request with only-if-cached for which no response is stored (RFC 9111 section
-// 5.2.1.7). It returns true, the result for lookUp.
+// failNotCached responds with 504 to an only-if-cached request that the cache cannot serve (RFC 9111 section 5.2.1.7).
+// It always returns true, meaning that the cache has handled the request.
 func (r *Reader) failNotCached() bool {
 	r.failWith(&l7.Error{Status: 504, Source: l7.FromClient, Reason: lb.NotCached})
 	return true

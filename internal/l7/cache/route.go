@@ -38,7 +38,8 @@ type RouteCache struct {
 	last   atomic.Uint32 // the httpcache.Reason of the last fetch counted in streak
 }
 
-// minBodies limits the size of a stored body, so that at least this many fit into the store.
+// minBodies is how many bodies of the maximum size must fit into the store. One body may thus take at most 1/minBodies
+// of it.
 const minBodies = 8
 
 // newRouteCache builds a route's cache, splitting the route's filters into those before and those after the cache.
@@ -80,8 +81,8 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	return r
 }
 
-// selectsResponse reports whether the cache key must record if filter f ran or was skipped. That is the case if f
-// restricts access to the response, or may change the request.
+// selectsResponse reports whether requests that skip the conditional filter f need a different cache key from those
+// that run it. They do if f restricts access to the response, or may change the request.
 func selectsResponse(f *engine.Filter) bool {
 	return f.Condition != nil && (f.Role().Has(config.Authorizes|config.Identifies|config.MayGuard) ||
 		!f.ReadOnly && (f.Request != nil || f.Subrequest != nil || f.Upstream != nil))

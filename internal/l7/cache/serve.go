@@ -60,8 +60,9 @@ const (
 	cacheChunk = 64 << 10
 	// chunksAtOnce bounds how long one body keeps the loop busy.
 	chunksAtOnce = 8
-	// maxLead bounds two distances in bytes. A range waits for a running fetch only if it is at most this far ahead of
-	// the fetch. And the fetch of an oversized body stays at most this far ahead of its fastest reader.
+	// maxLead limits the distance in bytes between a fetch and its readers, in both directions:
+	//   - If a requested range begins further ahead of a running fetch, the request bypasses the cache.
+	//   - If the fetch of an oversized body gets further ahead of its fastest reader, the fetch pauses.
 	maxLead = 4 << 20
 )
 
@@ -80,8 +81,8 @@ func (r *Reader) serve(o cachestore.Object, state cachestore.State, now time.Tim
 	case state != cachestore.Whole && (len(ranges) > 1 || len(ranges) == 1 && ranges[0].Offset > o.Size()+maxLead):
 		return r.pass(httpcache.TooLarge)
 	case !r.sendsBody():
-	// The object was assembled from range responses, which servers do not compress. This client wants the whole body,
-	// so fetch it again to get the right variant.
+	// This client wants the whole body, but the stored one was assembled from range responses. Servers do not compress
+	// those, whereas they might compress the whole body for this client. So fetch it again.
 	case o.InParts() && !r.wantsPart() && len(r.vary.names) > 0:
 		return r.refetch(now)
 	case state != cachestore.Whole || b.length > cacheChunk || !o.InOnePiece():
@@ -243,7 +244,8 @@ func (r *Reader) status(s *httpcache.CacheStatus) string {
 	return r.textFrom(from)
 }
 
-// send continues the body until the client has enough for now, or the fetch has no more.
+// send sends more of the body. It stops when the client cannot accept more, or when the next bytes have not been
+// fetched yet.
 func (r *Reader) send() {
 	x, number := r.x, r.x.Serial
 	for range chunksAtOnce {
@@ -260,7 +262,8 @@ func (r *Reader) send() {
 	r.schedule()
 }
 
-// sendPiece sends the next piece of the body. It reports false if the response ends or waits.
+// sendPiece sends the next piece of the body. It returns false if the caller must stop sending, because the response
+// has ended or no bytes are available yet.
 func (r *Reader) sendPiece() bool {
 	b := &r.Body
 	switch {
@@ -354,9 +357,13 @@ func (r *Reader) sendSeparator() {
 	r.x.UpstreamBody(b.text, false)
 }
 
-// awaitBody waits for more of a body that is being fetched, continues with a copy after a failed
-// fetch, or gets a slice that is not stored. If none of this is possible, it aborts the response,
-// so that it does not look complete.
+// awaitBody is called when the next bytes of the body are not in memory:
+//   - If the fetch has failed, the request looks for another copy of the response.
+//   - If the fetch is still running, the request waits for it.
+//   - If a slice is missing, the request loads it.
+//
+// As a last resort, the request fetches the rest directly. If that is impossible too, the response is aborted, so that
+// the client does not mistake it for a complete one.
 func (r *Reader) awaitBody(state cachestore.State, found bool) {
 	b := &r.Body
 	b.waits = true
@@ -426,8 +433,8 @@ func (r *Reader) ResumeBody() {
 
 func (r *Reader) Abort() { r.releaseAll() }
 
-// relay sends the request an unstored response directly from the fetch. answer gives the status for the client and at
-// most one range.
+// relay sends the client the head of a response that comes straight from the fetch and is not stored. The parameter
+// `answer` holds the status to send, and at most one byte range.
 func (r *Reader) relay(res *l7.Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
 	if r.fromNode != nil {
 		r.pass(reason)

@@ -79,8 +79,9 @@ func (c *pinCounts) unpin(network networkIndex, segment int) {
 	}
 }
 
-// pinsTooMuch reports whether half of the memory is pinned and this client has used up its share. The client's further
-// responses then come from the backend. `except` is subtracted from the client's count of pinned segments.
+// pinsTooMuch reports whether this client must stop pinning memory, and get further responses from the backend. That is
+// so when half of the memory is pinned and the client has used up its share. `except` is the number of the client's
+// pinned segments to leave out of this calculation.
 func (r *Reader) pinsTooMuch(except int32) bool {
 	pinned := &r.thread.cache.Memory.Pinned
 	limit := min(r.cache.Store.Segments()/max(1, r.x.View.Config.Workers.Processes), len(pinned.bySegment)) / 2
@@ -121,8 +122,9 @@ func (f *fetch) countIn(counts *clientCounts) {
 	}
 }
 
-// lostRequester is called when the request that caused the fetch no longer needs it. The review is deferred, because
-// the rest of the response may still arrive in this turn of the loop.
+// lostRequester is called when the request that caused the fetch no longer needs it. It schedules f.review, which
+// decides whether to cancel the fetch. It does not decide at once, because the rest of the response may still arrive in
+// this turn of the loop.
 func (f *fetch) lostRequester(network networkIndex) {
 	f.network, f.reviews = network, true
 	f.schedule()

@@ -22,7 +22,7 @@ func (r *Reader) wantsPart() bool {
 	return r.query.HasRange() && r.request.Header.Get("range") != "bytes=0-"
 }
 
-// opensPart reports whether only one slice is fetched for the request.
+// opensPart reports whether to fetch only the slice in which the requested range begins, instead of the whole body.
 func (r *Reader) opensPart(refreshes bool) bool {
 	return r.wantsPart() && (!refreshes || r.length > cachestore.SliceSize && !r.refusesParts(r.thread.Loop.Time()))
 }
@@ -49,8 +49,8 @@ func (r *Reader) refusesParts(now time.Time) bool {
 	return state == cachestore.Refused
 }
 
-// open stores the head of a 206 and the slice that it carries. If that is not allowed, the request that caused the
-// fetch bypasses the cache, and so do other range requests for a while.
+// open begins to store a 206 response: its head, and the byte range in its body. If the response may not be stored, the
+// request that caused the fetch bypasses the cache, and so do other range requests for a while.
 func (f *fetch) open(res *l7.Response, now time.Time) {
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: f.since, Received: now}
 	object, part, reason := f.cache.partial.StorePart(&f.query, &response)
@@ -67,8 +67,8 @@ func (f *fetch) open(res *l7.Response, now time.Time) {
 	f.count(FetchStored)
 	f.giveUnshared(res.Header)
 	if f.fill != nil {
-		// The slice is being stored, so report progress under the slice's key. (Without a fill, SendBody discards the
-		// slice.)
+		// The slice is being stored. Requests that need it wait on the slice's own key, so move the fetch to that key's
+		// flight.
 		f.flight.detach(f)
 		f.thread.flightOf(f.cache.Store, stored.SliceKey(part.Offset)).attach(f)
 	}
@@ -196,8 +196,8 @@ func (r *Reader) startSlice(fill *cachestore.Fill, offset int64) {
 	r.thread.flightOf(r.cache.Store, o.SliceKey(start)).attach(f)
 }
 
-// newPartFetch returns a fetch for a part of the body that the request reads. It begins later in this
-// turn of the loop.
+// newPartFetch creates a fetch for a missing part of the response body. The fetch begins later in this turn of the
+// loop.
 func (r *Reader) newPartFetch() *fetch {
 	f := r.newFetch()
 	f.link(r)
@@ -231,8 +231,9 @@ func (f *fetch) hasPart(res *l7.Response) bool {
 	return f.object.HasPart(f.stored, f.total, &httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length}, f.part)
 }
 
-// mayStorePart applies the policy to a 206 for a stored response. After If-Range, a 206 may lack the
-// fields that the stored response has (RFC 9110 section 15.3.7).
+// mayStorePart reports whether the policy allows adding the 206 in res to a stored response. A backend that answers
+// If-Range may omit header fields that it has sent before (RFC 9110 section 15.3.7). So the policy is applied to the
+// stored fields, updated with those of the 206.
 func (f *fetch) mayStorePart(res *l7.Response, now time.Time) bool {
 	whole := httpcache.Response{
 		Status: 200, Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Length: f.total, Asked: f.since, Received: now,
@@ -241,8 +242,8 @@ func (f *fetch) mayStorePart(res *l7.Response, now time.Time) bool {
 	return reason == httpcache.None
 }
 
-// Forget removes the given version of a stored response, or any version if version is 0. Requests for the key then
-// bypass the cache with the given reason until the given time.
+// Forget removes a stored response if its version matches. Version 0 matches any response. Requests for the key then
+// bypass the cache up to the time `until`, and report `reason` as the cause.
 func (c *RouteCache) Forget(t *thread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
 	now := t.Loop.Time()
 	o, state := c.Store.Find(key, now)

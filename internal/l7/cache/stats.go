@@ -62,7 +62,7 @@ type cacheCounts struct {
 	Waiting atomic.Int64 // requests that wait for the head of a response
 }
 
-// count counts a fetch from the backend. countOwner counts fetches from other nodes.
+// count adds the result of a fetch to the metrics. It skips fetches from other nodes; see countOwner for those.
 func (f *fetch) count(r fetchResult) {
 	if f.owner.node == nil {
 		f.thread.Counts.Fetches[r].Add(1)

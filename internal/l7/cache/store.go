@@ -75,8 +75,9 @@ func (f *fetch) giveUnshared(fields []l7.Field) {
 	}
 }
 
-// relay passes a response directly to the request that caused the fetch. The backend did not see that request's
-// conditions or range, so relay applies them itself, or lets the request bypass the cache.
+// relay passes a response that is not stored to the request that caused the fetch. The fetch did not forward that
+// request's range or its conditions, such as If-None-Match, so relay applies them to the response. If it cannot, the
+// request bypasses the cache.
 func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason httpcache.Reason, end bool) {
 	r := f.waiting()
 	if r == nil {
@@ -99,7 +100,7 @@ func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason htt
 	}
 	r.relays = !end && r.request.Method != "HEAD" && answer.Status != 304
 	if r.relays {
-		f.x.RestartTimer() // the response may be a stream now
+		f.x.RestartTimer() // a relayed response may count as a stream, which has a different idle timeout
 	} else {
 		f.unlink()
 	}
@@ -129,9 +130,10 @@ func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	f.flight.progress()
 }
 
-// failed ends a fetch that brought no usable response. e is nil if the backend responded with a 5xx. The waiting
-// requests get the stale object if the rules allow it. Otherwise one of them tries once more, and if that fails too,
-// they all get the error.
+// failed is called when a fetch brings no usable response. e is the error, or nil if the backend responded with a 5xx.
+//
+// The waiting requests get the stale response if the caching rules allow it. Otherwise one of them starts a second
+// fetch. If that fails too, they all get the error.
 func (f *fetch) failed(e *l7.Error, now time.Time) {
 	f.count(fetchFailed)
 	if f.refreshes && f.object.UseOnError(now) {
@@ -149,15 +151,15 @@ func (f *fetch) failed(e *l7.Error, now time.Time) {
 	}
 }
 
-// keepStale ends a refresh that failed. The response keeps its original fetch time, because other nodes compare that
-// time with their purges.
+// keepStale leaves the stale response in the store after a failed refresh, and records when to retry. It does not
+// update the response's fetch time. Other nodes use that time to tell whether the response is older than a purge.
 func (f *fetch) keepStale(retry time.Time) {
 	f.claim.Unconfirmed()
 	kept, _ := f.keep(&f.object, f.stored, fetchRecord{retry: retry.UnixMilli(), backend: f.backend})
 	kept.Release()
 }
 
-// keep ends a refresh: the stored body stays, and gets a new head. The caller releases the object.
+// keep stores a new head for the existing body, which completes a refresh. The caller must release the returned object.
 func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (cachestore.Object, error) {
 	t, claim := f.thread, f.claim
 	t.Scratch = appendHead(t.Scratch[:0], o, last, f.variant(), fields)
@@ -166,9 +168,10 @@ func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (
 	return claim.Keep(t.Scratch, f.meta(o, fields, 0))
 }
 
-// lastFetch describes a fetch whose head is being stored now. It calls time.Now instead of using the loop's cached
-// time, which lags slightly. Reader.waitedForIt tests whether the response arrived after a waiting request began. With
-// the cached time, that test could wrongly fail for a request that has just begun on another thread.
+// lastFetch returns the fetchRecord for a response that has just arrived.
+//
+// It uses time.Now, because the loop's cached time lags slightly. With the cached time, the response could seem older
+// than a request that is already waiting for it on another thread. Reader.waitedForIt would then wrongly return false.
 func (f *fetch) lastFetch() fetchRecord {
 	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
 }
@@ -214,8 +217,9 @@ func (f *fetch) confirm(res *l7.Response, now time.Time) {
 	f.give(kept)
 }
 
-// giveUpdated handles a 304 that may not be stored. If the 304 sets a cookie, the request gets the stored body with the
-// new fields, because the backend might not send that cookie a second time. Otherwise the request bypasses the cache.
+// giveUpdated handles a 304 whose header fields must not be stored. Normally the request that caused the fetch then
+// bypasses the cache, and asks the backend again. But if the 304 sets a cookie, the backend might not send that cookie
+// twice. In that case the client gets the stored body with the updated fields.
 func (f *fetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bool) {
 	r := f.waiting()
 	if r != nil && setsCookie && r.fromNode == nil {
@@ -238,8 +242,8 @@ func (f *fetch) addsVary(fields []l7.Field) bool {
 	return ok && all != known
 }
 
-// store writes the head of the response to the store; append writes the body. It returns the
-// reason if the response can't be stored.
+// store begins to store a response by writing its head. The body follows through f.append. The result is
+// httpcache.None, or the reason why the response cannot be stored.
 func (f *fetch) store(o *httpcache.Object, res *httpcache.Response) httpcache.Reason {
 	fill, reason := f.place(res)
 	if reason != httpcache.None {
@@ -363,8 +367,9 @@ func (f *fetch) addVariant() {
 	fill.End()
 }
 
-// removeVariant makes room in the record. It removes a variant that is missing or stale, or else the oldest one with
-// the fewest hits. A client that keeps sending new header values thus evicts only its own variants.
+// removeVariant removes one of a URL's variants, to make room for a new one. It prefers a variant that is already
+// evicted or stale. Otherwise it takes the one with the fewest hits, and the oldest in a tie. So a client that keeps
+// inventing header values does not displace the popular variants.
 func (f *fetch) removeVariant(url []byte) {
 	v, victim, fewest := &f.vary, 0, cachestore.MaxHits+1
 	for i, hash := range v.hashes {
@@ -385,7 +390,8 @@ func (f *fetch) removeVariant(url []byte) {
 	v.hashes = slices.Delete(v.hashes, victim, victim+1)
 }
 
-// recordFill returns the Fill for a URL's varyRecord. If the fetch has claimed the URL itself, that Fill is the claim.
+// recordFill returns a Fill with which to write a URL's varyRecord. The record is stored under the key without a
+// variant hash. If the fetch has already claimed that key, recordFill hands over f.claim.
 func (f *fetch) recordFill(url []byte) *cachestore.Fill {
 	if len(f.key) == f.urlEnd {
 		fill := f.claim

@@ -30,9 +30,11 @@ func (f *fetch) append(p []byte, end bool) {
 	}
 }
 
-// write stores as much of p as fits into free memory, and returns the rest. It reports false if it has ended the fetch.
-// The request pins each slice before the next one begins, because the store may evict a slice as soon as it is
-// complete.
+// write stores as much of p as fits into free memory, and returns the rest. ok is false if an error has ended the
+// fetch.
+//
+// The store may evict a slice as soon as it is complete. So write lets the request that caused the fetch pin each slice
+// before it starts on the next.
 func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 	for len(p) > 0 {
 		space, err := f.fill.Space()
@@ -53,9 +55,11 @@ func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 	return p, true
 }
 
-// pauseForStore pauses the backend until the next tick if the store is full or all readers are too far behind, and
-// reports whether it did. A reader in another worker can ask for a pause at any moment. Only this function may start
-// that pause, because only it sets the timer that ends the pause.
+// pauseForStore stops reading from the backend for storeTick if the store is full, or if a reader has asked for a
+// pause. It reports whether it paused.
+//
+// A reader in another worker can ask at any moment, but the pause must take effect only here. Anywhere else, no timer
+// would be set to end it.
 func (f *fetch) pauseForStore() bool {
 	l := f.thread.Loop
 	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(l.Time())

@@ -90,9 +90,10 @@ func (v *varyRecord) setNames(names string) bool {
 	return true
 }
 
-// varyNames returns the field names by which a response varies, leaving out those that a fetch does not forward. Such
-// fields are already in the key, or the cache evaluates them itself. A compressed response varies by Accept-Encoding
-// even if the backend does not say so, because not every client can decode it.
+// varyNames returns the names of the request fields that select a variant of a response. These are the names in Vary,
+// with two changes:
+//   - Accept-Encoding is added if the response is compressed, because not every client can decode it.
+//   - Fields such as Host and Range are left out. They are already in the key, or the cache evaluates them itself.
 func varyNames(fields []l7.Field) (string, bool) {
 	names, ok := httpcache.VaryNames(fields)
 	if coding := l7.Header(fields).Get("content-encoding"); ok && coding != "" && !httpfield.EqualFold(coding, "identity") {

@@ -25,8 +25,8 @@ const (
 	failurePoints = 4
 	maxPoints     = 5 * failurePoints
 
-	// The rest period doubles each time the breaker trips. It starts again at minRest if the device has worked for
-	// longer than the doubled period.
+	// A failed device stays out of use for minRest at first. This period doubles each time the breaker trips, up to
+	// maxRest. It drops back to minRest if the device had been working for longer than the next period would last.
 	minRest = 30 * time.Second
 	maxRest = time.Hour
 )

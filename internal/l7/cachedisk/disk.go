@@ -123,7 +123,7 @@ const (
 	Slow                    // reads that timed out
 	Failed                  // reads and writes that the device refused
 	Writes                  // records that were written
-	Dropped                 // records that were not written, or a whole batch of them
+	Dropped                 // records that were not written; also counts 1 each time no batch was free
 	ReadBytes               // bytes read for records
 	WriteBytes              // bytes written for records, tables and padding
 	events

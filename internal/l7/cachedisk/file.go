@@ -10,9 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Preallocate opens the file for a Disk and reserves its size on the device, so that a full
-// file system shows here and not at a later write. After an error, a new file is removed and an
-// old one has its previous size.
+// Preallocate opens the file for a Disk and reserves its space, so that a full file system is noticed now and not at a
+// later write. If that fails, Preallocate removes the file if it was new, and otherwise restores its previous size.
 func Preallocate(path string, size int64) (*os.File, error) {
 	if size < MinSize {
 		return nil, fmt.Errorf("%s: %d bytes are less than the minimum of %d", path, size, int64(MinSize))

@@ -49,9 +49,11 @@ func (d *Disk) Batch() *Batch {
 	}
 }
 
-// Add returns the space for a record of this size, or nil if the batch is full. The hash
-// identifies the record, so it must not be predictable for clients: a body could otherwise
-// imitate the record of another key.
+// Add adds a record of the given size to the batch, and returns the buffer for the caller to fill. It returns nil if
+// the record does not fit.
+//
+// hash identifies the record. Clients must not be able to predict it, or they could craft a body that looks like the
+// record of another key.
 func (b *Batch) Add(hash uint64, size int) []byte {
 	from := len(b.data)
 	end := from + (recordHeader+size+Unit-1)/Unit*Unit
@@ -144,8 +146,8 @@ func (s *segment) hasRoom(b *Batch) bool {
 	return s.open && s.next+int64(len(b.data)) <= SegmentSize-tableSize && len(s.table.entries)+len(b.records) <= maxEntries
 }
 
-// append writes a batch to the open segment, or to the next one. If the host stops in between,
-// the checksums tell which records are whole.
+// append writes a batch to the open segment, or to the next segment if it does not fit. If the host crashes during the
+// write, the checksums later reveal the incomplete records.
 func (d *Disk) append(b *Batch) error {
 	s := &d.segment
 	if !s.hasRoom(b) {

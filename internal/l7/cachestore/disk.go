@@ -15,17 +15,18 @@ import (
 // that the records in memory leave free. So a disk costs no extra memory, and one lookup covers both memory and disks.
 // A fetch first tries Fill.Restore, which loads the copy back into memory.
 //
-// A copy on disk never differs from the record in memory:
+// One process may store a new response while another is copying the old one to a disk. The outdated copy must not stay
+// in the index, so the two take these steps:
 //
 //	new response                            copy
 //	P1 publish the record                   C1 put the place on the disk into the index
 //	P2 remove copies from the index         C2 does the memory have another response?
 //	                                        C3 then remove the copy from the index
 //
-// If C1 comes before P2, P2 removes the copy. Otherwise P1 comes before C2, which notices it.
+// If C1 comes before P2, P2 removes the copy. Otherwise P1 comes before C2, so C2 sees the new response.
 //
-// A newly created shared memory area takes its hash seed and the purge orders from a disk, so that the records there
-// stay valid (disk_purge.go). The index is rebuilt from the disk's tables.
+// A new shared memory area loads its hash seed and the list of past purges from a disk, so that the copies there stay
+// usable (disk_purge.go). The index is rebuilt from the disk's tables.
 
 // MaxDisks is how many disks a store uses.
 const MaxDisks = 8
@@ -53,14 +54,14 @@ type diskState struct {
 type disk struct {
 	*cachedisk.Disk
 	name    string
-	timeout time.Duration // limits a read, and then the wait for free memory
+	timeout time.Duration // how long a copy that was read from the disk may wait for free memory
 	s       *Store
 	number  uint64
 	shared  *diskState
 	seed    siphash.Key
 	memory  uint64 // ID of the shared memory area, as in diskHeader
 
-	joined    atomic.Bool // this shared memory area owns the file, so purges are written to the file
+	joined    atomic.Bool // disk.adopt has taken over the file, so purges must be written to it
 	ready     atomic.Bool // the disk's records are in the index, so new ones may be written
 	recording atomic.Bool
 }
@@ -81,7 +82,8 @@ func (s *Store) openDisks(disks []Disk) {
 	}
 }
 
-// closeDisks cuts off access to the memory for goroutines that are still waiting for a device.
+// closeDisks closes the disks. Goroutines may still be blocked on a device afterwards, so it also marks the store as
+// closed. That keeps them from touching the memory; see Store.use.
 func (s *Store) closeDisks() {
 	var closing sync.WaitGroup
 	for _, d := range s.disks {
@@ -177,7 +179,8 @@ func (d *disk) load() error {
 	return nil
 }
 
-// The place field of a kindDisk entry holds the disk number above diskShift, and the position on the disk below it.
+// diskShift splits the place field of a kindDisk entry. The low 32 bits hold the position on the disk, and the higher
+// bits hold the disk's number.
 const diskShift = 32
 
 func (e entry) disk() uint64      { return e.place() >> diskShift }
@@ -205,8 +208,10 @@ func (s *Store) forget(hash uint64) {
 }
 
 // insert adds an index entry for a record on the disk (steps C1 to C3 at the top of this file). `fetched` is the
-// record's fetch time, or 0 if unknown. If the key already has an entry for this disk, that entry is replaced only if
-// older() returns true for its position.
+// record's fetch time, or 0 if unknown.
+//
+// The index may already list a copy of the same key on this disk. insert then calls older() with the position of that
+// copy, and replaces the entry only if the result is true.
 func (d *disk) insert(hash, place uint64, fetched int64, older func(place uint64) bool) {
 	e := makeEntry(kindDisk, 0, hash, d.number<<diskShift|place)
 	at, old := diskVacancy(d.s.bucket(hash), hash, place)
@@ -243,8 +248,9 @@ func diskVacancy(b *bucket, hash, start uint64) (at *atomic.Uint64, old entry) {
 	return at, old
 }
 
-// hasOther reports whether the memory holds a response for the key other than the one fetched at the given time. It
-// also returns true if the key is being fetched or is refused.
+// hasOther reports whether a copy on disk may be out of date. `fetched` is the copy's fetch time. The result is true if
+// the memory holds a response for the same key with a different fetch time. It is also true if the key is being
+// fetched, or is marked as uncacheable.
 func (s *Store) hasOther(hash uint64, fetched int64) bool {
 	b := s.bucket(hash)
 	for i := range b {
@@ -270,7 +276,7 @@ func (s *Store) hasOther(hash uint64, fetched int64) bool {
 	return false
 }
 
-// replaced removes a record from the index when the disk overwrites it.
+// replaced is called when a record on the disk is about to be overwritten. It removes the record from the index.
 func (d *disk) replaced(hash, place uint64) {
 	d.s.use(func() {
 		if at, e := d.s.onDisk(hash); at != nil && e.disk() == d.number && e.diskPlace() == place {

@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cachedisk"
 )
 
-// minLifetime is how long an object must stay fresh to be copied to a disk. Without this limit, popular short-lived
-// objects would be written again and again.
+// minLifetime is the freshness that an object must have left for it to be copied to a disk. Without this limit, popular
+// short-lived objects would be written again and again.
 const minLifetime = 30 * time.Second
 
 // maintainDisks writes purges to the disks, and copies one segment's records to them. The caller holds lockMaintenance.

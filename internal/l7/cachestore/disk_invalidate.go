@@ -11,16 +11,16 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// A record's mark is the time up to which it has been checked for invalidations. The mark of a copy on disk never
-// advances. The memory's invalidation table forgets old entries by treating everything older as invalid, so it would
-// eventually invalidate all copies.
+// Copies on disk need their own table of invalidations. When the main table (invalidate.go) drops an old entry, it
+// treats records that have not been checked since then as invalid. Records in memory are rechecked regularly, but
+// copies on disk are not. So the main table would eventually invalidate all copies.
 //
-// Copies are therefore compared with a second table, which each disk stores in its header. This table fills more
-// slowly. It gets only invalidations of tags, and of URLs that appear in a Bloom filter of the copies.
+// The second table, which each disk stores in its header, fills more slowly. It gets every invalidation of a tag, but
+// that of a URL only if the URL may be on a disk. A Bloom filter tracks those URLs.
 //
-// No invalidation is lost while a copy is being made. The maintenance sets a URL's bits in the filter before it checks
-// the object, and an invalidation reads the bits after it has swapped the clock. So either the check fails, or the
-// invalidation finds the bits.
+// A URL may be invalidated just while its object is being copied. The copier first adds the URL to the filter, and then
+// checks that the object is valid. Invalidate first advances the invalidation clock, and then reads the filter. So
+// either the copier sees the invalidation, or Invalidate sees the URL in the filter.
 
 const (
 	diskSinceBuckets = 1 << 14
@@ -31,13 +31,15 @@ const (
 )
 
 // label shortens a URL's hash to 32 bits. The disk stores this label with each record, so that the Bloom filter can be
-// rebuilt after a restart. The result is never 0, because 0 marks the later slices of a body.
+// rebuilt after a restart. The result is never 0. That value is reserved for records that hold only a slice of a body,
+// and so have no URL.
 func label(place uint64) uint32 { return uint32(place>>16) | 1 }
 
 // filterWords holds one word from each of the two generations of the Bloom filter, see ageFilter.
 type filterWords [2]atomic.Uint64
 
-// filterBits returns the words of the Bloom filter for a label, and four bits in them.
+// filterBits locates a label in the Bloom filter. It returns the label's word in each generation, and a mask of the
+// four bits that stand for the label in those words.
 func (s *Store) filterBits(label uint32) (*filterWords, uint64) {
 	h := uint64(label) * 0x9e3779b97f4a7c15
 	return &s.copiedURLs[uint64(label>>1)%uint64(len(s.copiedURLs))], 1<<(h>>58) | 1<<(h>>52&63) | 1<<(h>>46&63) | 1<<(h>>40&63)
@@ -51,9 +53,10 @@ func (s *Store) noteCopy(label uint32) {
 	}
 }
 
-// ageFilter clears the older generation of the Bloom filter once the disks no longer hold any of that generation's
-// records. It waits until each disk has been overwritten twice, because a killed process can skip a segment. The caller
-// holds lockMaintenance.
+// ageFilter lets the Bloom filter forget URLs that are no longer on a disk. The filter has two generations. Once every
+// disk has been completely overwritten twice, ageFilter clears the older generation and makes it the current one. One
+// pass over a disk is not enough, because a killed process can leave a segment unwritten. The caller holds
+// lockMaintenance.
 func (s *Store) ageFilter() {
 	for _, d := range s.disks {
 		if d.shared.file.Load() == 0 || d.shared.sequence.Load() < d.shared.aged.Load()+2*d.Segments() {
@@ -101,8 +104,10 @@ func (s *Store) invalidateOnDisks(n Name, place, since uint64) {
 	raiseWord(&s.header.diskClock, since)
 }
 
-// diskMark returns the mark (the time of the last invalidation check) to store with o's copy on disk. It is capped at
-// the latest time in the disks' invalidation table, because a new shared memory area starts its clock at that time.
+// diskMark returns the time up to which o's copy on disk counts as checked for invalidations.
+//
+// After a restart of the host, the invalidation clock resumes from the latest time in the disks' table. diskMark never
+// returns a later time than that. Otherwise the copy could seem to have been checked against a new invalidation.
 func (s *Store) diskMark(o Object) uint64 { return min(o.r.mark.Load(), s.header.diskClock.Load()) }
 
 // pageSet has one bit for each page of the disks' invalidation table.
@@ -173,7 +178,7 @@ func (t sinceTable) bytes() []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(&t[0])), len(t)*int(unsafe.Sizeof(t[0])))
 }
 
-// merge adds the times of another table of the same size.
+// merge copies the invalidations from other into t. Both tables must have the same size.
 func (t sinceTable) merge(other sinceTable) {
 	for i := range t {
 		raiseWord(&t[i].floor, other[i].floor.Load())
@@ -196,7 +201,8 @@ func (t sinceTable) last() (since uint64) {
 	return since
 }
 
-// inheritInvalidations loads into a new shared memory area the invalidation tables of all disks that have this seed.
+// inheritInvalidations merges the disks' invalidation tables, and writes the result to a new shared memory area. It
+// ignores disks with a different hash seed.
 func (s *Store) inheritInvalidations(all []*inherited, seed siphash.Key) error {
 	merged := make(sinceTable, diskSinceBuckets)
 	for _, in := range all {

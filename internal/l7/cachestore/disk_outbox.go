@@ -14,7 +14,8 @@ import (
 // saved outbox may be out of date, which only repeats invalidations.
 
 const (
-	// The saved outbox has a checksum, the number of names, the peers, and the last savedNames names.
+	// On disk, the outbox consists of a checksum, the total count of invalidations, the count that each peer has
+	// confirmed, and the most recent invalidations (at most savedNames).
 	outboxPlace = diskSincePlace + diskSinceSize
 	savedNames  = 1 << 16
 	savedPeers  = 16
@@ -108,9 +109,11 @@ func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 	return nil
 }
 
-// restore rebuilds the outbox ring from the saved invalidations. Only the newest ones were saved, so a peer that still
-// needs older ones must learn that they are lost. To that end, restore adds outboxSize to every counter in o except
-// those of such peers. They are then more than a full ring behind, which Unconfirmed reports as lost.
+// restore rebuilds the outbox ring from the saved invalidations.
+//
+// Only the newest invalidations were saved, and a peer may still need older ones. Unconfirmed must report those as
+// lost, which it does if a peer is more than a full ring behind. So restore leaves such a peer's counter alone, and
+// advances all other counters in o by one full ring (outboxSize).
 func (o savedOutbox) restore() (ring []byte) {
 	ring, names := make([]byte, outboxSize*8), o[savedRing:]
 	first := o.announced() - uint64(len(names)/8)

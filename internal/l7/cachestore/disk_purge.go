@@ -17,8 +17,8 @@ import (
 // stores the number of the last order that it was checked against. When the record is read, it is checked against the
 // newer orders. If there are more than ringSize of those, the record counts as purged.
 
-// diskHeader is at the beginning of the file. The ring follows at ordersPlace, and the table of
-// invalidations at diskSincePlace, and the outbox at outboxPlace.
+// diskHeader is at the beginning of the file. It is followed by the ring of purge orders (at ordersPlace), the
+// invalidation table (at diskSincePlace) and the outbox (at outboxPlace).
 type diskHeader struct {
 	magic  uint64
 	layout uint64
@@ -33,8 +33,9 @@ const (
 	orderSize   = int64(unsafe.Sizeof(order{}))
 )
 
-// startWait limits how long the process that creates the memory waits for the disks. The supervisor has just opened
-// them, so their headers are in the page cache. A disk that responds later starts empty. Tests wait longer.
+// startWait limits the wait for the disks' headers when a new shared memory area is set up. A disk that takes longer is
+// treated as empty. The reads are normally fast, because the supervisor has just brought the headers into the page
+// cache. It is a variable so that tests can raise it.
 var startWait = 2 * time.Second
 
 func (h *diskHeader) bytes() []byte {

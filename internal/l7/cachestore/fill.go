@@ -61,9 +61,11 @@ type Fill struct {
 	followers map[*Follower]struct{}
 }
 
-// Begin starts the fetch of a key that Find did not find. Only one caller across all processes gets the Fill. The
-// others get the state to act on, for example Fetching. Refused may also mean that the key cannot be stored, because it
-// is longer than 64 KiB or its bucket is full of other fetches.
+// Begin claims the right to fetch a key after a miss. Only one caller across all processes gets the Fill. The others
+// get nil and the key's current state, such as Fetching.
+//
+// Begin also returns nil, with the state Refused, if the key is longer than 64 KiB or if other fetches occupy its whole
+// index bucket.
 func (w *Writer) Begin(key []byte, now time.Time) (*Fill, State) {
 	s := w.s
 	if len(key) > maxKey {
@@ -81,9 +83,11 @@ func (w *Writer) Begin(key []byte, now time.Time) (*Fill, State) {
 	return f, Missing
 }
 
-// Refresh starts another fetch of a whole object. Only one caller across all processes gets the Fill, and the others
-// get nil. Find returns the old object until the fetch has stored a new one. The Fill takes over the pin on o. If the
-// result is nil, the caller must still release o.
+// Refresh claims the right to fetch a new version of o, which must be Whole. Find keeps returning o until the new
+// version is stored.
+//
+// Only one caller across all processes gets the Fill, which then takes care of releasing o. The others get nil, and
+// must release o themselves.
 func (w *Writer) Refresh(o Object, now time.Time) *Fill {
 	s := w.s
 	owner := o.r.refresher.Load()
@@ -103,19 +107,20 @@ func (f *Fill) Head(head []byte, m Meta) error {
 	b := f.blank(m.Length, f.w.s.newVersion())
 	b.inline = unknownInline
 	if m.Length >= 0 {
-		// For a long body, the first record is as large as the record of a later slice, so that eight records fill a
-		// segment.
+		// Store as much of the body as possible in the same record as the head. Limit that record to an eighth of a
+		// segment, so that eight full records fill a segment exactly.
 		shape := shapeOf(len(f.key), len(m.Tags), len(head))
 		b.inline = min(m.Length, max(segmentSize/8-int64(shape.body), 0))
 	}
 	return f.store(b, head, m, nil)
 }
 
-// Partial stores the head of a 206 response and ends the Fill. The returned object is Whole and has the size
-// Meta.Length, but holds no bytes yet; Writer.BeginSlice fetches them. The caller releases the object.
+// Partial stores the head of a 206 response and ends the Fill. The returned object counts as Whole, with the size
+// Meta.Length, although none of its body is stored yet. Slices of the body are added with Writer.BeginSlice. The caller
+// must release the object.
 //
-// Partial also begins the slice that contains offset, before others can see the object. slice is nil if no memory is
-// free or offset is negative.
+// The second result is a Fill for the slice that contains offset. Partial claims that slice before other requests can
+// see the object. This Fill is nil if no memory is free or offset is negative.
 func (f *Fill) Partial(head []byte, m Meta, offset int64) (o Object, slice *Fill, err error) {
 	b := f.blank(m.Length, f.w.s.newVersion())
 	b.size, b.state = m.Length, Whole
@@ -233,19 +238,21 @@ func (f *Fill) replaceOld(e entry) bool {
 	return false
 }
 
-// Copied marks the object as a copy of one that another node fetched at the given time. Purge orders issued since that
-// time apply to the copy, because the other node may have missed them. The other node also keeps the object, so the
-// copy is evicted early unless it is soon requested again. Call Copied before Head or Keep.
+// Copied records that the object comes from another node, which fetched it at the given time. Call it before Head or
+// Keep. It has two effects:
+//   - The object is checked against all purges since that time, because the other node may have missed them.
+//   - The object is evicted early if nobody requests it again, because the other node still has it.
 func (f *Fill) Copied(fetched time.Time) {
 	f.copied = true
 	f.born = f.w.s.orderBefore(f.born, fetched)
 }
 
-// Unconfirmed makes the object keep its old Object.Fetched time, because the refresh failed. Call it before Keep.
+// Unconfirmed records that a refresh has failed, so that Object.Fetched goes on returning the time of the original
+// fetch. Call it before Fill.Keep.
 func (f *Fill) Unconfirmed() { f.started = f.old.Fetched() }
 
-// Continues gives f the start time of another fetch. Use it when f stores that fetch's response under a different key.
-// Call it before Head.
+// Continues is for a response that was fetched under other's key, but is stored under f's key. It makes all purges and
+// invalidations since the start of `other` apply to f too. Call it before Head.
 func (f *Fill) Continues(other *Fill) {
 	f.born, f.mark = min(f.born, other.born), min(f.mark, other.mark)
 }
@@ -379,8 +386,8 @@ func (s *Store) Accept(key []byte) {
 	}
 }
 
-// Break ends a fetch that failed. If Head has not been called, the next Begin gets the key, and an object that was
-// being refreshed stays. If Head has been called, readers find the new object broken.
+// Break abandons a fetch that failed. If Head was already called, the object's readers see the state Broken. Otherwise
+// nothing stored changes: a refresh leaves the old object in place, and another caller may fetch the key.
 func (f *Fill) Break() {
 	if f.at != nil {
 		replace(f.at, f.entry, 0)

@@ -89,7 +89,7 @@ func (s *Store) resolve(lane uint8, at *atomic.Uint64, e entry, hash uint64, key
 }
 
 // pin returns the record that an entry refers to, and keeps its segment from being reused (steps R2 and R3 in
-// index.go). changed reports that the entry has been replaced in the meantime.
+// index.go). If the entry has been replaced in the meantime, nothing is pinned and the result `changed` is true.
 func (s *Store) pin(lane uint8, at *atomic.Uint64, e entry) (o Object, valid, changed bool) {
 	segment := e.segment()
 	if int(segment) >= len(s.segments) {

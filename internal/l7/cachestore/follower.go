@@ -39,8 +39,8 @@ func (s *Store) Follow(key []byte, changed func()) *Follower {
 	return l
 }
 
-// Progress describes how far the fetch of a key has got. If two values are equal, a running fetch made no progress
-// between them.
+// Progress is a snapshot of how far the fetch of a key has got. Compare two snapshots with == to see whether a running
+// fetch has advanced.
 type Progress struct {
 	state   State
 	version uint64

@@ -242,7 +242,7 @@ func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint6
 				cost = 1
 			}
 		case kindTentative:
-			cost = 5 // taking this slot only makes its claimer try again, if that process is still alive
+			cost = 5 // little is lost: the process that is claiming this slot just tries again
 		case kindClaimed:
 			if !s.alive(e.place()) {
 				cost = 1
@@ -259,8 +259,8 @@ func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint6
 	return at, old, hits
 }
 
-// costDisk is the cost of taking the slot of a record on a disk. vacancy takes the slot with the lowest cost, and only
-// free slots cost less.
+// costDisk ranks the slots that refer to a copy on disk. Store.vacancy gives each slot a cost and takes the cheapest.
+// Only free slots are cheaper than these.
 const costDisk = 2
 
 // insert publishes a record without a claim. The caller ensures that no other process can store the same key meanwhile.

@@ -23,8 +23,9 @@ func (o Object) Hits() int {
 	return 0
 }
 
-// Stored returns how many bytes of the body are stored, and in how many of its slices. The
-// others were evicted, or never fetched. It takes about 0.1 us per slice.
+// Stored returns the number of body bytes in memory, the number of slices that hold them, and the total number of
+// slices in the body. A slice may be missing because it was evicted or never fetched. The call takes about 0.1 us per
+// slice.
 func (o Object) Stored() (bytes int64, slices, all int) {
 	for at, size := int64(0), o.Size(); at < size; all++ {
 		if part, found := o.Body(at); found {

@@ -10,18 +10,20 @@ import (
 
 // # Invalidations
 //
-// Any client can cause an invalidation with a POST, so an invalidation must not wait, fail, or use up a slot in the
-// ring of purge orders. Instead it writes an "invalid since" time into a fixed-size table. Each record has a mark,
-// which is the clock value when its fetch started or it was last checked. The record is invalid if the table holds a
-// later time for its URL or for one of its tags.
+// Any client can cause an invalidation with a POST. So an invalidation must not wait, fail, or use up a slot in the
+// ring of purge orders. Instead it writes an "invalid since" time for the URL or tag into a fixed-size table. A shared
+// clock holds the time of the latest invalidation.
+//
+// Each record has a mark: the value of that clock when the record's fetch started, or when it was last checked. The
+// record is invalid if the table holds a later time for its URL or for one of its tags.
 //
 //	invalidation                                 check
 //	I1 load the clock, select a later time       C1 load the clock; done if it equals the mark
 //	I2 write the time into the table             C2 compare the table with the mark
 //	I3 swap the clock to the time, or repeat     C3 store the clock of C1 as the mark
 //
-// A mark stored before I3 is less than the new time. A check that loads the clock after I3 finds the time in the table.
-// So no check misses a finished invalidation.
+// A finished invalidation is never missed. If C1 comes after I3, then C2 finds the new time in the table. If C1 comes
+// before I3, the mark stays below the new time, so the next check finds it.
 
 // Name identifies a URL or a tag in invalidations. It has 56 bits and is the same on all nodes.
 type Name uint64
@@ -33,7 +35,8 @@ func URLName(key []byte) Name {
 	return Name(siphash.Key{}.Sum(urlOf(key))>>(64-nameBits) | 1<<32) // bit 32 distinguishes it from tag names
 }
 
-// TagName returns the name of a tag. It has only 32 bits, because it is a part of Store.Tag.
+// TagName returns the Name for a tag. It uses only 32 bits, because it must fit into the lower half of the hash that
+// Store.Tag returns.
 func TagName(tag []byte) Name { return Name(uint32(siphash.Key{}.Sum(tag))) }
 
 func (n Name) isTag() bool { return n>>32 == 0 }
@@ -70,10 +73,11 @@ type sinceTable []sinceBucket
 const (
 	sinceBuckets = 1 << 16 // 4 MiB
 
-	// sweepAfter is the number of invalidations after which the maintenance rechecks all records in memory. This is
-	// needed because a record counts as invalid if it was last checked before its bucket's floor (sinceBucket.floor).
-	// With the sweeps, a valid record is lost only if its bucket overflows between two sweeps, which happens to one
-	// bucket in 16 million.
+	// sweepAfter is the number of invalidations after which the maintenance rechecks all records in memory.
+	//
+	// When a bucket overflows, it drops its oldest invalidation. All of the bucket's records that have not been checked
+	// since that invalidation then count as invalid (see sinceBucket.floor). With regular sweeps, this hits valid
+	// records only if a bucket overflows between two sweeps. That happens to one bucket in 16 million.
 	sweepAfter = sinceBuckets / 2
 )
 
@@ -86,8 +90,8 @@ func (b *sinceBucket) raise(place, since uint64) {
 	for {
 		at, old := b.vacancy(place)
 		if (old^place)>>timeBits != 0 {
-			// Raise the floor before overwriting the entry. Readers load the floor after the entries, so they cannot
-			// miss both.
+			// The entry belongs to another name, so save its time in b.floor before overwriting it. Readers load the
+			// entries first and b.floor last, so they find that time in one or the other.
 			raiseWord(&b.floor, old&timeMask)
 		} else if old >= entry {
 			return
@@ -190,9 +194,9 @@ func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) u
 	return since
 }
 
-// invalidatedSince reports whether an object was invalidated after t. It counts only exact entries and ignores
-// sinceBucket.floor. The floor applies to every name in its bucket, so every old object from another node would count
-// as invalidated.
+// invalidatedSince reports whether an object was invalidated after t. It looks only at the entries for the object's own
+// URL and tags. If it also used sinceBucket.floor, which applies to every name in a bucket, every old object from
+// another node would count as invalidated.
 func (s *Store) invalidatedSince(t time.Time, key, tags []byte) bool {
 	since := s.lastInvalidation(s.since, (*sinceBucket).exact, key, tags)
 	if s.HasDisks() { // the disks also know invalidations from before this shared memory was created

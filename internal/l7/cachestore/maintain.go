@@ -62,7 +62,8 @@ func (s *Store) maintain() bool {
 	return true
 }
 
-// prepare fills the reserve of ready segments. It reports whether it has to continue soon.
+// prepare tops up the reserve of segments that are ready for writing, evicting old segments if necessary. It returns
+// true if the reserve is still short and another call may free more.
 func (s *Store) prepare() (short bool) {
 	t := s.scanSegments()
 	for _, segment := range t.punched {
@@ -161,8 +162,9 @@ func addOldest(list []aged, a aged) []aged {
 	return slices.Insert(list, at, a)
 }
 
-// victim selects the next segment to evict. A tenth of the memory is for new records (S3-FIFO,
-// Yang et al., SOSP 2023): most objects are never asked for again, and leave early.
+// victim selects the next segment to evict, following S3-FIFO (Yang et al., SOSP 2023). Most objects are never
+// requested a second time, so new records start in a separate queue. victim evicts from that queue while it holds more
+// than a tenth of the segments, and otherwise from the main queue.
 func (t *segmentScan) victim() (uint32, bool) {
 	from, n := &t.main, &t.mainN
 	if len(t.newcomers) > 0 && (len(t.main) == 0 || t.newcomerN*10 > t.newcomerN+t.mainN) {

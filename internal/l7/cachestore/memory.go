@@ -27,9 +27,8 @@ import (
 )
 
 const (
-	// SliceSize is the most body bytes that one record stores: 256 KiB minus the record header, so that eight records
-	// fill a segment. A longer body continues in further records, so that a slow reader needs only one record at a
-	// time.
+	// SliceSize is the maximum number of body bytes in one record. With its header, such a record takes 256 KiB, an
+	// eighth of a segment. A longer body is split over several records, so that a slow reader needs only one at a time.
 	SliceSize = segmentSize/8 - 192
 
 	// MinSize is the smallest memory that Create accepts.
@@ -84,7 +83,8 @@ type header struct {
 
 	maintained atomic.Int64 // the end of the last maintenance, Unix time in nanoseconds
 
-	sweepTarget atomic.Uint64 // the purge order at which the running sweep began, plus one; 0 if none is running
+	// sweepTarget is n+1 while a sweep is applying the purge orders up to number n. It is 0 between sweeps.
+	sweepTarget atomic.Uint64
 	sweepNext   atomic.Uint64 // the next segment of the running sweep
 
 	evictedObjects atomic.Uint64
@@ -100,8 +100,8 @@ type header struct {
 	saved atomic.Uint64 // selects the segment whose records are copied to a disk next
 }
 
-// parts are the offsets of the memory's tables. They follow from the sealed size of the file,
-// so no offset is ever read from the memory.
+// parts holds the offsets of the tables in the shared memory. Each process computes them from the file's size, which
+// cannot change. No offset is ever read from the shared memory itself.
 type parts struct {
 	segmentCount, bucketCount int64
 
@@ -122,7 +122,7 @@ func arrange(size int64) parts {
 	p.outbox = p.diskSince + diskSinceSize
 	p.peers = p.outbox + outboxSize*8
 	p.copiedURLs = p.peers + maxPeers*int64(unsafe.Sizeof(peer{}))
-	p.filterSize = p.bucketCount * 2 // in each generation, 16 bits for each index entry
+	p.filterSize = p.bucketCount * 2 // gives each generation of the Bloom filter 16 bits per index entry
 	p.segments = p.copiedURLs + p.filterSize*int64(unsafe.Sizeof(filterWords{}))
 	p.sent = p.segments + p.segmentCount*8
 	p.kept = p.sent + p.segmentCount*4
@@ -181,9 +181,11 @@ type Store struct {
 	noHugePage time.Time // when the maintenance last failed to get a huge page
 }
 
-// Create returns a new shared memory area that stores up to size bytes, index included. Processes share it by its
-// descriptor. Pages are allocated when they are first used. The first Open decides the layout, so a process can create
-// a shared memory area for programs of another version.
+// Create returns a new shared memory area that stores up to size bytes, including the index. Processes share it by
+// passing the file descriptor. Pages are allocated on first use.
+//
+// Create leaves the area blank, and the first call to Open formats it. So the process that creates the area may run a
+// different version of the program from those that use it.
 func Create(size int64) (*os.File, error) {
 	if size < MinSize {
 		return nil, fmt.Errorf("create cache memory: %d bytes are less than the minimum of %d", size, int64(MinSize))
@@ -205,11 +207,13 @@ func Create(size int64) (*os.File, error) {
 	return f, nil
 }
 
-// fileSize returns the size of the memory file, which is the same in all layouts. One half is for records and the
-// index. The other half leaves room for the sparse tables of any layout, and most of its pages are never allocated.
+// fileSize returns the size of the memory file for a cache of the given size. The result must not depend on Layout, so
+// it is simply twice the cache size. One half holds the records and the index. The other half is ample room for the
+// remaining tables, and most of its pages are never allocated.
 func fileSize(size int64) int64 { return 2 * roundUp(size, segmentSize) }
 
-// Fits reports whether a shared memory area has the size that Create would give it, and Open accepts it.
+// Fits reports whether the shared memory area f can be reused for a cache of the given size. The file must have the
+// right size, and must be blank or use this program's Layout.
 func Fits(f *os.File, size int64) bool {
 	info, err := f.Stat()
 	if err != nil || info.Size() != fileSize(size) {
@@ -280,8 +284,8 @@ func (s *Store) mapMemory(disks []Disk) error {
 	s.memory = unsafe.Slice((*byte)(base), size)
 	advice := unix.MADV_HUGEPAGE
 	if os.Getpagesize() > pageSize {
-		// With larger huge pages, several segments would share one page. To free one segment, the kernel would then
-		// zero its bytes instead of replacing its pages, including bytes that sendfile has not sent yet.
+		// On this host, a huge page is larger than a segment, so do not use huge pages. The kernel frees part of a huge
+		// page by zeroing it in place. That would destroy bytes that sendfile has not sent yet.
 		advice = unix.MADV_NOHUGEPAGE
 	}
 	_ = unix.Madvise(s.memory, advice) // fails in a kernel without huge pages

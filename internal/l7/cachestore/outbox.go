@@ -17,8 +17,8 @@ type peer struct {
 	confirmed atomic.Uint64
 }
 
-// lap returns the upper bits of the entry with this sequence number. They count how often the ring has wrapped around,
-// which distinguishes the entry from the previous one in the same slot.
+// lap returns how many passes over the ring have begun at this sequence number, shifted into the upper bits of an
+// outbox entry. These bits distinguish a new entry from the old one in the same slot.
 func lap(number uint64) uint64 { return (number/outboxSize + 1) << nameBits }
 
 const nameMask = 1<<nameBits - 1

@@ -11,10 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is one process's entry in the shared memory. The process holds a file lock (F_OFD_SETLK) on the byte whose
-// offset is the entry's number. The kernel releases that lock once the last thread has stopped, however the process
-// ends. Another process that then gets the lock knows that the entry is abandoned. The data path never takes or tests
-// locks.
+// process is one entry in the shared table of processes.
+//
+// File locks reveal which processes are alive. The process that uses entry i locks byte i of the memory file
+// (F_OFD_SETLK). The kernel releases the lock when that process has ended, even after a crash. So anyone who can take
+// the lock knows that the entry is abandoned. The code that serves requests never takes or tests these locks.
 type process struct {
 	used atomic.Uint64 // 1 if the entry's pins are in effect
 	life atomic.Uint64 // incremented once the process has gone, to invalidate its claims and unfinished records
@@ -66,8 +67,8 @@ type lane struct {
 // maxLanes limits the lanes per process, because every round of maintenance has to test each lane's file lock.
 const maxLanes = 64
 
-// addLanes takes process entries until this process has n lanes. It leaves half of all entries for other processes. If
-// the remaining half is used up, threads share lanes.
+// addLanes adds lanes until this process has n of them. Each lane needs an entry in the process table. addLanes uses
+// only the upper half of the table, to leave room for other processes. If it runs out of entries, threads share lanes.
 func (s *Store) addLanes(n int) {
 	for i := maxProcesses - 1; i >= maxProcesses/2 && len(s.lanes) < min(n, maxLanes); i-- {
 		if i != s.process && s.lock(i) {

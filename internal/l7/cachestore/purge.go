@@ -45,8 +45,9 @@ type order struct {
 	number atomic.Uint64 // the order's sequence number; needed when the ring is read back from a disk
 }
 
-// maxUnswept is how many orders may be waiting for the sweep of the objects in memory. The ring is longer than that,
-// because objects on disks are checked only when they are read.
+// maxUnswept limits how many purge orders the maintenance may still have to apply to the objects in memory. The ring
+// keeps many more orders than that. The older ones are needed for copies on disk, which are checked only when they are
+// read.
 const maxUnswept = 4096
 
 // purgeWait is how long a purge waits for the maintenance while the ring is full.
@@ -129,8 +130,8 @@ func (s *Store) orderBefore(number uint64, t time.Time) uint64 {
 	return number
 }
 
-// purged checks an object against the orders and invalidations since the last check and reports whether
-// one of them removes it. The object is pinned.
+// purged reports whether a purge or an invalidation has removed o since it was last checked. The caller must have
+// pinned o.
 func (s *Store) purged(o Object) bool {
 	if s.invalidated(o) {
 		return true
@@ -208,8 +209,8 @@ func hostOf(url []byte) []byte {
 	return rest
 }
 
-// sweep checks all objects against the orders and invalidations so far, a part of the memory at a time. The
-// caller holds lockMaintenance. It reports whether more is left.
+// sweep applies the pending purge orders and invalidations to the objects in memory. One call handles at most
+// sweepSegments segments, and reports whether work remains. The caller holds lockMaintenance.
 func (s *Store) sweep() bool {
 	h := s.header
 	if h.sweepTarget.Load() == 0 {

@@ -9,7 +9,7 @@ import (
 // The readers of a growing body may run in a different process from its fetch, and may be killed. So they signal to the
 // fetch through leases, which expire unless they are renewed.
 
-// LeaseTime is how long MarkRead and Pause apply.
+// LeaseTime is how long the effect of one call to MarkRead or Pause lasts.
 const LeaseTime = time.Second
 
 // lease holds the time of its last renewal, in leaseUnit, modulo 2^32. noLease and leaseClosed are special values, not
@@ -34,8 +34,9 @@ func isValid(renewed uint32, now time.Time) bool {
 	return renewed > leaseClosed && max(age, -age) < int32(LeaseTime/leaseUnit)
 }
 
-// MarkRead records that a Filling object has a reader besides the request that caused its fetch. The store then keeps
-// each new slice for LeaseTime, so that the reader can pin it. MarkRead reports false after Fill.Abandon.
+// MarkRead records that another request is reading an object that is still being fetched. The store then protects each
+// new slice from eviction for LeaseTime, which gives the reader time to pin it. MarkRead returns false if Fill.Abandon
+// has closed the object to new readers.
 func (o Object) MarkRead(now time.Time) bool {
 	for at := leaseAt(now); ; {
 		old := o.r.read.Load()
@@ -45,17 +46,18 @@ func (o Object) MarkRead(now time.Time) bool {
 	}
 }
 
-// Read reports whether a MarkRead lease on the object is still valid. It is false before Head.
+// Read reports whether a reader has called MarkRead within the last LeaseTime. It returns false if the response head
+// has not been stored yet.
 func (f *Fill) Read(now time.Time) bool { return f.head.s != nil && isValid(f.head.r.read.Load(), now) }
 
-// Abandon rejects further readers, so that a following Break cannot cut a reader off. If the object has a reader
-// already (a valid MarkRead lease), Abandon changes nothing and reports false.
+// Abandon closes the object to new readers, so that the caller can then call Break without cutting anyone off. If
+// someone is already reading the object (see MarkRead), Abandon changes nothing and returns false.
 func (f *Fill) Abandon(now time.Time) bool {
 	old := f.head.r.read.Load()
 	return !isValid(old, now) && f.head.r.read.CompareAndSwap(old, leaseClosed)
 }
 
-// Reach records that a reader of a Filling object needs no bytes before this offset.
+// Reach records that a reader has got as far as offset in a body that is still being fetched.
 func (o Object) Reach(offset int64) {
 	offset = min(offset, o.Size())
 	for old := o.Lead(); old < offset && !o.r.lead.CompareAndSwap(old, offset); {
@@ -73,7 +75,8 @@ func (o Object) Pause(now time.Time) { o.r.paused.Store(leaseAt(now)) }
 // Resume ends a Pause, even one that another reader requested.
 func (o Object) Resume() { o.r.paused.Store(noLease) }
 
-// Paused reports whether Pause applies. It is false before Head.
+// Paused reports whether the fetch should stop for now, because a reader has called Pause. It returns false if the
+// response head has not been stored yet.
 func (f *Fill) Paused(now time.Time) bool {
 	return f.head.s != nil && isValid(f.head.r.paused.Load(), now) && f.size-f.head.Lead() > SliceSize
 }
@@ -109,7 +112,8 @@ func (p Slice) Segment() int { return int(p.segment) }
 // Segment returns the number of the pinned segment, which is below Store.Segments.
 func (o Object) Segment() int { return int(o.segment) }
 
-// Extend appends the bytes of next and releases it, if next directly follows p in memory. It reports whether it did.
+// Extend merges two slices that are adjacent in memory, and reports whether it did. If `next` begins where p ends, p
+// grows to cover both, and `next` is released.
 func (p *Slice) Extend(next Slice) bool {
 	if p.segment != next.segment || p.at+int64(p.size) != next.at {
 		return false
@@ -119,7 +123,7 @@ func (p *Slice) Extend(next Slice) bool {
 	return true
 }
 
-// InParts reports whether Fill.Partial stored the object.
+// InParts reports whether the object's body is fetched one slice at a time; see Fill.Partial.
 func (o Object) InParts() bool { return o.inline == 0 && o.Size() > 0 }
 
 // InOnePiece reports whether the whole body of a Whole object is in its first record, so that pinning the object pins

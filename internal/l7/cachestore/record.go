@@ -16,7 +16,7 @@ const (
 	Filling               // the head is complete, and the body grows
 	Whole                 // complete
 	Broken                // the fetch failed after the head, or its process died
-	Refused               // responses of this key are not stored for now
+	Refused               // for now, the cache stores no responses under this key
 )
 
 func (s State) String() string {
@@ -43,7 +43,7 @@ type record struct {
 	lead         atomic.Int64  // body offset of the fastest reader
 	size         atomic.Int64  // bytes of the body so far, later slices included
 	expires      atomic.Int64  // Unix time in nanoseconds
-	checked      atomic.Uint64 // number of the last purge order that the object was checked against
+	checked      atomic.Uint64 // sequence number of the last purge that the object was checked against
 	mark         atomic.Uint64 // time up to which the object was checked for invalidations
 	refresher    atomic.Uint64 // owner ID of the process that is refreshing the object, or 0
 }
@@ -84,7 +84,7 @@ type Object struct {
 	inline  uint32 // bytes of the body that fit into the record
 	segment uint32
 
-	lane      uint8 // the lane that counts the pin
+	lane      uint8 // which thread's counters hold the pin; see the lane type
 	uncounted bool  // reading its slices does not count as a hit
 }
 
@@ -94,8 +94,9 @@ func (o Object) entry() entry {
 	return makeEntry(kindStored, 0, o.r.hash, uint64(o.segment)<<unitShift|uint64(offset/unit))
 }
 
-// object returns the Object for the record at an offset in a segment. It reads and validates the record's sizes once,
-// and they are not read again. The caller must keep the segment from being reused.
+// object returns the Object for the record at an offset in a segment. It validates the record's sizes and copies them
+// into the Object, so that later changes to the shared memory cannot affect them. The caller must keep the segment from
+// being reused.
 func (s *Store) object(segment uint32, at int64) (Object, bool) {
 	if int(segment) >= len(s.segments) || at+recordSize > segmentSize {
 		return Object{}, false

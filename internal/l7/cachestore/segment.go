@@ -78,8 +78,8 @@ func (s *Store) extent(segment uint32, at int64) *atomic.Uint64 {
 	return &s.record(segment, at).extent
 }
 
-// records iterates over the records of a segment. Only the maintenance may call it, so that the segment's pages cannot
-// be freed meanwhile. It stops at a corrupt record size.
+// records iterates over the records of a segment, and stops at a corrupt record size. Only the maintenance task may
+// call it. For any other caller, that task could free the segment's pages during the iteration.
 func (s *Store) records(segment uint32) iter.Seq[Object] {
 	return func(yield func(Object) bool) {
 		for at := int64(0); at+recordSize <= segmentSize; {

@@ -11,7 +11,7 @@ type Slice struct {
 	at      int64
 	size    uint32
 	segment uint32
-	lane    uint8 // the lane that counts the pin
+	lane    uint8 // which thread's counters hold the pin; see the lane type
 }
 
 // Bytes returns the part. It is valid until Release.
@@ -22,16 +22,18 @@ func (p Slice) Bytes() []byte {
 	return p.s.memory[p.at : p.at+int64(p.size) : p.at+int64(p.size)]
 }
 
-// From returns the part without its first n bytes. It has a pin of its own.
+// From returns a Slice that omits the first n bytes of p. The result must be released separately from p.
 func (p Slice) From(n int64) Slice {
 	p.s.pinCount(p.lane, p.segment).Add(1)
 	p.at, p.size = p.at+n, p.size-uint32(n)
 	return p
 }
 
-// File returns the memory's descriptor and the part's offset in it, for sendfile. The socket then refers to the cache's
-// pages even after Release, so the store replaces these pages before it reuses the segment. Replacing them costs about
-// as much CPU time as copying them twice.
+// File returns what sendfile needs to send p: the shared memory's file descriptor, and p's offset in that file.
+//
+// After sendfile, the socket may still refer to the cache's pages when p is released. The store must not overwrite
+// those pages, so it gives the segment fresh ones before reusing it. That costs about as much CPU time as copying the
+// data twice.
 func (p Slice) File() (fd int, offset int64) {
 	if sent := &p.s.sent[p.segment]; sent.Load() == 0 {
 		sent.Store(1)
@@ -92,9 +94,9 @@ func (o Object) Bounds(offset int64) (start, end int64) {
 	return start, min(end, o.Size())
 }
 
-// BeginSlice starts the fetch of the missing bytes within o.Bounds(offset). As with Begin, only one caller across all
-// processes gets the Fill. Its head is already stored, so that caller just appends the bytes and calls End or Break.
-// Refused means that no memory is free now.
+// BeginSlice starts the fetch of a missing slice, whose byte range is o.Bounds(offset). As with Begin, only one caller
+// across all processes gets the Fill. That caller need not store a response head. It just appends the bytes and calls
+// End or Break. BeginSlice returns the state Refused if no memory is free.
 func (w *Writer) BeginSlice(o Object, offset int64, now time.Time) (*Fill, State) {
 	number, _, _ := o.slice(offset)
 	if offset < 0 || offset >= o.Size() || number < 0 {
@@ -116,7 +118,7 @@ func (w *Writer) beginSlice(key [17]byte, length int64, now time.Time) (*Fill, S
 	return f, Missing
 }
 
-// SliceKey returns the key of the slice that has the byte at offset, for Follow.
+// SliceKey returns the key of the slice that contains offset. Pass the key to Store.Follow to watch that slice's fetch.
 func (o Object) SliceKey(offset int64) []byte {
 	number, _, _ := o.slice(offset)
 	key := sliceKey(o.r.version, number)

@@ -17,7 +17,7 @@ type Stats struct {
 	Refused        uint64 // records that found no free memory
 }
 
-// Stats reads the numbers. It takes up to some milliseconds.
+// Stats returns the store's current statistics. The call may take a few milliseconds.
 func (s *Store) Stats() Stats {
 	h := s.header
 	t := Stats{

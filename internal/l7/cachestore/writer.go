@@ -49,7 +49,7 @@ type hole struct{ at, size int64 }
 
 const maxHoles = 16
 
-// NewWriter returns a writer for one goroutine. It owns up to one segment while it is idle.
+// NewWriter returns a writer for one goroutine. Even an idle writer may keep one segment open.
 func (s *Store) NewWriter() *Writer { return &Writer{s: s, queue: stateNewcomer} }
 
 // Close seals the writer's segment. All its fetches must have ended.
@@ -67,8 +67,8 @@ func (w *Writer) sealIdle(g *openSegment) {
 	}
 }
 
-// allocate reserves size bytes for a record; size is a multiple of unit. Others see the record only once its extent is
-// stored. The caller must eventually call finish.
+// allocate reserves size bytes for a record; size must be a multiple of the constant `unit`. The record stays invisible
+// until the caller writes its extent word. The caller must eventually call finish.
 func (w *Writer) allocate(size int64) (*openSegment, int64, bool) {
 	old := w.current
 	if old != nil {
@@ -133,7 +133,7 @@ func (p *part) space() []byte {
 	return p.part(p.shape.body+uint32(p.written), p.shape.body+p.inline)
 }
 
-// blank is the header of a new record.
+// blank holds the values with which Writer.create fills in a new record's header.
 type blank struct {
 	key            []byte
 	hash, version  uint64

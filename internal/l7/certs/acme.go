@@ -67,8 +67,9 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 	return all, nil
 }
 
-// Answer returns the response to an HTTP-01 challenge. It returns nil if r is not a challenge, or if its domain or
-// token is not ours, because backends may run their own ACME client.
+// Answer returns the response to an HTTP-01 challenge, or nil if r is not one. It also returns nil if the token is
+// malformed, or if lbd obtains no certificate for the domain. Such a request may be meant for a backend that runs its
+// own ACME client.
 func (c *Challenges) Answer(r *l7.Request) *l7.Response {
 	if c == nil || c.thumbprint == "" || !strings.HasPrefix(r.Target, challengePath) ||
 		r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" {

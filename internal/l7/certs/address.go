@@ -15,8 +15,8 @@ import (
 // A client that connects to an IP address sends no server name (RFC 6066, section 3), so the local
 // address of its connection selects the certificate.
 
-// addressed is stored in tlsconn.Wire.Value if the listener has certificates for IP addresses. It adds the connection's
-// local address to the Server.
+// addressed pairs a Server with a connection's local address. If the listener has certificates for IP addresses,
+// tlsconn.Wire.Value holds this pair instead of the plain Server.
 type addressed struct {
 	*Server
 	local netip.Addr

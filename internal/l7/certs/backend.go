@@ -12,8 +12,8 @@ import (
 // sessionCacheSize is how many sessions an endpoint keeps for resumption.
 const sessionCacheSize = 64
 
-// caFile returns the name of a pool's CA file, or "" if certificates are not verified. Even the system's CA file is
-// read by the supervisor, because workers open no files.
+// caFile returns the name of a pool's CA file, or "" if certificates are not verified. The default is the system's CA
+// file. That file needs a name here too: workers open no files, so the supervisor must read it for them.
 func caFile(c *config.ClientTLS) string {
 	if c.CA == "" && !c.Insecure {
 		return config.SystemCAs

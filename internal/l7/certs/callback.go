@@ -9,8 +9,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// maxCallbacks limits how many of a worker's handshakes wait for a program's certificate callback. Beyond it, only
-// clients with few waiting handshakes may add more.
+// maxCallbacks is a soft limit on the handshakes in one worker that are waiting for a certificate callback; see
+// AskFirst. Once the limit is reached, only clients with few waiting handshakes may add more.
 const maxCallbacks = 1024
 
 // AskFirst registers a certificate callback, which is tried before the configured certificates; see

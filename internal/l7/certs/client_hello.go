@@ -6,8 +6,8 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// MaxHello is how many bytes of a connection may arrive before its ClientHello is complete.
-// With post-quantum keys it has about 1,800 bytes, which arrive in two segments.
+// MaxHello is the most bytes that a client may send to complete its ClientHello. For comparison, a ClientHello with
+// post-quantum keys has about 1,800 bytes, and arrives in two TCP segments.
 const MaxHello = 16 << 10
 
 var (

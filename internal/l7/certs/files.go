@@ -12,9 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// secrets are parsed certificates, keys and CA files, by the digest of their contents. A
-// reload parses only changed files, and backends with the same CA share a pool. The entries
-// never change.
+// secrets caches parsed certificates, keys and CA files, keyed by a digest of their contents. A reload therefore parses
+// only the files that have changed, and backends with the same CA share one x509.CertPool. The entries never change.
 type secrets struct {
 	pairs map[pairID]*namedPair
 	pools map[[32]byte]*x509.CertPool
@@ -63,14 +62,15 @@ func withLeaf(c *tls.Certificate) *tls.Certificate {
 	return &copied
 }
 
-// Files reads the secrets of one configuration.
+// Files holds one configuration's certificate, key and CA files, and parses them on demand.
 type Files struct {
 	Files        map[string][]byte
 	digests      map[string][32]byte // by file name
 	old, current secrets
 }
 
-// NewFiles returns a reader that reuses what the last configuration has parsed.
+// NewFiles returns a Files for the given file contents. Files that were parsed for the previous configuration are not
+// parsed again.
 func (st *Store) NewFiles(files map[string][]byte) *Files {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -11,27 +11,31 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Limits for handshakes that wait for an on-demand certificate. When either of the first two is reached, the client
-// with the most entries loses its newest entry.
+// Limits for handshakes that wait for an on-demand certificate. When maxRequested or maxCertificateWaits is reached,
+// room is made by dropping the newest entry of the client that has the most.
 const (
 	maxRequested        = 1000        // domains that this process remembers
 	maxCertificateWaits = 200         // handshakes that wait at the same time
 	requestAgain        = time.Minute // interval between requests for a domain that still has no certificate
 )
 
-// requestedNames records requested domains that have no certificate yet, for the supervisor to collect. Handshakes wait
-// for the certificate only for a short time after a domain is first requested. Later ones get the default certificate
-// at once, until requestAgain has passed. The zero value is ready to use.
+// requestedNames records the domains that clients have asked for but that have no certificate yet. The supervisor
+// collects these names.
+//
+// The first request for a domain starts a short period in which handshakes wait for its certificate. After that period,
+// handshakes get the default certificate at once. A new period can start once requestAgain has passed.
+//
+// The zero value is ready to use.
 type requestedNames struct {
 	mu      sync.Mutex // guards the fields below
 	names   map[string]*requestedName
-	entries fairshare.Queue[string]        // one entry per key in the names map, to limit each client's share
+	entries fairshare.Queue[string]        // which client added each name, so that no client can crowd out the others
 	new     fairshare.Queue[string]        // names that the supervisor has not collected yet
 	waiting fairshare.Queue[chan struct{}] // each channel is closed if its handshake is evicted from the queue
 	changed chan struct{}                  // closed when the configuration changes
 }
 
-// requestedName is a domain that a client has requested within requestAgain.
+// requestedName records a recent request for a domain. It is out of date once it is older than requestAgain.
 type requestedName struct {
 	since    time.Time
 	entry    *fairshare.Entry[string]
@@ -49,9 +53,9 @@ func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// begin records a request for a certificate. It returns the handshake's entry in r.waiting, or nil if the handshake
-// must not wait. Handshakes stop waiting once the domain's first request is older than `wait`, because the domain will
-// then probably get no certificate.
+// begin records that a handshake needs a certificate for name. It returns the handshake's entry in r.waiting, or nil if
+// the handshake must not wait. For example, the result is nil if the domain was first requested more than `wait` ago. A
+// certificate that has not arrived by then will probably never come.
 func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, wait time.Duration) *fairshare.Entry[chan struct{}] {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -72,8 +72,8 @@ func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 	st.requested.wake()
 }
 
-// Fixed returns a Server for the listener that other nodes connect to. Their handshakes do not queue behind those of
-// new clients. c.GetConfigForClient must be set.
+// Fixed returns a Server with the TLS configuration c. It is used for the listener that other nodes connect to.
+// Handshakes on this Server do not queue behind the handshakes of new clients. c.GetConfigForClient must be set.
 func Fixed(c *tls.Config) *Server {
 	get := c.GetConfigForClient
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -107,10 +107,12 @@ func (s *Server) ConfigForQUIC() *tls.Config {
 
 // Server is the TLS configuration of a listener. It belongs to a snapshot.
 type Server struct {
-	store        *Store
-	config       *tls.Config
-	ticketConfig *tls.Config // holds the session ticket keys; its GetConfigForClient selects the real config
-	domain       [32]byte    // identifies the client CA; session tickets are valid only for the same CA
+	store  *Store
+	config *tls.Config
+	// ticketConfig holds the session ticket keys. Handshakes start with this configuration, and its GetConfigForClient
+	// then switches them to the listener's full configuration.
+	ticketConfig *tls.Config
+	domain       [32]byte // identifies the client CA; session tickets are valid only for the same CA
 	Names        certificateNames
 	clientFiles  [32]byte      // digest of client_ca and client_crl
 	revoked      certfile.CRLs // revoked client certificates
@@ -124,9 +126,11 @@ type Server struct {
 // certificateNames finds the certificate for the server name (SNI) of a client. A name may
 // have several certificates with different types of keys.
 type certificateNames struct {
-	exact        map[string][]*tls.Certificate
-	wildcard     map[string][]*tls.Certificate // by the part after the *, which begins with a dot
-	defaultNames []string                      // names of the default certificate: the first one, stored under ""
+	exact    map[string][]*tls.Certificate
+	wildcard map[string][]*tls.Certificate // by the part after the *, which begins with a dot
+	// defaultNames lists the names in the default certificate. The default is the first certificate that was added, and
+	// is stored as exact[""].
+	defaultNames []string
 
 	strict        bool   // unknown names get no certificate
 	hasAddresses  bool   // the `exact` map contains IP addresses
@@ -222,8 +226,8 @@ func (r *Files) issued() certificateNames {
 	return n
 }
 
-// fill assigns a certificate to a name that has none yet. It prefers a matching certificate in `issued`, and falls back
-// on the temporary one.
+// fill makes sure that name has a certificate. If it has none yet, fill looks for one among those that lbd has already
+// obtained (`issued`). Failing that, fill uses the self-signed placeholder (`temporary`).
 func (n *certificateNames) fill(name string, temporary *tls.Certificate, issued *certificateNames) {
 	if n.find(name) != nil {
 		return

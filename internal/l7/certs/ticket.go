@@ -93,7 +93,8 @@ func splitSession(session *tls.SessionState) (p sessionParts, err error) {
 	return p, nil
 }
 
-// sent parses the certificates, each a CertificateEntry of RFC 8446, section 4.4.2.
+// sent parses and returns the certificates that the client sent. Each is encoded as a CertificateEntry (RFC 8446,
+// section 4.4.2).
 func (p sessionParts) sent() (all []*x509.Certificate, err error) {
 	for rest := p.certificates; !rest.Empty(); {
 		var der, extensions cryptobyte.String

@@ -17,8 +17,8 @@ type Cleaner struct {
 	Proxies *Proxies
 
 	identity, fromProxy nameSet
-	// guarded holds fields that a filter sets but that clients may send too, such as Authorization. The engine
-	// withholds them from some backends.
+	// guarded holds the fields that may come either from a filter or from the client, such as Authorization.
+	// Cleaner.Head keeps them, and the engine later decides which backends may receive them.
 	guarded   nameSet
 	listeners map[string]discarded
 }
@@ -56,9 +56,11 @@ func (c *Cleaner) Discard(listener string, patterns, except []string) {
 	c.listeners[listener] = d
 }
 
-// Reserve registers the fields that a filter sets. No peer may send the fields listed in `identity`, and only trusted
-// proxies may send those in fromProxy. As an exception, Cleaner.Head keeps identity fields that clients normally send
-// themselves, such as Authorization.
+// Reserve registers the header fields that a filter sets, so that clients cannot forge them. The fields in fromProxy
+// are then accepted only from trusted proxies. The fields in `identity` are accepted from nobody.
+//
+// Some identity fields, such as Authorization, are a normal part of a client's request. Cleaner.Head does not remove
+// those.
 func (c *Cleaner) Reserve(identity, fromProxy []string) {
 	for _, name := range identity {
 		if httpfield.BelongsToClient(name) {
@@ -107,9 +109,9 @@ func (c *Cleaner) isReserved(name string) bool {
 		c.Proxies.HasHeader() && httpfield.SameName(name, c.Proxies.Header)
 }
 
-// proxyMaySend reports whether a trusted proxy could have set this reserved field itself, rather than just forwarding
-// it from a client. That rules out unusual spellings, such as X_Forwarded_For. It also rules out X-Forwarded-For and
-// Forwarded if the proxy is configured to report the client's address in another field.
+// proxyMaySend reports whether a reserved field is accepted from a trusted proxy. The danger is that the proxy has
+// merely passed the field on from its own client. So unusual spellings, such as X_Forwarded_For, are refused. If the
+// proxy reports the client's address in a custom field, X-Forwarded-For and Forwarded are refused too.
 func (c *Cleaner) proxyMaySend(name string) bool {
 	switch p := c.Proxies; {
 	case c.identity.has(name):

@@ -45,8 +45,8 @@ func (p *Proxies) Contains(a netip.Addr) bool { return p != nil && p.Networks.Co
 func (p *Proxies) HasHeader() bool { return p != nil && p.Header != "" }
 
 // Client returns the address of a request's real client. Normally that is the peer's address. If the peer is a trusted
-// proxy, Client reads the reported addresses from last to first, and returns the first one that is not a trusted proxy.
-// If it meets an invalid address, it stops and returns the last valid one.
+// proxy, Client walks backwards through the reported addresses until it finds one that is not a trusted proxy. An
+// invalid entry ends the walk, and Client then returns the address that it had reached so far.
 func (p *Proxies) Client(peer netip.Addr, h []h1.Field) netip.Addr {
 	addr := peer.Unmap()
 	if !p.Contains(addr) {

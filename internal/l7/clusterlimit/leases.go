@@ -12,10 +12,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// With Rate.InFlight, each request holds a lease at the owners of its key. The request acquires the lease in the same
-// way as it passes a rate limit (rates.go), and releases the lease at its end. Each sweep renews the lease at the key's
-// current owners. So a new owner soon counts the requests that began before it took over. And the requests of a dead
-// node stop counting, because nobody renews their leases.
+// This file limits concurrent requests across the cluster (Rate.InFlight). Before a request runs, it asks the nodes
+// that own its key for a lease, much as it would for a rate limit (rates.go). It releases the lease when it ends.
+//
+// While the request runs, its node periodically renews the lease with whichever nodes own the key at that time. So if
+// the key moves, the new owner soon learns of the requests in progress. If a node dies, its leases expire and stop
+// counting.
 
 const (
 	// leaseTime is how long an owner counts a request without a renewal.
@@ -25,22 +27,24 @@ const (
 	maxLeases = 1 << 18
 )
 
-// methodLease is the request method with which a node acquires, renews and releases leases. Each record holds a key, a
-// lease ID, and either the limit (for a new lease), renewLease or releaseLease.
+// methodLease is the request method with which a node acquires, renews and releases leases. Each record in the message
+// holds three values: a key, a lease ID and an action. The action is renewLease or releaseLease. To acquire a new
+// lease, the node sends the concurrency limit in place of the action.
 const methodLease = "LEASE"
 
 const renewLease, releaseLease = 0, -1
 
-// leaseRejected is the waiting time that is reported for a request above the limit. It is only a non-zero placeholder,
-// because nobody knows when another request will end.
+// leaseRejected is the result for a request that exceeds the concurrency limit. As with rate limits, a rejection is
+// expressed as a non-zero time to wait. Here the value is arbitrary, because nobody knows when another request will
+// end.
 const leaseRejected = time.Nanosecond
 
 // lease represents one running request that counts against a concurrency limit.
 type lease struct {
 	key, id uint64
 	owners  []*peers.Node // other nodes that may be counting this request
-	owned   stock.Use     // the permit taken from the full limit, if this node owns the key
-	shared  stock.Use     // the permit taken from this node's fallback share of the limit
+	owned   stock.Use     // counts the request against the cluster-wide limit, if this node owns the key
+	shared  stock.Use     // counts the request against this node's share, which applies if the owner is silent
 	granted bool          // all owners have granted the lease
 	thread  *thread
 }
@@ -125,7 +129,8 @@ type grantedLeases struct {
 	All map[uint64]GrantedLease // by ID
 }
 
-// GrantedLease is a request of another node that this node counts, until its release or the end of the lease.
+// GrantedLease is a lease that this node has granted to a request on another node. It counts against the limit until it
+// is released or expires.
 type GrantedLease struct {
 	Use   stock.Use
 	Until time.Duration // loop time
@@ -153,8 +158,8 @@ func (g *grantedLeases) apply(t *quota.Table, r limitRecord, now time.Duration) 
 	return 0
 }
 
-// expire ends the leases that were not renewed in time. A draining proxy ends all leases, because their renewals and
-// releases now go to its successor.
+// expire ends the leases that were not renewed in time. If this worker is draining, expire ends all leases, because
+// other nodes now send their renewals and releases to the worker that replaces it.
 func (g *grantedLeases) expire(t *quota.Table, now time.Duration, drains bool) {
 	g.Mu.Lock()
 	defer g.Mu.Unlock()

@@ -57,7 +57,8 @@ func (l *Limiter) Run(ctx context.Context) {
 	}
 }
 
-// Drain ends the leases of other nodes, because the next worker gets their renewals.
+// Drain ends all leases that this worker has granted to other nodes. From now on, those nodes send their renewals to
+// the worker that replaces this one.
 func (l *Limiter) Drain() {
 	l.draining.Store(true)
 	l.expireLeases()
@@ -67,8 +68,8 @@ func (l *Limiter) expireLeases() {
 	l.Leases.expire(l.table, l.threads[0].Loop.Clock(), l.draining.Load())
 }
 
-// BuildStage returns the stage that enforces the limit of filters[at] across the cluster. It returns nil unless that
-// filter sets its Rate field and has no Subrequest phase.
+// BuildStage returns the stage that enforces the limit of filters[at] across the cluster. It returns nil if that
+// filter's Rate field is nil, or if the filter has a Subrequest phase.
 func (l *Limiter) BuildStage(_ *config.Config, _ *config.Route, filters []engine.Filter, at int, _ *certs.Files) (engine.Stage, error) {
 	if f := &filters[at]; f.Rate != nil && f.Subrequest == nil {
 		return &rateStage{limiter: l, name: f.Name, rate: f.Rate}, nil

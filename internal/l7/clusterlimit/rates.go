@@ -20,15 +20,16 @@ import (
 //
 //	client ── rateStage ── rateBatch ══ TLS ══ countForNode ── quota.Table of the owner
 //
-// If the owner does not answer within RateWait, the node falls back on its own share of the rate, such as a third in a
-// cluster of three. But the owner may merely be busy, and may already have given the whole rate to other nodes. So
-// until OwnerSilence has passed, the node lets a request through only if no other recent request has used the share.
-// All other requests keep waiting for the owner. A late owner thus causes no wrong rejection, and each node lets at
-// most one extra request of a burst through.
+// If the owner does not answer, the asking node falls back on its own share of the rate, such as a third in a cluster
+// of three. It does so in two steps, because an owner that is merely busy may already have given the whole rate to
+// other nodes. After RateWait, the node lets a request through only if its share is completely unused. All other
+// requests keep waiting. After a further OwnerSilence, the node applies its share to those too. A late owner thus
+// causes no wrong rejection, and each node lets at most one extra request of a burst through.
 //
 // The nodes notice a membership change at different times. So for a while after a change, both the former and the new
 // owner of a key must allow a request. All nodes ask the owners in the same order, by name, so the first owner sees the
-// requests of all nodes. In different orders, two requests could each use up the last permit at a different owner.
+// requests of all nodes. If the order varied, two requests could each take the last permit at a different owner, and
+// both would be rejected.
 
 const (
 	// DefaultRateWait is how long a key's owner may take to answer before it counts as late.
@@ -51,8 +52,8 @@ type rateCheck struct {
 	resume func(then func()) // resumes the suspended exchange
 	rate   stock.Rate
 	delay  time.Duration // the longest delay that an owner has imposed so far
-	// lease is the concurrency lease that the request is still acquiring. The owners are asked for it first; it is then
-	// set to nil, and they are asked about the rate.
+	// lease is the concurrency lease that the request is trying to acquire. The owners are asked in two passes: first
+	// for this lease, then about the rate. The field is nil in the second pass.
 	lease   *lease
 	nodes   int // number of nodes in the cluster
 	current *peers.Node
@@ -61,8 +62,8 @@ type rateCheck struct {
 	count   int // number of entries in owners
 }
 
-// findOwners sets the owners of the key. A former owner is included for as long as the requests that it counted still
-// affect the limit. A node without peers owns all keys.
+// findOwners fills q.owners with the nodes that must allow the request. If the key has recently moved, these include
+// its former owner, until that node's counts are too old to matter. A node without peers owns all keys.
 func (q *rateCheck) findOwners(c *peers.Set, now time.Duration) {
 	if c != nil {
 		q.addOwners(c, now)
@@ -117,9 +118,9 @@ func (q *rateCheck) noteDelay(r stock.Rate, result time.Duration) (wait time.Dur
 	return max(0, result)
 }
 
-// rateAtOwner returns the rate that the next owner applies. If a key has two owners, requests may reach the second in a
-// different order from the first. So the second owner gets half an interval of extra tolerance, which lets it allow
-// every burst that the first one allowed.
+// rateAtOwner returns the rate that the next owner should apply. A key may have two owners, and requests can be
+// reordered on their way from one to the other. The second owner could then reject a burst that the first has allowed.
+// To prevent that, it gets half an interval of extra tolerance.
 func (q *rateCheck) rateAtOwner() stock.Rate {
 	r := q.rate
 	if q.next > 0 {
@@ -128,8 +129,8 @@ func (q *rateCheck) rateAtOwner() stock.Rate {
 	return r
 }
 
-// take counts the request at its owners until one rejects it. decided is false if the next owner is
-// another node, which has to be asked.
+// take goes through the key's owners and counts the request at each, until one rejects it. If it reaches an owner that
+// must be asked over the network, it stops and returns false for `decided`.
 func (q *rateCheck) take() (wait time.Duration, decided bool) {
 	for ; q.next < q.count && wait == 0 && (q.lease != nil || q.rate.Interval > 0); q.next++ {
 		switch n := q.owners[q.next]; {
@@ -220,7 +221,7 @@ type rateBatch struct {
 	node   *peers.Node
 	method string
 	raw    []byte       // the records
-	checks []*rateCheck // the request that waits for each record; an element is nil if none does
+	checks []*rateCheck // checks[i] is the request that waits for the answer to record i, or nil
 	waits  []byte       // the owner's answer: one encoded wait per record; nil if there is no answer
 	timer  *time.Timer  // nil if the batch has ended
 }
@@ -297,7 +298,8 @@ func (b *rateBatch) late() {
 	}
 }
 
-// finish continues the requests with the answer, or without one after OwnerSilence.
+// finish passes the owner's answer to the waiting requests. It also runs when OwnerSilence expires, and the requests
+// then continue without an answer.
 func (b *rateBatch) finish() {
 	if b.timer == nil {
 		return

@@ -33,7 +33,7 @@ type Demand struct {
 	mu       sync.Mutex
 	requests map[netip.Addr]int
 	total    int // the sum of all counts in the requests map
-	all      int // like total, but including the networks that were forgotten
+	all      int // like total, but not reduced by forgetUpTo
 	halvedAt time.Duration
 }
 
@@ -63,8 +63,8 @@ func (d *Demand) Add(network netip.Addr, now time.Duration) (isHeavy bool) {
 	return own > heavyRequests && own*others >= heavyFactor*(d.total-own)
 }
 
-// forgetUpTo subtracts n from all counts, so that only the largest survive (Misra and Gries, "Finding Repeated
-// Elements", 1982).
+// forgetUpTo makes room in the map by subtracting n from every count. Networks with at most n requests drop out, and
+// the busiest ones remain (Misra and Gries, "Finding Repeated Elements", 1982).
 func (d *Demand) forgetUpTo(n int) { d.reduce(func(count int) int { return count - n }) }
 
 func (d *Demand) decay(now time.Duration) {

@@ -63,7 +63,8 @@ func (h *history) add(latency, now time.Duration) {
 	if now-h.sampledAt < 2*groupTime {
 		return
 	}
-	// The first samples move the estimate in large steps, because the very first sample may be unusual.
+	// The estimate starts at the first sample, which may be an outlier. So let it move in large steps at first, and in
+	// smaller ones as more samples arrive.
 	h.sampledAt, h.samples = now, min(h.samples+1, 50)
 	if h.samples == 1 {
 		h.usual = latency
@@ -92,8 +93,10 @@ func (g group) load() float64 { return g.loads / float64(g.count) }
 
 // trend tracks how latency has risen across the groups since the last fast response.
 type trend struct {
-	current     group
-	first, step group // the group where the rise began, and the group at the rise's latest step
+	current group
+	// `first` is the group with which the rise began. `step` is the latest group that counted as a step up: its latency
+	// was at least 25 % above the previous step's, and its load was higher too.
+	first, step group
 	steps       int
 	usual       time.Duration // history.usual when the rise began
 	responses   int           // responses since the group `first` ended
@@ -132,8 +135,9 @@ func (t *trend) add(r Response, now, lastFast, usual time.Duration) bool {
 	return false
 }
 
-// isGradual reports whether the latency has risen by less than 0.2 s per second. Such a rise is ambiguous, because the
-// cause may be either a load of 110 % or a slowdown in a service behind the backends.
+// isGradual reports whether the latency has risen by less than 0.2 s per second. So slow a rise does not prove that
+// there is a queue. The backends may be slightly overloaded, say by 10 %, but a service that they depend on may also be
+// slowing down.
 func (t *trend) isGradual() bool {
 	return t.step.second-t.first.second < (t.step.ended-t.first.ended)/5
 }
@@ -159,8 +163,8 @@ func (e *evidence) noteSlow(r Response, now time.Duration) *trend {
 	return nil
 }
 
-// queueing returns a bit mask of the classes that are probably queueing: all except those that stayed fast while the
-// latency in t was rising.
+// queueing returns a bit mask of the classes that are probably waiting in the queue that t has detected. A class is
+// left out if its responses stayed fast while the queue grew.
 func (e *evidence) queueing(t *trend) (bits uint32) {
 	for c := range classes {
 		own := &e.byClass[c]

@@ -9,10 +9,10 @@ import (
 
 // This file keeps the idle connections to one server, in a stack per thread.
 //
-// Each idle connection needs a permit, and an IdleCount counts the permits of all stacks against a common limit. A
-// thread may keep a connection's permit while using the connection, so that a request writes only to the thread's own
-// stack. The count is then higher than the number of idle connections. A caller that needs the exact number passes
-// false for keep.
+// The stacks share one limit. Each idle connection needs a permit, and an IdleCount counts the permits. To avoid
+// writing to that shared counter for every request, a thread can keep the permit when it takes a connection from its
+// stack. It uses this spare permit when it puts the connection back. Spare permits make the count higher than the
+// number of idle connections. A caller that needs an exact count sets the `keep` argument to false.
 //
 // All methods may be called concurrently, unless they name a thread. Start at IdleStack.Push.
 
@@ -32,8 +32,8 @@ type IdleStack[C comparable] struct {
 	first [1]C  // the initial storage for conns, in the same cache line
 }
 
-// Push adds c to s, which is the given thread's stack. It returns false without adding c if the stack has no spare
-// permit and n has reached limit.
+// Push adds c to s, which is the given thread's stack. It uses one of the stack's spare permits, or else takes a new
+// permit from n. If a new permit would exceed the limit, Push returns false and does not add c.
 func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -70,8 +70,9 @@ func (s *IdleStack[C]) Take(n *IdleCount, keep bool, usable func(C) bool) C {
 	return c
 }
 
-// Steal is like Take, for another thread's stack. Steal never keeps the connection's permit, and calls detach before
-// the owning thread can notice that the connection is gone.
+// Steal is like Take, but s is another thread's stack. The connection's permit is always given back. Steal calls detach
+// while the stack is still locked, so the owning thread cannot see that the connection is gone until detach has
+// returned.
 func (s *IdleStack[C]) Steal(n *IdleCount, thread int, keep bool, usable func(C) bool, detach func(C)) C {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -25,7 +25,7 @@ import (
 // The zero value is ready to use. All methods may be called concurrently, and their time arguments are loop times.
 type Limit struct {
 	limited atomic.Uint32 // a bit for each Class that needs a permit; 0 while the limit is off
-	queued  atomic.Uint32 // a bit for each Class that has a long queue in the backends but needs no permit
+	queued  atomic.Uint32 // a bit for each Class that is not limited although it has a long queue in the backends
 	// queuedUntil is when the bits in queued expire. An expiry is needed because only a fast response can prove that
 	// the queue has gone, and no such response comes if the class gets no more requests.
 	queuedUntil atomic.Int64
@@ -39,14 +39,14 @@ type Limit struct {
 	// queueEndsBelow is the latency below which a response shows that its class's queue has gone. Such a response
 	// clears the class's bit in l.queued.
 	queueEndsBelow time.Duration
-	// refuted is a latency that turned out not to be caused by a queue. Until refutedUntil, new targets start above
-	// that latency.
+	// refuted is set when the limit was tried and did not help. It holds the latency at that time, which evidently was
+	// not caused by a queue. If the limit turns on again before refutedUntil, its target starts above this latency.
 	refuted, refutedUntil time.Duration
 }
 
 // episode holds the state from when the limit turns on until it turns off.
 type episode struct {
-	window         float64 // the limit for new clients
+	window         float64 // how many permits may be in use at once; hasRoom allows some clients more
 	capacity       float64 // the responses per second that this process gets while the backends are busy
 	target, lowest time.Duration
 	round          round
@@ -55,8 +55,8 @@ type episode struct {
 	// doubted is non-zero if the limit was turned on by a gradual rise in latency, which may not be due to a queue. If
 	// the first round's latency is above this value, the limit has not helped and is turned off again.
 	doubted time.Duration
-	// shortfall adds up how far the throughput of recent rounds was too low, as fractions of the capacity; see
-	// costsThroughput.
+	// shortfall grows with each round whose throughput is below 70 % of the capacity, and shrinks with better rounds;
+	// see costsThroughput.
 	shortfall float64
 
 	lastLatency            time.Duration // the latency measured by the previous round
@@ -78,8 +78,8 @@ const (
 	// minTarget is the lowest target latency. It is short enough not to bother a visitor, and long enough to keep the
 	// backends busy. For example, if a request takes 100 ms, it leaves two requests waiting for each backend worker.
 	minTarget = 300 * time.Millisecond
-	// anchor is a weight in the throughput estimate from which the next window is computed: 15 % comes from the
-	// long-term capacity, and the rest from the last round.
+	// The next window is computed from a weighted average of two throughputs: the long-term capacity, and the
+	// throughput of the last round. anchor is the weight of the long-term capacity.
 	anchor             = 0.15
 	minRound, maxRound = 8, 1024 // responses per round
 	// The limit turns off if the window has not been full for unusedAfter, or if no response has arrived for
@@ -105,14 +105,14 @@ type Response struct {
 // IsOn reports whether any request needs a permit.
 func (l *Limit) IsOn() bool { return l.limited.Load() != 0 }
 
-// SeesQueue reports whether requests are waiting in the backends for over a second, in classes to which no limit
-// applies.
+// SeesQueue reports whether the backends have a queue of more than a second that the limit is not controlling.
 func (l *Limit) SeesQueue(now time.Duration) bool {
 	return l.queued.Load() != 0 && int64(now) < l.queuedUntil.Load()
 }
 
-// NoteRequest keeps SeesQueue true for as long as requests join the queue. Relying on responses would not work, because
-// when a pool collapses, all clients leave before they get a response.
+// NoteRequest records a new request. If its class is queueing in the backends, this prolongs the time for which
+// SeesQueue returns true. Responses cannot serve that purpose: when a pool collapses, all clients leave before they get
+// one.
 func (l *Limit) NoteRequest(c Class, now time.Duration) {
 	if l.queued.Load()>>c&1 != 0 {
 		l.queuedUntil.Store(int64(now + silentAfter))
@@ -128,9 +128,11 @@ func (l *Limit) NeedsResponse(c Class, latency, now time.Duration) bool {
 	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
 }
 
-// Observe records a response. maxWait is how long a request may wait in the proxy for a permit. The limit stays off if
-// the target latency would exceed half of maxWait. With so short a wait, the proxy could queue fewer requests than the
-// backends do. If maxWait is 0, the limit is always off and only SeesQueue works.
+// Observe records a response. maxWait is how long a request may wait in the proxy for a permit.
+//
+// The limit is used only if maxWait is at least twice the target latency. With a shorter maxWait, the proxy's queue
+// would hold fewer requests than the backends' queue. A maxWait of 0 thus disables the limit, but SeesQueue still
+// works.
 func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -187,10 +189,12 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 	l.evidence = nil
 }
 
-// noteQueue makes SeesQueue true until a response of the class is faster than endsBelow. A queue that keeps growing is
-// detected several times, but only the first endsBelow counts. Later values are too high, because they derive from the
-// usual latency, which the queue has raised by then. With such a value, even a response that took several seconds could
-// count as the end of the queue.
+// noteQueue records that class c is queueing in the backends. SeesQueue then returns true until a response in that
+// class is faster than endsBelow.
+//
+// A growing queue is detected repeatedly, and noteQueue keeps the threshold from the first call. The threshold derives
+// from the usual latency, which the queue itself drives up. If it were updated, even a response that took several
+// seconds could be mistaken for the end of the queue.
 func (l *Limit) noteQueue(c Class, endsBelow, now time.Duration) {
 	if !l.SeesQueue(now) || l.queued.Load() != 1<<c {
 		l.queueEndsBelow = endsBelow
@@ -259,8 +263,8 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	if latency <= l.target || rate > l.capacity {
 		l.capacity += (rate - l.capacity) / 8
 	}
-	// The first term is the throughput by Little's law. The second term keeps the shares of the processes from drifting
-	// apart.
+	// The window is the throughput times the target latency. By Little's law, this round's throughput is load/latency.
+	// Mix in a little of the long-term capacity, so that the processes' shares of the pool do not drift apart.
 	window := ((1-anchor)*load/latency.Seconds() + anchor*min(l.capacity, 2*rate)) * l.target.Seconds()
 	return min(max(window, 0.7*l.window), 1.5*l.window)
 }
@@ -313,8 +317,9 @@ func (l *Limit) HasRoom(rank Rank, now time.Duration) bool {
 	return l.hasRoom(rank, now)
 }
 
-// Acquire returns a permit unless the limit is reached. The permit ends with Release, or after four times the target
-// latency. A request that takes longer is a long poll or an upload, or has hung, and must not keep other requests out.
+// Acquire returns a permit unless the limit is reached. The caller gives the permit back with Release. A permit also
+// expires by itself after four times the target latency, so that long polls, uploads and hung requests do not keep
+// other requests out.
 func (l *Limit) Acquire(rank Rank, now time.Duration) (Permit, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

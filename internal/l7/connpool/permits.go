@@ -13,11 +13,13 @@ import (
 
 // This file applies a backend's limit across all of a node's worker processes.
 //
-// Permits mirrors one of this process's counters into the memory that the workers share, for example the number of
-// requests at a backend. One process may use all the permits. Processes cannot wake each other, so a process with
-// waiting clients polls for a free permit. If that process holds less than an equal share, it also marks itself as
-// starved. The other processes then leave any permit that they free for the starved process. quota.Table.Collect
-// releases the permits of a killed process.
+// Each process has a local counter, for example of its requests at a backend. A Permits value copies that counter into
+// shared memory, where the counters of all processes add up. The limit applies to the sum, so a single process may use
+// all the permits.
+//
+// Processes cannot wake each other, so a process with waiting clients polls for a free permit. If it holds less than an
+// equal share, it also marks itself as starved. When other processes free a permit, they then leave it for the starved
+// process. quota.Table.Collect releases the permits of a killed process.
 //
 // All methods may be called concurrently. A nil Permits has no limit. Start at Permits.Reserve.
 
@@ -59,8 +61,8 @@ type Permits struct {
 	starved    flag
 }
 
-// Count returns a Permits that mirrors the counter local. Counts with the same name add up across processes. The result
-// is nil if n is nil.
+// Count returns a Permits that publishes the value of *local to the other processes. Values published under the same
+// name are added up. The result is nil if n is nil.
 func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 	if n == nil {
 		return nil
@@ -256,8 +258,7 @@ func (n *Node) Run(ctx context.Context) {
 	}
 }
 
-// flag is a mark that a process sets in shared memory, so that the other processes can count how many processes have
-// set the mark.
+// flag is a per-process boolean in shared memory. Any process can count how many others have set theirs.
 type flag struct {
 	key   uint64
 	isSet bool

@@ -12,17 +12,18 @@ import (
 // Requests and TCP connections wait when their backend has reached its limit of connections or requests. This file
 // orders these waiters, and wakes each waiter on its own event loop.
 
-// Queue holds the waiters for one pool, or the waiters that need one particular address. Waiters are ordered by Rank,
-// and within a rank by fair queueing (see fairshare.Queue). If each client has just one request waiting, that amounts
-// to first come, first served. The order spans all threads and all pools that use the address, except for the head
-// start that OtherThreadDelay gives. Every operation takes the same time however many entries there are.
+// Queue holds the waiters for one pool, or the waiters that need one particular address. Waiters are ordered by Rank.
+// Within a rank, clients take turns (see fairshare.Queue). If each client has just one request waiting, that amounts to
+// first come, first served. All threads, and all pools that use the address, share this one order. However, the thread
+// on which room appears gets a small head start; see OtherThreadDelay. Operations take constant time in the number of
+// entries.
 //
 // Once it is clear that not all waiters can be served, the newest waiters go first. If the oldest still went first,
 // every request would wait until its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
 //
-// When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. A waiter first
-// adds its entry, and then checks for room once more. An ending request frees its slot before it looks for entries.
-// So at least one of the two notices the other, and no wake-up is lost.
+// When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. A request may end
+// just as a waiter arrives, but no wake-up is lost. The waiter adds its entry and then checks for room again. The
+// ending request makes room and then checks for entries. So at least one of the two notices the other.
 type Queue struct {
 	Count       atomic.Int64 // number of entries, including woken ones
 	mu          sync.Mutex   // guards the fields below, and the links of entries
@@ -39,7 +40,8 @@ type Waiter interface {
 	TryConnect() bool
 }
 
-// Backend is an address as one pool sees it, or any backend of a pool. Any thread may call its methods.
+// Backend is what a waiter is waiting for. It stands either for one particular backend in a pool, or for whichever of
+// the pool's backends has room. Any thread may call its methods.
 type Backend interface {
 	HasRoom() bool       // the backend is below the pool's limit of requests
 	HasConnection() bool // the backend has an idle connection, or may get a new connection
@@ -64,7 +66,7 @@ type QueueEntry struct {
 	Since time.Duration // loop time at which the entry was added
 
 	position   fairshare.Entry[*QueueEntry] // the entry's place in the subqueue's fair queue
-	subqueue   *subqueue                    // the subqueue that holds position
+	subqueue   *subqueue                    // the subqueue that the `position` field refers to
 	list       *entryList                   // the list that contains this entry, or nil
 	next, prev *QueueEntry
 	woken      bool // in the wake list, or trying to connect
@@ -103,8 +105,8 @@ func (q *Queue) NoteLoss(now time.Duration) {
 	q.newestUntil = max(q.newestUntil, now+time.Second)
 }
 
-// HasWokenBefore reports whether an entry that was added before the given time has been woken and is about to connect.
-// Waiters in another queue for the same backend then let that entry connect first.
+// HasWokenBefore reports whether an entry older than `since` has been woken and is about to connect. Several queues can
+// compete for one backend, and waiters in the other queues use this check to let the older entry go first.
 func (q *Queue) HasWokenBefore(since time.Duration) bool {
 	if q.Count.Load() == 0 {
 		return false
@@ -172,8 +174,9 @@ func (l *subqueue) take(now time.Duration) *QueueEntry {
 	return l.waiting.Pop(now).Value
 }
 
-// turn returns the times by which fair queueing orders the first entry: when its client's network began to wait for a
-// turn, and when its client's connection did.
+// turn returns the sort key of the first entry. In fair queueing, client networks take turns, and so do the connections
+// within a network. The results say since when the entry's network and its connection have been waiting for their
+// turns.
 func (l *subqueue) turn() (network, connection time.Duration) {
 	if p := l.restored.first; p != nil {
 		return p.Since, p.Since
@@ -262,9 +265,9 @@ func (q *Queue) WakeNext(t *loop.Loop) {
 	d.scheduled = true
 }
 
-// OtherThreadDelay is the head start for requests on the thread that has the room. A request on another thread is
-// served first only if that request has waited this much longer, because moving a connection between threads costs
-// system calls.
+// OtherThreadDelay is a head start in the queue. When a connection becomes free on one thread, that thread's own
+// requests are preferred, because moving the connection to another thread costs system calls. A request on another
+// thread goes first only if it has waited this much longer.
 const OtherThreadDelay = 10 * time.Millisecond
 
 // nextSubqueue returns the subqueue whose first entry is next, or nil. Requests that wait because their own pool is at
@@ -344,10 +347,11 @@ func (d *wakeList) RunLater() {
 	}
 }
 
-// putBack moves a woken entry back into its subqueue after the entry found no room. With HTTP/2, another thread may
-// have a connection with room for a stream, so the next subqueue is tried. With HTTP/1, all threads share the same
-// connections, so another thread would not have done better. If there is room now, it has only just appeared, and
-// another attempt follows in the next loop iteration.
+// putBack returns an entry to its subqueue after it was woken but found no room.
+//
+// With HTTP/2, each thread has its own connections, so a waiter on another thread may still succeed. putBack therefore
+// wakes the next subqueue. With HTTP/1, that would not help, because all threads share the connections. But room may
+// have appeared since the entry tried. If so, putBack schedules another wake-up for the next loop iteration.
 func (d *wakeList) putBack(p *QueueEntry) {
 	q, b := d.queue, p.Backend
 	q.mu.Lock()

@@ -22,9 +22,9 @@ import (
 // concurrently.
 type Bans struct {
 	lists atomic.Pointer[banLists] // nil if no network is banned
-	// ranks is used to take a random sample of the active clients. Each client's address is hashed to a rank, and each
-	// bucket keeps its highest-ranked client. ranks holds each bucket's highest rank since sampleBegan. Writers hold
-	// mu.
+	// ranks is used to take a random sample of the active clients. Hashing a client's address assigns it a bucket and a
+	// pseudo-random number, its rank. The sample consists of the highest-ranked client in each bucket. ranks[i] is the
+	// highest rank seen in bucket i since sampleBegan. Writers hold mu.
 	ranks [stats.SampleSize]atomic.Uint32
 
 	mu        sync.Mutex // guards the fields below
@@ -116,9 +116,9 @@ func (t *Thread) EndBanned() {
 	}
 }
 
-// endIfBanned ends the exchange if its client is banned. It skips a request that is waiting in a queue or a filter.
-// EndBanned also misses a request that is moving between workers. To catch both kinds, sendRequest and sweepAttempts
-// call endIfBanned again later.
+// endIfBanned ends the exchange if its client is banned. When a ban begins, Thread.EndBanned calls it for all requests.
+// That pass misses requests that are waiting in a queue or a filter, or are moving between workers. So sendRequest and
+// sweepAttempts repeat the check later.
 func (x *Exchange) endIfBanned() (ended bool) {
 	if x.Upstream == nil || x.Finished || x.suspension.active || !x.Thread.Engine.Bans.Contains(x.client) {
 		return false
@@ -149,8 +149,8 @@ func (en *Engine) banRules(c *config.Config) (all []banRule) {
 	return all
 }
 
-// applyBanRules counts a response towards each matching ban rule, and offers the request's client to the sample of
-// active clients.
+// applyBanRules counts a response towards each matching ban rule. It may also add the client to the random sample of
+// active clients; see Bans.ranks.
 func (t *Thread) applyBanRules(x *Exchange) {
 	bans, source := &t.Engine.Bans, x.View.ClientNetwork(x.client)
 	candidate := stats.SampledClient{Address: source, Rank: uint32(t.Engine.ClientCounts.KeyOfAddress(source))}
@@ -181,12 +181,12 @@ func (x *Exchange) isBlameless() bool {
 	return x.challenged || x.atSharedLimit && x.generated && x.status == 429 || x.isEarly()
 }
 
-// isChallenge reports whether a 401 merely asks for credentials, or for the next NTLM step, rather than rejecting wrong
-// ones. Many clients send their password only after a challenge, and do so for every request. Container registry
-// clients do the same with their token.
+// isChallenge reports whether a 401 merely asks for credentials or for the next NTLM step. Such a 401 is not a failed
+// login. Many clients first try every request without their password, and send it only when challenged. Container
+// registry clients do the same with their token.
 //
-// A 401 that asks for a token is taken as a challenge only if the request had no body, because a login API sends the
-// same 401 after finding a wrong password in the body.
+// A 401 that asks for a token is ambiguous: a login API sends the same response when the request body contains a wrong
+// password. So it counts as a challenge only if the request had no body.
 func isChallenge(req *l7.Request, res *l7.Response) bool {
 	asksForPassword := slices.ContainsFunc(res.Header, func(f l7.Field) bool {
 		scheme, _, _ := strings.Cut(f.Value, " ")

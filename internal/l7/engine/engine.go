@@ -50,8 +50,8 @@ type Engine struct {
 	permits *connpool.Node
 	// ClientCounts derives the key under which a client network is counted in the Limits table.
 	ClientCounts *quota.Counts
-	// balancerKeys derives the keys in the Limits table for each pool's turn counter and each backend's connection
-	// counter.
+	// balancerKeys derives the keys under which the balancers keep their counters in the Limits table. Each pool has a
+	// counter that tracks whose turn it is, and each backend has one for its connections.
 	balancerKeys *quota.Counts
 	poolWaiters  atomic.Int64 // number of requests waiting in any pool's queue
 	// graceUntil is the loop time until which silent clients get extra time, because of a network partition; see
@@ -74,8 +74,8 @@ type Engine struct {
 	state        state.State
 	endpoints    map[endpointKey]*Endpoint
 	peerBackends []*Backend
-	// lingering holds the names of the pools with a removed backend that was still serving requests. Such a backend
-	// keeps its entry in Loads.
+	// A backend that is removed from the configuration keeps its entry in Loads while it still serves requests.
+	// lingering holds the names of the pools that have such a backend.
 	lingering map[string]bool
 	// listedEndpoints is the number of leading entries in EndpointList that come from the configuration. The rest
 	// belong to backends that filters picked by address; see upstream_unlisted.go.
@@ -279,8 +279,8 @@ func (en *Engine) SetState(s state.State) {
 // switchView rebuilds the view after en.state has changed. The caller holds mu.
 func (en *Engine) switchView() { en.replaceView(false) }
 
-// replaceView builds and publishes a new view. Set sameState if the state is the same as for the previous view. Backend
-// health may still differ in the pools listed in except, which must be sorted.
+// replaceView builds and publishes a new view. With sameState, the caller promises that en.state has not changed since
+// the previous view, apart from backend health in the pools listed in `except`. That list must be sorted.
 func (en *Engine) replaceView(sameState bool, except ...string) {
 	if en.Snapshot == nil {
 		return

@@ -18,14 +18,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Downstream is the client's side of one exchange: the current request of an
-// HTTP/1 connection, or an HTTP/2 stream.
+// Downstream is the client's side of one exchange: the current request of an HTTP/1 connection, or an HTTP/2 stream.
 //
-// The exchange calls SendInterim any number of times, then SendHead once, SendBody
-// any number of times and SendTrailers at most once. The call with end set, or
-// SendTrailers, completes the response. At any point the exchange can call Abort
-// instead. The exchange calls the method Done last. After that, neither side calls the
-// other. None of these methods calls the exchange before it returns.
+// The exchange calls SendInterim any number of times, then SendHead once, SendBody any number of times and SendTrailers
+// at most once. The response is complete after SendTrailers, or after any call whose `end` argument is true. The
+// exchange can also call Abort at any point. Its last call is always Done, after which neither side calls the other.
+// These methods must not call back into the exchange.
 type Downstream interface {
 	// SendInterim sends a 1xx response other than 101.
 	SendInterim(status int, h l7.Header)
@@ -54,9 +52,9 @@ type Downstream interface {
 	// ServedBefore reports whether this client connection has carried a response.
 	ServedBefore() bool
 
-	// CountAsReset counts the request against the client's limit of stream resets. It is called when the client has set
-	// a deadline shorter than h2.Hasty, and that deadline expires. No client expects a response so soon, so setting
-	// such a deadline is just another way to reset the stream.
+	// CountAsReset counts the request against the client's limit of stream resets. A client could evade that limit by
+	// setting a deadline too short for any response, so that the proxy ends the stream for it. So CountAsReset is
+	// called when a client's deadline expires and was shorter than h2.Hasty.
 	CountAsReset()
 	// Abort ends an incomplete response so that the client notices: HTTP/2 resets the
 	// stream, HTTP/1 closes the connection.
@@ -65,8 +63,8 @@ type Downstream interface {
 	// processed the request and the client can repeat it. HTTP/1 has no such signal and
 	// returns false.
 	RefuseStream() bool
-	// RequireHTTP1 resets a stream so that the client repeats the request over HTTP/1.1 (RFC 9113, section 7; RFC 9114,
-	// section 8.1). Other downstreams return false.
+	// RequireHTTP1 resets an HTTP/2 or HTTP/3 stream so that the client repeats the request over HTTP/1.1 (RFC 9113,
+	// section 7; RFC 9114, section 8.1). It returns false if the downstream is not such a stream.
 	RequireHTTP1() bool
 	// Done ends the exchange.
 	Done()
@@ -122,8 +120,8 @@ type Exchange struct {
 	Route *Route
 	// Backend is the engine's record of Session.Backend.
 	Backend *Backend
-	// lastPool caches the compiled form of Session.Pool. A filter may have changed Session.Pool since, so use the
-	// method Pool.
+	// lastPool caches the compiled form of Session.Pool. It is out of date if a filter has changed Session.Pool, so
+	// call x.Pool() instead of reading this field.
 	lastPool *Pool
 	Thread   *Thread
 	// Serial counts the earlier requests that used this struct.
@@ -131,8 +129,8 @@ type Exchange struct {
 	// recordID identifies the request's record in the flight recorder, or is 0 if it has none.
 	recordID    uint64
 	activeIndex int // position of this exchange in Thread.Active
-	// View holds the configuration, which stays the same for the whole request, and the health state, which useState
-	// refreshes.
+	// View holds the configuration and the health of the backends. The configuration stays the same for the whole
+	// request, but useState may switch to newer health information.
 	View  *View
 	chain *Chain // the listener's and the route's filters
 	// skipped has a bit for each filter that was left out of chain because its condition did not match; see
@@ -144,16 +142,19 @@ type Exchange struct {
 	// Upstream is the backend side of the current attempt, or nil between attempts.
 	Upstream Upstream
 	// Pacer belongs to the client connection. It is nil if that connection does not multiplex streams.
-	Pacer      *Pacer
-	Owner      *ConnectionOwner // the client's connection, if backend connections can be bound to it
-	QueueEntry QueueEntry       // in use while the attempt waits for a full backend
+	Pacer *Pacer
+	// Owner identifies the client's connection, so that backend connections can be reserved for it. It is nil if the
+	// downstream does not support that.
+	Owner      *ConnectionOwner
+	QueueEntry QueueEntry // in use while the attempt waits for a full backend
 	admission  admissionState
 	queueTime  time.Duration // total time that earlier attempts spent in queues
 
 	Timeout config.RouteTimeout // the route's and the listener's timeouts, combined
 	Timer   loop.Timer          `recycle:"keep"`
 	wait    waitKind            // what the exchange is waiting for while Timer is armed
-	// extraWait is how much longer the attempt may run if timeout.attempt expires and no retry is possible.
+	// extraWait is a grace period after timeout.attempt. If that timeout expires and the request cannot be retried, the
+	// current attempt may run this much longer.
 	extraWait time.Duration
 	// Deadline is the loop time at which timeout.total or the client's own deadline expires, or 0 if there is none.
 	Deadline time.Duration
@@ -166,8 +167,8 @@ type Exchange struct {
 	// address that no longer matches the connection, Bind keeps the old address. It is nil for a request without a
 	// client connection.
 	Bind *netip.AddrPort
-	// Parsed holds the raw request head. It is set only if the HTTP/1 parser has validated the head, and the request's
-	// strings point into these bytes.
+	// Parsed holds the raw request head, into which the request's strings point. It is set only if the HTTP/1 parser
+	// has validated the head.
 	Parsed          []byte
 	RequestComplete bool // the last byte of the request has arrived
 	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
@@ -176,11 +177,11 @@ type Exchange struct {
 	maxBody         int64     // the smallest Filter.MaxBody so far; 0 means no limit
 	trailers        l7.Header
 	UpstreamRequest l7.Request // the head that is sent to the backend
-	forwardedText   []byte     // backs the Forwarded and X-Forwarded-For values in UpstreamRequest
+	forwardedText   []byte     // storage for the Forwarded and X-Forwarded-For values in UpstreamRequest
 	requestPaused   bool
 	clientIsNear    bool // the client's round-trip time is short; see minTunedRTT
-	// windows tracks the flow-control windows that are enlarged for a peer with a long round-trip time. It is nil
-	// unless such a peer sends a body.
+	// windows tracks enlarged HTTP/2 flow-control windows. It is nil until a body arrives from a client or a backend
+	// with a long round-trip time.
 	windows *windows
 	// bodyDeadline is the loop time by which the next piece of the request body must arrive, or 0 if there is no such
 	// deadline.
@@ -196,7 +197,7 @@ type Exchange struct {
 	PendingMirror    *MirrorCopy   // the copy being collected for a mirror pool, or nil
 
 	// Internal requests and stages.
-	internal    InternalClient // same as Downstream for internal requests; nil for KindClient and KindPeer
+	internal    InternalClient // the Downstream, if the proxy itself made the request; otherwise nil
 	causedBy    netip.Addr     // the client whose request caused this internal request
 	affinity    uint64
 	Responder   Responder // nil until a stage sets it
@@ -208,8 +209,8 @@ type Exchange struct {
 	// turnaround is the index in the filter chain at which the request stopped, for example because that filter
 	// responded itself. Only the filters before this index run their response phases.
 	turnaround int
-	// step identifies the stage that is running or has taken over the exchange. It is an index into the current phase's
-	// filter list.
+	// step records where to continue after a stage or a wait has interrupted the filters. It is the interrupting
+	// filter's position in the current phase's filter list.
 	step               int
 	currentFilter      int    // index of the filter whose Request or Response phase runs
 	skipRequestBody    uint64 // bit i is set if filter i does not want the request body
@@ -247,8 +248,8 @@ type Exchange struct {
 	BytesIn   int64 // request body bytes received
 	bytesOut  int64 // response body bytes sent
 	StartedAt time.Duration
-	// uploadedAt is when the last piece of the request body arrived, ignoring pieces that came after the response head.
-	// Latencies are measured from this time.
+	// uploadedAt is when the latest piece of the request body arrived. It is no longer updated once the response head
+	// has arrived. Latencies are measured from this time.
 	uploadedAt       time.Duration
 	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
 	requestSentAt    time.Duration // when the last attempt sent the head

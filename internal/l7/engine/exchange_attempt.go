@@ -78,8 +78,8 @@ func (x *Exchange) ChoosePool() *Pool {
 	return x.View.selectPool(x.Route, rand.Uint64())
 }
 
-// attempt selects a backend and connects to it. The next event is connected,
-// UpstreamFailed or the timer.
+// attempt selects a backend and starts connecting to it. The exchange continues in x.connected on success, in
+// x.UpstreamFailed on an error, or in x.Expired on a timeout.
 func (x *Exchange) attempt() {
 	x.Session.Attempt++
 	x.setBackend(nil)
@@ -112,8 +112,8 @@ func (x *Exchange) followsKey() bool {
 	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
 }
 
-// pickMatching selects the first backend in the pool that matches and is not drained, or returns nil. By default even
-// an ejected backend is selected, because the request needs that particular backend.
+// pickMatching selects the pool's first backend for which matches returns true, or returns nil. It skips drained
+// backends. By default it does not skip ejected ones, because the request needs that particular backend.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	v, p := x.backendsOf(x.Pool())
 	c := &v.PoolViews[p.Index]
@@ -330,8 +330,8 @@ func (x *Exchange) sendUpstream(p []byte) {
 	}
 }
 
-// filterRequestBody runs the RequestBody phases on a piece of the body and passes the result to forwardRequestBody. end
-// and trailers are as received from the client.
+// filterRequestBody runs the RequestBody phases on a piece of the body and passes the result to forwardRequestBody. The
+// arguments `end` and `trailers` are passed on unchanged.
 func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	var e *l7.Error
 	switch {

@@ -19,8 +19,8 @@ import (
 // heldBody holds body bytes exactly as the client sent them. They stay unfiltered until all Request phases have run,
 // because any of those phases may call SkipBody. A nil *heldBody means that no filter has waited for the body.
 type heldBody struct {
-	// owner is the client to which this memory is charged. It is copied from the session, because the scan that adds up
-	// memory usage must not read the session while a phase runs off the loop.
+	// owner is the client to which this memory is charged. The session has the same information, but a filter may be
+	// using the session on another goroutine when memory usage is added up. Hence this copy.
 	owner fairshare.Client
 
 	data     []byte // borrowed from the loop's buffer pool
@@ -95,8 +95,9 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
 	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.hasEnough(x.readBody(f), req.Length) ||
-		// If the filter only buffers, also skip the wait for a request that looks like gRPC but goes to a plain HTTP/2
-		// pool. Such a filter makes no security decision, so a client gains nothing by posing as gRPC.
+		// Normally a gRPC stream is exempt from waiting only if it goes to a gRPC pool. If the filter merely buffers
+		// the body, an HTTP/2 pool is enough. Such a filter makes no security decision, so a client gains nothing by
+		// posing as gRPC.
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) {
 		return false
 	}
@@ -120,9 +121,9 @@ func (x *Exchange) readBody(f *Filter) int64 {
 	return f.ReadBody
 }
 
-// isCallTo reports whether the request may be a gRPC stream to a pool that speaks one of the given protocols. The proxy
-// must not wait for the body of such a stream, because the client waits for responses and may never finish sending. The
-// pool's protocol is checked because any client can forge the Content-Type.
+// isCallTo reports whether the request looks like a gRPC stream and goes to a pool with one of the given protocols. The
+// proxy must not wait for the body of a gRPC stream, because the client may need a response before it sends more. The
+// Content-Type alone is not proof, since any client can forge it. That is why the pool's protocol must match too.
 func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
 	req, isOther := x.Session.Request, func(s Split) bool { return !slices.Contains(protocols, s.Pool.Config.Protocol) }
 	if req.Length >= 0 || req.Version < l7.HTTP20 || !grpc.IsNative(req) {

@@ -53,7 +53,8 @@ func (x *Exchange) shortenDelay() {
 func (x *Exchange) endDelay() {
 	x.wait = waitNothing
 	x.Thread.Engine.Delayed.Release(stock.Of(&x.Session).ShareOwner())
-	// Note the wait and switch to the current state, because a reload may have removed backends during the delay.
+	// Record that the request has waited. Also switch to the latest backend state, because a reload may have removed
+	// backends during the delay.
 	x.admission.hasWaited = true
 	x.useState(x.Thread.Engine.View.Load())
 	x.resume(nil, nil, func(*l7.Response, error) {

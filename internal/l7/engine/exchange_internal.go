@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Kind says where a request came from. It determines whether log lines, canaries, session cookies and forwarding fields
-// apply.
+// Kind says where a request came from. Access logging, canaries, session cookies and fields such as X-Forwarded-For
+// apply only to some kinds.
 type Kind uint8
 
 // The kinds of request. KindMirror and those after it are created by the proxy itself; see Thread.Start.
@@ -33,7 +33,8 @@ type Internal struct {
 	Parsed  []byte      // see Exchange.CheckedRequest
 	Route   *Route      // supplies the timeouts and the retry policy
 	Pool    *Pool
-	// Backend, if set, receives a single attempt without any filters. If it is nil, the balancer selects a backend.
+	// Backend, if set, is where the request goes. The proxy then makes a single attempt and runs no filters. If Backend
+	// is nil, the balancer selects one.
 	Backend  *Backend
 	Affinity uint64        // balance.Hash of a preferred backend's address, or 0
 	Filters  *Chain        // may be nil

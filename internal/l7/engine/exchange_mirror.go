@@ -16,7 +16,7 @@ type MirrorCopy struct {
 	request *l7.Request // nil until the head has been sent to the backend
 }
 
-// Requests beyond these limits are not mirrored, only counted.
+// A request that would exceed one of these limits is not mirrored. It still appears in the mirroring metric.
 const (
 	MaxCopies   = 128         // copies in progress per thread, see fairshare.Counter
 	MaxCopyBody = ReplayLimit // bytes

@@ -34,8 +34,9 @@ func (s *suspension) beginWithTimeout(d time.Duration) {
 	s.active = true
 }
 
-// deferEvent queues e and returns true if the exchange is suspended. The queue is bounded because both sides are
-// paused, so new events can only come from bytes that were already read.
+// deferEvent queues e if the exchange is suspended, and reports whether it did. The queue cannot grow without bound:
+// the proxy has stopped reading from the client and the backend, so new events come only from bytes that it had already
+// read.
 func (s *suspension) deferEvent(e deferredEvent) bool {
 	if !s.active {
 		return false
@@ -90,9 +91,10 @@ const (
 	eventDispatch
 )
 
-// Offload runs phase on a goroutine, and afterwards runs the `then` callback on the loop. Meanwhile the loop does not
-// touch the session: the client and the backend are paused, and events for bytes that were already read are deferred.
-// If the client has used up its share of MaxBlocking, the callback runs at once with an error.
+// Offload calls phase() on a new goroutine, and passes the result to then() on the event loop. In between, the loop
+// does not touch the session. It stops reading from the client and the backend, and defers any events that still
+// arrive. If the client has used up its share of MaxBlocking, Offload skips the phase and calls then() at once with an
+// error.
 func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.offloadWithin(&x.Thread.Engine.Blocking, MaxBlocking, phase, then)
 }
@@ -137,9 +139,9 @@ func (x *Exchange) pauseBothSides() {
 	}
 }
 
-// The functions below run one phase off the loop and continue with the next filter. They are separate functions to
-// avoid allocations. If their closures were written inside the loops over the filters, they would allocate even if no
-// filter blocks.
+// Each function below runs one phase off the event loop, and then continues with the next filter. Do not merge them
+// into their callers: the variables that their closures capture would then be allocated on the heap even if no filter
+// blocks.
 
 func (x *Exchange) offloadRequest(i, k int) {
 	f := &x.chain.Filters[i]
@@ -263,8 +265,9 @@ func (x *Exchange) resume(res *l7.Response, err error, then func(*l7.Response, e
 	x.replayEvents(serial, events)
 }
 
-// replayEvents handles the deferred events and then resumes the client and the backend. It stops if the request
-// identified by serial has ended. If another phase leaves the loop meanwhile, the remaining events are deferred again.
+// replayEvents handles the deferred events and then resumes reading from the client and the backend. An event may end
+// the request, which stops the replay. serial is the request's x.Serial, and serves to detect that. An event may also
+// suspend the exchange again. The remaining events then go back into the queue.
 func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 	for i, e := range events {
 		if x.Serial != serial || x.Finished {

@@ -19,7 +19,7 @@ type attemptLoad struct {
 	answeredAt time.Duration  // when the backend responded (see noteAnswer), or 0 if it has not yet
 	ticket     balance.Ticket // set by beginWait; stays 0 if the request is tied to one backend
 	nodeCount  quota.Use      // the attempt's entry in the node-wide count; see load.nodeCountKey
-	result     balance.Result // the result, judging by what has arrived of the response
+	result     balance.Result // the provisional result, based on the response so far
 	// ahead is how many requests were in progress at the backend when the attempt began, including the attempt itself.
 	ahead       int32
 	hasHead     bool
@@ -32,7 +32,7 @@ type attemptLoad struct {
 	isObserved  bool // result has been reported to the monitor
 }
 
-// errAbandoned ends an attempt whose client has left, or has reached its deadline.
+// errAbandoned ends an attempt because the client has left or the request's deadline has passed.
 var errAbandoned = &l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort}
 
 // overdueConnect applies when a client leaves while the proxy is still connecting to the backend. If connecting has
@@ -43,8 +43,8 @@ const overdueConnect = 500 * time.Millisecond
 // endAttempt is called at the end of every attempt. It aborts the upstream if one is still attached, releases the
 // permit or the queue entry, and reports the outcome. e is the failure, errAbandoned, or nil.
 //
-// No outcome is reported if no response has arrived and e is either nil or the proxy's own error. Such an attempt says
-// nothing about the backend.
+// The proxy may end an attempt for its own reasons before any response has arrived. e is then nil or an error from the
+// proxy. Such an attempt says nothing about the backend, so its outcome is not reported.
 func (x *Exchange) endAttempt(e *l7.Error) {
 	if x.QueueEntry.Queue != nil {
 		x.queueTime += x.QueueEntry.Leave("gone")
@@ -66,8 +66,9 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	switch {
 	case e != nil && e.Source == l7.FromUpstream:
 		switch {
-		// Count the error, but do not report it to the monitor. Otherwise any client could get the backend ejected by
-		// asking for an unknown host.
+		// The TLS server name came from the request's host, so the client may have caused this error. Count it, but do
+		// not report it to the monitor. Otherwise any client could get the backend ejected by asking for an unknown
+		// host.
 		case e.Reason == lb.UpstreamTLS && b.Endpoint.Key.namedByHost:
 			b.Load.Failures.Add(e.Reason)
 		case e.Failure == l7.FailedConnect:
@@ -115,8 +116,9 @@ func (x *Exchange) isRoutine(e *l7.Error) bool {
 // observe reports a result that was derived from the response status.
 func (x *Exchange) observe(result balance.Result) { x.observeFailure(result, lb.UpstreamStatus) }
 
-// observeFailure reports the attempt's result, normally only once. The exception is a stream that was reported as a
-// success and fails later.
+// observeFailure reports the attempt's result, which may also be a success; reason is used only for a failure. Normally
+// only the first call for an attempt counts. But if a stream was reported as a success and fails later, that failure is
+// reported too.
 func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	a := &x.load
 	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
@@ -182,8 +184,9 @@ func (x *Exchange) beginLoad() {
 	}
 }
 
-// noteRequestProgress starts measuring latency once the whole request has been sent. Until then, the attempt counts as
-// waiting for its client rather than for the backend, unless the backend has stopped reading.
+// noteRequestProgress tracks whom the attempt is waiting for. During an upload, that is normally the client. It is the
+// backend once the whole request has been sent, or while the backend is not reading. The latency measurement starts
+// when the whole request has been sent.
 func (x *Exchange) noteRequestProgress() {
 	a := &x.load
 	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
@@ -245,9 +248,9 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	}
 }
 
-// noteAnswer ends the wait for the backend, usually at the first body byte. The head alone seldom ends the wait,
-// because many servers send the head before they do the work. If the head were enough, a backend that hangs after the
-// head would look like the fastest backend.
+// noteAnswer records that the backend has answered. It is usually called at the first body byte rather than at the
+// response head, because many servers send the head before they do the work. If the head counted as the answer, a
+// backend that hangs after sending it would look like the fastest one.
 func (x *Exchange) noteAnswer() {
 	a := &x.load
 	if !a.hasHead || a.answeredAt > 0 {
@@ -276,8 +279,9 @@ func (x *Exchange) noteCallStatus(h l7.Header) {
 	}
 }
 
-// sweepAttempts finds long-running attempts that cannot be recognised from a response head: gRPC calls that keep
-// streaming, and long polls. Each sweep checks up to sweepAtOnce requests.
+// sweepAttempts periodically checks the requests in progress, up to sweepAtOnce per call. It tells the pool's monitor
+// about long polls and about gRPC calls that keep streaming. These can be recognised only by how long they have been
+// running.
 func (t *Thread) sweepAttempts() {
 	now := t.Loop.Now()
 	for left := min(len(t.Active), sweepAtOnce); left > 0 && len(t.Active) > 0; left-- {

@@ -6,11 +6,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// When a client cancels a request before the response, a backend or a filter has already done work for that request.
-// Yet the request no longer counts against the connection's stream limit (CVE-2023-44487). Browsers also cancel
-// requests, for example for map tiles and images that scroll off the screen. So when a connection cancels many
-// requests, the proxy only delays the new ones and keeps serving those in progress. h2.Budget.Cancel closes the
-// connection only in a flood.
+// This file slows down connections that cancel many requests. A cancelled request has already caused work for a backend
+// or a filter, but no longer counts against the connection's stream limit. An attacker can use that to cause unlimited
+// work (CVE-2023-44487).
+//
+// Closing such a connection would hurt browsers, which also cancel requests, for example for images that scroll off the
+// screen. So the proxy only delays the connection's new requests, and keeps serving those in progress. Only a flood of
+// cancellations closes the connection; see h2.Budget.Cancel.
 const (
 	// CancelCost is the debt that a connection runs up for each cancelled request. The debt is paid off as time passes,
 	// so 100 cancellations per second cause no delay.

@@ -16,9 +16,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Each function in this file runs one phase for all filters. k is the position in the chain's list for that phase at
-// which to start: 0, or the position after a Blocking filter whose phase ran on a goroutine. i is a filter's index in
-// chain.Filters.
+// Each function in this file runs one phase for all filters. Two indices recur. i is a filter's index in chain.Filters.
+// k is an index into the shorter list of filters that implement the phase, and says where to start. It is 0 at first.
+// After a Blocking filter has run on a goroutine, the function is called again with the next filter's k.
 
 // requestPhases runs the Request phases, from the route's first filter to the last, and then calls dispatch.
 func (x *Exchange) requestPhases(k int) {
@@ -63,8 +63,9 @@ func (x *Exchange) requestPhases(k int) {
 	x.dispatch()
 }
 
-// afterRequestPhase reports whether to continue with the next filter. If filter i responded or failed,
-// afterRequestPhase starts the response instead. That response passes only through the filters before i.
+// afterRequestPhase handles the result of filter i's Request phase, and reports whether to continue with the next
+// filter. If the filter responded or failed, the request goes no further. The response then travels back through the
+// filters that come before filter i.
 func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	x.needsBody = err != nil && !x.needsBody && errors.Is(err, private.ErrNeedBody)
 	switch {
@@ -288,8 +289,8 @@ func (x *Exchange) changesLength(phases []int, skip uint64, keep uint32) bool {
 	return x.runsAny(phases, skip|uint64(keep))
 }
 
-// runsAny reports whether the request passes through any of the given filters, ignoring the filters whose bit is set in
-// except.
+// runsAny reports whether the request passes through any of the given filters. `except` is a bit mask of filters to
+// ignore.
 func (x *Exchange) runsAny(filters []int, except uint64) bool {
 	for _, i := range filters {
 		if i < x.turnaround && except>>i&1 == 0 {
@@ -358,8 +359,8 @@ func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
 	return f.Request(&x.Session)
 }
 
-// callInline reports whether the Request phase of a Blocking filter runs on the loop, because the phase will not block
-// for this request.
+// callInline asks a Blocking filter whether it can handle this particular request without blocking. If so, its Request
+// phase can run directly on the event loop.
 func (x *Exchange) callInline(f *Filter) (inline bool) {
 	if f.Inline == nil {
 		return false

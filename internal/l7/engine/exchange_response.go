@@ -76,8 +76,8 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
 		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
 		x.wait = waitNothing
-		// Keep enforcing the deadline, unless it has already passed. In that case this body may be the error page that
-		// reports the timeout.
+		// Re-arm the timer only if the deadline is still ahead. If it has passed, this body may be the error page for
+		// that very timeout, and must not be cut off.
 		if x.Deadline > 0 && !x.pastDeadline() {
 			x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
 		}
@@ -103,10 +103,9 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 
 // maySendInPieces reports whether the exchange may stay open until the client has read a generated body.
 //
-// It returns false if an HTTP/1 request is incomplete or malformed, because waiting could deadlock: many clients read
-// only after finishing their upload, but the proxy discards the rest of the upload only after the exchange has ended.
-// Sending the body at once is affordable in that case. The connection closes after the response, so it buffers at most
-// one copy.
+// With an incomplete or malformed HTTP/1 request, that could deadlock. Many clients read only after finishing their
+// upload, but the proxy drains the upload only after the exchange has ended. So such a request gets the whole response
+// body at once. This costs little memory: the connection closes afterwards, so it never buffers a second body.
 func (x *Exchange) maySendInPieces() bool {
 	return x.kind == KindClient && !x.chain.blockingOut && (x.RequestComplete || x.Session.Request.Version >= l7.HTTP20)
 }
@@ -234,12 +233,13 @@ func (x *Exchange) abort(e *l7.Error) {
 	x.Finish(e)
 }
 
-// acceptsInterim reports whether the client gets an interim response (1xx).
+// acceptsInterim reports whether the client should get an interim response (1xx).
 //
-// A 100 is sent only to clients that sent Expect. Other clients may discard a 100 (RFC 9110, section 15.2.1), but
-// undici reports it as an error. For all other interim responses the listener's early_hints decides, because some
-// HTTP/1 clients mistake those responses for the final one: Python's http.client and Java's HttpURLConnection skip only
-// a 100.
+// A 100 goes only to clients that sent Expect. RFC 9110, section 15.2.1, lets a client ignore an unexpected 100, but
+// Node.js's undici reports it as an error.
+//
+// Other interim responses depend on the listener's early_hints setting, because some HTTP/1 clients mistake them for
+// the final response. Examples are Python's http.client and Java's HttpURLConnection.
 func (x *Exchange) acceptsInterim(status int) bool {
 	req := x.Session.Request
 	if req.Version == l7.HTTP10 {

@@ -51,9 +51,9 @@ type attemptHistory struct {
 	pickedAgain  bool  // a filter has selected a backend that was drained or removed
 	fellBackFrom *Pool // the first pool, if the request has gone to its fallback
 
-	// closedIdle is the backend that closed an idle connection just as this request used the connection. A request with
-	// a hash key or a session is then retried at the same backend, and retriedSameBackend is set. That retry is not
-	// counted, so the request can still be retried at another backend.
+	// closedIdle is the backend that closed an idle connection just as this request was sent on it. If a hash key or a
+	// session ties the request to that backend, it is retried there, and retriedSameBackend is set. This retry does not
+	// count in retry.attempts, so it does not use up the chance to try another backend.
 	closedIdle         *Backend
 	retriedSameBackend bool
 
@@ -86,9 +86,9 @@ func (x *Exchange) isIdempotent() bool {
 	return slices.Contains(x.Route.retry.methods, x.Session.Request.Method)
 }
 
-// needsReplayBuffer reports whether a retry may have to send the body again. A request that no backend processed can be
-// retried whatever its method. For example, an HTTP/2 backend can refuse any stream, and an idle connection can end
-// before the backend reads a byte.
+// needsReplayBuffer reports whether the request body must be kept for a possible retry. Even a POST may need this,
+// because any request can be retried if no backend has processed it. That happens, for example, when an HTTP/2 backend
+// refuses the stream, or when a reused connection closes before the backend reads a byte.
 func (x *Exchange) needsReplayBuffer() bool {
 	on := &x.Route.retry
 	switch {
@@ -152,9 +152,9 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 // maxUnprocessed is the maximum number of free retries per request; see retryIsFree.
 const maxUnprocessed = 8
 
-// retryIsFree reports whether a request that no backend processed may be retried without counting against
-// retry.attempts or the retry budget. A retry that will probably fail again is not free. That is the case if the
-// backend refuses or closes new connections, and no other backend is left to try.
+// retryIsFree is called for a request that no backend has processed. It reports whether the retry is exempt from
+// retry.attempts and the retry budget, which it usually is. But a backend that refuses or closes new connections will
+// probably do so again. After such a failure, the retry is free only if another backend is left to try.
 func (x *Exchange) retryIsFree(e *l7.Error) bool {
 	if x.history.unprocessed >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Timeout.Request {
 		return false
@@ -193,8 +193,10 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 }
 
 // retryStatus discards a response and starts another attempt if the status is in retry.status or a filter rejects the
-// response. It reports whether another attempt was started. A response whose head was deferred is never retried,
-// because more events from this attempt may be queued behind the head.
+// response. It reports whether another attempt was started.
+//
+// It never retries if the response head arrived while the exchange was suspended. More events from the same attempt may
+// then be waiting to be replayed.
 func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.Backend == nil || x.suspension.active || x.headDeferred {
 		return false
@@ -227,9 +229,9 @@ func (x *Exchange) expectsFailure() bool {
 	return x.load.isTrial && x.Backend.Load.Stats.IsSuspended() && x.onlyReads()
 }
 
-// onlyReads reports whether the proxy may repeat the request on its own initiative. Being idempotent is not enough: a
-// PUT that the proxy has abandoned can still complete, and overwrite the client's next PUT. So a request that writes is
-// repeated only after the failures listed in the route's retry settings.
+// onlyReads reports whether the request is a GET or HEAD that retry.methods allows. The proxy may repeat such a request
+// even in cases that the route's retry settings do not list. That would be unsafe for a write, even an idempotent one:
+// an abandoned PUT can still complete later, and overwrite the client's next PUT.
 func (x *Exchange) onlyReads() bool {
 	method := x.Session.Request.Method
 	return (method == "GET" || method == "HEAD") && x.isIdempotent()

@@ -37,7 +37,8 @@ func (x *Exchange) setBackend(b *Backend) {
 	}
 }
 
-// Pool returns the pool of the session, which a filter may have selected, or nil.
+// Pool returns the request's current pool, or nil if it has none. If a filter has changed Session.Pool, the result
+// reflects that.
 func (x *Exchange) Pool() *Pool {
 	if p := x.lastPool; p != nil && x.Session.Pool == &p.Pool {
 		return p

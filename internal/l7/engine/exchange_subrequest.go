@@ -18,8 +18,8 @@ var (
 	errUnneeded   = errors.New("no filter needs the response any more")
 )
 
-// runSubrequestPhase runs the Subrequest phase of filter i. It returns true if the client's request now waits for the subrequest's
-// response, or has ended.
+// runSubrequestPhase runs the Subrequest phase of filter i. It returns true if the caller must stop running filters,
+// either because a subrequest is now in progress or because the phase failed.
 func (x *Exchange) runSubrequestPhase(i, k int) bool {
 	f := &x.chain.Filters[i]
 	s, err := x.callSubrequest(f)
@@ -41,8 +41,8 @@ func (x *Exchange) runSubrequestPhase(i, k int) bool {
 	return true
 }
 
-// sendSubrequest sends s, and passes the response or an error to the `then` callback. In the meantime x is suspended as
-// by Offload, but no goroutine waits.
+// sendSubrequest sends s, and passes the response or an error to the `then` callback. The exchange is suspended until
+// the result arrives. Unlike Offload, this needs no goroutine.
 func (x *Exchange) sendSubrequest(s *stock.Subrequest, then func(*l7.Response, error)) {
 	a := &answer{loop: x.Thread.Loop, then: func(res *l7.Response, err error) { x.resume(res, err, then) }}
 	x.suspension.begin(a.cancel)
@@ -58,7 +58,7 @@ func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, re
 	return then(res, failure)
 }
 
-// startSubrequest sends s without running filters. The argument a receives the result in a later iteration of the loop.
+// startSubrequest sends s without running filters. The result is passed to a.then in a later iteration of the loop.
 func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, a *answer) {
 	x.Thread.Start(a, &Internal{
 		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),

@@ -29,7 +29,8 @@ const (
 	waitDelay                 // the end of Session.Delay
 )
 
-// setTimer waits for w for at most d, or until the exchange's deadline if that comes first.
+// setTimer records that the exchange is waiting for the event w, and arms the timer. The timer fires after d, or at the
+// exchange's deadline if that comes first.
 func (x *Exchange) setTimer(w waitKind, d time.Duration) {
 	x.wait = w
 	if x.Deadline > 0 {
@@ -63,8 +64,9 @@ func (x *Exchange) allowsSilence() bool {
 	return x.Pool() != nil && x.Pool().Config.Protocol == config.GRPC
 }
 
-// requestIdleTimeout is the longest pause allowed between pieces of the request body. It allows for clients that wait
-// for a part of the response before they send more: gRPC clients with a streaming call, and clients that expect a 100.
+// requestIdleTimeout returns the longest pause allowed between pieces of the request body. Normally that is
+// timeout.idle. But a gRPC client, or a client that expects a 100, may be waiting for the backend before it sends more.
+// Such a client gets timeout.request, if that is longer.
 func (x *Exchange) requestIdleTimeout() time.Duration {
 	t, req := &x.Timeout, x.Session.Request
 	if x.allowsSilence() || x.BytesIn == 0 && !x.interimSent && req.Header.Has("expect") {
@@ -73,9 +75,9 @@ func (x *Exchange) requestIdleTimeout() time.Duration {
 	return t.Idle
 }
 
-// extendBodyDeadline moves bodyDeadline after n bytes of the request body have arrived. It adds the time that n bytes
-// take at limits.body_rate, but the deadline is never more than timeout.idle from now. For example, at 1 KiB/s, 4 KiB
-// add 4 seconds. A gRPC stream has no minimum rate.
+// extendBodyDeadline gives the client more time after n bytes of the request body have arrived. For example, if
+// limits.body_rate is 1 KiB/s, then 4 KiB move bodyDeadline 4 seconds later. The deadline is capped at the idle timeout
+// from now. A gRPC stream has no minimum rate, so it always gets the full idle timeout.
 func (x *Exchange) extendBodyDeadline(n int) {
 	now, idle := x.Thread.Loop.Now(), x.requestIdleTimeout()
 	due := now + idle
@@ -233,8 +235,9 @@ func (x *Exchange) responseBodyTimedOut() {
 	x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
 }
 
-// streamSilence is how long a backend may be silent before and during a stream, unless the route sets timeout.request
-// or timeout.idle. It matches the timeout in the usual client libraries for AI model servers.
+// streamSilence is how long a streaming backend may stay silent by default, both before the response head and between
+// pieces of the body. A route overrides it by setting timeout.request or timeout.idle. The value matches the timeout in
+// the usual client libraries for AI model servers.
 const streamSilence = 10 * time.Minute
 
 const eventStream = "text/event-stream"

@@ -17,8 +17,9 @@ import (
 // the receiver stops reading. So each window is sized to what the receiver consumes in a round trip, like TCP's receive
 // buffer (Fisk and Feng, "Dynamic Right-Sizing in TCP").
 const (
-	// windowFactor is the size of a window, as a multiple of the bytes consumed per round trip. A window update needs a
-	// round trip to take effect, so the factor leaves the sender room to double its rate twice.
+	// windowFactor is the size of a window, as a multiple of the bytes consumed per round trip. The window must stay
+	// ahead of a sender that is speeding up, because an update takes a round trip to have an effect. With a factor of
+	// 4, the sender's rate can double twice before the window limits it.
 	windowFactor = 4
 	// The default window is large enough for bodies smaller than minTunedBody, and for peers closer than minTunedRTT.
 	minTunedBody = 32 << 10
@@ -107,10 +108,9 @@ func (w *windows) reserved() int64 {
 	return w.request.reserved + w.response.reserved
 }
 
-// followUpload tracks a request that has arrived completely but is still partly buffered for the backend. The buffered
-// part can be as large as the enlarged window. Until the backend has read that part, followUpload keeps restarting
-// timeout.request and shrinks the reservation. If the backend reads nothing, the backend connection's own timeout
-// applies.
+// followUpload handles the end of a large upload. The client has sent everything, but up to a whole window may still be
+// buffered for the backend. While the backend reads those bytes, each call restarts timeout.request and gives back the
+// reserved memory that is no longer needed. If the backend stops reading, its connection's own timeout applies.
 func (x *Exchange) followUpload() {
 	if x.windows == nil || x.windows.request.reserved == 0 || !x.RequestComplete || !x.requestHeadSent || x.suspension.active {
 		return
@@ -122,9 +122,9 @@ func (x *Exchange) followUpload() {
 	w.reserved = x.Thread.Engine.Memory.ReserveWindow(x.windows.network, w.reserved, min(w.reserved, int64(x.Upstream.Buffered())))
 }
 
-// unsentReservedFor is how long memory stays reserved for response bytes that are still buffered when the exchange
-// ends. The time is fixed because no downstream reports when those bytes have been sent. If the reservation ended with
-// the exchange, each request from a slow client could leave a whole window of bytes in memory that no limit counts.
+// unsentReservedFor is how long a memory reservation outlives its exchange if response bytes are still buffered for the
+// client. Without this, each request from a slow client could leave a whole window in memory that no limit counts. The
+// time is fixed because the engine is not told when those bytes have been sent.
 const unsentReservedFor = 5 * time.Minute
 
 func (x *Exchange) releaseWindows() {

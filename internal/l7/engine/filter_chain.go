@@ -41,8 +41,8 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
 
-	// guarded lists, in lower case, the header fields that clients may send even though a filter names them in its
-	// Identity setting. An example is Authorization. See the guards type.
+	// guarded lists, in lower case, the header fields that may come either from a filter or from the client, such as
+	// Authorization. They are taken from the filters' Identity settings. See the guards type.
 	guarded []string
 
 	variants *variants // nil if no filter has a condition
@@ -97,8 +97,9 @@ func addIf(list []int, i int, has bool) []int {
 // kept along with its state. For example, if a rate limit were rebuilt instead, each change would reset its counters
 // and allow every client another burst.
 type filterKey struct {
-	// match is the listener's name, or the route's match as JSON. The route's name is not used, because a default name
-	// changes when lines are added above the route.
+	// match identifies where the filter is configured. For a listener, it is the name. For a route, it is the `match`
+	// setting as JSON. A route's name would not be stable, because its default name changes when lines are added above
+	// it.
 	match string
 	text  string   // the name and settings as written in the configuration, without conditions
 	files [32]byte // digest of the files that the settings name

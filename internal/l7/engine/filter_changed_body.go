@@ -7,9 +7,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A backend's response head describes the body that the backend sent. When a ResponseBody phase changes that body, the
-// header fields that describe it become wrong. The responses to GET and HEAD, and a 304, must all correct those fields
-// in the same way (RFC 9110 sections 8.6, 9.3.2 and 15.4.5).
+// Some fields in a backend's response head describe the body. When a ResponseBody phase changes the body, the proxy
+// must correct those fields. It must make the same corrections in a 304 and in the response to a HEAD request, although
+// these have no body (RFC 9110 sections 8.6, 9.3.2 and 15.4.5).
 
 // describeBody corrects the head of a response if a filter changes its body.
 func (x *Exchange) describeBody(res *l7.Response, end bool) {
@@ -18,12 +18,14 @@ func (x *Exchange) describeBody(res *l7.Response, end bool) {
 	}
 }
 
-// emptyWait is the longest that a response head without a length is held back while waiting for the first byte or the
-// end of its body. Backends that write head and body separately do so within microseconds.
+// emptyWait limits how long the proxy holds back a response head to find out whether the body is empty; see mayBeEmpty.
+// A short wait is enough: if a backend writes the head and the body separately, the two writes are only microseconds
+// apart.
 const emptyWait = 20 * time.Millisecond
 
-// mayBeEmpty reports whether the Response phases must wait until it is known whether res has a body. Filters describe
-// the body in the head, and must not, for example, add a Content-Encoding for an empty body.
+// mayBeEmpty reports whether the Response phases must be delayed, because res has an unknown length and may turn out to
+// have no body. Filters need to know that before they edit the head. For example, they must not add a Content-Encoding
+// if the body is empty.
 func (x *Exchange) mayBeEmpty(res *l7.Response) bool {
 	return len(x.chain.responseBody) > 0 && res.Length < 0 && x.Session.Request.Method != "HEAD"
 }

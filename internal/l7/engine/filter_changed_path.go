@@ -9,10 +9,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// checkPath runs after a filter phase, and sets *err if the phase has changed r's path to an unsafe one. Filters build
-// paths from client input: for example, replacing the prefix "/b" with "/public/" turns "/b../x" into "/public/../x".
-// The check must follow every phase. A later filter, or normalize, could resolve that path to "/x", in which a final
-// check would find nothing wrong.
+// checkPath runs after a filter phase, and sets *err if the phase has changed r's path to an unsafe one. That can
+// happen because filters build paths from client input. For example, replacing the prefix "/b" with "/public/" turns
+// "/b../x" into "/public/../x".
+//
+// One check after the last filter would not be enough. By then the path could have been normalised to "/x", which looks
+// harmless.
 func checkPath(r *l7.Request, targetBefore string, err *error) {
 	if r.Target == targetBefore || *err != nil {
 		return
@@ -27,8 +29,8 @@ func checkPath(r *l7.Request, targetBefore string, err *error) {
 	}
 }
 
-// checkRequestPath is checkPath for the client's request, which the filter may have replaced. It restores the
-// target after an error, because another filter can still cause a retry.
+// checkRequestPath calls checkPath on Session.Request, which the filter may have replaced. After an error it restores
+// the previous target. Otherwise, if another filter caused a retry, that retry would use the unsafe path.
 func (x *Exchange) checkRequestPath(targetBefore string, err *error) {
 	checkPath(x.Session.Request, targetBefore, err)
 	if *err != nil {

@@ -75,7 +75,7 @@ type responseProgress struct {
 	requestSent      bool   // the whole request was written
 	upgradeRequested bool   // the request asks for an upgrade
 	started          bool   // bytes arrived, other than whole interim responses
-	requestOffset    uint64 // bytes that the kernel had accepted before the request
+	requestOffset    uint64 // bytes written to the socket before this request began
 	interimBytes     int    // size of the interim heads so far
 	delayed          []byte // bytes received after a delayed head; nil if the head was not delayed
 }
@@ -235,8 +235,9 @@ func (c *ClientH1) PauseBody()    { c.Transport.Pause() }
 func (c *ClientH1) ResumeBody()   { c.Transport.Resume() }
 func (c *ClientH1) Buffered() int { return c.Transport.Buffered() }
 
-// Abort ends the attempt and closes the connection. If the connection were reused, the rest of this response would be
-// read as the next response. If both directions of a tunnel have ended, the buffered bytes are written first.
+// Abort ends the attempt and closes the connection. The connection cannot be reused, because the rest of this response
+// would be mistaken for the next one. Abort is also called when a tunnel has ended normally in both directions. In that
+// case it writes the buffered bytes before closing.
 func (c *ClientH1) Abort() {
 	ended := c.State == clientTunnel && c.exchange.RequestComplete && c.exchange.responseComplete
 	c.detach()
@@ -578,8 +579,8 @@ func (c *ClientH1) failUnsolicited() {
 // The functions below handle a ClientH1 between two requests, when any thread may take it from the
 // pool.
 
-// Watched implements package loop's watcher interface: an idle connection was closed, or received unexpected
-// bytes. Another thread may have taken it in the meantime.
+// Watched implements package loop's watcher interface. The loop calls it when the backend closes an idle connection or
+// sends bytes on it. Watched does nothing if another thread has taken the connection in the meantime.
 func (c *ClientH1) Watched() {
 	if c.Endpoint.IdleByThread[c.Thread.Index].Remove(&c.Endpoint.Idle, func(other *ClientH1) bool { return other == c }) == nil {
 		return

@@ -48,8 +48,8 @@ type clientH2 struct {
 	closed         bool
 	readPaused     bool
 	goawayNoted    bool // learnRequestLimit has counted the GOAWAY
-	// readByPeer is set when the connection closes, to the number of bytes that the backend may have read. 0 means
-	// unknown.
+	// readByPeer is how many bytes the backend may have read, or 0 if that is unknown. It is set when the connection
+	// closes.
 	readByPeer uint64
 }
 
@@ -61,9 +61,10 @@ const clientWindow = 1 << 30
 // maxPendingH2 is how many requests may wait for a new connection.
 const maxPendingH2 = 100
 
-// maxSharedStreams is how many requests share a connection before the proxy opens another, if limits allow one. It
-// keeps the pauses during a binary upgrade short. All clients that share a backend connection are handed to the new
-// process together, and the more there are, the longer each one pauses.
+// maxSharedStreams is how many requests share a connection before the proxy tries to open another.
+//
+// The limit matters in a binary upgrade. All clients that share a backend connection must move to the new process
+// together, and they pause during the move. A smaller group means a shorter pause.
 const maxSharedStreams = 100
 
 // groupH2 holds one thread's connections to one backend.
@@ -75,8 +76,8 @@ type groupH2 struct {
 // connectH2 is Thread.connect for HTTP/2 backends.
 func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) {
 	find := t.connectionH2
-	// Messages to other nodes may share a connection however long their heads are. Nodes accept long heads, and a
-	// dedicated connection would cost each such message a handshake.
+	// A request with a long head normally gets a dedicated connection. Messages to other nodes are exempt: nodes accept
+	// long heads, so the extra handshake would be wasted.
 	if x.history.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
 		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
@@ -127,9 +128,11 @@ func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName
 	return c, nil
 }
 
-// evictH2 makes room before a connection is opened for serverName. If e is at its limit, or the thread already has its
-// share of idle connections, evictH2 closes the longest-idle connection for a different name. This stops clients from
-// using up e's connections by asking for many names.
+// evictH2 makes room for a new connection with the TLS server name serverName. Each server name needs its own
+// connections, so clients could use up e's connections by asking for many hosts.
+//
+// Room is needed if e is at its connection limit, or if this thread already has its share of the idle connections.
+// evictH2 then looks at the connections for other names, and closes the one that has been idle longest.
 func (t *Thread) evictH2(e *Endpoint, limits *config.PoolLimits, serverName string) {
 	g := t.H2.groups[e]
 	if serverName == "" || g == nil {
@@ -447,9 +450,11 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	return true
 }
 
-// probe sends a PING to detect a connection that a firewall has dropped. It is called when a request ends without a
-// response, and acts only if nothing has arrived since the request was sent at sentAt. checkAlive alone is not enough,
-// because it checks only while a stream is open, and a stream with a short deadline may end before the check.
+// probe checks whether a firewall has dropped the connection. It is called when a request ends without a response;
+// sentAt is when that request was sent. If the backend has been silent ever since, probe sends a PING.
+//
+// checkAlive could miss such a connection. It works only while a stream is open, and a stream with a short deadline may
+// end before the next check.
 func (c *clientH2) probe(sentAt time.Duration) {
 	if now := c.thread.Loop.Now(); !c.closed && c.lastReceived <= sentAt && now-c.lastReceived >= minProbeSilence && !c.awaitsPong() {
 		c.ping(now)
@@ -538,8 +543,8 @@ type pingBudget struct {
 	opened int           // how many streams the connection had opened at the last PING
 }
 
-// spend counts a PING, or returns false if it is too soon to send one. After the first PING, another is allowed before
-// slowPingInterval only if a new request has been sent since.
+// spend reports whether a PING may be sent now, and if so counts it. The first PING is always allowed. Later ones must
+// normally be slowPingInterval apart. A new request allows an earlier PING, until maxQuickPings have been sent.
 func (b *pingBudget) spend(now time.Duration, opened int) bool {
 	quick := b.spent == 0 || b.spent < maxQuickPings && opened > b.opened
 	if !quick && now-b.lastAt < slowPingInterval {
@@ -555,16 +560,16 @@ func (b *pingBudget) refill() { b.spent = 0 }
 // headLimit learns how large a request head a backend accepts without closing its HTTP/2 connection. A head's size is
 // measured by httpmsg.HeadWeight, and is called its weight below. All threads may use a headLimit.
 type headLimit struct {
-	// longest is the heaviest weight accepted so far. A negative value -t means that no weights are recorded until loop
-	// time t.
+	// longest is normally the weight of the largest head that the backend has accepted. During a soloPeriod, learning
+	// is paused and the field is negative. Its absolute value is then the loop time at which the pause ends.
 	longest atomic.Int64
 }
 
 // minSharedHead is a head weight in bytes. A request whose head is no heavier may always use a shared connection.
 const minSharedHead = 4 << 10
 
-// soloPeriod applies when a backend closes a connection and a head heavier than minSharedHead is the suspected cause.
-// For this long, every request with such a head gets a dedicated connection.
+// soloPeriod is how long the proxy stays cautious after a large head may have made a backend close a connection. During
+// this time, every request whose head exceeds minSharedHead gets a dedicated connection.
 const soloPeriod = time.Minute
 
 // maxShared returns the weight of the heaviest head that may share a connection.

@@ -106,8 +106,8 @@ func (r *RequestH2) unlink() {
 	r.Client.streamEnded()
 }
 
-// pendingH2 refers to a request that is waiting for a connection. The serial number is recorded because starting one
-// pending request can end others, whose structs are then reused for new requests.
+// pendingH2 refers to a request that is waiting for a connection. The request may end while the list of pending
+// requests is being processed, and its struct may be reused for a new request. The serial number detects this.
 type pendingH2 struct {
 	request *RequestH2
 	serial  uint64
@@ -126,8 +126,8 @@ func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 		r.failLater(&l7.Error{Status: 431, Source: l7.FromClient, Reason: lb.HeadTooLarge, Err: errHeadOverPeerLimit})
 		return
 	}
-	// After this shared connection was chosen, a filter changed the head so that it needs a dedicated one, for example
-	// by adding NTLM credentials.
+	// The request may need a dedicated connection after all. For example, a filter may have added NTLM credentials
+	// since this shared connection was chosen.
 	if !c.Solo && !c.endpoint.mayShareH2(req.Header) {
 		r.exchange.history.isolated = true
 		r.failLater(&l7.Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, Failure: l7.FailedRefused})
@@ -183,7 +183,8 @@ func (c *clientH2) scheme() string {
 	return "http"
 }
 
-// failLater reports a failure to the exchange after its current call has returned.
+// failLater reports a failure to the exchange at the end of this loop iteration. This avoids calling back into an
+// exchange that is in the middle of a call to r.
 func (r *RequestH2) failLater(e *l7.Error) {
 	r.failure = e
 	r.Client.failures = append(r.Client.failures, r)
@@ -235,8 +236,7 @@ func (r *RequestH2) Abort() {
 		return
 	}
 	if r.tunnel != httpmsg.TunnelOpen || r.stream == nil || !r.stream.Finished() || !x.responseComplete {
-		// Reset the stream, unless it is a tunnel that has ended in both directions. Such a tunnel must still send its
-		// queued bytes.
+		// A tunnel that has ended in both directions still has to send its queued bytes. Reset any other stream.
 		r.resetStream(h2.Cancel)
 	}
 	r.recycle()
@@ -316,10 +316,11 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 	return e
 }
 
-// WebSockets over HTTP/2 use an extended CONNECT (RFC 8441), which needs neither Sec-WebSocket-Key nor
-// Sec-WebSocket-Accept. The exchange supports only Upgrade, so this file translates on both sides, and adds the RFC
-// 6455 key where the peer needs one. Some clients, undici among them, send a key even over HTTP/2 and check the
-// response against that key.
+// HTTP/1 opens a WebSocket with Upgrade, whereas HTTP/2 uses an extended CONNECT (RFC 8441). The exchange understands
+// only Upgrade, so the functions below translate the request and the response.
+//
+// An extended CONNECT does not need Sec-WebSocket-Key and Sec-WebSocket-Accept (RFC 6455), so the proxy supplies them
+// to peers that do. That includes some HTTP/2 clients, such as undici, which send a key anyway and check the answer.
 
 // writeConnect writes the head of an extended CONNECT.
 func (r *RequestH2) writeConnect(req *l7.Request) {

@@ -38,8 +38,8 @@ func (c *clientH2) requestCount() int {
 	return c.conn.Opened()
 }
 
-// closedByFault reports whether a stream ended because the backend closed the connection,
-// other than by a GOAWAY without an error.
+// closedByFault reports whether a stream ended because the backend closed the whole connection abnormally. A graceful
+// GOAWAY does not count.
 func closedByFault(err error) bool {
 	var stream *h2.StreamError
 	if errors.As(err, &stream) {
@@ -55,6 +55,7 @@ func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
 	if c.Solo {
 		e.Failure = l7.FailedOther
 	}
-	// Setting connectionReused makes the retry rules treat this failure as if an idle connection had been closed.
+	// Pretend that the connection was a reused one. The request is then retried under the same rules as when a backend
+	// closes an idle connection.
 	x.history.isolated, x.connectionReused = true, true
 }

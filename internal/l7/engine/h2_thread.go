@@ -25,13 +25,15 @@ type TimeoutsH2 struct {
 	Idle time.Duration
 	// Check is the interval between checks on a connection that has streams.
 	Check time.Duration
-	// LingerSilence is how long a client may be silent after its response before the rest of its request is cancelled.
+	// LingerSilence applies when the response has been sent but the client has not finished its upload. If the client
+	// sends nothing for this long, the stream is reset.
 	LingerSilence time.Duration
 	// Stall is how long output may wait for the peer's flow-control window without making progress.
 	Stall time.Duration
 	// GoawayDelay is the time between the first GOAWAY, which still allows new streams, and the final one.
 	GoawayDelay time.Duration
-	// EndDelay is the longest that the end of a response is held back during a drain.
+	// A draining connection may hold back the ends of its responses, so that the client starts no new requests before
+	// GOAWAY (see h2_drain.go). EndDelay limits that delay.
 	EndDelay time.Duration
 	// Priority is how long an HTTP/2 or HTTP/3 stream may be held back in favour of streams with a higher priority.
 	// After that it gets an equal share, because backends abort a response that makes hardly any progress.

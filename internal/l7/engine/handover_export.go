@@ -21,8 +21,9 @@ import (
 
 // BackendConn is a connection to a backend that carries exchanges.
 type BackendConn interface {
-	// Obstacle returns the reason, if any, why the connection cannot be exported now. It also returns the handover
-	// formats that the exported state needs, and the state's size without the exchanges.
+	// Obstacle returns what, if anything, prevents exporting the connection now. The second result lists the formats
+	// that the receiving process must understand. The third is the size of the connection's state, not counting its
+	// exchanges.
 	Obstacle() (handover.Obstacle, handover.Formats, int)
 	// Exchanges calls f for each exchange on the connection.
 	Exchanges(f func(*Exchange))
@@ -69,8 +70,8 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 }
 
 // fitsConfiguration reports whether the current configuration still has the route and the filters that the exchange
-// needs. If not, the handover must wait for this request to end. An attempt now would make the receiving process reject
-// the whole group of connections, and a rejected group stays in this process for good.
+// needs. If it does not, the handover must wait for this request to end. Handing over earlier would make the receiving
+// process reject the whole group of connections, and a rejected group gets no second chance.
 func (x *Exchange) fitsConfiguration(listener string) bool {
 	v := x.Thread.Engine.View.Load()
 	if v.Snapshot == x.View.Snapshot && listener == x.Session.Request.Listener {
@@ -102,8 +103,8 @@ func (x *Exchange) needsFilters() bool {
 	return false
 }
 
-// hasLaterPhases reports whether f has a phase that can run after the Request phases and before the Log phases,
-// including during a retry.
+// hasLaterPhases reports whether f takes part in the middle of an exchange: picking a backend, sending or retrying the
+// request, or handling the response or failure. The Request and Log phases do not count.
 func (f *Filter) hasLaterPhases() bool {
 	return f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil || f.Response != nil || f.ResponseBody != nil ||
 		f.Fail != nil
@@ -123,8 +124,9 @@ func (x *Exchange) Cut() {
 	}
 }
 
-// Export returns the exchange's state and its Place in this process. The exchange must have no obstacle. The caller
-// fills in the fields that describe the client, and the connection index.
+// Export returns the exchange's state for a handover. Call it only if Obstacle has found no obstacle. The caller must
+// add the client's details and the connection index to the state. The second result holds the exchange's route,
+// filters, pool and backend in this process.
 func (x *Exchange) Export() (handover.Exchange, Place) {
 	s, req, t := &x.Session, x.Session.Request, &x.Timeout
 	out := x.exportRoute()
@@ -170,8 +172,8 @@ func (x *Exchange) exportRoute() handover.Exchange {
 	return s
 }
 
-// continuingFilters returns the value for handover.Exchange.Filters. For each filter in the chain, it holds the
-// filter's name if the filter continues in the receiving process, and "" otherwise.
+// continuingFilters returns the names of the filters that will keep running after the handover. The list has one
+// element per filter in the chain, with "" for a filter that does not continue. It is nil if none continues.
 func (x *Exchange) continuingFilters() (names []string) {
 	for i := range x.chain.Filters {
 		if f := &x.chain.Filters[i]; (f.Log != nil || !x.responseHeadSent && f.hasLaterPhases()) && x.callMovable(f) {
@@ -210,8 +212,10 @@ func (x *Exchange) exportTimes() handover.Times {
 	return t
 }
 
-// Leave ends an exported exchange in this process, and calls BeginTransit. It runs the Log phases of the filters that
-// do not continue in the receiving process. That process writes the log line. The downstream gets no more calls.
+// Leave ends an exported exchange in the sending process. Filters that are not listed in continuing run their Log
+// phases now. Leave writes no access log line, because the receiving process will. The downstream gets no more calls.
+//
+// Leave also calls BeginTransit, so that the request still counts in its backend's load while it moves.
 func (x *Exchange) Leave(continuing []string) {
 	t := x.Thread
 	t.recorder.End(x.recordID, x.status, t.Loop.Now()-x.StartedAt)

@@ -43,8 +43,8 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	if l == nil || l.Index == nil {
 		return p, fmt.Errorf("no listener %q with routes", req.Listener)
 	}
-	// Route the request again, but use the result only if the original route is not found below. The result may differ
-	// from the original route, because filters may have changed the request and a reload may have changed the routes.
+	// The code below looks for the request's original route. As a fallback, route the request again. That may select a
+	// different route, because filters may have changed the request and a reload may have changed the routes.
 	r, _ := probe.selectRoute(l)
 	isSame := func(r *Route) bool {
 		return r != nil && r.rule != nil && r.rule.IsOn(req.Listener) && config.MatchKey(r.Config.Match) == s.Route.Match
@@ -68,8 +68,9 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	return p, nil
 }
 
-// continuing returns a chain with only the phases that run after a handover; see handover.Exchange.Filters. If names
-// does not match this chain's filters, it returns an empty chain and false.
+// continuing returns a copy of the chain, reduced to the phases that still run after a handover. The names argument
+// lists the filters to keep; see continuingFilters. If that list does not fit c, the result is an empty chain and
+// false.
 func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 	if len(names) == 0 {
 		return &noChain, true
@@ -103,8 +104,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	}
 	x.setRoute(p.route)
 	x.useChain(p.chain)
-	// Assume that every conditional filter was skipped. A retry then removes the header fields that such a filter
-	// verifies, rather than passing them on unverified.
+	// This process does not know which conditional filters have run, so assume that none has. That is the safe choice:
+	// a retry will remove any header fields that those filters should have verified.
 	x.skipped = math.MaxUint64
 	x.SetPool(p.pool)
 	x.setBackend(p.Backend)
@@ -231,8 +232,8 @@ func (x *Exchange) Resume(s *handover.Exchange) {
 	if !x.responseHeadSent {
 		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts the backend as tried
 		x.BuildUpstreamRequest()
-		// Run the filters' edits only to rebuild their per-request values (Locals). The backend already has the
-		// request.
+		// The backend already has the request. Run the Upstream phases again anyway, so that the filters rebuild their
+		// per-request values (Locals) in this process.
 		_ = x.EditUpstreamRequest(len(x.chain.Filters))
 	}
 	if s.Request.Paused {

@@ -7,12 +7,12 @@ import (
 	"github.com/cirque-lb/lb/internal/poison"
 )
 
-// A thread reuses the structs that belong to a request. A pointer that outlived its request would leak data into
-// another client's request, so everything that holds such a pointer follows one of three rules:
+// A thread reuses a request's structs for later requests. A stale pointer to such a struct would leak data between
+// clients. So every holder of a pointer must protect itself in one of three ways:
 //
-//   - It is one end of a link, and one function clears both ends before the object is recycled.
-//   - It keeps the serial number of the object, and compares it before each use.
-//   - It has suspended the exchange, which then cannot end before resume.
+//   - The holder and the struct point to each other, and one function clears both pointers before the struct is reused.
+//   - The holder remembers the struct's serial number, and checks it before each use.
+//   - The holder suspends the exchange, which then cannot end until it is resumed.
 //
 // docs/internals/proxy.md lists the holders of each object.
 

@@ -6,9 +6,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// guards lists header fields that some backends trust because a filter sets them, such as Authorization. Such a backend
-// must not get a value that the client supplied. But other backends need the client's value, so the fields cannot be
-// removed before routing. They are removed once the request's destination is known.
+// guards records which header fields each backend trusts. For example, if a filter sets Authorization for a backend,
+// that backend trusts the field and must never get the client's own value. Other backends may need the client's value,
+// though. So the field is removed only after routing, when the request's destination is known.
 type guards struct {
 	byAddress map[string][]string // maps a backend address, in any pool, to the fields that the backend trusts
 	byPool    map[string][]string // maps a pool name to the fields trusted by any backend in that pool or its fallbacks
@@ -23,8 +23,8 @@ func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 		}
 		return x.withoutUnverified(h, guards.byAddress[x.Backend.Address])
 	}
-	// No backend has been selected yet, so remove the fields for every pool that the request may reach. This happens
-	// with the cache, which builds the head first. The backend is chosen later, possibly on another node.
+	// The cache builds the head before a backend is selected, and the selection may even happen on another node. So
+	// remove the fields for every pool that the request may reach.
 	if p := x.Pool(); p != nil {
 		h = x.withoutUnverified(h, guards.byPool[p.Name])
 	}

@@ -20,7 +20,8 @@ const (
 type RetryBudget struct {
 	window   atomic.Int64 // number of the current window
 	requests [2]atomic.Int64
-	// collected is the earliest loop time at which attemptBatches.retry may collect the other threads' batches again.
+	// collected limits how often the request counts of all threads are collected (see attemptBatches). It holds the
+	// loop time from which the next collection is allowed.
 	collected atomic.Int64
 
 	mu      sync.Mutex
@@ -43,8 +44,8 @@ func (r *windowRetries) against(network netip.Addr) int64 {
 	return r.total - r.byNetwork[r.largest]
 }
 
-// currentWindow returns the number of the window at now, and resets the counters when a new window begins. A thread
-// whose clock is slightly behind still counts in the last window.
+// currentWindow returns the number of the window that contains the given time. If that window is new, its request count
+// is reset. A thread whose clock lags slightly may still get the previous window.
 func (b *RetryBudget) currentWindow(now time.Duration) int64 {
 	w := int64(now / budgetWindow) // the clocks of all loops start at the same time
 	if old := b.window.Load(); old < w && b.window.CompareAndSwap(old, w) {
@@ -78,9 +79,9 @@ func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64
 	return true
 }
 
-// attemptBatches counts requests (not their retries) per thread, and adds the counts to the RetryBudgets in batches.
-// This way, a request seldom writes to a counter that threads share. The batches are collected before a retry is
-// rejected. Create the slice with make, with one element per thread.
+// attemptBatches saves each request from writing to a RetryBudget, which all threads share. Each thread counts its
+// first attempts locally, and adds them to the budget in batches. The budget therefore lags behind, so it is brought up
+// to date before a retry is rejected. The slice must have one element per thread.
 type attemptBatches []struct {
 	mu    sync.Mutex // guards pools
 	pools [batchPools]uncounted

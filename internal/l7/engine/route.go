@@ -88,8 +88,8 @@ type Common struct {
 	Unrouted *Route
 	// rejecting holds the filters that run for a request that is rejected before its route is known.
 	rejecting *Chain
-	// joined holds a copy of each route that has filters, with the listener's filters inserted before the route's own.
-	// The key is the original route's chain.
+	// joined holds this listener's version of each route that has filters. In that version, the listener's filters come
+	// first, followed by the route's own. The key is the original route's Chain.
 	joined map[*Chain]*Route
 	role   config.Role // the combined roles of all the listener's filters
 }

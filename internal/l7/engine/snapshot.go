@@ -30,10 +30,11 @@ type Snapshot struct {
 	guards     *guards // nil if no filter sets a header field that clients may also send
 	Redact     telemetry.Redactor
 	Listeners  map[string]*Listener
-	// formerBinds lists the previous configuration's listeners whose bind address has since been changed or removed.
-	// Their open connections may still use this configuration.
+	// formerBinds lists the old listeners that the last reload removed or moved to another address. Connections that
+	// were accepted at the old addresses may keep sending requests; see mayUseChanged.
 	formerBinds []*config.Listener
-	// Routes lists the configured routes in order, followed by the routes from Common.joined that have a cache.
+	// Routes begins with the configured routes, in order. A listener may have its own copy of a route (see
+	// Common.joined). Such a copy is appended if it has a cache.
 	Routes  []*Route
 	Pools   []*Pool
 	ByName  map[string]*Pool
@@ -67,8 +68,8 @@ const PeerListener = "(cache)"
 // ForNodes reports whether the listener serves other nodes of the cluster.
 func (l *Listener) ForNodes() bool { return l.Serve != nil }
 
-// containsPool reports whether s holds the same pointer p, which means that the pool is unchanged between the
-// snapshots. s may be nil.
+// containsPool reports whether p itself is one of s's pools. A pool from another snapshot qualifies only if it is
+// unchanged, because snapshots then share the pointer. s may be nil.
 func (s *Snapshot) containsPool(p *Pool) bool {
 	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
 }

@@ -22,14 +22,13 @@ type SnapshotBuilder struct {
 	// Folder returns the filter that serves a route's files. That filter comes last in the route's chain.
 	Folder func(*config.Route, *slog.Logger) l7.Filter
 	Stages []StageBuilder
-	// ClusterSecret returns a secret that all nodes share. Filters that have a Rate derive their counter keys from it,
-	// so that those keys are the same on every node; see quota.Table.Counts.
+	// ClusterSecret returns a secret that all nodes share. Cluster-wide rate limits derive their counter keys from it,
+	// so that every node computes the same keys. See quota.Table.Counts.
 	ClusterSecret func() *[32]byte
 }
 
-// StageBuilder builds one kind of stage, such as the cache. It returns the stage for filters[at], or nil if that filter
-// does not need this kind. Stages are built from the last filter to the first, so the later filters already have their
-// stages.
+// StageBuilder builds one kind of stage, such as the cache, for the filter at index `at`. It returns nil if that filter
+// needs no such stage. The filters are processed in reverse order, so a builder can use the stages of later filters.
 type StageBuilder func(c *config.Config, r *config.Route, filters []Filter, at int, files *certs.Files) (Stage, error)
 
 // Prepare builds a configuration for Commit. files holds the contents of all files that cfg names, and gen is the

@@ -28,8 +28,9 @@ type filterBuilder struct {
 	oldListeners map[string]*Listener
 	onePool      map[string][]Split // lets all routes to the same single pool share one slice
 
-	config    *config.Config
-	folderRun *l7.Filter // the Filter.Background that all file-serving filters share
+	config *config.Config
+	// folderRun is the filter whose Run function keeps the shared file server open. See the folder method.
+	folderRun *l7.Filter
 }
 
 func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
@@ -77,7 +78,8 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 	return r, err
 }
 
-// chain builds a route's filter chain. match is the value for filterKey.match.
+// chain builds a route's filter chain. The match argument identifies the route or listener across reloads, so that its
+// filters can be reused; see filterKey.
 func (b *filterBuilder) chain(r *Route, match string) (err error) {
 	filters := make([]Filter, len(r.Config.Filters))
 	for i := range filters {
@@ -101,8 +103,8 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 	return nil
 }
 
-// folder returns the filter that serves a route's files. All such filters use one file server, which their Run function
-// keeps open. They get the same Background, so that Run is started only once.
+// folder returns the filter that serves a route's files. All routes share one file server, which stays open while the
+// filter's Run function runs. One call of Run is enough, so all these filters share the same Background pointer.
 func (b *filterBuilder) folder(c *config.Route) Filter {
 	f := Filter{Filter: stock.Unpack(b.Folder(c, b.Engine.Log))}
 	if b.folderRun == nil {
@@ -129,8 +131,9 @@ func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
 	return nil
 }
 
-// isUnchanged reports whether r was built from the same pointer c and from the same files. That is usually the case
-// when only discovered backends or certificates have changed.
+// isUnchanged reports whether the running route r can be reused for c. That requires that r.Config is the very same
+// pointer as c, and that no filter's files have changed. Both usually hold after an update that affects only discovered
+// backends or certificates.
 func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 	if r.Config != c || c.Files != nil || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
 		return false

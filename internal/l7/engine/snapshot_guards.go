@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// newGuards finds the backends that need guarding, because a filter in front of them sets a field that clients may also
-// send. It returns nil if there are no such backends.
+// newGuards works out which header fields each backend trusts; see the guards type. It returns nil if no backend needs
+// this protection.
 func newGuards(s *Snapshot) *guards {
 	guarded := guardedPools(s)
 	if len(guarded) == 0 {
@@ -21,8 +21,8 @@ func newGuards(s *Snapshot) *guards {
 		}
 	}
 	for pool := range s.ByName {
-		// Start with the pool's own fields, so that they also apply if a filter picks an address that the pool does not
-		// list.
+		// A filter may pick an address that the pool does not list, and that byAddress therefore lacks. To cover that
+		// case, start with the fields that are guarded for the pool as a whole.
 		g.byPool[pool] = slices.Clone(guarded[pool])
 		for address := range addressesOf(s, pool) {
 			g.byPool[pool] = httpfield.Union(g.byPool[pool], g.byAddress[address])
@@ -31,8 +31,8 @@ func newGuards(s *Snapshot) *guards {
 	return g
 }
 
-// guardedPools maps each pool name to the Chain.guarded fields of all routes and listeners that send requests to that
-// pool.
+// guardedPools returns the header fields that each pool trusts, by pool name. It collects them from the filters of
+// every route and listener that sends requests to the pool; see Chain.guarded.
 func guardedPools(s *Snapshot) map[string][]string {
 	all := map[string][]string{}
 	add := func(r *Route, names []string) {

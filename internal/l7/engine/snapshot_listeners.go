@@ -125,8 +125,8 @@ func (b *filterBuilder) joinRoutes(s *Snapshot) error {
 	return nil
 }
 
-// joinedBefore returns the running configuration's Common.joined for reuse, if the listener's filters and timeouts are
-// unchanged.
+// joinedBefore returns the routes that the running configuration has already joined with l's filters, so that they can
+// be reused. It returns nil if l's filters or timeouts may have changed.
 func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	old := b.oldListeners[l.Config.Name]
 	if old == nil || old.Common == nil || old.Config.Timeout != l.Config.Timeout {
@@ -159,10 +159,11 @@ func (b *filterBuilder) join(listener, r *Route) error {
 	return nil
 }
 
-// mayUseChanged reports whether a request may use the listener l although l's bind address has changed since the
-// connection was accepted. The check is needed because an address can act as access control. For example, a reload may
-// move a listener to a private address and remove its authentication filters. Connections that are still open from
-// outside must not get in without authentication.
+// mayUseChanged is called if l's bind address has changed since the request's connection was accepted. It reports
+// whether the request may still use l.
+//
+// An address can act as access control. For example, a reload may move a listener to a private address and remove its
+// authentication filters. Connections that are still open from outside must then be turned away.
 func (x *Exchange) mayUseChanged(l *Listener) bool {
 	return !x.Bind.IsValid() || l.Covers(*x.Bind) || l.Config.ProxyProtocol == nil && l.Covers(x.Session.Request.Local) ||
 		slices.ContainsFunc(x.View.formerBinds, func(old *config.Listener) bool {
@@ -176,8 +177,9 @@ func (l *Listener) Covers(a netip.AddrPort) bool {
 	return bind == a || bind.Port() == a.Port() && bind.Addr().IsUnspecified() && (bind.Addr().Is6() || a.Addr().Is4())
 }
 
-// formerBinds returns the listeners in the older snapshot that are missing from the newer one or have another bind
-// address there. It returns nil if anything other than listener addresses and pools has changed.
+// formerBinds returns the old listeners that a reload has removed or moved to another address. Their open connections
+// may keep sending requests (see mayUseChanged). That is allowed only if the reload changed just listener addresses and
+// pools. After any other change, formerBinds returns nil.
 func formerBinds(before, now *Snapshot) (lost []*config.Listener) {
 	for _, old := range before.Config.Listeners {
 		if l := now.Listeners[old.Name]; l == nil || l.Config.Bind != old.Bind {

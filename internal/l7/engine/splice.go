@@ -12,7 +12,8 @@ import (
 
 // spliceDownstream is a Downstream that can send pieces of a response without seeing them.
 type spliceDownstream interface {
-	// ResponseTarget is like SpliceTarget in package loop's splicer interface, for the response body.
+	// ResponseTarget returns the transport to which the response body can be spliced, and the maximum number of bytes.
+	// A limit of 0 means that splicing is not possible now.
 	ResponseTarget() (to loop.Transport, limit int64)
 	// ResponseSpliced counts bytes that were written to the target.
 	ResponseSpliced(n int)
@@ -54,7 +55,8 @@ func (c *ClientH1) Spliced(n int) {
 	c.afterInput(n)
 }
 
-// RequestTarget is like SpliceTarget in package loop's splicer interface, for the request body.
+// RequestTarget returns the transport to which the request body can be spliced, and the maximum number of bytes. A
+// limit of 0 means that splicing is not possible now.
 func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	c, ok := x.Upstream.(*ClientH1)
 	switch {

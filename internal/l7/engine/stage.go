@@ -13,11 +13,12 @@ import (
 // package. A stage calls the engine directly. The engine calls the stage only through the interfaces in this file, and
 // only on routes that use it.
 
-// Stage runs in place of a filter's Request and Response functions, and unlike them can finish asynchronously. If the
-// filter does have a Response function, that function runs instead of the stage's Response method.
+// Stage implements a filter's request and response phases in a way that can finish asynchronously. The engine calls
+// Stage.Request instead of Filter.Request. It calls Stage.Response only if Filter.Response is nil.
 //
-// A method returns true if the stage has taken over the exchange. The stage must then, now or later, call Continue or
-// Fail, or act as the upstream and send a response. Only the filters before the stage see that response.
+// A method returns true if the stage has taken over the exchange. The stage must then do one of three things, now or
+// later: call Continue, call Fail, or send a response as if it were the backend. Only the filters before the stage see
+// that response.
 type Stage interface {
 	Request(x *Exchange) (taken bool)
 	Response(x *Exchange) (taken bool)
@@ -69,8 +70,9 @@ func (x *Exchange) Continue() {
 	x.requestPhases(x.step + 1)
 }
 
-// Suspend pauses the client and the backend, and defers their events. The stage must call resume exactly once, and the
-// exchange cannot end until then. The function passed to resume runs next, unless the client has left.
+// Suspend pauses the client and the backend, and defers their events. The stage must call the returned function exactly
+// once, and the exchange cannot end before that call. resume(f) continues the exchange by calling f. If the client has
+// left in the meantime, f is not called.
 func (x *Exchange) Suspend() (resume func(then func())) {
 	x.suspension.begin(func() {})
 	x.pauseBothSides()
@@ -138,9 +140,9 @@ func (x *Exchange) SendFile(fd int, offset int64, n int) int {
 	return sent
 }
 
-// Inspect routes req without running it, and calls f with the resulting exchange. The exchange's route is set if any
-// route matches. Nothing is sent, counted or logged. f gets an error if a client would get a 400. The engine must have
-// a configuration.
+// Inspect does a dry run of routing: nothing is sent, counted or logged. It calls f with an exchange for req, whose
+// Route is set if a route matched. If a real request would be rejected with a 400, f also gets the error. The engine
+// must have a configuration.
 func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	x := t.NewExchange(nil)
 	defer t.recycle(x)

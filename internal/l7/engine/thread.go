@@ -122,8 +122,10 @@ type listenerCache struct {
 	listener *Listener
 }
 
-// ListenerOf returns the listener in s with this name, or nil. It caches the last result. If the name refers to an
-// address that has been removed from the listener's bind list, ListenerOf returns the listener for the first address.
+// ListenerOf returns the listener in s with this name, or nil. It caches the last result.
+//
+// A listener with several bind addresses has a name for each. If a reload has removed the named address, ListenerOf
+// falls back to the listener's first address.
 func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 	if l := &t.listenerCache; l.snapshot != s || l.name != name {
 		written, _, _ := strings.Cut(name, ":")
@@ -154,8 +156,8 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 			break
 		}
 		if (c.afterHEAD || !x.isIdempotent()) && c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
-			// The idle connection was closed or has received stray bytes. This is checked only for a non-idempotent
-			// request, or if the connection's previous request was HEAD.
+			// The backend has closed this idle connection or sent stray bytes on it. Only two cases need this check: a
+			// response to HEAD may wrongly be followed by a body, and a non-idempotent request is unsafe to retry.
 			t.Counts.Stale.Add(1)
 			c.Close()
 			continue

@@ -21,7 +21,7 @@ import (
 // reached its adaptive concurrency limit (this file), or if all the pool's backends are restarting
 // (upstream_outage.go). When its turn comes, the request starts the attempt again.
 
-// admission is a pool's state for admitting and queueing such requests.
+// admission holds the state with which a pool decides whether a request may proceed or must wait.
 type admission struct {
 	limit   connpool.Limit
 	key     uint64 // a per-node secret that visitKey mixes in
@@ -81,9 +81,11 @@ func (x *Exchange) admit(p *Pool) bool {
 	return false
 }
 
-// bypassesQueue reports whether the request skips an overloaded pool's queue, because the limit does not apply to the
-// request's class. The balancer is not told about such requests. Otherwise it would see them overtake the slower
-// requests, and would mistake those slower requests for long polls.
+// bypassesQueue reports whether the request may skip the queue of an overloaded pool. It may if its class is exempt
+// from the adaptive limit.
+//
+// The timing of such requests is hidden from the balancer. They overtake slower requests, and the balancer would
+// wrongly conclude that the overtaken requests are long polls.
 func (x *Exchange) bypassesQueue() bool {
 	l := &x.Backend.Pool.limit
 	return l.IsOn() && !l.AppliesTo(x.admission.class)
@@ -123,7 +125,8 @@ func (x *Exchange) releasePermit() {
 	}
 }
 
-// noteServed tells the pool that a backend has begun its response. From then on, a stream or a tunnel holds no permit.
+// noteServed tells the pool that a backend has begun its response. It also releases the request's permit, so that a
+// long stream or tunnel does not count against the adaptive limit.
 func (x *Exchange) noteServed() {
 	p, a, t := x.Backend.Pool, &x.load, x.Thread
 	if !x.pickedByBalancer {

@@ -13,11 +13,13 @@ import (
 )
 
 // NTLM and Negotiate (RFC 4559) authenticate a connection: the backend attributes all later requests on that connection
-// to the same user. So a backend connection that has carried such credentials never returns to the pool. Instead it is
-// bound to the client's HTTP/1 connection, and the two close together. Other requests (HTTP/2, HTTP/3, mirrors,
-// subrequests) have no client connection to themselves, so their backend connection closes after the response.
+// to the same user. So a backend connection that has carried such credentials never returns to the pool.
 //
-// If the backend connection closes first, the next request gets a 401 and the client authenticates again.
+// For an HTTP/1 client, the backend connection is bound to the client's connection, and closes with it. If the backend
+// connection closes first, the next request gets a 401 and the client authenticates again.
+//
+// HTTP/2 and HTTP/3 requests, mirrors and subrequests do not own a client connection that could be used for binding.
+// Their backend connection simply closes after the response.
 
 // connectionUse selects the requests that may use a ClientH1.
 type connectionUse uint8

@@ -11,16 +11,16 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request keeps the health state and the operator overrides that it began with, but may select a backend much later,
-// for example after a blocking filter or for a retry. The request must not select a backend that has been drained in
-// the meantime, because the operator is about to stop that backend. So the flag load.drained applies to all requests,
-// whatever their view.
+// A request selects its backend from the view that was current when the request began. That view may be out of date by
+// then, for example after a blocking filter or in a retry. An operator may have drained a backend in the meantime, and
+// be about to stop it. So every request also checks the flag load.drained, which is always current.
 //
-// A request first increments load.Active and then reads the flag, so it either shows up in the count or sees the drain.
-// Once SetState has returned and load.Active is 0, the backend therefore gets no further requests.
+// A request increments load.Active before it reads the flag. So if a request races with a drain, either the request
+// sees the flag or the drain sees the request. Once SetState has returned and load.Active is 0, the backend gets no
+// further requests.
 
-// markDrained updates load.drained for all pools that are not in except. Call it before the new view is stored, because
-// that view may select a backend that was drained until now. The caller holds mu.
+// markDrained updates the drained flag of every backend, skipping the pools listed in `except`. Call it before storing
+// the new view. Otherwise that view could select a restored backend whose flag is still set. The caller holds mu.
 func (en *Engine) markDrained(except map[string]bool) {
 	for id, l := range en.Loads {
 		if !except[id.Pool] {
@@ -114,10 +114,12 @@ func (en *Engine) closeUnused(before, now *state.State) {
 	}
 }
 
-// dialFailed records the error of a connection attempt; `began` is when that attempt started. A second refusal in a row
-// means that no process is listening any more, so the existing connections become stale. A single refusal is not
-// enough, because it may come from one of several servers behind the address. A timeout proves nothing, because a busy
-// server also drops SYNs.
+// dialFailed marks e's open connections as stale if the backend seems to have stopped listening. err is the error of a
+// connection attempt, and `began` is when that attempt started.
+//
+// The sign is a refused connection directly after another failed attempt. A single refusal is not enough, because it
+// may come from just one of several servers behind the address. Nor are timeouts, because a busy server also drops
+// SYNs.
 func (e *Endpoint) dialFailed(err error, began, now time.Duration) {
 	until := e.Reachability.avoidedUntil.Load()
 	avoidedSince := until - e.Reachability.avoidance.Load()

@@ -51,7 +51,8 @@ type Endpoint struct {
 	Retired      atomic.Bool // the configuration no longer contains this endpoint
 	Reachability Reachability
 	idleTimeout  idleTimeoutEstimate
-	// LongLived counts the open connections that atLimit ignores by default, such as tunnels.
+	// LongLived counts the open connections that carry tunnels, streams and the like. By default, they do not count
+	// against connections.per_backend.
 	LongLived atomic.Int64
 	Queue     connpool.Queue
 	Key       endpointKey
@@ -69,21 +70,22 @@ type Endpoint struct {
 	// requestLimit is the number of requests after which the backend ends an HTTP/2 connection. 0 means unknown or no
 	// limit.
 	requestLimit atomic.Int32
-	// listing is the value of Engine.listings when a configuration last contained this endpoint. Engine.mu guards the
-	// field.
+	// listing lets retireEndpoints find unused endpoints. Each run stamps the endpoints in use with its own number
+	// (Engine.listings), and retires the rest. Engine.mu guards the field.
 	listing uint32
 
-	// Idle enforces the limit on idle connections: a thread takes one permit from it for each connection that it keeps
-	// idle. The count can exceed the number of idle connections, because threads keep spare permits while isRoomy is
-	// true.
+	// Idle enforces the limit on idle connections. A thread needs one permit for each connection that it keeps idle,
+	// and Idle counts these permits. Far from the limits (see isRoomy), threads also keep spare permits, so the count
+	// may be higher than the number of idle connections.
 	Idle connpool.IdleCount
 }
 
 // idleConnections is one thread's stack of idle connections. The struct fills a cache line.
 type idleConnections struct {
 	connpool.IdleStack[*ClientH1]
-	// No connection in the stack expires before nextExpiry, and none was opened before sweptStale (see
-	// Endpoint.staleBefore). Only the owning thread uses these two fields.
+	// These two fields let sweep skip the stack when there is nothing to close. nextExpiry is the earliest time at
+	// which a connection may expire. sweptStale is the value that Endpoint.staleBefore had at the last sweep. Only the
+	// owning thread uses them.
 	nextExpiry time.Duration
 	sweptStale int64
 }
@@ -123,7 +125,8 @@ func (e *Endpoint) scopeOf(r *l7.Request) (s connectionScope) {
 	return s
 }
 
-// serverNameOf returns connectionScope.serverName.
+// serverNameOf returns the request's host as a TLS server name. It returns "" if e does not take its server name from
+// requests.
 func (e *Endpoint) serverNameOf(r *l7.Request) string {
 	if !e.Key.namedByHost {
 		return ""
@@ -138,7 +141,8 @@ func (e *Endpoint) serverNameOf(r *l7.Request) string {
 // AddIdle makes c available to all threads, or closes c if there are too many idle connections.
 func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	if e.isScoped() && e.Idle.Load() >= int64(limits.Idle) {
-		// Close the oldest idle connection rather than c. It is tied to a client or host that may never appear again.
+		// Make room for c by closing the oldest idle connection. That old connection can serve only one client or host,
+		// which may never appear again.
 		e.evict(c.Thread)
 	}
 	if e.Retired.Load() || e.isStale(c.OpenedAt) || c.Transport.Buffered() > 0 ||
@@ -158,7 +162,8 @@ func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	e.wakeQueue(c.Thread)
 }
 
-// isRoomy reports whether e is so far from its limits that no decision needs the exact number of idle connections.
+// isRoomy reports whether e is well below its connection limits. An approximate count of idle connections is then good
+// enough.
 func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
 	return limits.DefaultPerBackend && !e.isScoped() &&
 		e.Open.Load()-e.LongLived.Load() <= int64(min(limits.Idle, limits.PerBackend)/2)
@@ -266,9 +271,9 @@ func (e *Endpoint) connectionClosed(t *Thread) {
 	e.wakeQueue(t)
 }
 
-// bytesReadByBackend returns how many of the bytes written to c the backend may have read when the connection ended
-// with err. For example, a backend that closes an idle connection just before a request arrives has read none of that
-// request. A Unix socket does not reveal how much was read, so there all written bytes count as read.
+// bytesReadByBackend returns an upper bound on how many bytes the backend has read from c. err is the error that ended
+// the connection. The result can show that the backend never saw a request, for example because it closed an idle
+// connection just before the request arrived. A Unix socket gives no such information, so all its bytes count as read.
 func (e *Endpoint) bytesReadByBackend(c *loop.Conn, err error) uint64 {
 	switch {
 	case e.Remote.Path != "":

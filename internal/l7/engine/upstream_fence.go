@@ -34,8 +34,8 @@ func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
 	return fenced
 }
 
-// storeAndFence makes v the current view. It lifts old fences before storing v and sets new ones afterwards, so that a
-// request never finds a backend of the current view fenced. The caller holds mu.
+// storeAndFence makes v the current view and updates the fences. The order matters: first lift the old fences, then
+// store v, then set the new fences. This way, the current view never offers a fenced backend. The caller holds mu.
 func (en *Engine) storeAndFence(v *View) {
 	before, fenced, busy := en.fenced, en.fencedIn(v), false
 	en.fenced, v.fenced = fenced, fenced
@@ -55,9 +55,11 @@ func (en *Engine) storeAndFence(v *View) {
 	}
 }
 
-// closeFenced ends the attempts and connections at fenced backends. An attempt or connection that has sent nothing yet
-// selects another backend. A backend that has become a standby may finish the requests that it has fully received,
-// because aborting them would not undo their effects.
+// closeFenced ends the requests and TCP connections at fenced backends. Those that are still queued or connecting move
+// to another backend instead.
+//
+// There is an exception for a backend that has merely become a standby. It may finish the requests that it has received
+// in full, because aborting them would not undo their effects.
 func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
 	isFenced := func(b *Backend) bool { return b != nil && b.Load.drained.Load() && fenced[b.ID()] != "" }
 	current := t.Engine.View.Load()

@@ -27,8 +27,9 @@ func (r *idleTimeoutEstimate) Observe(idle time.Duration) {
 	r.timeout.Store(int64(idle))
 }
 
-// expiresSoon reports whether the backend is about to close a connection that has been idle for the given time. If a
-// connection stays open well past the estimated timeout, the estimate is taken to be wrong.
+// expiresSoon reports whether the backend is about to close a connection that has been idle for the given time. A
+// connection that is still open well past the estimated timeout disproves the estimate. expiresSoon then discards the
+// estimate and returns false.
 func (r *idleTimeoutEstimate) expiresSoon(idle time.Duration) bool {
 	usual := time.Duration(r.timeout.Load())
 	if usual == 0 || idle < usual-IdleMargin(usual) {

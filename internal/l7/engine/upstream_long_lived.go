@@ -18,9 +18,11 @@ func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
 	return open >= limit || !e.permits.Load().HasRoom(limits.PerBackend)
 }
 
-// noteLongLived marks the connection as long-lived if it carries a tunnel or a stream. One HTTP/2 or HTTP/3 client
-// connection can open many tunnels or streams, so at most limits.per_client backend connections are marked for each
-// client. The rest count against per_backend like ordinary requests.
+// noteLongLived marks the connection as long-lived if it carries a tunnel or a stream. By default, that exempts it from
+// connections.per_backend.
+//
+// An HTTP/2 or HTTP/3 client could abuse this by opening many streams over a single connection. So such a client gets
+// at most limits.per_client exemptions. Its further backend connections count as ordinary ones.
 func (c *ClientH1) noteLongLived() {
 	x := c.exchange
 	if c.longLived || c.State != clientTunnel && (c.State != clientBody || !x.isStream()) {

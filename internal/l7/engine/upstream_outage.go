@@ -16,8 +16,8 @@ import (
 
 // outage records when a pool lost its last backend.
 type outage struct {
-	// since is neverServed, isServing or a Unix time in nanoseconds. The workers of a node share this value, because on
-	// a quiet site one worker may not have had a request yet.
+	// since is when the outage began, in Unix nanoseconds. Outside an outage, it is neverServed or isServing. All
+	// workers of a node share the value, so that even a worker that has had no request knows that the pool was serving.
 	since   *atomic.Uint64
 	lastTry atomic.Int64 // the loop time at which a waiter last tried to connect
 }
@@ -70,9 +70,11 @@ func (v *View) noteOutages(old *View) {
 	}
 }
 
-// endsOutage reports whether all requests waiting for p should try again. They should if the last attempt to connect to
-// some backend in p or its fallbacks succeeded. They also should if the operator has removed the pool, or has drained
-// or disabled all its backends. p may belong to an earlier configuration.
+// endsOutage reports whether the requests that wait for p should stop waiting and try again. There are two cases:
+//   - A backend of p, or of one of its fallbacks, is reachable.
+//   - Waiting has become pointless, because the operator has removed p, or drained or disabled all its backends.
+//
+// p may belong to an earlier configuration.
 func (v *View) endsOutage(p *Pool) bool {
 	p = v.replacement(p)
 	if p == nil || v.PoolViews[p.Index].isWithheld {

@@ -30,8 +30,8 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 		Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection(),
 	}
 	isOverloaded := p.monitor.IsOverloaded()
-	// Overload implies long queues inside the backends only while the adaptive limit is off. While it is on, requests
-	// wait in the proxy instead.
+	// Tell the balancer whether requests are queueing inside the backends. Assume that they are if the pool is
+	// overloaded and the adaptive limit is off. With the limit on, excess requests wait in the proxy instead.
 	o.Key, o.HasLongQueues = o.Random, p.limit.SeesQueue(o.Now) || isOverloaded && !p.limit.IsOn()
 	hasKey := false
 	if c.usesHash {
@@ -91,8 +91,8 @@ func (v *View) Candidates(p *Pool) int {
 	return len(v.PoolViews[p.Index].Backends) + len(v.PoolViews[p.Index].spare)
 }
 
-// ReplacePick replaces the last entry in tried with b, after the pool's queue has given the client b instead of the
-// backend that was picked first.
+// ReplacePick corrects the list of tried backends after a wait in the pool's queue. The last entry is the balancer's
+// original pick, but the queue has sent the client to b. So that entry is replaced with b.
 func (v *View) ReplacePick(tried *[]int, b *Backend) {
 	if !v.containsPool(b.Pool) {
 		return
@@ -113,15 +113,18 @@ func (b *Backend) isSound() bool {
 	case s.WasEjected():
 		return false
 	}
-	// b is suspended but not yet ejected. Most balancers keep using it until it is ejected. The exceptions are ewma,
-	// and the hashing balancers, which by default never eject (see monitorPolicy). With max_ejected 0, a hashing
-	// balancer also keeps using b.
+	// b is suspended: it fails more often than the rest of its pool, but has not been ejected. What happens now depends
+	// on the balancer:
+	//   - ewma avoids b.
+	//   - Hashing balancers avoid b too, because by default they never eject it (see monitorPolicy). Setting
+	//     max_ejected to 0 turns this off.
+	//   - All others keep using b.
 	c := b.Pool.Config
 	return c.Balance != "ewma" && (!c.Hashes() || c.Outlier.MaxEjected == 0)
 }
 
-// serves is like isSound, for a request that may have a hash key. By default, a key moves away from its backend only if
-// that backend accepts no connections.
+// serves reports whether b is healthy enough for a request. Normally b must be sound (see isSound). But a request with
+// a hash key should stay on its backend, so by default it only requires that b accepts connections.
 func (b *Backend) serves(hasKey bool) bool {
 	if hasKey && !ejectsForAll(b.Pool.Config) {
 		return !b.isAvoided()

@@ -24,7 +24,8 @@ type Pool struct {
 	Members []*Backend // in the order of Pool.Backends
 	Index   int        // position in Snapshot.Pools
 	*poolState
-	// selected is poolView.Backends from the latest view that contains this pool. The pool's queue reads this list.
+	// selected lists the backends to which the pool's queue may send its waiters. Each new view that contains this pool
+	// updates the list.
 	selected atomic.Pointer[[]*Backend]
 	// checkStatuses lists the statuses that the health check accepts. If a client's request gets one of these statuses,
 	// the health check takes that as proof that the backend is serving.
@@ -76,8 +77,8 @@ type Backend struct {
 // ID returns the pool and the address.
 func (b *Backend) ID() lb.BackendID { return lb.BackendID{Pool: b.PoolName, Address: b.Address} }
 
-// load counts a worker process's requests to one backend, and survives reloads. Requests only read the struct's first
-// cache line, and write to the second.
+// load counts a worker process's requests to one backend, and survives reloads. The fields are grouped by cache line:
+// first those that requests mostly read, then those that requests write.
 type load struct {
 	// Pending counts the requests waiting for this backend. A request in the pool's queue counts at the backend that
 	// was first picked for it.
@@ -88,7 +89,8 @@ type load struct {
 	lastCheckStatus atomic.Int64
 	permits         *connpool.Permits // publishes Active to the node's other processes; guarded by Engine.mu
 	number          int               // identifies this load in a telemetry.Batch
-	// nodeCountKey is the key under which Engine.Limits keeps the node-wide count for balance.Options.InProgress.
+	// nodeCountKey identifies this backend's counter in Engine.Limits. That counter sums the backend's load over all of
+	// the node's workers; see balance.Options.InProgress.
 	nodeCountKey uint64
 	Failures     telemetry.Reasons
 
@@ -147,8 +149,8 @@ func (p *Pool) memberAt(address string) *Backend {
 	return p.byAddress[address]
 }
 
-// member returns this configuration's version of a backend that a filter selected, possibly from an earlier
-// configuration. It returns nil if the backend was removed.
+// member looks up b in this configuration, by pool name and address. It returns nil if b has been removed. The lookup
+// is needed because a filter may select a backend from an earlier configuration.
 func (s *Snapshot) member(b *l7.Backend) *Backend {
 	return s.Backend(lb.BackendID{Pool: b.PoolName, Address: b.Address})
 }

@@ -33,8 +33,9 @@ type ViewInputs struct {
 	Now        time.Time
 	// Old is the previous view, or nil. Its balancers are reused if their candidates are unchanged.
 	Old       *View
-	unchanged bool     // State and ejected are the same as for Old
-	except    []string // sorted names of the pools whose health may differ even if `unchanged` is set
+	unchanged bool // State and ejected are the same as for Old
+	// except lists the exceptions to `unchanged`: the names of the pools whose health may have changed. It is sorted.
+	except []string
 }
 
 // poolView lists the backends in a pool that requests may go to now.
@@ -111,8 +112,8 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	policy := state.PolicyOf(p.config)
 	serving := p.selected()
 	if !policy.AwaitsCheck || policy.OneAtATime && len(serving) > 1 {
-		// Ignore the previous selection. Either the policy does not use it, or only one backend may serve but several
-		// did, so it is unknown which of them should continue.
+		// Ignore the previous selection in two cases. Without AwaitsCheck, the policy has no use for it. And if several
+		// backends were serving but now only one may, it does not tell which one to keep.
 		serving = nil
 	}
 	serves := func(b *Backend) bool { // compare the Load pointers, which stay the same across reloads
@@ -131,8 +132,9 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	return state.Select(policy, facts)
 }
 
-// servingBackends returns the backends that are now selected, but only for pools in which the previous selection
-// affects the next one. The node needs them to explain the selection to operators. v may be nil.
+// servingBackends returns the backends that currently get requests, in the pools for which config.Pool.AwaitsCheck is
+// true. In such a pool, the selection depends on which backends were serving before. So the node needs this set to
+// explain the selection to operators. v may be nil.
 func (v *View) servingBackends() map[lb.BackendID]bool {
 	if v == nil {
 		return nil

@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// A backend's queue uses fair queueing, but that helps only if running requests end. So the proxy preempts (aborts)
-// requests of a client network that holds more than half of a full backend's permits. One request is aborted for each
-// waiter from a network that holds fewer permits.
+// A fair queue does not help if one client's requests fill a backend and never end. So if one client network holds more
+// than half of a full backend's permits, the proxy preempts (aborts) some of that network's requests. Each aborted
+// request makes room for one waiter from a network with fewer permits.
 //
-// A request whose client has made no progress for preemptAfter is aborted straight away. Any other request may be doing
-// useful work, and is aborted only if the waiter is about to time out.
+// A request is aborted straight away if its client has made no progress for preemptAfter. Any other request may be
+// doing useful work, and is aborted only if the waiter is about to time out.
 const (
 	preemptInterval = 250 * time.Millisecond
 	preemptAfter    = time.Second // how long a waiter must have queued; capped at half of connections.wait
@@ -60,7 +60,8 @@ func preemptForWaiters(ctx context.Context, threads []*Thread) {
 	}
 }
 
-// matchWaiters calls preempt for each waiter that should take a permit from the network that holds the most.
+// matchWaiters decides which requests to abort. It finds the client network with the most permits, and pairs that
+// network's requests with the waiters that should replace them. It calls preempt for each pair.
 func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func(starvedWaiter, scannedHolder)) {
 	permits, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr

@@ -86,13 +86,14 @@ func (b *Backend) acceptsAtOnce() bool {
 	return b.HasRoom() && b.Load.Pending.Load() == 0 && b.HasConnection()
 }
 
-// HasWaitersBefore reports whether a new request or connection to b has to queue behind others. Set isFree if any
-// backend in the pool could serve it. Waiters in the pool's queue then count too.
+// HasWaitersBefore reports whether a new request or connection to b has to queue behind others. isFree means that the
+// newcomer is free to use any backend of the pool. It must then also let the waiters in the pool's queue go first.
 func (b *Backend) HasWaitersBefore(isFree bool) bool {
 	return b.Load.Pending.Load() > 0 || isFree && b.Pool.queue.Count.Load() > 0 && b.isSound()
 }
 
-// Enqueue adds w to b's queue, with p as w's entry. If isFree is set, w joins the pool's queue instead.
+// Enqueue makes w wait for backend b, and stores the new queue entry in *p. isFree means that any backend of the pool
+// would do. In that case w joins the pool's queue rather than b's.
 func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend, isFree bool) {
 	q, ticket := &b.Endpoint.Queue, connpool.Ticket{Waiter: p, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop}
 	ticket.MaxWait = b.Pool.Config.Connections.Wait
@@ -167,8 +168,8 @@ func (p *QueueEntry) TryConnect() bool {
 	return false
 }
 
-// yields reports whether p must let another waiter connect to e first. That is the case if an older waiter in another
-// queue has already been woken.
+// yields reports whether p must let another waiter connect to e first. Several queues can compete for the same
+// endpoint. p gives way if one of the other queues has already woken a waiter that has waited longer.
 func (p *QueueEntry) yields(e *Endpoint) bool {
 	precedes := func(q *connpool.Queue) bool {
 		return q != p.Queue && q.HasWokenBefore(p.position.Since-connpool.OtherThreadDelay)
@@ -231,7 +232,7 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	case !p.awaitsRestart():
 		p.pool.byRank[p.position.Rank].Add(-1)
 	}
-	// Count the wait, unless it was for a backend restart. surviveOutage has already counted those.
+	// Count this wait in the metrics. Skip waits for a backend restart, which surviveOutage has already counted.
 	if !p.awaitsRestart() {
 		p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
 		if outcome != OutcomeServed && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {
@@ -310,8 +311,8 @@ func (en *Engine) reselectQueued(v *View) {
 	}
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
-			// Leave a waiter in the queue if the reloaded version of its pool can serve it. Picking again would be
-			// worse, because the pick uses the configuration that the request began with.
+			// After a reload, a waiter in the pool's queue can use the new pool's backends, so leave it there. Reselect
+			// would only offer it the backends of the old configuration.
 			old := p.pool
 			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
 			if p.backend != nil && excluded[p.backend.ID()] && !follows {
@@ -321,9 +322,9 @@ func (en *Engine) reselectQueued(v *View) {
 	})
 }
 
-// sweepQueues tests whether failing backends have recovered, when such a test is due. It uses a probe connection or a
-// waiting request. Normally a new request serves as the test, so without this sweep, waiters could not use a recovered
-// backend until a new request arrived.
+// sweepQueues helps queued requests to discover that a failing backend has recovered. Normally a newly arriving request
+// tests the backend, but there may be no new requests. So when a test is due, sweepQueues opens a probe connection or
+// sends one of the waiting requests.
 func (t *Thread) sweepQueues() {
 	if t.Engine.poolWaiters.Load() == 0 {
 		return
@@ -371,8 +372,8 @@ func (t *Thread) eachQueued(f func(*QueueEntry)) {
 	}
 }
 
-// RejectQueued rejects queued requests that are buffering part of their body, if their client is among those that use
-// the most memory.
+// RejectQueued frees memory by rejecting queued requests that have buffered body bytes. It affects only the clients
+// that use the most memory.
 func (t *Thread) RejectQueued() {
 	t.eachQueued(func(p *QueueEntry) {
 		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {

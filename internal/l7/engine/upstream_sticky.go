@@ -58,7 +58,7 @@ func newStickySessions(c *config.Sticky, key []byte, backends []*Backend) *stick
 // hasKey reports whether the tokens were computed with this key.
 func (s *stickySessions) hasKey(key []byte) bool { return bytes.Equal(s.key, key) }
 
-// has reports whether the pool uses the given cookie name and token identifies one of its backends.
+// has reports whether a token belongs to one of the pool's backends. The cookie name must also be the pool's.
 func (s *stickySessions) has(cookie, token string) bool {
 	_, found := s.backends[token]
 	return found && s.config.Cookie == cookie
@@ -83,8 +83,8 @@ func (s *stickySessions) Find(cookie string) *Backend {
 	return nil
 }
 
-// setCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. Other pools may share the
-// cookie, so an existing token is kept if inUse returns true for it.
+// setCookie returns the Set-Cookie value that ties the client to b, or "" if the client's cookie is up to date. The old
+// cookie may also hold tokens for other pools. The inUse callback decides which of those tokens are kept.
 func (s *stickySessions) setCookie(session *l7.Session, b *Backend, inUse func(cookie, token string) bool) string {
 	had, now := s.cookie(session.Request), time.Now()
 	if s.Find(had) == b && !httpmsg.SessionCookieIsDue(s.config, had, now) {
@@ -116,8 +116,8 @@ func (x *Exchange) sessionBackend() *Backend {
 	return b
 }
 
-// findSession returns the backend at which the client's session continues, or nil. The second result is that backend's
-// value in poolView.sessions.
+// findSession returns the backend at which the client's session continues, or nil. The second result is the backend's
+// index among the balancer's candidates, or -1 if the backend takes no new sessions.
 func (x *Exchange) findSession() (b *Backend, at int) {
 	p := x.Pool()
 	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
@@ -192,8 +192,9 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
 		return
 	}
-	// Leave the cookie unchanged if the response may have come from another backend only because of a cache fetch, or a
-	// retry after an error status. Neither is a reason to move the session.
+	// A response from a different backend does not always mean that the session should move. Keep the cookie if the
+	// session's backend did respond, but with a status that caused a retry. Also keep it if the cache fetched the
+	// response from another backend.
 	if x.history.sessionResponded {
 		return
 	}

@@ -77,9 +77,11 @@ func (b *Backend) ObserveDial(t *Thread, failure lb.Reason) {
 	b.observe(t, &o, failure)
 }
 
-// StartStreamTLS begins the TLS handshake for a proxied TCP connection on the connected socket raw, on behalf of u. It
-// offers the application protocol alpn. If alpn is "", it offers HTTP/2 if the pool speaks that, and otherwise nothing.
-// done is as for tlsconn.Dial.
+// StartStreamTLS begins the TLS handshake with the backend of a proxied TCP connection. raw is the connected socket.
+// For u and done, see tlsconn.Dial.
+//
+// alpn is the application protocol to offer. If it is empty, an HTTP/2 pool offers HTTP/2, and other pools offer
+// nothing.
 func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn string, done func(error)) *tlsconn.Conn {
 	c := b.Endpoint.secure.config.Clone()
 	// Disable renegotiation, which would prevent handing the connection to the new process in a binary upgrade.
@@ -109,8 +111,8 @@ func (b *Backend) EndDial(t *Thread, use quota.Use) {
 	b.Endpoint.connectionClosed(t)
 }
 
-// AdoptDial counts a connection that another process has handed over. The connection must already be counted in b's
-// load. The request total is left alone, because the process that opened the connection has counted it there.
+// AdoptDial is like BeginDial, for a connection that another process has handed over. The connection must already be
+// counted in b's load. It does not count as a new request in the metrics, because the other process has counted it.
 func (b *Backend) AdoptDial(t *Thread) quota.Use {
 	use := b.BeginDial(t)
 	b.requests.Settle()

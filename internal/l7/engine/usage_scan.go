@@ -38,10 +38,12 @@ func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) 
 
 // backendLimit identifies the limit that a waiter is blocked on.
 type backendLimit struct {
-	endpoint  *Endpoint
-	load      *atomic.Int64 // the counter behind connections.requests; nil if the limit is connections.per_backend
-	thread    *Thread       // the thread whose HTTP/2 connections are full; nil if all threads share the permits
-	longLived bool          // long-lived connections count against this limit
+	endpoint *Endpoint
+	load     *atomic.Int64 // the counter behind connections.requests; nil if the limit is connections.per_backend
+	// thread is set only for a limit on HTTP/2 connections, which each belong to one thread. It is nil for a limit that
+	// all threads share.
+	thread    *Thread
+	longLived bool // long-lived connections count against this limit
 }
 
 func limitOf(p *QueueEntry, t *Thread) backendLimit {
@@ -98,9 +100,9 @@ type scannedHolder struct {
 	limit  backendLimit
 }
 
-// permitHolders lists the thread's requests and TCP connections that count against a limit that has been reached. The
-// argument `full` holds these limits, by endpoint. A request counts as stalled once it has made no progress for
-// stalledAfter.
+// permitHolders finds out who is using up the limits in `full`, which lists each endpoint's exhausted limits. It
+// returns the thread's requests and TCP connections that count against them. A request is marked as stalled if it has
+// made no progress for stalledAfter.
 func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter time.Duration) (all []scannedHolder) {
 	add := func(b *Backend, longLived bool, h PermitHolder) {
 		for _, l := range full[b.Endpoint] {
@@ -190,8 +192,9 @@ func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	}
 }
 
-// HeldRequestBytes returns how many request body bytes the exchange and its upstream have not yet sent. It leaves out
-// the bytes held for Filter.ReadBody, which the usage scan bounds.
+// HeldRequestBytes returns how many bytes of the request body are buffered on their way to the backend. If a filter has
+// asked for the body to be buffered (Filter.ReadBody), the result is capped at pausedBytes. The usage scan limits the
+// memory of such bodies separately.
 func (x *Exchange) HeldRequestBytes() int {
 	if x.body != nil {
 		return min(x.unsentBytes(), pausedBytes)

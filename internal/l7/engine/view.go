@@ -49,8 +49,9 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	return v, nil
 }
 
-// serving returns the first pool that has a healthy backend, starting at p and following p's fallbacks. If there is no
-// such pool, serving returns the first pool that has any backend to try, or else p.
+// serving returns the pool that should serve p's requests. It considers p and then p's fallbacks, in order. The first
+// pool with a healthy backend wins. Failing that, the first pool with any backend to try wins. The last resort is p
+// itself.
 func (v *View) serving(p *Pool) *Pool {
 	best := p
 	for p.Config.Fallback != "" && v.PoolViews[best.Index].availability != state.Available {

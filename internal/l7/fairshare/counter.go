@@ -18,15 +18,16 @@ type Counter struct {
 	connections map[Client]int
 }
 
-// Once the limit is reached, a network may hold up to 1/reserveShare of the free reserve. The shares shrink with the
-// reserve, so a reserve of 256 lasts for more than 50 networks.
+// reserveShare limits how much of the reserve one network can take. A network gets another unit only while it holds
+// less than 1/16 of what is still free. Each further network thus gets less, and a reserve of 256 is enough for more
+// than 50 networks.
 const reserveShare = 16
 
 // Acquire takes one unit of the resource for c, and reports whether that was allowed. If so, call Release when done.
 //
-// There is an extra rule for users who share an address. A connection that holds no uses gets one even if its network
-// already holds many. This applies while more than half of the reserve is free, and the number of connections that hold
-// uses is below limit.
+// Many users may share one address, and a heavy user should not lock out the others. So a connection can get its first
+// unit even if its network has used up its share. This exception has two conditions: more than half of the reserve is
+// free, and fewer than `limit` connections hold units.
 func (n *Counter) Acquire(c Client, limit int) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

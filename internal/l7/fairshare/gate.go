@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// ErrFull reports that a Gate's queue is full, and that no other client has more waiters in it than this client.
+// ErrFull means that a Gate's queue is full. The error goes to the client that has the most waiters in the queue.
 var ErrFull = errors.New("the client has used its share of the queue")
 
 // Gate is a semaphore whose waiters are in a Queue. It is safe for concurrent use.
@@ -81,9 +81,9 @@ func (g *Gate) TryAcquire() bool {
 	return true
 }
 
-// IsCongested reports whether c should give up instead of waiting: the gate has been overloaded for a second, and c
-// would wait for over half a second. The estimate counts only one waiter for each other client, because clients take
-// turns.
+// IsCongested reports whether c should give up instead of waiting. It should if the gate has been overloaded for a
+// second and c's estimated wait is over half a second. Clients take turns, so the estimate assumes that c waits behind
+// its own waiters plus one from each other client.
 func (g *Gate) IsCongested(c Client) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Queue returns its entries by round robin, first among networks and then among the connections of a network. Each
-// connection's entries keep their order. So an entry waits for one entry from each other client, however many those
-// clients have queued.
+// Queue is a queue in which clients take turns. It rotates among networks, and within each network among connections.
+// Each connection's entries keep their order. A client gets only one entry per turn, so it cannot hold up the others by
+// queueing many.
 //
 // The zero value is an empty queue. It must not be copied, and is not safe for concurrent use. All methods but Add take
 // constant time.
@@ -37,7 +37,8 @@ type node[T any] struct {
 // maxFree bounds the nodes that a queue keeps for reuse.
 const maxFree = 256
 
-// Push adds e, which must not be in any queue. The time `now` is only recorded for Turn, so it may come from any clock.
+// Push adds e, which must not be in any queue. The time `now` may come from any clock: the queue only stores it, so
+// that the Turn method can return it.
 func (q *Queue[T]) Push(e *Entry[T], c Client, now time.Duration) {
 	if q.networks == nil {
 		q.networks, q.connections = map[netip.Addr]*node[T]{}, map[Client]*node[T]{}

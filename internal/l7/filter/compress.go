@@ -26,16 +26,18 @@ type compressSettings struct {
 //
 //	compress: { encodings: [zstd, br, gzip], min: 1KiB, types: ["text/*", application/json] }
 //
-// The client's q-values select the encoding, and the order here decides between equal
-// ones. Responses without a Content-Length are flushed after each piece, so that streams
-// are not delayed. Responses that are small, encoded, partial, of other types or marked
-// no-transform are not compressed. A route compresses at most 256 responses at once,
-// because each takes 1 to 2 MiB. It sends further ones uncompressed, and counts them as
-// the event "busy".
+// The client's q-values select the encoding. In a tie, the encoding listed first wins. Responses without a
+// Content-Length are flushed after each piece, so that streams are not delayed. The filter skips responses that are
+// small, already encoded, partial, of an unlisted type or marked no-transform.
 //
-// 304 responses and responses to HEAD get the same fields as a compressed response to GET: the proxy weakens the ETag
-// and removes Accept-Ranges. If a client sends the weakened tag in If-Match, the backend gets its strong ETag back. Do
-// not compress pages that contain both secrets and text from the request (BREACH).
+// Each compression takes 1 to 2 MiB, so a route limits how many run at once (see maxStreams). Further responses are
+// sent uncompressed, and counted as the event "busy".
+//
+// The filter weakens a compressed response's ETag and removes Accept-Ranges. It does the same for 304s and responses to
+// HEAD, so that they match. If a client later sends the weak tag in If-Match, the filter restores the strong tag for
+// the backend.
+//
+// Do not compress pages that contain both secrets and text from the request (BREACH).
 func compress(n config.Node) (l7.Filter, error) {
 	var c compressSettings
 	if err := n.Decode(&c); err != nil {
@@ -69,8 +71,8 @@ var defaultTypes = []string{"text/*", "application/json", "application/javascrip
 	"application/ld+json", "application/manifest+json", "application/problem+json", "application/rss+xml", "application/atom+xml",
 	"application/xhtml+xml", "image/svg+xml", "font/ttf", "font/otf"}
 
-// maxStreams is how many responses a route compresses at once. At this limit, a further response is compressed only if
-// its client has few compressed responses in progress. See fairshare.Counter.
+// maxStreams is a soft limit on how many responses a route compresses at once. Only clients with few compressions in
+// progress may exceed it. See fairshare.Counter.
 const maxStreams = 256
 
 type compressor struct {
@@ -114,8 +116,9 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 	return nil
 }
 
-// isCompressible reports whether the complete response would be compressed for a client that accepts compression. r
-// need not be complete: it may be a 304 without a Content-Type, or a 206, whose length covers only a part of the body.
+// isCompressible reports whether the resource qualifies for compression, whichever encodings this client accepts. For a
+// 304 or a 206, it answers for the corresponding full response. So it ignores their length, and allows a 304 to lack a
+// Content-Type.
 func (z *compressor) isCompressible(req *l7.Request, r *l7.Response) bool {
 	length := r.Length
 	if r.Body != nil {

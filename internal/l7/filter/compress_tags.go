@@ -12,9 +12,9 @@ import (
 // the weak W/"1", which the client then sends in If-Match. A weak tag never satisfies If-Match (RFC 9110, section
 // 13.1.1), so every update would get a 412 if the W/ were not removed.
 //
-// Some backends send weak tags themselves and expect them in If-Match, as FHIR and OData specify. So a tag in If-Match
-// stays weak in two cases: the route's backends have never sent a strong tag, or they have recently sent this weak tag.
-// A wrong decision causes a 412, and never a lost update.
+// However, some backends send weak tags themselves and expect them in If-Match, as FHIR and OData specify. So the
+// filter has to guess who added the W/. It keeps the W/ if a backend has recently sent this very tag, or if the route's
+// backends have never sent a strong tag. A wrong guess can cause a 412, but never a lost update.
 type backendTags struct {
 	sentStrong, sentWeak atomic.Bool
 	weak                 [1024]atomic.Uint32 // hashes of recent weak tags

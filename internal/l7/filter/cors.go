@@ -148,8 +148,8 @@ func (p *corsPolicy) editResponse(s *l7.Session, r *l7.Response) error {
 		addVary(&r.Header, "Origin")
 	}
 	origin := s.Request.Header.Get("origin")
-	// With origins "*", p.allows returns true even if the request has no Origin. The CORS fields are sent then too,
-	// because a cache may serve this response to other origins.
+	// A request without an Origin passes this check if all origins ("*") are allowed. That is intended: a cache may
+	// later serve the response to a cross-origin request, which needs the CORS fields.
 	if !p.allows(origin) {
 		return nil
 	}

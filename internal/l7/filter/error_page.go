@@ -38,10 +38,11 @@ var pageTypes = map[string]string{
 //
 //	error_page: { file: /etc/lbd/sorry.html, status: 502-504 }
 //
-// These are errors, and the responses of routes that have `respond` without a body. The status and fields such as
-// Retry-After stay as they are. Clients that do not accept the page's media type get the proxy's text, and gRPC clients
-// get their gRPC status. Backend responses are replaced only if `backends` is set. The page applies to errors from the
-// filters after this one.
+// The page is used for the proxy's errors, including those from filters listed after this one. It is also used when a
+// route has `respond` without a body. A backend's response is replaced only if `backends` is set.
+//
+// The status and fields such as Retry-After stay as they are. Clients that do not accept the page's media type get the
+// proxy's text, and gRPC clients get their gRPC status.
 func errorPage(n config.Node) (l7.Filter, error) {
 	var c errorPageSettings
 	if err := n.Decode(&c); err != nil {

@@ -33,8 +33,10 @@ var All = declareAll(map[string]stock.Builder{
 	"rewrite":      rewrite,
 })
 
-// declareAll sets two flags on every stock filter. Filter.Borrows is safe because none of them keeps a string from a
-// request. Filter.Cacheable is safe because those that restrict access to a route also set Filter.Authorizes.
+// declareAll sets two flags on every stock filter:
+//   - Borrows saves copying message heads. This is safe because no stock filter keeps a request's strings.
+//   - Cacheable allows the filter to come after the cache. Filters that restrict access must still come before it, but
+//     their Authorizes flag already enforces that.
 func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
 	for name, build := range all {
 		all[name] = func(n config.Node) (l7.Filter, error) {

@@ -125,9 +125,11 @@ func (g *gateway) compileSignIn(n config.Node) (err error) {
 	return nil
 }
 
-// namedValues returns a template for each header, parameter and cookie that the argument refers to. These templates are
-// used only to detect duplicates: expanding one fails if the request repeats the name with a different value. Such a
-// request is unsafe, because the gateway would check the first value and the backend might use the last.
+// namedValues helps to detect ambiguous requests. Suppose that the template uses {query.id}, and a request has
+// ?id=1&id=2. The gateway would check the first value, but the backend might use the last.
+//
+// namedValues returns one small template for each header, parameter and cookie that the given template uses. Expanding
+// such a template fails if the request has conflicting values.
 func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
 	for _, v := range text.Values() {
 		if v.Kind == placeholder.Header || v.Kind == placeholder.Parameter || v.Kind == placeholder.Cookie {
@@ -176,9 +178,9 @@ var notForwarded = []string{
 	"sec-websocket-key", "sec-websocket-version", "sec-websocket-extensions", "sec-websocket-protocol",
 }
 
-// otherURLs lists further fields from which gateways read the method or a part of the URL. Incoming values are removed
-// from the request to the gateway. Even a trusted proxy may pass on values that its client chose, and they can name a
-// URL other than the one that selected the route.
+// otherURLs lists header fields from which a gateway might read the request's method or URL. A client could use them to
+// make the gateway approve the wrong URL. So their incoming values never reach the gateway. That applies even to values
+// from a trusted proxy, which may just be passing on what its client sent.
 var otherURLs = []string{
 	"forwarded", "x-forwarded-method", "x-forwarded-host", "x-forwarded-uri", "x-forwarded-url", "x-forwarded-path", "x-forwarded-prefix",
 	"x-original-method", "x-original-host", "x-original-uri", "x-original-url", "x-rewrite-url",

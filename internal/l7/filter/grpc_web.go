@@ -52,8 +52,8 @@ const (
 	trailerFlag = 0x80 // first byte of the frame that carries the trailers
 )
 
-// subtypeOf reports whether contentType has the media type `of`, and returns the rest: a suffix such as "+proto",
-// parameters, or "".
+// subtypeOf reports whether contentType begins with the given media type, and returns the text after that type. For
+// example, subtypeOf("application/grpc+proto", "application/grpc") returns "+proto" and true.
 func subtypeOf(contentType, of string) (string, bool) {
 	rest, ok := strings.CutPrefix(contentType, of)
 	return rest, ok && (rest == "" || rest[0] == '+' || rest[0] == ';')

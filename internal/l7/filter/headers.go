@@ -33,10 +33,13 @@ type responseEdits struct {
 //	  request:  { remove: [x-debug], set: { x-real-ip: "{client}" }, add: { via: "1.1 edge" } }
 //	  response: { remove: ["x-b3-*"], replace: { location: { regex: "^http:", to: "https:" } } }
 //
-// It removes, replaces, sets and adds, in this order. Requests are edited last, just before an attempt sends them, so
-// routes and other filters see the client's fields. There are three exceptions. A later forward_auth filter sees the
-// edited fields. The fields that proxyFields returns and those in stock.Extras.Discards may be removed before routing.
-// Setting `host` changes the Host field.
+// It removes, replaces, sets and adds, in this order. Setting `host` changes the Host field.
+//
+// A request is edited just before it is sent to a backend, so routes and other filters normally see the client's
+// original fields. There are two exceptions:
+//   - A later forward_auth filter sees the edited fields.
+//   - If this filter sets or removes a field, the proxy may drop the client's value even before routing. See
+//     proxyFields and stock.Extras.Discards.
 func headers(n config.Node) (l7.Filter, error) {
 	var c headersSettings
 	if err := n.Decode(&c); err != nil {
@@ -148,9 +151,9 @@ func overwritten(e *edits) httpfield.Globs {
 	return httpfield.NewGlobs(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
 }
 
-// proxyFields returns the fields that are set to the client's address or to details of its TLS connection. It leaves
-// out fields whose value may also come from a request header. For example, "{header.x-id|client}" accepts the client's
-// value on purpose.
+// proxyFields returns the names of the fields in which this filter tells the backend the client's address or TLS
+// details. An example is x-real-ip: "{client}". A field does not count if its template also reads a request header, as
+// "{header.x-id|client}" does. Such a template accepts the client's value on purpose.
 func (c *editList) proxyFields() (names []string) {
 	for _, t := range c.set {
 		describes, copies := false, false
@@ -170,7 +173,8 @@ func (c *editList) proxyFields() (names []string) {
 	return names
 }
 
-// ownFields returns the fields that are set or added, except those that clients or proxies have a reason to send.
+// ownFields returns the names of the fields that should come only from this filter. It starts with all fields that the
+// filter sets or adds, and leaves out those that a client or another proxy may legitimately send.
 func (c *editList) ownFields() (names []string) {
 	accepted := httpfield.NewGlobs(slices.Concat(c.copied(), c.proxyFields()))
 	for _, t := range slices.Concat(c.set, c.add) {
@@ -182,7 +186,7 @@ func (c *editList) ownFields() (names []string) {
 	return names
 }
 
-// copied returns the names of the headers that placeholders in the values refer to.
+// copied returns the names of the headers that the edits read. For example, the value "{header.x-id}" reads x-id.
 func (c *editList) copied() (names []string) {
 	templates := slices.Concat(c.set, c.add)
 	if c.host != nil {

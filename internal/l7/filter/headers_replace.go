@@ -24,7 +24,9 @@ type replacement struct {
 type replacer struct {
 	name, to string
 	pattern  *regexp.Regexp
-	isURL    bool // the field is Location, and the replacement text does not begin with "//"
+	// isURL makes the replace method guard against results that accidentally begin with "//". It is set for rules on
+	// Location, except those whose `to` itself begins with "//".
+	isURL bool
 }
 
 func (r *replacer) apply(h *l7.Header) {

@@ -67,11 +67,13 @@ type claimField struct{ name, claim string }
 
 // bearerToken is the token of a request, and the result of its verification.
 type bearerToken struct {
-	text    string
-	valid   bool
-	fields  l7.Header       // header fields that pass the token's claims to the backend
-	err     error           // why the token is not valid
-	arrival <-chan struct{} // closed when the token can be verified off the loop; nil if the result is final
+	text   string
+	valid  bool
+	fields l7.Header // header fields that pass the token's claims to the backend
+	err    error     // why the token is not valid
+	// arrival is set if the token still has to be verified off the loop. The channel is closed once there is no key
+	// fetch left to wait for.
+	arrival <-chan struct{}
 }
 
 func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
@@ -211,9 +213,9 @@ func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
 	t.valid = t.err == nil
 }
 
-// tokenSeed is the secret seed for hashing verified tokens. A request's token is compared with a cached token only if
-// their 64-bit hashes are equal. So a client cannot guess a cached token byte by byte from the time that comparisons
-// take.
+// tokenSeed is the secret seed for the hashes under which verified tokens are cached. The hashing prevents timing
+// attacks: two tokens are compared only if their 64-bit hashes are equal, so a client cannot guess a cached token byte
+// by byte.
 var tokenSeed = maphash.MakeSeed()
 
 // fieldsOf verifies a token and returns the fields that the backend gets.

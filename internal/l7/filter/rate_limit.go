@@ -50,9 +50,10 @@ type rateLimitSettings struct {
 //
 //	rate_limit: { per_second: 50, burst: 100, in_flight: 20, by: client }
 //
-// All workers of a node share the counts, even during an upgrade. With over: cluster, all nodes share them. The counts
-// are reset when these settings or the route's match change. A limit with a name is reset only when the result of
-// rateLimitSettings.terms changes.
+// All workers of a node share the counts, even during an upgrade. With `over: cluster`, all nodes share them.
+//
+// An unnamed limit loses its counts when its settings or the route's match change. A named limit loses them only when
+// `per_second`, `by` or `over` changes.
 func rateLimit(n config.Node) (l7.Filter, error) {
 	var c rateLimitSettings
 	if err := n.Decode(&c); err != nil {
@@ -202,9 +203,11 @@ func limitKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
 	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME, route or have placeholders", by)
 }
 
-// templateKey returns the keyFunc for a text with placeholders. Addresses and headers are treated as with `client` and
-// `header:NAME`. Equal values from different alternatives get different keys. For example, with {query.key|client}, a
-// request for ?key=192.0.2.1 does not use up the limit of the client at 192.0.2.1.
+// templateKey returns the keyFunc for a `by` setting that contains placeholders. {client} is hashed in the same way as
+// `by: client`, and {header.NAME} in the same way as `by: header:NAME`.
+//
+// A placeholder may have alternatives, as in {query.key|client}. The key then also depends on which alternative
+// supplied the value. So a request for ?key=192.0.2.1 does not use up the limit of the client at 192.0.2.1.
 func templateKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
 	t, err := n.Template(by, placeholder.Use{Into: placeholder.Key})
 	if err != nil {

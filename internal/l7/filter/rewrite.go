@@ -106,7 +106,8 @@ type rewriter struct {
 
 // rewritten holds a request's URL before and after the filter.
 type rewritten struct {
-	scheme, publicHost string // as the backend gets them in X-Forwarded-Proto and X-Forwarded-Host
+	// The scheme and host that the client used. The backend gets them in X-Forwarded-Proto and X-Forwarded-Host.
+	scheme, publicHost string
 	host, path         string
 	newHost, newPath   string
 	to                 string       // the "to" setting, expanded for this request
@@ -222,8 +223,8 @@ func replacePrefix(path, prefix, to string) string {
 	return strings.TrimSuffix(to, "/") + rest
 }
 
-// replaceRegex replaces the matches in the normal form of a path. If there are none, it tries the canonical form, in
-// which the escapes of reserved characters are decoded too.
+// replaceRegex replaces each match of re in a path. It tries two spellings of the path, and uses the first that
+// matches. The first (l7.Normal) leaves reserved characters escaped. The second (l7.CanonicalPath) decodes them too.
 func replaceRegex(path string, re *regexp.Regexp, to string) string {
 	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
 		if re.MatchString(spelling) { // test first, because replacing allocates even without a match
@@ -233,8 +234,9 @@ func replaceRegex(path string, re *regexp.Regexp, to string) string {
 	return path
 }
 
-// rooted returns path with exactly one leading slash. Some backends parse "//name" and `/\name` as a host (WHATWG URL),
-// and serve the path after it. Browsers parse a Location in the same way, after removing any tabs from it.
+// rooted returns path with exactly one leading slash, so that its first segment cannot be mistaken for a host. Browsers
+// and some backends read "//a/b" and `/\a/b` as the path /b on host a (WHATWG URL). Browsers also ignore tabs, so tabs
+// among the leading slashes are removed too.
 func rooted(path string) string {
 	if strings.HasPrefix(path, "/") && (len(path) == 1 || path[1] != '/' && path[1] != '\\' && path[1] != '\t') {
 		return path

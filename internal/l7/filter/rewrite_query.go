@@ -67,8 +67,9 @@ func (q *queryRewriter) target(s *l7.Session, u *rewritten, query string) (strin
 	return u.newPath + "?" + strings.Join(parts, "&"), nil
 }
 
-// match reports whether the query in the "to" setting applies to a path. It also returns the spelling of the path that
-// the regex matches, as in replaceRegex, and the indices of its groups.
+// match reports whether a request for this path gets the query from the "to" setting. That requires the path to match
+// the filter's prefix or regex. For a regex, the other results are the spelling of the path that matched (see
+// replaceRegex) and the positions of the capture groups in that spelling.
 func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bool) {
 	switch {
 	case q.to == nil:
@@ -111,7 +112,8 @@ func (q *queryRewriter) withoutRemoved(text string) string {
 	for p := range urlquery.Parameters(text, true) {
 		switch isRemoved := q.removes(p.Name); {
 		case isRemoved && kept == nil:
-			// Drop the whole piece. To a backend that does not split at ";", the rest is this parameter's value.
+			// The first parameter is being removed, so drop the whole piece. Some backends read "a=1;b=2" as a single
+			// parameter a with the value "1;b=2".
 			return ""
 		case isRemoved:
 		case len(p.Text) == len(text):

@@ -67,8 +67,8 @@ func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
 	if w.settings.Regex != "" {
 		prefix, to = withoutCommonEnd(u.path, u.newPath)
 	}
-	// Some backends know their public prefix, and already write URLs as clients see them. For example, such a backend
-	// writes /app/login although its requests are for /login.
+	// Some backends know their public prefix, and add it to their URLs themselves. For example, the filter rewrites
+	// /app/home to /home, and the backend redirects to /app/login. Do not add the prefix a second time.
 	if isBelow(prefix, to) && isBelow(path, prefix) && !isBelow(u.newPath, prefix) {
 		return path, true
 	}
@@ -131,8 +131,11 @@ func (w *rewriter) rewriteFields(u *rewritten, r *l7.Request) error {
 var errDestination = &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied,
 	Err: errors.New("the Destination is outside the paths that the rewrite filter maps to the backend")}
 
-// forBackend maps a client's URL to the backend's URL. ok is false if the URL could name a resource outside the folder
-// that the filter maps to. The path is translated whatever the host is, because some backends ignore the host.
+// forBackend maps a client's URL to the backend's URL. It translates the path even if the URL names another host,
+// because some backends ignore the host.
+//
+// ok is false if the URL could escape the rewrite. For example, if the filter maps /app to /v2, the result must not
+// name anything outside /v2.
 func (w *rewriter) forBackend(u *rewritten, text string) (_ string, ok bool) {
 	url, ok := splitURL(text)
 	if u.newPath == u.path && !ok {
@@ -157,8 +160,8 @@ func (u *rewritten) isClientHost(host string) bool {
 	return strings.EqualFold(host, withoutDefaultPort(u.host)) || strings.EqualFold(host, withoutDefaultPort(u.publicHost))
 }
 
-// isBackendHost reports whether the authority of a URL is the Host that the backend got. It allows an extra port,
-// because servers often add the port on which they listen.
+// isBackendHost reports whether host, taken from a URL, matches the Host field that was sent to the backend. Servers
+// often append the port on which they listen. So if "example.com" was sent, "example.com:8080" matches too.
 func isBackendHost(host, sent string) bool {
 	sent = withoutDefaultPort(sent)
 	return len(host) >= len(sent) && strings.EqualFold(host[:len(sent)], sent) && (len(host) == len(sent) || host[len(sent)] == ':')

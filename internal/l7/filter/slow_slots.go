@@ -8,9 +8,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// slowSlots limits a process's expensive calculations outside the loop (bcrypt, and signatures with large keys) to half
-// of the cores. The other half remains for requests. Waiting clients take turns. So a client that sends many wrong
-// passwords delays another client's request by only one calculation.
+// slowSlots limits how many expensive calculations a process runs at once, such as bcrypt or signatures with large
+// keys. They run outside the event loop and may use half of the cores, which leaves the other half for requests.
+//
+// Waiting clients take turns. So a client that sends many wrong passwords delays another client's request by only one
+// calculation.
 var slowSlots = fairshare.NewGate(max(1, cpuquota.CPUs()/2), maxWaiting)
 
 // maxWaiting limits the requests that wait for slowSlots. When it is reached, the client with the most waiting requests

@@ -41,9 +41,8 @@ func IsServerFault(status string) bool {
 	return false
 }
 
-// ExpectsStatus reports whether the client of a request reads a grpc-status instead of the HTTP status. Only POST
-// requests qualify. gRPC errors are sent with HTTP status 200, so with another method a downstream cache might store
-// the error.
+// ExpectsStatus reports whether the client reads errors from grpc-status instead of the HTTP status. Only POST requests
+// qualify. A gRPC error has the HTTP status 200, so a downstream cache might store it if it answered a GET.
 func ExpectsStatus(req *l7.Request) bool {
 	return req != nil && req.Method == "POST" && (IsNative(req) || isGRPCWeb(req))
 }

@@ -95,7 +95,7 @@ func (b *Body) Skippable() int64 {
 	return b.remaining
 }
 
-// Skip takes the place of Next for n bytes that the caller has not read. n must not exceed Skippable.
+// Skip advances the parser over n bytes of content that the caller does not pass to Next. n must not exceed Skippable.
 func (b *Body) Skip(n int) {
 	b.remaining -= int64(n)
 	b.done = b.remaining == 0
@@ -230,8 +230,9 @@ func (b *Body) extension(p []byte, n int) (int, *Error) {
 	return end + 1, nil
 }
 
-// maxWaste bounds the framing that carries no data, such as extensions and tiny chunks (compare CVE-2023-39326). Each
-// chunk may use 16 bytes of framing plus half the size of its data, and only the excess counts as waste.
+// maxWaste stops a peer from sending a chunked body that is nearly all framing, such as endless chunk extensions
+// (compare CVE-2023-39326). Each chunk has an allowance for its framing: 16 bytes, plus half the size of its data.
+// Framing beyond the allowance is waste. A body is rejected once its waste exceeds maxWaste bytes.
 const maxWaste = 16 << 10
 
 func (b *Body) lineEnd(p []byte, n int) (int, *Error) {
@@ -247,8 +248,8 @@ func (b *Body) lineEnd(p []byte, n int) (int, *Error) {
 }
 
 const (
-	// firstTrailerCopy is how many bytes are copied at first to look for trailers. It is small because the input may
-	// also hold the next requests, which need no copying.
+	// firstTrailerCopy is the size of the first piece of input that is copied to trailerBuffer. The parser does not yet
+	// know where the trailers end. It starts small, to avoid copying the pipelined requests that may follow them.
 	firstTrailerCopy = 256
 	// maxKeptTrailers is the largest buffer that Clear keeps, in bytes.
 	maxKeptTrailers = 4 << 10
@@ -258,7 +259,7 @@ const (
 // empty line.
 func (b *Body) trailer(p []byte, n int) (int, *Error) {
 	before, limit := len(b.trailerBuffer), b.limits.head()
-	// limit-before can be negative if the body was imported from a process with a higher limit.
+	// The buffer may already exceed the limit, if the body was imported from a process with a higher limit.
 	take := min(len(p)-n, max(0, limit-before), firstTrailerCopy+before)
 	b.trailerBuffer = append(b.trailerBuffer, p[n:n+take]...)
 	if to := b.section.rebaser(b.trailerBuffer); to != nil {
@@ -320,8 +321,8 @@ func allowedTrailer(name string) bool {
 // framing UntilClose is done after EOF.
 func (b *Body) Done() bool { return b.done }
 
-// EOF handles the end of the connection. It returns nil if that completes the body, and otherwise ErrTruncated. A
-// response also counts as complete after its last chunk, if no trailer has begun.
+// EOF tells the parser that the connection has ended. It returns nil if the body is complete, and otherwise
+// ErrTruncated. A chunked response may end right after the line "0" of its last chunk, without the final empty line.
 func (b *Body) EOF() error {
 	if b.framing == UntilClose || b.response && b.step == trailerSection && len(b.trailerBuffer) == 0 {
 		b.done = true

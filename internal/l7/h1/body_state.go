@@ -11,10 +11,12 @@ import (
 // BodyState records the parser's position in a body, so that another process can continue. Its JSON form is a contract
 // between releases. The zero value is a message without a body.
 type BodyState struct {
-	Framing   string `json:"framing,omitempty"` // "length", "chunked" or "close"
-	Response  bool   `json:"response,omitempty"`
-	Done      bool   `json:"done,omitempty"`
-	Remaining int64  `json:"remaining,omitempty"` // bytes left in the body or chunk; inside a size line, the value so far
+	Framing  string `json:"framing,omitempty"` // "length", "chunked" or "close"
+	Response bool   `json:"response,omitempty"`
+	Done     bool   `json:"done,omitempty"`
+	// Remaining is the number of bytes left in the body or the current chunk. While a chunk size is being parsed, it
+	// holds the value of the digits read so far.
+	Remaining int64 `json:"remaining,omitempty"`
 
 	// For chunked bodies.
 	Step     string `json:"step,omitempty"`     // the next element, one of stepNames
@@ -49,8 +51,8 @@ func (b *Body) Export() BodyState {
 // StateBytes returns an upper bound on the length of the trailers in Export's result.
 func (b *Body) StateBytes() int { return len(b.trailerBuffer) }
 
-// Import restores an exported state, so that parsing can continue. s must have passed Check. The limits apply to the
-// trailers only if they are still incomplete.
+// Import restores an exported state, so that parsing can continue. s must have passed Check. Trailers that were
+// complete before the export are accepted even if they exceed the given limits.
 func (b *Body) Import(s *BodyState, limits *Limits) {
 	b.Reset(Framing(slices.Index(framingNames, s.Framing)), s.Remaining, limits)
 	b.response, b.done = s.Response, b.done || s.Done

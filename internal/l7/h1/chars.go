@@ -9,7 +9,7 @@ import (
 // These bits say where a byte may occur. The parser rejects any other byte in that place.
 const (
 	inToken      = 1 << iota // RFC 9110 section 5.6.2: methods and field names
-	isUnderscore             // allowed in a token, but see Request.Fields
+	isUnderscore             // "_"; request fields with it in their name may be dropped, see Request.Fields
 	inPath                   // request target up to "?", without "%"
 	inQuery                  // request target after "?"
 	inHost                   // host name
@@ -60,9 +60,11 @@ func contains(set string, b byte) bool {
 	return false
 }
 
-// textEnd returns the index of the first byte from i on that is not text (a control character other than HTAB), or
-// len(b). It tests eight bytes at a time with word arithmetic: a byte below 0x20 causes a borrow, and 0x7f causes a
-// carry. These can spill into neighbouring bytes and give false positives, so each hit is confirmed in the class table.
+// textEnd returns the index of the first control character in b at or after i, or len(b) if there is none. HTAB does
+// not count as a control character.
+//
+// For speed, it tests eight bytes at once as a uint64. Subtracting 0x20 sets the top bit of a byte below 0x20, and
+// adding 1 sets the top bit of 0x7f. This test has false positives, so each hit is confirmed in the class table.
 func textEnd(b []byte, i int) int {
 	const each = 0x0101010101010101
 	for i+8 <= len(b) {

@@ -92,7 +92,8 @@ func appendFields(dst []byte, fields []Field, parsed []byte) []byte {
 	return dst
 }
 
-// within reports whether v points into b. If b is a parsed head, the parser has already checked v.
+// within reports whether the memory of v lies inside b. The encoder uses it to recognise strings from a parsed head,
+// which need no second check.
 func within(v string, b []byte) bool {
 	at := uintptr(unsafe.Pointer(unsafe.StringData(v))) - uintptr(unsafe.Pointer(unsafe.SliceData(b)))
 	return at < uintptr(len(b)) && len(v) <= len(b)-int(at)
@@ -143,8 +144,8 @@ func validName(name string) bool {
 	return true
 }
 
-// mayEndName reports whether any of the eight bytes in x may end a name. As in textEnd, it uses word arithmetic: a
-// colon or a byte below 0x21 causes a borrow, and 0x7f causes a carry. Neighbouring bytes may cause false positives.
+// mayEndName reports whether any of the eight bytes in x may be a colon, a space or a control character. Such a byte
+// would end a field name. All eight are tested at once, as in textEnd, so false positives are possible.
 func mayEndName(x uint64) bool {
 	const each = 0x0101010101010101
 	colon := x ^ ':'*each

@@ -40,7 +40,7 @@ type Framing uint8
 
 const (
 	None       Framing = iota // no body follows
-	Length                    // Length bytes follow; may be 0
+	Length                    // a body of known length follows, possibly empty
 	Chunked                   // chunks and optional trailers follow
 	UntilClose                // responses only: the body ends with the connection
 )
@@ -71,7 +71,7 @@ type Request struct {
 	// HTTP/1.0 without keep-alive.
 	Close     bool
 	Expect100 bool   // the client waits for a 100 (Continue) before it sends the body
-	Upgrade   string // value of Upgrade if Connection nominates it; "" for h2c, which is not supported
+	Upgrade   string // the Upgrade field's value, if Connection lists "upgrade"; h2c is ignored
 	Dropped   int    // fields that were removed because of an underscore
 
 	state headState
@@ -85,16 +85,17 @@ type Response struct {
 	Fields []Field // as in Request, but names with an underscore are kept
 
 	Framing Framing
-	// Length is the Content-Length, or -1. With Framing None no body follows (HEAD, 304).
+	// Length is the Content-Length, or -1. A 304 or a response to HEAD may state a length although it has no body.
+	// Framing is then None.
 	Length int64
 	// Close reports that the connection cannot be reused. Either the backend has asked to close it, the HTTP version
 	// implies that, or the framing is ambiguous (RFC 9112 section 6.3).
 	Close   bool
 	Upgrade string // the Upgrade field's value, if Connection lists "upgrade" or the status is 426
 
-	// IdleTimeout and MaxRequests are the limits that the backend announces in Keep-Alive (RFC 2068 section 19.7.1.1).
-	// IdleTimeout is in seconds, and MaxRequests counts from now on. Each is 0 if it was not announced. If the backend
-	// announces 0, Close is set instead.
+	// IdleTimeout and MaxRequests come from the backend's Keep-Alive field (RFC 2068 section 19.7.1.1). For example,
+	// "timeout=5, max=100" means that the connection may idle for 5 seconds, and accepts 100 more requests. A missing
+	// parameter gives 0. An explicit "timeout=0" or "max=0" also sets Close.
 	IdleTimeout, MaxRequests int
 
 	state headState
@@ -104,16 +105,18 @@ type Response struct {
 // Keep-Alive, Proxy-Connection, Upgrade and Host. The encoder skips such fields if a message contains them. It replaces
 // CR, LF and NUL in other fields with spaces, so that no filter can split a message.
 type EncodeOptions struct {
-	// Framing selects the field that delimits the body: Length writes Content-Length, and Chunked writes
-	// Transfer-Encoding. In a response, None with Length >= 0 writes a Content-Length without a body (for HEAD, a 304
-	// or an empty 200), and None with -1 writes neither. A 1xx or 204 never gets either field.
+	// Framing selects the field that delimits the body: Content-Length or Transfer-Encoding. A 1xx or 204 response
+	// never gets either field.
+	//
+	// A response without a body may still need a Content-Length, as for HEAD or a 304. So a response with the framing
+	// None gets that field too. To omit it, set Length to -1.
 	Framing   Framing
 	Length    int64
 	Close     bool   // Connection: close
 	KeepAlive bool   // Connection: keep-alive, for an HTTP/1.0 client
 	Upgrade   string // Connection: upgrade, and Upgrade with this value
-	// Parsed is the raw head from which the fields were parsed, or nil. The encoder trusts names and values that point
-	// into it, and does not check them again. So the caller must not have built a field from other parts of that head,
-	// for example by using a piece of a value as a name.
+	// Parsed lets the encoder skip checks that the parser has already made. It is the buffer from which the fields were
+	// parsed, or nil. Any name or value that points into this buffer is written unchecked. So the caller must not, for
+	// example, use a substring of a parsed value as a field name.
 	Parsed []byte
 }

@@ -24,9 +24,8 @@ func orDefault(n, d int) int {
 
 // section is the parser's state within a head or a trailer section.
 //
-// The parser checks a line when the line is complete, or at its first control character,
-// never earlier or later. So the result does not depend on how the bytes are split, and
-// each byte is examined a bounded number of times.
+// The parser accepts or rejects a line only when the line's end, or another control character, has arrived. So the
+// result does not depend on how the input is split, and each byte is examined a bounded number of times.
 type section struct {
 	line          int   // offset in the buffer at which the current line starts
 	searched      int   // offset at which the search for the line's end resumes
@@ -51,8 +50,8 @@ const (
 	refused
 )
 
-// hasLineEnd reports whether the current line is worth parsing now. If an earlier attempt found the line incomplete, it
-// returns false until a line ending or another control character has arrived.
+// hasLineEnd keeps the parser from parsing an incomplete line over and over. For a new line, it always returns true.
+// Once the line has proved incomplete, it reports whether a line ending or another control character has arrived since.
 func (s *section) hasLineEnd(buf []byte) bool {
 	if s.searched <= s.line {
 		return true
@@ -68,9 +67,9 @@ func (s *section) waitFrom(i int) event {
 	return needMore
 }
 
-// checkLine chooses the error for an invalid line. If the line contains control characters, the error is about the
-// first of them. Otherwise it is the error that the caller passed in. If the line is incomplete, checkLine returns
-// needMore.
+// checkLine rejects a line that the caller could not parse, normally with the given reason. If the line contains a
+// stray control character, such as a bare LF, checkLine reports that instead. If the line is still incomplete, it
+// returns needMore.
 func (s *section) checkLine(buf []byte, reason *Error) (event, *Error) {
 	i := textEnd(buf, s.line)
 	switch {
@@ -128,8 +127,8 @@ func (s *section) next(buf []byte, f *Field) (ev event, underscore bool, err *Er
 	return fieldLine, seen&isUnderscore != 0, nil
 }
 
-// notField handles a line that does not begin with a field name. The line's leading token runs from s.line to i. The
-// line may be the empty line that ends the section.
+// notField handles a line that does not begin with "name:". An empty line ends the section, and any other such line is
+// an error. i is the offset of the line's first byte that cannot be part of a name.
 func (s *section) notField(buf []byte, i int) (event, *Error) {
 	reason := errNoColon
 	if i > s.line {

@@ -252,9 +252,8 @@ func (r *Request) otherVersion(buf []byte, l *Limits, rest []byte) (event, *Erro
 	return fieldLine, nil
 }
 
-// versionError returns the error for a line without a valid version. If the target is invalid too, the client is using
-// another protocol, such as HTTP/2 with a wrong preface. Such a client gets no response, because it would misread
-// HTTP/1.
+// versionError returns the error for a request line without a valid HTTP version. If the target does not look like HTTP
+// either, the client must be speaking another protocol. It then gets no response, because it would not understand one.
 func (r *Request) versionError() *Error {
 	t := r.Target
 	switch {

@@ -1,7 +1,7 @@
 package h1
 
-// ResponseFields is how many field lines a response may have even if Limits.Fields is lower. Limits.Fields is meant for
-// clients. For backends, the limit on the head's size is enough.
+// ResponseFields is the limit on the number of field lines in a response. Limits.Fields can raise this limit, but
+// cannot lower it, because that setting is meant to restrict clients.
 const ResponseFields = 1000
 
 // Parse parses the head of a response to a request with this method, like Request.Parse.
@@ -95,8 +95,8 @@ func (r *Response) field(f *Field) (keep bool, err *Error) {
 	case 10:
 		if fold(f.Name, "connection") {
 			if s.connection(f.Value) != nil {
-				// Connection lists more than maxNominations fields. The extra ones stay in the response, which is
-				// accepted but marked as ambiguous.
+				// The Connection field lists more than maxNominations fields for removal, so some of them are not
+				// removed. Accept the response, but do not reuse the connection.
 				s.ambiguous = true
 			}
 			return false, nil
@@ -123,8 +123,8 @@ func (r *Response) field(f *Field) (keep bool, err *Error) {
 	return s.field(f)
 }
 
-// contentLengths parses a Content-Length. A list of equal numbers counts as one (RFC 9110
-// section 8.6). An invalid value only matters if it would delimit the body.
+// contentLengths parses a Content-Length field. It accepts a repeated number, such as "5, 5" (RFC 9110 section 8.6). An
+// error is only recorded in badLength for now, because the length may not be needed to find the end of the body.
 func (r *Response) contentLengths(list string) {
 	s := &r.state
 	for more := true; more; {

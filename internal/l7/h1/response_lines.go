@@ -7,8 +7,8 @@ import "slices"
 // message. The encoder rewrites each line, so no bare LF or control character reaches a client. Requests use the strict
 // section.next.
 
-// nextLenient parses one field line of a head or trailer section. It first tries next,
-// which accepts nearly all lines. It skips lines that are not fields.
+// nextLenient parses one field line of a response's head or trailers, skipping lines that are not fields. Nearly all
+// lines are well-formed, so it tries the strict parser, section.next, first.
 func (s *section) nextLenient(buf []byte, f *Field) (event, *Error) {
 	if line, lines := s.line, s.lines; s.searched <= line {
 		ev, _, _ := s.next(buf, f)
@@ -31,8 +31,8 @@ func (s *section) nextLenient(buf []byte, f *Field) (event, *Error) {
 	}
 }
 
-// foldedLine returns the line that begins at s.line without its end, together with its
-// continuation lines (obs-fold, section 5.2).
+// foldedLine returns the current line together with any continuation lines (obs-fold, section 5.2). The result does not
+// include the final line ending.
 func (s *section) foldedLine(buf []byte) (line []byte, ev event, err *Error) {
 	if s.lines == 0 && s.line < len(buf) && isBlank(buf[s.line]) {
 		return nil, refused, errFold // there is no field to continue (section 2.2)

@@ -8,16 +8,18 @@ const resetSpan = 10 * time.Second
 // refillSpan is how long an empty token bucket takes to refill to Config.Control tokens; see Budget.Spend.
 const refillSpan = 10 * time.Second
 
-// Budget limits how much unproductive work an HTTP/2 or HTTP/3 peer can cause, such as resets and frames without
-// content. Normal peers never reach the limits. Resets count only if they affect more than half of all streams, and
-// each frame with content allows the peer more frames without content.
+// Budget limits how much unproductive work an HTTP/2 or HTTP/3 peer can cause, such as stream resets and frames without
+// content.
+//
+// Normal peers never reach the limits. The limit on resets applies only if more than half of the peer's streams are
+// reset. Frames without content cost tokens, which the peer earns back by transferring real data.
 type Budget struct {
 	spanStart Now // when the two counters below were last set to zero
 	opened    int
 	resets    int
 
-	// cancelsPaidAt implements a leaky bucket for cancellations. Cancel pushes this time into the future, and reports a
-	// flood once it is more than hastyBurst ahead of the clock.
+	// cancelsPaidAt is the time at which the peer's debt for hasty cancellations will be paid off, as in a leaky
+	// bucket. Each such cancellation adds hastyCost. A debt of more than hastyBurst counts as a flood.
 	cancelsPaidAt Now
 
 	tokens     int // frames without content that the peer may still send
@@ -31,12 +33,13 @@ func (b *Budget) Open(now Now) {
 	b.cancelsPaidAt = max(0, b.cancelsPaidAt-hastyCost/2)
 }
 
-// Hasty defines an early cancellation: only streams cancelled within this time of opening count towards a flood. Later
-// cancellations are harmless, because the limit on concurrent streams already slows such a peer down.
+// Hasty is the age below which cancelling a stream counts towards a flood. Cancelling older streams is harmless: the
+// peer must keep each one open for this long, so the limit on concurrent streams bounds its rate.
 const Hasty = 25 * time.Millisecond
 
-// Each hasty cancellation costs hastyCost, and each opened stream refunds half of that. So a peer that cancels every
-// stream immediately can do so in a burst of 500, and then 200 times per second.
+// These set the rate limit for hasty cancellations; see Budget.cancelsPaidAt. Such a cancellation adds hastyCost to the
+// peer's debt, and opening a stream subtracts half as much. So a peer that cancels all its streams can cancel 500 in a
+// burst, and then 200 per second.
 const (
 	hastyCost  = 10 * time.Millisecond
 	hastyBurst = 500 * hastyCost / 2

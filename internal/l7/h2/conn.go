@@ -22,7 +22,7 @@ type Conn struct {
 	lastID   uint32    // the peer's highest stream ID; servers only
 
 	// Input.
-	started          bool // budget.refilledAt is set
+	started          bool // the budget's clock has started, at the first Receive or at Import
 	settingsReceived bool // the peer's SETTINGS arrived
 	prefaceRead      int
 	partialFrame     *buffer // incomplete frame, or nil
@@ -38,11 +38,11 @@ type Conn struct {
 	output        *buffer // nil if empty
 	outputWritten int     // bytes of output that were written
 	encoder       encoder
-	lastData      int32  // offset in output of the last frame that writeThrough added in this batch, or -1
+	lastData      int32  // offset in output of the DATA frame that extendFrame may still grow, or -1
 	batch         uint32 // counts the calls of endBatch
 	sendWindow    int64
-	// windowDebt counts the bytes sent that the peer has not yet returned by WINDOW_UPDATE. Each byte counts twice, for
-	// the stream's window and the connection's.
+	// windowDebt is how many bytes of WINDOW_UPDATE the peer still owes for the DATA that we sent. Sending n bytes adds
+	// 2*n, because the peer updates both the stream's window and the connection's.
 	windowDebt int64
 	section    section // the header section being encoded
 
@@ -50,9 +50,9 @@ type Conn struct {
 	senders         *Stream          // ring of streams that can send data
 	allowance       int64            // how many more DATA bytes may be sent; see Allow
 	overtaken       int32            // bytes that other streams have sent while the ring's first stream waited
-	prioritized     bool             // a stream has had a priority
+	prioritized     bool             // some stream has been given a priority other than the default
 	equalShares     bool             // set by IgnorePriorities
-	hasExpired      bool             // the last ExpirePriorities found a stream whose priority had expired
+	hasExpired      bool             // the last call to ExpirePriorities found a long download
 	earlyPriorities *EarlyPriorities // priorities for streams not yet opened; nil until needed
 
 	// State of the peer.
@@ -62,7 +62,7 @@ type Conn struct {
 	peerStreams    uint32
 	peerWindow     uint32
 	peerHeaderList uint32 // maximum size of a header list, in bytes
-	peerProcessed  int    // requests covered by the peer's GOAWAY, or -1 without one; clients only
+	peerProcessed  int    // the result of Conn.Processed; clients only
 	pongs          int
 
 	// resetStreams holds the IDs of the streams that this side reset most recently.
@@ -135,8 +135,10 @@ func newConn(config *Config, h Handler) *Conn {
 	return c
 }
 
-// Open opens a stream for a request. Call BeginHead next. Set noBodyResponse if the response will have no body whatever
-// its Content-Length says, as for HEAD. If Available is 0, Open returns ErrNoStream.
+// Open opens a stream for a request. The caller must then call BeginHead. Open returns ErrNoStream if no stream is
+// available.
+//
+// Set noBodyResponse for a request such as HEAD, whose response has no body even if it has a Content-Length.
 func (c *Conn) Open(owner any, noBodyResponse bool) (*Stream, error) {
 	if c.Available() == 0 {
 		return nil, ErrNoStream
@@ -194,9 +196,11 @@ func (c *Conn) Each(f func(*Stream)) {
 // drainPing is the payload of the PING before the first GOAWAY.
 const drainPing = 0x6369727175652d31
 
-// Drain begins a graceful shutdown with two GOAWAYs. It sends a PING and the first GOAWAY at once. New streams are
-// still accepted until the peer acknowledges that PING, or the owner calls DrainNow. The PING comes first because
-// Python's h2 fails if a PING arrives after a GOAWAY.
+// Drain begins a graceful shutdown. It sends a PING, followed by a GOAWAY that only warns the peer. New streams are
+// still accepted until the final GOAWAY. That is sent when the peer acknowledges the PING, or when the owner calls
+// DrainNow.
+//
+// The PING comes first because Python's h2 library fails if a PING arrives after a GOAWAY.
 func (c *Conn) Drain() {
 	if c.draining || c.err != nil {
 		return
@@ -210,8 +214,10 @@ func (c *Conn) Drain() {
 	c.output.b = appendGoaway(b, maxWindow, NoError, "")
 }
 
-// HoldEnds(true) withholds the ends of all messages, including trailers, until HoldEnds(false) is called. The ends are
-// then sent before any later output, such as Drain's GOAWAY. A message whose end is withheld counts as Finished.
+// HoldEnds controls whether END_STREAM and trailers are held back on all streams. This lets the owner decide whether
+// the peer sees them before or after a GOAWAY. HoldEnds(false) releases them, ahead of any output that is added later.
+//
+// Stream.Finished is true even while the stream's END_STREAM is held back.
 func (c *Conn) HoldEnds(on bool) {
 	c.endsHeld = on
 	if on || c.err != nil || c.transportFailed {
@@ -244,7 +250,7 @@ func (c *Conn) onPong(v uint64) {
 	}
 }
 
-// Ping sends a PING. Pongs counts the responses.
+// Ping sends a PING. Call Conn.Pongs to see whether the peer has answered.
 func (c *Conn) Ping() {
 	if c.err == nil {
 		c.output.b = binary.BigEndian.AppendUint64(appendFrame(c.outputBuffer(), 8, framePing, 0, 0), 0)

@@ -65,8 +65,8 @@ func (c *Conn) onWindow(f frame, p []byte) {
 	}
 }
 
-// smallUpdate is the smallest increment at which a WINDOW_UPDATE counts as useful. A client that reads through a small
-// buffer sends a WINDOW_UPDATE for each read.
+// smallUpdate is the smallest WINDOW_UPDATE increment that counts as useful, in bytes. Smaller updates count towards a
+// flood. The value is low because some clients send an update after each small read.
 const smallUpdate = 1 << 10
 
 // paysDebt reports whether a WINDOW_UPDATE for n bytes is useful: n must be at least smallUpdate, and no more than

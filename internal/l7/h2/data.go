@@ -8,8 +8,8 @@ type data struct {
 	end    bool
 }
 
-// onData starts to process a DATA frame. It returns the bytes used, which are the frame header and any Pad Length
-// field, or 0 if that field has not arrived yet.
+// onData processes the header of a DATA frame, and the Pad Length field if there is one. It returns how many bytes it
+// consumed. It returns 0 if it must wait for Pad Length, or if the connection has failed.
 func (c *Conn) onData(f frame, b []byte) int {
 	left, pad := f.length, 0
 	if f.flags&flagPadded != 0 {
@@ -144,9 +144,9 @@ func (c *Conn) consume(s *Stream) {
 	}
 }
 
-// creditConn returns n bytes to the connection's window. It sends a WINDOW_UPDATE once the unsent credit is as large as
-// the remaining window. So an update is sent when half of the window is used up, not counting the bytes that paused
-// streams hold.
+// creditConn gives n consumed bytes back to the connection's receive window. To save frames, it collects this credit
+// until it is as large as the window that the peer has left. Only then does it send a WINDOW_UPDATE. That normally
+// happens when half of the window is used up.
 func (c *Conn) creditConn(n int64) {
 	c.recvCredit += n
 	if c.recvCredit > 0 && c.recvCredit >= c.recvWindow && c.err == nil {
@@ -156,8 +156,9 @@ func (c *Conn) creditConn(n int64) {
 	}
 }
 
-// creditStream returns n bytes to a stream's window. It can also resize the window, by announcing more or fewer bytes
-// than were consumed. For example, the first WINDOW_UPDATE enlarges the window to Config.StreamWindow.
+// creditStream gives n consumed bytes back to a stream's receive window. This is also where the window changes its
+// size. To grow it, the WINDOW_UPDATE grants more bytes than were consumed, and to shrink it, fewer. For example, the
+// first update grows the window to Config.StreamWindow.
 func (c *Conn) creditStream(s *Stream, n int64) {
 	s.recvCredit += n
 	step, extra := s.recvTarget/2, c.ExtraWindow(s)
@@ -184,9 +185,11 @@ func (c *Conn) creditStream(s *Stream, n int64) {
 // Both are in bytes.
 const DefaultStreamWindow, MaxExtraWindow = 256 << 10, 16 << 20
 
-// EnlargeWindow sets by how many bytes the receive window of s exceeds Config.StreamWindow. The change takes effect as
-// the handler consumes data. The connection's window changes by the same amount, so that a paused stream does not use
-// up the other streams' share. The total must stay below 2 GiB.
+// EnlargeWindow sets the receive window of s to Config.StreamWindow + extra. The change takes effect as the handler
+// consumes data.
+//
+// The connection's window changes by the same amount. Otherwise s, when paused, could use up the other streams' share.
+// The caller must keep the connection's window below 2 GiB.
 func (c *Conn) EnlargeWindow(s *Stream, extra int64) { s.recvExtra = min(extra, MaxExtraWindow) }
 
 // ExtraWindow returns by how many bytes the receive window of s currently exceeds Config.StreamWindow.

@@ -41,9 +41,9 @@ func (e *encoder) limit(v uint32) {
 	if max == e.max {
 		return
 	}
-	// If the limit was lowered and raised again, the lowest value must be sent first (RFC
-	// 7541, section 4.2). This encoder sends 0, because the decoder of x/net accepts a
-	// second update only while its table is empty.
+	// The peer may lower the limit and raise it again between two header sections. We must then send two size updates:
+	// the smallest size, and the final one (RFC 7541, section 4.2). We send 0 as the smallest size, which empties the
+	// table. Otherwise the decoder in x/net would reject the second update.
 	e.cleared = e.cleared || e.resized && max > e.max
 	e.max = max
 	e.resized = true

@@ -34,12 +34,12 @@ const (
 	blockRefuse  // for a stream beyond the limit on concurrent streams
 )
 
-// maxBlock bounds the encoded size of a header section, in bytes. This bound is larger than HeaderList, the bound on
-// the decoded size, so that a slightly oversized section fails only its own stream.
+// maxBlock returns the largest encoded size of a header section, in bytes. Exceeding it fails the whole connection. It
+// is well above Config.HeaderList, so that a slightly oversized section fails only its own stream.
 func (c *Config) maxBlock() int { return max(128<<10, 2*int(c.HeaderList)) }
 
-// maxBlockFrames bounds the number of frames in a header section. The bound allows a section of maxBlock bytes in
-// frames that are half full.
+// maxBlockFrames returns how many frames one header section may span. That is twice as many as a section of maxBlock
+// bytes needs.
 func (c *Config) maxBlockFrames() int { return c.maxBlock() / (frameSize / 2) }
 
 const (
@@ -207,8 +207,10 @@ func (b *block) field(name, value string, response bool) {
 	b.head.Fields = append(b.head.Fields, Field{name, value})
 }
 
-// crumb collects a part of a split cookie (section 8.2.3). It reports whether Fields already has a Cookie field. The
-// parts are joined at the end, because joining them one by one would take quadratic time.
+// crumb saves the value of one Cookie field. HTTP/2 clients may split their cookies over many such fields (section
+// 8.2.3). The values are joined at the end of the section, because joining them one by one would take quadratic time.
+//
+// crumb reports whether the caller should drop the field. Only the first non-empty one is kept in Head.Fields.
 func (b *block) crumb(v string) bool {
 	if v == "" {
 		return true
@@ -293,11 +295,12 @@ func validToken(s string) bool {
 	return s != ""
 }
 
-// validValue reports whether a value has no control characters except HTAB, and no spaces or tabs around it. Section
-// 8.2.1 forbids only NUL, CR and LF, but RFC 9110 (section 5.5) forbids the others too.
+// validValue reports whether s is a valid field value. It must not begin or end with a space or tab. It must not
+// contain control characters other than HTAB. Section 8.2.1 forbids only NUL, CR and LF, but RFC 9110 (section 5.5)
+// forbids the others too.
 //
-// It tests eight bytes at a time: a byte below 0x20 borrows, and 0x7f carries. Neighbouring bytes may cause false
-// positives, which the lookup table resolves.
+// For speed, it tests eight bytes at once as a uint64. That test has false positives, so each hit is confirmed in the
+// lookup table.
 func validValue(s string) bool {
 	const each = 0x0101010101010101
 	rest := s

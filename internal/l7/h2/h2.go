@@ -63,13 +63,15 @@ type Handler interface {
 type Config struct {
 	Client       bool   // this side is the client
 	Streams      uint32 // streams that the peer may open at the same time; default 100
-	StreamWindow uint32 // a busy stream's receive window; default 256 KiB, though each stream starts with 64 KiB
+	StreamWindow uint32 // size to which a stream's receive window grows from its initial 64 KiB; default 256 KiB
 	ConnWindow   uint32 // the connection's receive window; default 8 MiB. Data on paused streams counts against it
 	HeaderList   uint32 // decoded size of a header list, plus 32 bytes per field; default 64 KiB
 	Fields       int    // number of fields in a header list; default 100
 	Resets       int    // streams that may be reset for the peer's errors within 10 s; default 100
-	Control      int    // burst of frames without content, refilled by a tenth per second; default 1000
-	Connect      bool   // support extended CONNECT (RFC 8441)
+	// Control is how many frames without content, such as PING, the peer may send in a burst. The peer regains a tenth
+	// of this allowance each second. The default is 1000.
+	Control int
+	Connect bool // support extended CONNECT (RFC 8441)
 }
 
 // ErrCode is an error code of RFC 9113, section 7.
@@ -108,9 +110,11 @@ type StreamError struct {
 	Code   ErrCode
 	Remote bool // the peer reset the stream, or closed the connection before processing the stream
 	// Unprocessed reports that the peer has not processed the request, so the request may be repeated.
-	Unprocessed     bool
-	Goaway          bool // the peer sent a graceful GOAWAY whose last stream ID is below this stream's
-	ConnectionFault bool // like Goaway, but the GOAWAY reported an error, possibly caused by this stream
+	Unprocessed bool
+	Goaway      bool // the peer sent a graceful GOAWAY whose last stream ID is below this stream's
+	// ConnectionFault is set if the stream ended because the peer sent a GOAWAY with an error code. This stream may
+	// have caused the error.
+	ConnectionFault bool
 	Reason          string
 }
 

@@ -19,7 +19,7 @@ type staticValue struct {
 type knownFlags uint8
 
 const (
-	never  knownFlags = 1 << iota // the value is secret, so proxies must not index it either (RFC 7541, section 7.1.3)
+	never  knownFlags = 1 << iota // the value is secret, so it is sent as "never indexed" (RFC 7541, section 7.1.3)
 	unique                        // values rarely repeat, so they are not worth a table entry
 	public                        // not specific to a client, so it may be indexed on a shared connection
 )

@@ -8,14 +8,16 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/structured"
 )
 
-// Priority is the priority of an HTTP/2 or HTTP/3 response (RFC 9218). The zero value, urgency 3 and incremental,
-// applies to a request that sends no priority signal. The RFC's default would send such responses one after another,
-// but then one long gRPC call would delay all later ones.
+// Priority is the priority of an HTTP/2 or HTTP/3 response (RFC 9218).
+//
+// A request that states no priority gets the zero value, which means urgency 3 and incremental. This differs from the
+// RFC, whose default is not incremental. With that default, responses would be sent one after another, and one long
+// gRPC call would delay all later ones.
 type Priority struct {
 	offset     int8 // the urgency minus defaultUrgency
 	sequential bool
 
-	// These are set if the response's Priority header gave that parameter. The client can then no longer change it.
+	// A parameter is fixed if the response's Priority header has set it. The client cannot change a fixed parameter.
 	fixedUrgency, fixedIncremental bool
 }
 
@@ -37,7 +39,8 @@ func ParsePriority(value string) (Priority, bool) {
 	return Priority{offset: p.offset, sequential: p.sequential}, valid
 }
 
-// parseParameters parses a Priority header value. The parameters present in the value are marked as fixed.
+// parseParameters parses a Priority header value. In the result, fixedUrgency and fixedIncremental show which
+// parameters the value contained.
 func parseParameters(value string) (Priority, bool) {
 	p := Priority{sequential: true}
 	valid := structured.ParseDictionary(value, func(key string, v structured.Value) {
@@ -86,10 +89,11 @@ func (p Priority) Updated(signal Priority) Priority {
 	return p
 }
 
-// BesideExpired adjusts p for a connection on which a long download's priority has expired. It raises any priority that
-// is less urgent than the default to the default. For example, suppose the client gave the download urgency 7 and an
-// image urgency 5. The expiry resets the download to the default of 3, so without this adjustment the download would
-// overtake the image.
+// BesideExpired returns the default priority if p is less urgent than the default, and otherwise p. It applies to all
+// streams of a connection once ExpirePriorities has reset a long download to the default.
+//
+// For example, a client gives a download urgency 7, and an image the more urgent 5. Later the download is reset to 3.
+// The image must move to 3 as well, or the download would overtake it.
 func (p Priority) BesideExpired() Priority {
 	if p.Urgency() > defaultUrgency {
 		return Priority{}
@@ -186,8 +190,8 @@ func (c *Conn) putEarlyPriority(id uint32, p Priority) {
 // Priority returns the priority of the output of s.
 func (s *Stream) Priority() Priority { return s.priority }
 
-// SetPriority changes the priority of the output of s, including queued data. The Conn applies the client's own signals
-// by itself.
+// SetPriority changes the priority with which s sends its data, including data that is already queued. The owner need
+// not call it for priorities that the client sends, because the Conn handles those.
 func (c *Conn) SetPriority(s *Stream, p Priority) {
 	if c.hasExpired {
 		p = p.BesideExpired()
@@ -198,9 +202,9 @@ func (c *Conn) SetPriority(s *Stream, p Priority) {
 	}
 }
 
-// ExpirePriorities resets long downloads to the default priority, even if a backend set their priority. It applies to
-// each stream that was opened before the given time and has more than ShortOutput queued. Event streams queue little
-// and delay no other streams, so they keep their priority.
+// ExpirePriorities resets long downloads to the default priority, even if a backend set their priority. A stream is a
+// long download if it was opened before the given time, and has more than ShortOutput bytes queued. The second
+// condition excludes event streams, which last long but delay no other streams.
 func (c *Conn) ExpirePriorities(before Now) {
 	c.hasExpired = false
 	for _, s := range c.streams {

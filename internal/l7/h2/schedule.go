@@ -6,16 +6,16 @@ import "cmp"
 // the end after each of its frames, so without priorities the order is round robin. With priorities, each frame costs a
 // pass through the ring. One list per urgency would avoid that pass, but would take memory on every idle connection.
 
-// maxOvertaken is how many bytes other streams may send before the longest-waiting stream gets to send a frame,
-// whatever its priority. So low-priority streams never starve: together they get at least one frame in 17.
+// maxOvertaken keeps low-priority streams from starving. Once other streams have sent this many bytes ahead of the
+// stream that has waited longest, that stream sends one frame, whatever its priority.
 const maxOvertaken = 16 * frameSize
 
-// ShortOutput is the most that an event stream or a small response normally has queued, in bytes. A stream with so
-// little output may jump the queue: it is sent, whatever its priority, as soon as Conn.overtaken reaches half of
-// maxOvertaken.
+// ShortOutput separates event streams and small responses from downloads. They normally have at most this many bytes
+// queued.
 //
-// Without this rule, the stream would have to reach the head of the ring first. With ten low-priority downloads ahead
-// of it, it would wait until ten times maxOvertaken bytes had been sent.
+// A stream with so little output gets an early turn, whatever its priority. The turn comes when Conn.overtaken reaches
+// maxOvertaken/2. Otherwise the stream might have to wait behind every low-priority download in the ring, each of which
+// can be overtaken by maxOvertaken bytes.
 const ShortOutput = 1 << 10
 
 // pump moves DATA frames into the output.
@@ -55,9 +55,10 @@ func (c *Conn) nextSender() *Stream {
 	return c.mostUrgent()
 }
 
-// mostUrgent picks the next stream by RFC 9218, section 10. Of the most urgent streams, all incremental ones and the
-// oldest sequential one take turns. A stream with no data left, only END_STREAM, goes first, because that costs nothing
-// to send.
+// mostUrgent picks the stream that sends next (RFC 9218, section 10). The most urgent streams take turns. If several of
+// them are sequential, only the oldest of those takes part.
+//
+// As an exception, a stream that has only END_STREAM left goes first, because that costs nothing to send.
 func (c *Conn) mostUrgent() *Stream {
 	// Find the best incremental stream and the best sequential stream. The variable "first" is whichever of the two has
 	// waited longer.
@@ -92,7 +93,8 @@ func (c *Conn) senderWithoutData() *Stream {
 	return nil
 }
 
-// Precedes reports whether other streams are waiting to send, and new data on s would overtake all of them.
+// Precedes reports whether s has priority over all the streams that are waiting to send. It returns false if none is
+// waiting.
 func (c *Conn) Precedes(s *Stream) bool {
 	for other := range c.eachSender {
 		p, o := s.priority, other.priority
@@ -106,9 +108,9 @@ func (c *Conn) Precedes(s *Stream) bool {
 // HasSenders reports whether any stream has queued output and enough stream window to send some of it.
 func (c *Conn) HasSenders() bool { return c.senders != nil }
 
-// Allow limits the output to n bytes, rounded up to the end of a frame. The bytes already in the output count towards
-// n. Further DATA waits on the streams until the next call, so that more urgent data can overtake it. If Allow is never
-// called, there is no limit.
+// Allow sets how many bytes the connection may send until Allow is called again. Bytes already in the output count
+// towards n, and the last frame may overshoot it. Further DATA stays in the streams' queues, where more urgent data can
+// still overtake it. If Allow is never called, there is no limit.
 func (c *Conn) Allow(n int) { c.allowance = int64(n - c.pending()) }
 
 // Allows reports whether n more bytes of DATA are within the limit of Allow.

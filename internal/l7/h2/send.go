@@ -13,12 +13,12 @@ const (
 	outLimit = 256 << 10
 	// lowMark is the size of a stream's queue at which StreamWritable is called.
 	lowMark = 32 << 10
-	// Each DATA frame that we send raises the peer's allowance of frames without content; see Budget. A frame smaller
-	// than smallFrame does so only if it empties the stream's queue. Otherwise a peer could earn an unlimited allowance
-	// by opening its window one byte at a time.
+	// smallFrame is the size below which a DATA frame counts as tiny. The peer normally earns Budget tokens for each
+	// DATA frame that we send. It could abuse that by opening its window one byte at a time, to get many frames. So a
+	// tiny frame earns tokens only if it empties the stream's queue.
 	smallFrame = 256
-	// A write of fewer than smallPiece bytes is worth an extra copy into the queue, where it can share a frame with
-	// later writes.
+	// smallPiece is the size below which a write may be queued, so that it can share a frame with later writes. Queuing
+	// costs an extra copy, which is cheap for so few bytes.
 	smallPiece = 1 << 10
 )
 
@@ -128,9 +128,10 @@ func (c *Conn) sentEnd(s *Stream) {
 // after StreamWritable.
 func (c *Conn) Write(s *Stream, p []byte, end bool) { c.write(s, p, end, outTarget) }
 
-// AppendWrite is like Write, for a transport that has room for all of p. It appends the pending output to dst, followed
-// by as many frames of p as the windows permit, and queues the rest. The owner must write the result before any later
-// output. Unlike Output, AppendWrite does not call the Handler.
+// AppendWrite is like Write, but builds the frames directly in dst. Use it when the transport has room for all of p.
+//
+// It first moves any pending output to dst. Then it appends as much of p as flow control permits, and queues the rest.
+// The owner must write the result before any later output. Unlike Output, AppendWrite does not call the Handler.
 func (c *Conn) AppendWrite(dst []byte, s *Stream, p []byte, end bool) []byte {
 	c.outputBuffer()
 	c.endBatch()
@@ -190,8 +191,9 @@ func (c *Conn) writeThrough(s *Stream, p []byte, end bool, target int) []byte {
 	return p
 }
 
-// extendFrame adds n to the length of the output's last frame, if that is a DATA frame for s with enough room. Fewer
-// frames matter, because some clients close a connection on which thousands of small frames are waiting.
+// extendFrame tries to grow the last frame in the output by n bytes, and reports whether it did. The frame must be a
+// DATA frame for s with enough room. This avoids small frames: some clients close the connection if thousands of them
+// pile up.
 func (c *Conn) extendFrame(s *Stream, n int, end bool) bool {
 	if c.lastData < 0 || n == 0 {
 		return false
@@ -216,7 +218,7 @@ func (c *Conn) endBatch() {
 type section struct {
 	stream   *Stream
 	at       int  // the offset of the section's frame header in the output
-	deferred bool // these are trailers that must be queued, behind data or because of HoldEnds
+	deferred bool // the section holds trailers that must wait, either for queued data or for HoldEnds(false)
 }
 
 // BeginHead starts a header section on s. Call Field for each field, then EndHead, and

@@ -1,8 +1,8 @@
 package h2
 
-// Spares keeps unused streams and buffers for one thread's connections. It is faster than a sync.Pool, which has one
-// list per processor: a thread that has moved to another processor must search all the other lists. A nil *Spares uses
-// only the package's pools.
+// Spares keeps unused streams and buffers for the connections of one thread. It is a faster layer in front of the
+// package's sync.Pools. A sync.Pool has one list per processor, so it must search other lists whenever the thread has
+// moved to another processor. A nil *Spares is valid, and uses the sync.Pools directly.
 type Spares struct {
 	streams []*Stream
 	buffers []*buffer

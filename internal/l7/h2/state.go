@@ -20,8 +20,8 @@ type State struct {
 	Frame       []byte    `json:"frame,omitempty"`        // beginning of an incomplete frame
 	Data        DataState `json:"data,omitzero"`
 	RecvWindow  int64     `json:"recv_window,omitempty"`
-	// RecvCredit counts the consumed bytes that no WINDOW_UPDATE has returned yet. The count is negative while the
-	// window shrinks.
+	// RecvCredit is how many bytes the connection's next WINDOW_UPDATE will grant to the peer. Shrinking the window
+	// subtracts from it, so it can be negative.
 	RecvCredit int64       `json:"recv_credit,omitempty"`
 	Budget     BudgetState `json:"budget,omitzero"`
 
@@ -65,7 +65,7 @@ type PeerState struct {
 	Connect    bool   `json:"connect,omitempty"`
 	Pongs      int    `json:"pongs,omitempty"`
 	Goaway     bool   `json:"goaway,omitempty"`
-	Processed  *int   `json:"processed,omitempty"` // requests covered by the peer's final GOAWAY
+	Processed  *int   `json:"processed,omitempty"` // see Conn.Processed; nil until the peer's final GOAWAY
 }
 
 // DataState is the rest of a DATA frame whose header has arrived.
@@ -84,17 +84,18 @@ type BudgetState struct {
 	SpanLeft   time.Duration `json:"span_left,omitempty"`   // time left in the period that Opened and Resets cover
 	Opened     int           `json:"opened,omitempty"`      // streams opened in that period
 	Resets     int           `json:"resets,omitempty"`      // streams reset in that period
-	CancelDebt time.Duration `json:"cancel_debt,omitempty"` // time left until Budget.cancelsPaidAt
+	CancelDebt time.Duration `json:"cancel_debt,omitempty"` // the peer's debt for hasty cancellations; see Budget
 }
 
 // DecoderState is the dynamic table of the HPACK decoder.
 type DecoderState struct {
 	Limit uint32 `json:"limit"`           // set by the peer's last size update
-	Table []byte `json:"table,omitempty"` // a header block (RFC 7541) that inserts the entries
+	Table []byte `json:"table,omitempty"` // an HPACK header block; decoding it rebuilds the table
 }
 
-// EncoderState is the size of the HPACK encoder's table. The entries are not handed over. The new encoder never refers
-// to the old entries, and the peer's decoder evicts them when it needs room.
+// EncoderState holds only the size limit of the HPACK encoder's table. The new process starts with an empty table,
+// although the peer still has the old entries. That is safe: the new encoder never refers to them, and the peer evicts
+// them when it needs room.
 type EncoderState struct {
 	Limit   uint32 `json:"limit"`
 	Resized bool   `json:"resized,omitempty"` // the next header block has to announce Limit
@@ -105,7 +106,7 @@ type EncoderState struct {
 type StreamState struct {
 	ID     uint32 `json:"id"`
 	Tunnel bool   `json:"tunnel,omitempty"`
-	// HastyLeft is for how much longer cancelling this stream would count towards a flood; see Hasty.
+	// HastyLeft is the time until the stream is old enough to be cancelled without penalty; see Hasty.
 	HastyLeft time.Duration `json:"hasty_left,omitempty"`
 
 	// Input.

@@ -9,9 +9,9 @@ import (
 
 // These bound the values in a State that the protocol itself does not limit.
 const (
-	maxStreams = 1 << 20 // Config.Streams, which sizes the list of reset streams
-	maxControl = 1 << 28 // Config.Control, which Budget.Spend multiplies by nanoseconds
-	maxCount   = 1 << 61 // counters, which must not overflow
+	maxStreams = 1 << 20 // bounds Config.Streams, and so the memory for Conn.resetStreams
+	maxControl = 1 << 28 // bounds Config.Control, so that the arithmetic in Budget.Spend cannot overflow
+	maxCount   = 1 << 61 // bounds counters, so that they cannot overflow
 )
 
 // Check returns an error unless Import can continue the connection. The error names the JSON key, and never quotes text

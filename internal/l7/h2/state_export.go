@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// CanExport reports whether Export is possible now. The connection must not have failed, no header section may be open
-// in either direction, and no call to Handler.Closed may be pending. Calling Output delivers the pending calls.
+// CanExport reports whether Export is possible now. It returns false if the connection has failed, or is in the middle
+// of sending or receiving a header section. It also returns false while a call to Handler.Closed is pending. The owner
+// can trigger such calls by calling Output.
 func (c *Conn) CanExport() bool {
 	closedIsDue := slices.ContainsFunc(c.finished, func(s *Stream) bool { return !s.has(removed) })
 	return c.err == nil && !c.transportFailed && c.block.id == 0 && c.section.stream == nil && !closedIsDue

@@ -6,8 +6,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// entryOverhead is the size that a dynamic table entry counts for in addition to its name and value (RFC 7541, section
-// 4.1).
+// entryOverhead is the number of bytes that HPACK adds to the size of each dynamic table entry (RFC 7541, section 4.1).
 const entryOverhead = 32
 
 // exportDecoder reads d's dynamic table, and destroys the table in the process. hpack.Decoder gives no access to its
@@ -55,8 +54,8 @@ func probeLimit(d *hpack.Decoder, scratch []byte) uint32 {
 	return 0
 }
 
-// appendEntry encodes a literal with incremental indexing. A name from the static table is encoded as its index, so
-// that the new table shares the string.
+// appendEntry appends the HPACK instruction that inserts f into the dynamic table. If the name is in the static table,
+// it is encoded as an index. The decoder then needs no copy of the name.
 func appendEntry(b []byte, f hpack.HeaderField) []byte {
 	if k := lookup(f.Name); k != nil && k.index > 0 && k.name == f.Name {
 		b = appendInt(b, 0x40, 6, uint64(k.index))

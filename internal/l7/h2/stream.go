@@ -23,7 +23,7 @@ type Stream struct {
 	sendWindow int64
 	sent       int64
 	priority   Priority
-	batch      uint32 // Conn.batch when writeThrough last began a frame for this stream
+	batch      uint32 // equals Conn.batch if writeThrough has begun a frame for this stream in the current batch
 	queue      queue
 	trailers   []Field // sent after the queued data
 	next, prev *Stream // links in the ring Conn.senders
@@ -71,8 +71,8 @@ func (s *Stream) HasWindow() bool { return s.sendWindow > 0 }
 // SmallWindow reports whether the send window of s is nearly or fully closed.
 func (s *Stream) SmallWindow() bool { return s.sendWindow < smallFrame }
 
-// Room returns how many more bytes can be sent on s now, leaving a fair share for other streams. transportRoom is what
-// the transport accepts now, or 0 if the owner does not use AppendWrite.
+// Room returns how many more bytes can be sent on s now, leaving a fair share for other streams. An owner that uses
+// AppendWrite sets transportRoom to the number of bytes that its transport can take now. Other owners pass 0.
 func (c *Conn) Room(s *Stream, transportRoom int) int {
 	free := int64(max(outTarget, transportRoom/max(1, len(c.streams))) - c.pending() - s.queue.size)
 	return int(max(0, min(free, s.sendWindow, c.sendWindow)))
@@ -169,8 +169,8 @@ func (c *Conn) Reset(s *Stream, code ErrCode) {
 	c.remove(s)
 }
 
-// A connection remembers the IDs of the last Config.Streams + spareResetStreams streams that it has reset. It needs at
-// least Config.Streams of them, because all open streams may be reset at once.
+// spareResetStreams is a safety margin for Conn.resetStreams, the list of recently reset streams. All open streams may
+// be reset at once, so the list has room for Config.Streams IDs, plus this many more.
 const spareResetStreams = 156
 
 // sendReset queues RST_STREAM and stores the ID, because the peer may have sent more frames

@@ -143,8 +143,8 @@ func CheckEncoderStream(p []byte) error {
 	return nil
 }
 
-// Cancellations checks the instructions from a client's QPACK decoder. Without a dynamic table, the only valid ones
-// cancel streams (RFC 9204, section 4.4). The zero value is ready to use.
+// Cancellations validates a client's QPACK decoder stream. The server uses no dynamic table, so the only valid
+// instruction is Stream Cancellation (RFC 9204, section 4.4). The zero value is ready to use.
 type Cancellations struct {
 	continued int // bytes read so far of a multi-byte stream ID; 0 at the start of an instruction
 }

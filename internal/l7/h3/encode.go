@@ -57,9 +57,12 @@ const (
 	maxJoined = 1<<14 - 1
 )
 
-// AppendHeader prepares for the next n > 0 body bytes, which the caller then appends to the result. It either appends a
-// new DATA frame header to b, or enlarges the last frame of the earlier output in place. The parameter "unsent" is the
-// part of that output that has not been sent yet, and must begin at a frame boundary.
+// AppendHeader writes the DATA framing for the next n body bytes. n must be positive. The caller then appends those
+// bytes to the result.
+//
+// The slice "unsent" is earlier output that is still waiting to be sent. It must begin at a frame boundary. If its last
+// frame can grow by n bytes, AppendHeader updates that frame's length in place. Otherwise it appends a new frame header
+// to b.
 func (j *DataJoiner) AppendHeader(b, unsent []byte, n int) []byte {
 	if j.length == 0 || len(unsent) == 0 || j.length+n > maxJoined {
 		j.length = n
@@ -70,7 +73,8 @@ func (j *DataJoiner) AppendHeader(b, unsent []byte, n int) []byte {
 	if j.length > maxShort {
 		lengthAt--
 	} else if j.length+n > maxShort {
-		// The length now needs two bytes. Shift the payload by one byte to make room; its last byte spills into b.
+		// The frame's length field grows from one byte to two, so the payload must move one byte to the right. The last
+		// payload byte then no longer fits in unsent, and goes to b.
 		b = append(b, unsent[len(unsent)-1])
 		copy(unsent[payload+1:], unsent[payload:])
 	}

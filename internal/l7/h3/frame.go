@@ -17,8 +17,8 @@ const (
 	framePushPriority    frameType = 0xf0701
 )
 
-// assigned reports whether HTTP/3 defines the type, or reserves it because HTTP/2 uses it. Such a frame
-// is an error where it is not expected; other types are skipped (RFC 9114, section 7.2.8).
+// assigned reports whether t is a known frame type. That includes the HTTP/2 types that HTTP/3 reserves. A known frame
+// in the wrong place is an error, whereas unknown frames are skipped (RFC 9114, section 7.2.8).
 func (t frameType) assigned() bool {
 	return t <= 0x9 || t == frameMaxPushID || t == frameRequestPriority || t == framePushPriority
 }
@@ -35,9 +35,11 @@ type frames struct {
 	empty     int    // frames without content so far: unknown ones, and DATA of length 0
 }
 
-// next returns the first frame in p and the bytes after it. A DATA frame may be returned in pieces. The result "some"
-// is false if p has no more frames. The accept callback gets each frame's type, and returns either an error or the
-// largest payload to collect, where 0 means to skip the frame. The payload is valid until the next call.
+// next returns the first frame in p, and the bytes after it. The boolean result is false if more input is needed. A
+// DATA frame may be returned in pieces. The payload is valid until the next call.
+//
+// The accept callback decides what to do with each type of frame. It returns the largest payload allowed, 0 to skip the
+// frame, or an error to reject it.
 func (f *frames) next(
 	p []byte, accept func(frameType) (maxPayload uint64, err *Error),
 ) (kind frameType, payload, rest []byte, some bool, err *Error) {
@@ -102,8 +104,9 @@ func (f *frames) take(p []byte) (payload, rest []byte) {
 	return p[:n], p[n:]
 }
 
-// skipSize is how many skipped bytes count as one frame without content. HTTP/3 frames have no size limit, so a huge
-// unknown frame must count as more than one. The value equals the largest HTTP/2 frame.
+// skipSize makes large unknown frames count more towards the flood limit. Every skipSize bytes that are skipped count
+// as one frame without content. This is needed because HTTP/3 does not limit the size of a frame. The value is HTTP/2's
+// default maximum frame size.
 const skipSize = 16 << 10
 
 // skip discards the part of p that belongs to the current frame, and returns the rest.

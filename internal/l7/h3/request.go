@@ -44,8 +44,9 @@ func (d *Decoder) decode(encoded []byte, trailers, end bool) (*h2.Head, *Error) 
 	return head, nil
 }
 
-// withoutBase returns the section with its Delta Base set to 0. Without references to the dynamic table, any value is
-// valid (RFC 9204, section 4.5.1.2), but package qpack accepts only 0.
+// withoutBase sets the Delta Base field in a QPACK section's prefix to 0, because package qpack rejects other values.
+// The field only matters for references to the dynamic table. A client that makes none may send any value (RFC 9204,
+// section 4.5.1.2).
 func withoutBase(section []byte) []byte {
 	if len(section) < 2 || section[0] != 0 || section[1] == 0 || section[1]&0x80 != 0 {
 		return section
@@ -99,14 +100,14 @@ type requestState uint8
 const (
 	awaitHead requestState = iota
 	inBody
-	afterTrailers // also the state after the end of the stream
+	afterTrailers // the trailers have arrived, or the stream has ended
 )
 
 // Buffered returns how many bytes of memory an incomplete header section occupies.
 func (r *Request) Buffered() int { return cap(r.frames.payload) }
 
-// Next returns the next event in p and the bytes after it. The caller repeats the call with those bytes until Kind is
-// None. Set end if nothing follows p in the stream. The body never looks complete unless it has the announced length.
+// Next returns the next event in p, and the rest of p. Call it again with the rest until the event's Kind is None. Set
+// end if the stream ends after p. Next returns an error if the body's length differs from Content-Length.
 func (r *Request) Next(d *Decoder, p []byte, end bool) (Event, []byte, error) {
 	kind, payload, rest, some, err := r.frames.next(p, r.accept)
 	end = end && len(rest) == 0
@@ -163,7 +164,8 @@ func (r *Request) event(d *Decoder, kind frameType, payload []byte, end bool) (E
 	return Event{Kind: Trailers, Head: head, End: true}, err
 }
 
-// finish handles the end of the stream, which comes after the event e if there is one.
+// finish handles the end of the stream. e is the event that Next is about to return. If the body ends here, finish sets
+// e.End.
 func (r *Request) finish(e *Event) *Error {
 	switch {
 	case r.frames.partial():

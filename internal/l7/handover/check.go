@@ -18,7 +18,8 @@ const (
 	maxAttempts = 1 << 20
 )
 
-// Check returns the first contradiction in g, or nil. It needs no configuration. Its errors contain no secret.
+// Check returns an error if the state in g is inconsistent. It does not compare g with the configuration. The error
+// never contains a secret, such as a TLS key.
 func (g *Group) Check() error {
 	if len(g.Clients) == 0 {
 		return errors.New("a group has no client")
@@ -83,7 +84,7 @@ func checkH2(s *h2.State, isClient bool) error {
 	return s.Check()
 }
 
-// end is a connection or a stream, which carries at most one exchange.
+// end identifies the client's or the backend's side of an exchange: an HTTP/1 connection, or an HTTP/2 stream.
 type end struct {
 	connection int
 	stream     uint32
@@ -92,7 +93,7 @@ type end struct {
 // checkLinks validates each exchange. It also checks that every request in progress, on a client connection or a
 // backend connection, belongs to exactly one exchange.
 func (g *Group) checkLinks() error {
-	// The value is true for a connection or stream that must have an exchange.
+	// These maps list the connections and streams that may carry an exchange. Those that must carry one map to true.
 	clients, backends := map[end]bool{}, map[end]bool{}
 	for i, c := range g.Clients {
 		if c.H1 != nil && c.H1.Current != nil {

@@ -13,9 +13,11 @@ type PanicError struct {
 
 func (e *PanicError) Error() string { return fmt.Sprintf("panicked: %v", e.Value) }
 
-// Contain calls step and returns its error, or a *PanicError if step panics. A handover loads state from one build and
-// configuration into another, so a bug may show up only in a rare combination. Such a bug must not crash a worker and
-// end all its other connections. If step panics halfway, the caller must still be able to close what it left behind.
+// Contain runs one step of a handover and returns its error. It turns a panic into a *PanicError. The caller must be
+// able to clean up after a step that stopped halfway.
+//
+// A handover moves state between different builds and configurations, so some bugs show up only in rare combinations.
+// Such a bug must not crash the worker, which would end all its other connections.
 func Contain(step func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -17,8 +17,9 @@ type Exchange struct {
 	Route   Route     `json:"route"`
 	Pool    string    `json:"pool"`
 	Backend BackendID `json:"backend"`
-	// Filters has one entry for each filter of the listener and the route. The entry is the filter's name if the
-	// receiving worker must run its remaining phases, and "" otherwise. Filters is empty if no filter has such phases.
+	// Filters tells the new worker which filters still have work to do on this request. It has one entry for each
+	// filter of the listener and the route. The entry is the filter's name, or "" if the filter is finished. If all
+	// filters are finished, the list is empty.
 	Filters []string `json:"filters,omitempty"`
 
 	Request  Request   `json:"request"`
@@ -40,7 +41,7 @@ type Route struct {
 	Position int    `json:"position"` // position in the list of routes
 }
 
-// Request is the head of a request after the Request phases, and the progress of its body.
+// Request holds the request's head, as the filters left it, and the progress of its body.
 type Request struct {
 	Method  []byte     `json:"method"`
 	Host    []byte     `json:"host,omitempty"`
@@ -58,7 +59,8 @@ type Request struct {
 	HasInterim   bool  `json:"has_interim,omitempty"` // the client has received a 1xx response
 }
 
-// Response is the head of a response after the Response phases, and the progress of its body. Status 101 is a tunnel.
+// Response holds the response's head, as the filters left it, and the progress of its body. Status 101 means that the
+// exchange has become a tunnel.
 type Response struct {
 	Status   int        `json:"status"`
 	Version  l7.Version `json:"version"`
@@ -75,7 +77,7 @@ type Attempt struct {
 	MaybeProcessed bool   `json:"maybe_processed,omitempty"`
 	ByBalancer     bool   `json:"by_balancer,omitempty"`
 	Reused         bool   `json:"reused,omitempty"` // the connection had served a request before
-	Offset         uint64 `json:"offset,omitempty"` // Backend.Written before the request
+	Offset         uint64 `json:"offset,omitempty"` // bytes written on the connection before this request
 	InterimBytes   int    `json:"interim_bytes,omitempty"`
 	HashKey        uint64 `json:"hash_key,omitempty"`
 
@@ -99,7 +101,7 @@ type Times struct {
 	Responded  time.Duration `json:"responded"`
 
 	// These durations are measured from now.
-	Wait     time.Duration `json:"wait"`               // time left for the next event from the client or backend
+	Wait     time.Duration `json:"wait"`               // time until waiting for the client or backend times out
 	Extra    time.Duration `json:"extra,omitempty"`    // added to Wait if no retry is possible
 	Deadline time.Duration `json:"deadline,omitempty"` // 0 means no deadline
 }

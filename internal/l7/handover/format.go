@@ -8,8 +8,9 @@ import (
 	"slices"
 )
 
-// Formats is a set of wire formats, each of which is one version of one part of the state, such as TLS or HTTP/2. The
-// receiver lists the formats that it can read, and the sender hands over only the groups that need no others.
+// Formats is a set of wire formats. Each part of a connection's state, such as TLS or HTTP/2, has its own versioned
+// format. The receiver lists the formats that it can read. The sender hands over a group only if all the group's
+// formats are on that list.
 type Formats uint8
 
 // The formats.
@@ -69,14 +70,15 @@ func (g *Group) needs() Formats {
 	return f
 }
 
-// envelope wraps one group in a batch. Version, Kind and Sockets are present in every format.
+// envelope wraps one group in a batch. All releases must keep the fields Version, Kind and Sockets.
 type envelope[T any] struct {
 	Version int    `json:"version"`
 	Kind    string `json:"kind"`
 	Sockets int    `json:"sockets"`
 	Group   T      `json:"group"`
 
-	// Opened lists Client.Opened for each client. It is outside the group, so that a receiver may ignore it.
+	// Opened holds the time at which each client connection was opened. It is in the envelope because a receiver
+	// ignores unknown fields here, but rejects them inside the group.
 	Opened []int64 `json:"opened,omitempty"`
 }
 
@@ -114,9 +116,11 @@ func (g *Group) encode(reads Formats) (json.RawMessage, error) {
 	return nil, ErrFormat
 }
 
-// Decode returns the group in a batch entry, and how many descriptors at the start of fds belong to it. It returns that
-// number even after an error, if the entry states it. An unknown field is an error, because ignoring it would lose
-// state. The caller must call Check.
+// Decode parses one group from a batch, and gives it its descriptors from the start of fds. The caller must then call
+// Group.Check. An unknown field in the group is an error, because ignoring it would lose state.
+//
+// The result "sockets" is the number of descriptors that belong to the group. If possible, it is set even after an
+// error, so that the caller can skip to the next group's descriptors.
 func Decode(text []byte, fds []int) (g *Group, sockets int, err error) {
 	var e envelope[json.RawMessage]
 	if err := json.Unmarshal(text, &e); err != nil {

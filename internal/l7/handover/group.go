@@ -34,7 +34,8 @@ type Group struct {
 	Backends  []Backend  `json:"backends,omitempty"`
 	Exchanges []Exchange `json:"exchanges,omitempty"`
 
-	// Binding holds the objects that serve the group in this process. Only package server uses it.
+	// Binding is private data of package server, such as the thread that serves the group. It is not sent to the other
+	// process.
 	Binding any `json:"-"`
 }
 
@@ -51,12 +52,12 @@ type Client struct {
 	Listener string         `json:"listener"`
 	Peer     netip.AddrPort `json:"peer"`
 	Local    netip.AddrPort `json:"local"`
-	// Bind is the listener's bind address. If a reload has moved the listener away from the connection's address, Bind
-	// is the last bind address that still covered it.
+	// Bind is the listener's bind address. A reload may have moved the listener, so that it no longer listens on this
+	// connection's local address. In that case, Bind is the address from before the move.
 	Bind    netip.AddrPort `json:"bind,omitzero"`
 	Counted Counted        `json:"counted,omitzero"`
-	// Drains is set if another node now owns the connection's row in the forwarding table, or the connection's address
-	// now belongs to another listener.
+	// Drains is set if the connection is being drained because it now belongs elsewhere. Either another node has taken
+	// over its row in the forwarding table, or another listener has taken over its address.
 	Drains bool  `json:"drains,omitempty"`
 	Opened int64 `json:"-"` // Unix time in ns, or 0 if unknown; see envelope
 
@@ -86,7 +87,8 @@ type ClientH1 struct {
 // RequestH1 is the framing of the current request and its response.
 type RequestH1 struct {
 	Body h1.BodyState `json:"body"`
-	// Chunked and the next three fields give the response's framing once its head is sent. At most one of them is set.
+	// The next four fields say how the response's body is framed. They apply once the response's head has been sent,
+	// and at most one of them is set.
 	Chunked    bool  `json:"chunked,omitempty"`
 	HasLength  bool  `json:"has_length,omitempty"`
 	UntilClose bool  `json:"until_close,omitempty"`
@@ -95,12 +97,12 @@ type RequestH1 struct {
 	IsLast     bool  `json:"last,omitempty"`      // the connection closes after the response
 }
 
-// ClientH2 is the HTTP/2 state of a client connection. Streams without an exchange only send or discard their remaining
-// data.
+// ClientH2 is the HTTP/2 state of a client connection. Some of its streams may have no Exchange. All that is left to do
+// on such a stream is to send its queued output, or to discard its input.
 type ClientH2 struct {
 	Conn         *h2.State     `json:"conn"`
 	IdleFor      time.Duration `json:"idle_for,omitempty"`
-	GoawayFirst  bool          `json:"goaway_first,omitempty"` // GOAWAY must precede the ends of responses
+	GoawayFirst  bool          `json:"goaway_first,omitempty"` // when draining, send GOAWAY before END_STREAM
 	ResponseRead bool          `json:"response_read,omitempty"`
 }
 
@@ -143,8 +145,8 @@ type BackendH1 struct {
 	Upgrade    bool          `json:"upgrade,omitempty"`     // the request to the backend had an Upgrade header
 }
 
-// BackendH2 is the HTTP/2 state of a backend connection. gRPC servers count PINGs, so the PING counters are handed over
-// too.
+// BackendH2 is the HTTP/2 state of a backend connection. It includes the history of our PINGs, because gRPC servers
+// disconnect a client that sends too many.
 type BackendH2 struct {
 	Conn       *h2.State     `json:"conn"`
 	SilentFor  time.Duration `json:"silent_for,omitempty"`
@@ -214,9 +216,11 @@ func Detach(t loop.Transport) (s Socket) {
 	return s
 }
 
-// AttachClient resumes a handed-over client connection. It sets up raw with the socket, and delivers the input to u. A
-// socket must be attached at most once, in one process: two holders of the same keys would reuse nonces. If the loop
-// cannot watch the socket, u gets Ended later.
+// AttachClient resumes a client connection after a handover. It initialises the given loop.Conn with the socket, and u
+// receives the input. If the loop cannot watch the socket, it calls u.Ended later.
+//
+// Attach each socket only once, and in only one process. Otherwise two connections would encrypt with the same TLS
+// keys, and reuse nonces.
 func (s *Socket) AttachClient(l *loop.Loop, raw *loop.Conn, u loop.User) loop.Transport {
 	raw.Adopt(l, s.FD, u, false, 0, s.Unsent)
 	return s.transport(l, raw, u)

@@ -10,10 +10,12 @@ import (
 // a peer controls. HPACK lets a client repeat a field almost for free, so the exported state can be far larger than the
 // memory that the live connection used.
 
-// MaxGroupBytes returns the largest estimated size that a group may have, given the worker's memory limit and current
-// use, all in bytes. Encoding a group takes up to ten times its size in memory. The bound lets that raise memory use to
-// 80 % of the limit, a level that does not yet affect clients. It is this generous because shared backend connections
-// can join all of a thread's gRPC streams into one group.
+// MaxGroupBytes returns the largest estimated size of a group that can be handed over. The arguments are the worker's
+// memory limit and its current memory use, in bytes.
+//
+// Encoding a group takes up to ten times its size in memory. Clients are not affected until memory use reaches 80 % of
+// the limit. So a group normally gets a tenth of the memory that is free below that mark. It may need that much,
+// because shared backend connections can join all of a thread's gRPC streams into one group.
 func MaxGroupBytes(limit, used int64) int {
 	free := limit/100*80 - used
 	return int(min(max(free/10, limit/32, 4<<20), 32<<20))

@@ -116,9 +116,12 @@ func matches(list, etag string) bool {
 // opaqueTag returns an entity tag without its W/ prefix.
 func opaqueTag(etag string) string { return strings.TrimPrefix(etag, "W/") }
 
-// rangeApplies evaluates If-Range by the strong comparison (RFC 9110 section 13.1.5). A date is a strong validator only
-// if the response was sent at least a second after that date (RFC 9110 section 8.8.2.2). For a compressed body a date
-// is never strong, because the bytes may differ each time.
+// rangeApplies reports whether the request's If-Range, if it has one, matches the stored response (RFC 9110 section
+// 13.1.5).
+//
+// If-Range holds an entity tag or a date, and the match must prove that the bytes are identical. A date proves that
+// only if Last-Modified is at least a second before Date (RFC 9110 section 8.8.2.2). A date never matches a compressed
+// body, because compression may give different bytes each time.
 func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfRange == 0 {
 		return true
@@ -132,10 +135,11 @@ func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
 	return ok && o.Modified != 0 && date == o.Modified && o.Modified < o.Date && !isEncoded(stored)
 }
 
-// parseRanges reads a Range field (RFC 9110 section 14.1.2) for a body of length
-// bytes. It reports false when the field is to be ignored: another unit, a malformed
-// range, more than MaxRanges, or more bytes in total than the whole body. If it reports
-// true, a count of 0 means that no range can be satisfied.
+// parseRanges parses a Range field (RFC 9110 section 14.1.2) for a body of the given length. count is the number of
+// ranges that can be satisfied, and may be 0.
+//
+// ok is false if the caller should ignore the field. That happens if it is malformed, uses a unit other than bytes, has
+// more than MaxRanges ranges, or asks for more bytes in total than the body has.
 func parseRanges(text string, length int64, ranges *[MaxRanges]ByteRange) (count int, ok bool) {
 	const unit = "bytes="
 	if len(text) < len(unit) || !equalFold(text[:len(unit)], unit) {

@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// IsPersonal reports whether the backend could identify the user from something that is not in the cache key. That
-// means a cookie, Authorization, Request.Identified, or a field whose name suggests a credential, such as X-Api-Key. It
-// reads all fields and allocates nothing.
+// IsPersonal reports whether the backend could tell which user sent q. That is so if q is authenticated, has a cookie,
+// or has a field whose name suggests a credential, such as X-Api-Key. Cookies and fields that are part of the cache key
+// are ignored, except for Authorization. IsPersonal allocates nothing.
 func (p *Policy) IsPersonal(q *Request) bool {
 	if q.identified() {
 		return true

@@ -39,8 +39,9 @@ func (d *directive) seconds() (int32, bool) {
 	return parseSeconds(d.value)
 }
 
-// control holds the parsed directives of a response's Cache-Control or CDN-Cache-Control. A duration such as max-age is
-// -1 if absent. It is 0 if malformed, which makes the response stale (RFC 9111 section 4.2.1).
+// control holds the parsed directives of a response's Cache-Control or CDN-Cache-Control. An absent duration, such as
+// max-age, is stored as -1. A malformed duration is stored as 0, so that the response counts as stale (RFC 9111 section
+// 4.2.1).
 type control struct {
 	noStore, noCache, private, public, mustUnderstand, immutable bool
 	mustRevalidate, proxyRevalidate                              bool

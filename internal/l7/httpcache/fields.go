@@ -9,10 +9,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/structured"
 )
 
-// AppendStored appends the response fields that a cache stores (RFC 9111 section 3.1). It leaves out hop-by-hop fields,
-// fields listed in Connection, no-cache or private, and Set-Cookie. It also leaves out Content-Length and Age, which
-// are computed for each response. A response without Date gets the time of its receipt (RFC 9110 section 6.6.1). The
-// values are not copied.
+// AppendStored appends the response fields that a cache stores (RFC 9111 section 3.1). It leaves out:
+//   - hop-by-hop fields, including those that Connection lists;
+//   - Set-Cookie, and fields named in no-cache="..." or private="...";
+//   - Content-Length and Age, which are computed for each response.
+//
+// If Date is missing, it adds one with the time of receipt (RFC 9110 section 6.6.1). The values are not copied.
 func AppendStored(dst, fields []h1.Field, received time.Time) []h1.Field {
 	h := readHead(fields)
 	for i := range fields {
@@ -110,10 +112,12 @@ func Updates(stored, notModified []h1.Field) bool {
 	return !ok || opaqueTag(before) == opaqueTag(now)
 }
 
-// AppendUpdated appends the stored fields, replacing each by the 304's field of the same name (RFC 9111 section 3.2).
-// It never replaces Content-Length, Content-Encoding or Content-Range, which describe the stored body. It also keeps a
-// weak ETag, because the strong form of that tag stands for different bytes. Pass the result to Policy.Store and
-// AppendStored.
+// AppendUpdated merges the fields of a 304 into the stored fields, and appends the result to dst (RFC 9111 section
+// 3.2). Pass that result to Policy.Store and AppendStored.
+//
+// The 304's fields take precedence, with these exceptions:
+//   - Content-Length, Content-Encoding and Content-Range stay, because they describe the stored body.
+//   - A stored weak ETag stays. The 304 may carry a strong one, but the stored body may not have exactly those bytes.
 func AppendUpdated(dst, stored, notModified []h1.Field) []h1.Field {
 	etag, _ := lookup(stored, "etag")
 	weak := strings.HasPrefix(etag, "W/")

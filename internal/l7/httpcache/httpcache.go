@@ -29,16 +29,18 @@ import "time"
 
 // Policy holds the settings of one cache filter.
 type Policy struct {
-	// TTL is the freshness lifetime for responses that state none. It applies if the response is public or its status
-	// is cacheable by default (RFC 9110 section 15.1). If TTL is zero, a response without a lifetime is stored only if
-	// it is public. TTL and Heuristic do not apply to event streams or personal requests.
+	// TTL is the default freshness lifetime, for responses that do not state their own. To get it, a response must be
+	// public, or have a status that is cacheable by default (RFC 9110 section 15.1). Event streams and responses to
+	// personal requests never get a lifetime from TTL or Heuristic.
+	//
+	// Zero means no default. A response without a lifetime must then be public to be stored.
 	TTL time.Duration
 	// Heuristic derives a lifetime for responses that state none: a tenth of the time since Last-Modified, up to a day
 	// (RFC 9111 section 4.2.2). It takes precedence over TTL.
 	Heuristic bool
-	// StaleRevalidate and StaleError are the windows after the lifetime in which a
-	// stale response may be served while it is refreshed, or when the refresh fails.
-	// They apply to responses that state no window and do not forbid stale use.
+	// StaleRevalidate and StaleError are the defaults for stale-while-revalidate and stale-if-error. They say how long
+	// an expired response may still be served: the first during a refresh, the second after a failed refresh. They do
+	// not apply if the response forbids stale use.
 	StaleRevalidate, StaleError time.Duration
 	// MaxObject is the largest body that is stored, in bytes. Zero means no limit.
 	MaxObject int64
@@ -60,7 +62,7 @@ const (
 	Method                   // the method is neither GET nor HEAD, or the response answers a HEAD
 	Condition                // If-Match or If-Unmodified-Since: only the origin evaluates them
 	Range                    // the response is a 206 or 416, which applies only to the requested range
-	Status                   // a status specific to this request, such as 429, or an unknown one with must-understand
+	Status                   // the status cannot be cached, as with 429; see Policy.Store
 	NoStore                  // Cache-Control: no-store
 	Private                  // Cache-Control: private
 	Authorization            // the user is identified, and the response is not public
@@ -72,7 +74,7 @@ const (
 	Purged                   // a purge arrived after the fetch began
 	Full                     // the store had no free memory
 	UncacheableBefore        // the last response for this key could not be stored
-	EventStream              // the request accepts an event stream, or the response is one and states no lifetime
+	EventStream              // the client asks for an event stream, or the backend sends one without a lifetime
 	Credentials              // the request is personal, and the response is only for anonymous requests
 	Signed                   // the request is signed, and the cache's changes to it would break the signature
 )

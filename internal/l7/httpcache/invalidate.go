@@ -44,9 +44,9 @@ func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Fi
 	return dst
 }
 
-// Destination returns the path and query from a request's Destination field, in each spelling under which they may be
-// cached. MOVE and COPY overwrite that resource (RFC 4918 section 10.3). It is assumed to be on the request's own host,
-// because some backends ignore the host in the field.
+// Destination returns the targets (path and query) to invalidate for a request's Destination field. That field names
+// the resource that MOVE or COPY overwrites (RFC 4918 section 10.3). The resource may be cached under several
+// spellings, so all of them are returned. The host in the field is ignored, because some backends ignore it too.
 func Destination(target string, fields []h1.Field) []string {
 	text, ok := lookup(fields, "destination")
 	if !ok {

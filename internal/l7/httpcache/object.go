@@ -20,9 +20,9 @@ type Object struct {
 	Immutable bool // a client's reload does not cause a validation
 	BornStale bool // its age had reached Lifetime when it was received
 
-	// Anonymous restricts the response to requests that are not personal (Policy.IsPersonal). It is set if the backend
-	// did not state that the response is the same for all users: either its lifetime comes from the Policy, or it has
-	// no lifetime and is not public.
+	// Anonymous means that the response must not be served to personal requests (see Policy.IsPersonal). It is set if
+	// the backend has not said that all users get the same response. For example, the backend stated no lifetime, and
+	// the response is cached only because of Policy.TTL.
 	Anonymous bool
 }
 
@@ -92,8 +92,8 @@ func (o *Object) Use(q *Request, now time.Time) Use {
 	return Validate
 }
 
-// UseOnError reports whether the stored response may be served after a failed refresh, that is, one that got no
-// response or a status for which IsError is true (RFC 5861 section 4).
+// UseOnError reports whether the stored response may be served after a failed refresh (RFC 5861 section 4). A refresh
+// has failed if the backend did not respond, or responded with an error status (see IsError).
 func (o *Object) UseOnError(now time.Time) bool {
 	return o.age(now) < (int64(o.Lifetime)+int64(max(o.StaleError, o.StaleRevalidate)))*1000
 }
@@ -114,15 +114,17 @@ func (o *Object) Age(now time.Time) int64 { return o.age(now) / 1000 }
 // TTL returns the remaining lifetime in seconds. It is negative for stale responses.
 func (o *Object) TTL(now time.Time) int64 { return int64(o.Lifetime) - o.Age(now) }
 
-// FreshAtOrigin reports whether the response would have been fresh enough for q at age 0.
+// FreshAtOrigin reports whether the response was fresh enough for q at the moment when the backend created it.
 func (o Object) FreshAtOrigin(q *Request) bool {
 	o.BornStale = false
 	return o.Use(q, time.UnixMilli(o.Born)) == Fresh
 }
 
-// age returns the response's age in milliseconds. now may be the start of an event loop turn, and so may be earlier
-// than the moment when another thread received the response. Even then, a response that arrived stale must not look
-// fresh.
+// age returns the response's age in milliseconds.
+//
+// The caller's time may lag, because an event loop reads the clock at the start of its turn. A response that another
+// thread has just received would then look too young. If that response arrived stale, it could even look fresh. So the
+// age of such a response is never less than its lifetime.
 func (o *Object) age(now time.Time) int64 {
 	least := int64(0)
 	if o.BornStale {

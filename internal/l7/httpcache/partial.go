@@ -15,18 +15,20 @@ type Part struct {
 	Total int64 // bytes of the whole body
 }
 
-// StorePart is like Store, for a 206. Although only one part of the body is known, the returned Object describes the
-// whole response as a 200, and so do the fields from AppendStoredPart. Parts may be combined only if a strong validator
-// proves that they belong to the same version (RFC 9111 section 3.4). So a response that lacks a strong validator, or
-// the total length, is refused with the reason Range.
+// StorePart is like Store, for a 206 response. The returned Object describes the whole response, with status 200. Use
+// AppendStoredPart to get the matching fields.
+//
+// The 206 must have a strong validator, to prove that later parts belong to the same version (RFC 9111 section 3.4). It
+// must also state the body's total length. Otherwise StorePart returns the reason Range.
 func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason Reason) {
 	text, _ := lookup(r.Fields, "content-range")
 	part, ok := parseContentRange(text)
 	if r.Status != 206 || !ok || r.Length >= 0 && r.Length != part.Length {
 		return o, part, Range
 	}
-	// Some servers compress the range, instead of sending a range of the compressed body. Only the body's length tells
-	// the two apart, so a compressed part must have a known length.
+	// A server should compress the whole body and then cut out the range, but some do it the other way round. The check
+	// above catches them, because the length then disagrees with Content-Range. That check needs a known length, so
+	// refuse a compressed part without one.
 	if _, encoded := lookup(r.Fields, "content-encoding"); encoded && r.Length < 0 {
 		return o, part, Range
 	}
@@ -127,11 +129,12 @@ func (q *Request) FirstByte() int64 {
 	return offset
 }
 
-// validator returns the strong validator of a stored response, or "". That is the entity tag or, if there is none, a
-// Last-Modified at least a second before Date (RFC 9110 section 8.8.2.2).
+// validator returns the strong validator of a stored response, or "". If the response has an ETag, only the ETag is
+// considered, so a weak one gives "".
 //
-// A weak tag means that the bytes may differ, whatever Last-Modified says. And Last-Modified describes a file, so it
-// proves nothing about a body that was compressed or filtered. Servers do not offer ranges for such bodies.
+// Without an ETag, Last-Modified is used if it is at least a second before Date (RFC 9110 section 8.8.2.2). But that
+// date describes a file, and proves nothing if the server transformed the file's bytes. So the body must be
+// uncompressed. The server must also offer ranges for it, which is a sign that it sends the file unchanged.
 func (o *Object) validator(stored []h1.Field) string {
 	if etag, ok := lookup(stored, "etag"); ok {
 		if strings.HasPrefix(etag, `"`) {

@@ -140,9 +140,10 @@ func (q *Request) HasRange() bool { return q.has&hasRange != 0 && q.Method == "G
 // identified reports whether the request is authenticated, which restricts storing its response (RFC 9111 section 3.5).
 func (q *Request) identified() bool { return q.Identified || q.has&hasAuthorization != 0 }
 
-// wantsValidation reports whether the client rejects a fresh response of this age in milliseconds. It is always false
-// unless q.Reload is set. A normal reload (max-age=0) does not revalidate an immutable response (RFC 8246 section 2),
-// but a forced reload (no-cache) does.
+// wantsValidation reports whether the client demands revalidation of a response that is still fresh. age is the
+// response's age in milliseconds. Such demands count only if q.Reload is set.
+//
+// An immutable response is revalidated for no-cache, but not for max-age=0 (RFC 8246 section 2).
 func (q *Request) wantsValidation(age int64, immutable bool) bool {
 	if !q.Reload {
 		return false

@@ -17,22 +17,20 @@ type Response struct {
 	Received time.Time // when the head arrived
 }
 
-// Store decides whether the response to q may be stored in a shared cache (RFC 9111
-// section 3). It returns the Object to store, or the first reason against it. It is stricter
-// than the RFC in these cases:
-//
-//   - A response with Set-Cookie is not stored, unless no-cache or private lists this field.
-//   - A status that describes the request, such as 400 or 429, is not stored.
-//   - A response that states nothing about caching needs a Policy that allows it, and must
-//     not be an event stream.
-//   - An Anonymous response is not stored for a request that IsPersonal.
+// Store decides whether the response to q may be stored in a shared cache (RFC 9111 section 3). It returns the Object
+// to store, or the first reason against it. It is stricter than the RFC, and also refuses:
+//   - a response with Set-Cookie, unless it has no-cache="set-cookie" or private="set-cookie";
+//   - a status that is specific to one request, such as 400 or 429;
+//   - a response that says nothing about caching, unless the Policy gives it a lifetime;
+//   - an event stream that states no lifetime;
+//   - a response to a personal request, if it may differ between users (see Object.Anonymous).
 func (p *Policy) Store(q *Request, r *Response) (Object, Reason) {
 	o, reasons := p.decide(q, r)
 	return o, reasons.first()
 }
 
-// MayStore is a cheap precheck for Store. It reports false for responses that forbid storing, or say nothing about
-// caching when the policy sets no lifetime.
+// MayStore is a cheap precheck for Store. It returns false if the response forbids storing. If the response says
+// nothing about caching, it returns true only if the policy has a default lifetime.
 func (p *Policy) MayStore(fields []h1.Field) bool {
 	h := readHead(fields)
 	switch {
@@ -203,9 +201,10 @@ func hasDictionary(codings string) bool {
 	return hasMember(codings, "dcb") || hasMember(codings, "dcz")
 }
 
-// born returns the time at which the response had age 0, in Unix milliseconds (RFC 9111 section 4.2.3). Date is rounded
-// down to a whole second, and born assumes the end of that second. If it assumed the start, a response would look up to
-// a second too old, and most responses with max-age=1 would arrive stale.
+// born returns the time at which the response had age 0, in Unix milliseconds (RFC 9111 section 4.2.3).
+//
+// The Date field has only whole seconds, so 12:00:00 is read as 12:00:00.999. Otherwise a response would look up to a
+// second too old, and most responses with max-age=1 would arrive stale.
 func born(h *head, date int64, r *Response) int64 {
 	age, _, _ := strings.Cut(h.age, ",")
 	seconds, _ := parseSeconds(trimSpace(age))
@@ -244,11 +243,13 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 	return o.Lifetime > 0 || h.public
 }
 
-// setStale sets the windows in which the stale response may be used.
-//   - must-revalidate, proxy-revalidate and no-cache forbid stale use (RFC 9111 section 4.2.4).
-//   - s-maxage forbids it too, unless the response also states a window. Its author then evidently wants stale use.
-//   - A response that is never fresh gets the policy's windows only if it is public. Without "public", max-age=0 or an
-//     Expires in the past often marks a user's own page.
+// setStale sets how long the response may be served after it has expired. The directives must-revalidate,
+// proxy-revalidate and no-cache forbid that entirely (RFC 9111 section 4.2.4).
+//
+// Otherwise the response's own stale-while-revalidate and stale-if-error apply. The policy supplies defaults for them,
+// except in two cases:
+//   - The response has s-maxage, which implies proxy-revalidate.
+//   - The response has a lifetime of 0 and is not public. That often marks a user's own page.
 func (p *Policy) setStale(o *Object, h *head) {
 	if h.mustRevalidate || h.proxyRevalidate || h.noCache {
 		return
@@ -277,8 +278,8 @@ func heuristicallyCacheable(status int) bool {
 	return false
 }
 
-// understood reports whether RFC 9110 section 15 defines a status. The cache meets the requirements of all those
-// statuses except 206 and 304, which it never stores as such.
+// understood reports whether the cache knows the caching rules of a status, as the must-understand directive requires.
+// That is true of the final statuses in RFC 9110 section 15, except 206 and 304.
 func understood(status int) bool {
 	switch {
 	case 200 <= status && status <= 205, 300 <= status && status <= 303, status == 305, status == 307, status == 308:

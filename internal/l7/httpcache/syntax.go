@@ -54,7 +54,8 @@ func members(list string) iter.Seq[string] {
 				}
 				from = i + 1
 			case list[i] == '"' && quotes:
-				// If this quote is never closed, no later quote is closed either, so the search is not repeated.
+				// Skip the quoted string. If it has no closing quote, treat all later quotes as ordinary bytes too.
+				// That avoids scanning the rest of the list again for each of them.
 				n := quotedEnd(list[i:])
 				quotes = n > 0
 				if quotes {
@@ -132,7 +133,7 @@ func appendLower(dst []byte, s string) []byte {
 // maxSeconds is the cap on values such as max-age (RFC 9111 section 1.2.2).
 const maxSeconds = 1<<31 - 1
 
-// parseSeconds reads digits. Larger values become maxSeconds.
+// parseSeconds parses a decimal number of seconds, and caps it at maxSeconds.
 func parseSeconds(s string) (seconds int32, ok bool) {
 	var n int64
 	for i := range len(s) {

@@ -52,14 +52,15 @@ func MergeVary(a, b string) (names string, ok bool) {
 	return joinNames(append(strings.Split(a, ","), strings.Split(b, ",")...))
 }
 
-// AppendVariant appends the secondary key of a request. The key holds the normalised value of each field in names,
-// which is a result of VaryNames. The encoding is unambiguous, so different lists of values never give the same key.
-// Requests with equal keys get the same stored response.
+// AppendVariant appends the part of a request's cache key that depends on Vary. It consists of the request's values for
+// the fields in names, which comes from VaryNames. The encoding is unambiguous, so only requests with equivalent values
+// share a stored response.
 //
-// Accept-Encoding becomes the sorted set of codings that the client accepts, Accept-Language is compared
-// case-insensitively, and whitespace around commas is removed from all values. A field whose name is spelled
-// differently (see SameName), such as Accept_Language, is appended with that spelling, since only some backends read
-// it.
+// The values are normalised first. Whitespace around commas is removed, Accept-Language is put in lower case, and
+// Accept-Encoding becomes a sorted set.
+//
+// Some backends read Accept_Language as Accept-Language, and others ignore it. So for such a field, the key includes
+// the spelling of the name as well as the value.
 func AppendVariant(dst []byte, names string, fields []h1.Field) []byte {
 	for names != "" {
 		var name string
@@ -114,9 +115,9 @@ func appendWithoutSpace(dst []byte, member string) []byte {
 // maxCodings is the largest number of codings that are compared as a set.
 const maxCodings = 12
 
-// appendCodings appends the codings that the client accepts (RFC 9110 section 12.5.3). Non-zero weights are dropped,
-// because any coding in the set is acceptable. Dictionary codings are dropped too, because such responses are never
-// stored (see Encoding).
+// appendCodings appends the set of codings that the request's Accept-Encoding allows (RFC 9110 section 12.5.3).
+// Preferences are ignored, so "gzip;q=0.5" equals "gzip". The dictionary codings dcb and dcz are left out, because
+// responses that use them are never stored.
 func appendCodings(dst []byte, fields []h1.Field) []byte {
 	var set [maxCodings]string
 	n, present := 0, false
@@ -139,7 +140,8 @@ func appendCodings(dst []byte, fields []h1.Field) []byte {
 				// A wildcard changes the defaults, so every entry matters, as in "*, gzip;q=0".
 				return appendValues(dst, "accept-encoding", fields, true)
 			case equalFold(coding, "identity") != refused:
-				// Skip entries that only restate the default: identity is accepted, and other codings are refused.
+				// Skip an entry such as "identity" or "gzip;q=0". By default, a client already accepts identity and
+				// refuses the codings that it does not list.
 				continue
 			}
 			if n == maxCodings {

@@ -22,10 +22,11 @@ func EqualFold(a, b string) bool {
 	return true
 }
 
-// MatchesCGI reports whether some backends would read the first argument, a received field name, as the second. CGI
-// turns hyphens into underscores (RFC 3875, section 4.1.18), and lighttpd and PHP do the same with other punctuation.
-// Comparing this way stops a client from sending x_user or x.user alongside the x-user that a filter sets. Any
-// punctuation in the second argument, other than a hyphen, must match exactly.
+// MatchesCGI reports whether some backends would mistake a received field for the one with the given name. For example,
+// the fields x_user and x.user both match the name x-user, so a client could use them to forge it. The cause is that
+// CGI turns hyphens into underscores (RFC 3875, section 4.1.18). lighttpd and PHP do the same with other punctuation.
+//
+// The test is not symmetric: the field x-user does not match the name x_user.
 func MatchesCGI(field, name string) bool {
 	if len(field) != len(name) {
 		return false
@@ -96,8 +97,9 @@ func IsCredential(name string) bool {
 	return EqualFold(name, "authorization") || EqualFold(name, "cookie")
 }
 
-// BelongsToClient reports whether clients commonly send a field on their own behalf. Such a field is not removed before
-// routing, even if some filter overwrites it, because other backends and the proxy itself still need it.
+// BelongsToClient reports whether clients normally send this field themselves, as with Authorization or User-Agent. A
+// field in which a filter passes on the user's identity is normally removed from all requests before routing. These
+// fields are exempt, because other backends and the proxy itself still need them.
 func BelongsToClient(name string) bool {
 	for _, one := range clientFields {
 		if EqualFold(name, one) {
@@ -132,14 +134,12 @@ func IsPlainName(name string) bool {
 	return true
 }
 
-// proxyFields are fields from which common frameworks and servers read the address, the
-// certificate or the URL of a client, even without a configuration for it:
-//
-//   - address: gin, echo, chi (X-Real-IP, True-Client-IP), Rails (Client-IP), request-ip
-//     for Node, PHP applications, WebLogic (Proxy-Client-IP), and behind CDNs
-//   - certificate: the fields of RFC 9440, which proxies must remove (section 4); ASP.NET (X-ARR-ClientCert)
-//   - URL: Symfony, Laminas and IIS modules serve the URL in such a field instead of the request's path
-//   - Proxy: CGI programs take it for the variable HTTP_PROXY (CVE-2016-5385)
+// proxyFields lists fields that common frameworks and servers trust by default, assuming that a proxy has set them:
+//   - The client's address, as in X-Real-IP, True-Client-IP, Client-IP and Proxy-Client-IP. Such fields are read by
+//     gin, echo, chi, Rails, Node's request-ip, WebLogic, PHP applications and applications behind CDNs.
+//   - The client's certificate, as in ASP.NET's X-ARR-ClientCert and the fields of RFC 9440 (see its section 4).
+//   - The original URL. Symfony, Laminas and IIS modules serve that URL instead of the request's path.
+//   - The field named Proxy. CGI programs mistake it for the variable HTTP_PROXY (CVE-2016-5385).
 var proxyFields = ByLength(
 	"x-real-ip", "true-client-ip", "client-ip", "x-client-ip", "x-cluster-client-ip", "cf-connecting-ip",
 	"cf-connecting-ipv6", "fastly-client-ip", "fly-client-ip", "x-azure-clientip", "x-appengine-user-ip",
@@ -257,7 +257,7 @@ func HasConnectionScheme(s string) bool {
 	return false
 }
 
-// Union appends to the first list those elements of the second that it lacks.
+// Union appends the second list to the first, skipping elements that are already present.
 func Union(names, more []string) []string {
 	for _, name := range more {
 		if !slices.Contains(names, name) {

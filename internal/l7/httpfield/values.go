@@ -20,9 +20,11 @@ const (
 	InQueryWithSemicolons // the query, split at ";" as well as "&", as some backends do
 )
 
-// Values calls the callback for every value that some backend could read under the given name, in this part of a
-// request. h and target are the request's header and target. The callback's "exact" argument is false if the name is
-// spelled in a way that only some backends accept. Query parameters are not decoded.
+// Values finds the header fields, cookies or query parameters with the given name, depending on p. It calls the
+// callback with each value. h and target are the request's header and target. Query values are not decoded.
+//
+// It also finds spellings that only some backends accept, such as X_User for X-User. For those, the callback's "exact"
+// argument is false.
 func (p Part) Values(h []h1.Field, target, name string, see func(value string, exact bool)) {
 	switch p {
 	case InHeader:

@@ -25,9 +25,11 @@ func weakenETag(h l7.Header) {
 	}
 }
 
-// HasWeakCopy reports whether the client has cached the weak form of a 304 response's ETag, for example W/"abc" for
-// "abc". If so, a filter changed the body of the client's copy. The 304 alone often cannot reveal that: filters decide
-// by Content-Type whether to change a body, and a 304 usually has none.
+// HasWeakCopy reports whether the request's If-None-Match has only the weak form of the response's ETag, such as
+// W/"abc" for "abc".
+//
+// A filter that changes a body makes its ETag weak. So a weak tag shows that the client has cached a changed body. For
+// a 304 this is often the only clue, because filters go by Content-Type, and a 304 usually has none.
 func HasWeakCopy(req *l7.Request, res *l7.Response) bool {
 	tag := res.Header.Get("etag")
 	if !strings.HasPrefix(tag, `"`) {

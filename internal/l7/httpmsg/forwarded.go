@@ -20,11 +20,12 @@ type ForwardedFields struct {
 	By bool // add the "by" parameter to this proxy's element in Forwarded
 
 	client, proto, host, list string
-	reported                  netip.Addr // the client's address, if it came from the field set in trusted.header
+	reported                  netip.Addr // the client's address, if read from the field that trusted.header names
 }
 
-// Separate appends a request's fields to the given header, except the forwarding fields, which AppendTo rebuilds later.
-// It saves those in f if a trusted proxy sent them, and otherwise drops them. c must already have cleaned the request.
+// Separate appends a request's fields to the given header, but leaves out the forwarding fields, because AppendTo
+// rebuilds them later. If a trusted proxy sent the request, Separate saves the forwarding fields in f. Otherwise it
+// drops them. The request must already have passed through the Cleaner c.
 func (f *ForwardedFields) Separate(header l7.Header, s *l7.Session, c *clientip.Cleaner) l7.Header {
 	in, trusted := s.Request, s.Trusted()
 	for i := range in.Header {
@@ -111,7 +112,8 @@ func (f *ForwardedFields) AppendTo(h l7.Header, text []byte, in *l7.Request, sta
 	return h, text
 }
 
-// SetRealIP sets X-Real-IP, or removes it for a client without an address. It appends the value to text.
+// SetRealIP sets X-Real-IP to the client's address, or removes the field if the client has no address. The field's
+// value is stored at the end of the given buffer. SetRealIP returns the new header and buffer.
 func SetRealIP(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
 	h = httpfield.Without(h, "x-real-ip")
 	client, from := s.Client(), len(text)
@@ -122,7 +124,7 @@ func SetRealIP(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
 	return append(h, l7.Field{Name: "X-Real-IP", Value: textFrom(text, from)}), text
 }
 
-// AddPort adds X-Forwarded-Port, unless a trusted proxy has sent one. It appends the value to text.
+// AddPort adds X-Forwarded-Port, unless a trusted proxy has sent one. It uses the buffer as SetRealIP does.
 func AddPort(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
 	if h.Has("x-forwarded-port") {
 		return h, text
@@ -132,8 +134,9 @@ func AddPort(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
 	return append(h, l7.Field{Name: "X-Forwarded-Port", Value: textFrom(text, from)}), text
 }
 
-// ClientPort returns the port to which the client connected. If a trusted proxy reports the scheme, it returns the port
-// of the client's URL, because the local port could lead to links such as https://shop.example:80.
+// ClientPort returns the port to which the client connected. Normally that is the connection's local port. But a
+// trusted proxy may accept HTTPS and forward it to port 80, and a backend would then build links such as
+// https://shop.example:80. So if such a proxy reports the scheme, ClientPort takes the port from the client's URL.
 func ClientPort(s *l7.Session) uint16 {
 	r := s.Request
 	// X-Forwarded-Proto was already removed from the request unless a trusted proxy sent it.

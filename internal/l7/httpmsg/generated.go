@@ -19,7 +19,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ErrorResponse returns the response for an error: text, or a status for clients of gRPC.
+// ErrorResponse returns the response for an error. A gRPC client gets a gRPC status, and other clients get plain text.
 func ErrorResponse(req *l7.Request, e *l7.Error) *l7.Response {
 	if grpc.ExpectsStatus(req) {
 		return grpc.Response(req, grpc.Status(e), string(e.Reason), e.Header)

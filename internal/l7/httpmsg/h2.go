@@ -72,9 +72,10 @@ func WebSocketAccept(key string) string {
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
-// HeadWeight estimates how heavily a request head counts against a server's limits, in bytes: the size of the header
-// list, or four times the longest field if that is more. Servers limit both the whole list and each field. For example,
-// nginx accepts four fields of 8 KiB, but closes the connection for a single field of 9 KiB.
+// HeadWeight returns a single size, in bytes, for comparing a request head with a server's limits. Servers limit both
+// the whole header list and each field. For example, nginx accepts four fields of 8 KiB, but closes the connection for
+// one field of 9 KiB. To reflect both limits, the result is the larger of the list's size and four times the longest
+// field.
 func HeadWeight(r *l7.Request) int {
 	const buffers = 4
 	longest := max(len(r.Target), len(r.Host))

@@ -22,7 +22,8 @@ func MakePrivate(h *l7.Header) {
 			directive, rest = cutDirective(rest)
 			switch name, _, _ := strings.Cut(directive, "="); strings.ToLower(strings.TrimSpace(name)) {
 			case "", "public", "private", "s-maxage":
-				// Drop these. That includes private="name", which would let shared caches store the response.
+				// Drop these directives. Even private="name" must go: it protects only the named field, so shared
+				// caches could store the rest of the response.
 			default:
 				directives = append(directives, directive)
 			}

@@ -100,7 +100,8 @@ func hashedValue(s *l7.Session, c *config.HashKey) string {
 	}
 	text, err := stock.Of(s).Expand(c.Template)
 	if err != nil || len(text) == c.Template.FixedLen() {
-		// The key is ambiguous, or all its placeholders are empty. Return no key, so that any backend may be chosen.
+		// The template could not be expanded, or all its placeholders are empty. Return no key, so that any backend may
+		// be chosen.
 		return ""
 	}
 	return text

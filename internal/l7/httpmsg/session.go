@@ -8,7 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// SessionCookie returns the Set-Cookie value of a sticky session with these tokens, for a client that uses scheme.
+// SessionCookie returns the Set-Cookie value for a sticky session. The cookie carries the given tokens, which identify
+// the session's backends. It is marked Secure if the client's scheme is https.
 func SessionCookie(c *config.Sticky, tokens, scheme string, now time.Time) string {
 	age := ""
 	if c.MaxAge > 0 {

@@ -27,7 +27,8 @@ func (l *Loop) Buffer(n int) []byte {
 	return make([]byte, 0, n)
 }
 
-// Recycle returns a buffer to the loop. Buffers of other sizes go to the garbage collector.
+// Recycle gives a buffer back to the loop for reuse. The loop keeps it only if its capacity is one of the standard
+// sizes.
 func (l *Loop) Recycle(b []byte) {
 	poison.Bytes(b)
 	for i, size := range sizes {

@@ -23,8 +23,8 @@ const (
 	// size of an HTTP/2 frame. One read can yield many such frames, and they should be forwarded with one write.
 	directWrite  = 16<<10 + 1
 	maxCollected = 64 << 10
-	// writableMark is a threshold in bytes. If the buffered output has exceeded it, the user gets Writable once all of
-	// that output is written.
+	// If the buffered output grows beyond writableMark bytes, the loop calls User.Writable once it has all been
+	// written.
 	writableMark = 32 << 10
 	// firstRead is the size of a connection's first read. The size doubles after each full read. Reads start small
 	// because the receiver of the bytes may be slow, and then everything that was read has to be buffered.
@@ -38,12 +38,12 @@ type User interface {
 	// Ended reports the end of the input: io.EOF after the peer's FIN. Any other error also
 	// ends the output, and may follow an io.EOF. The user still has to call Close.
 	Ended(err error)
-	// Writable reports that all output is written, after it was blocked or exceeded 32 KiB.
+	// Writable reports that all output has been written. It is called only if the output was blocked, or if more than
+	// 32 KiB were buffered.
 	Writable()
 }
 
-// watcher is a user that wants to know about events instead of receiving input; see
-// Conn.Watch.
+// watcher is a User that can be notified of an event on its socket without the loop reading any input; see Conn.Watch.
 type watcher interface{ Watched() }
 
 // Conn is a connected, non-blocking stream socket. Embed it, and call Init or Dial to add
@@ -68,8 +68,8 @@ type Conn struct {
 	sendsFile      bool // SendFile has set the socket's limit on unsent bytes to maxUnsentFile
 	notifyWritable bool // call Writable when all output is written
 	finReceived    bool
-	// shutdownPending shuts down writing after all output is written. If closePending is also set, the connection
-	// counts in loop.flushing.
+	// shutdownPending means that a FIN must be sent once all output is written. Loop.flushing counts the connections
+	// that have both shutdownPending and closePending set.
 	shutdownPending bool
 	closePending    bool // close after all output; the user is not called any more
 	closed          bool
@@ -169,7 +169,8 @@ func (c *Conn) hangUp() {
 	}
 }
 
-// read reads once. It reports whether a FIN may still be waiting in the kernel after this input.
+// read reads from the socket once. It returns true if the caller may read again to look for a FIN: this read got all
+// the data that was waiting, and the user still wants input.
 func (c *Conn) read() bool {
 	span := int(c.readSize)
 	if c.splices > 0 {
@@ -259,8 +260,8 @@ func (c *Conn) setInterest(want uint16) {
 	_ = c.loop.control(unix.EPOLL_CTL_MOD, int(c.fd), uint32(want), c.index, c.generation)
 }
 
-// Pause stops calls of Received. It makes no system call unless input arrives during the pause. A pause means that the
-// input's destination is slow, so reads start small again after it.
+// Pause stops the calls to User.Received. It needs no system call unless input arrives during the pause. It also resets
+// the read size to its minimum, because a user pauses when it cannot pass the input on fast enough.
 func (c *Conn) Pause() {
 	c.paused = true
 	c.SetReadSize(0)
@@ -341,9 +342,9 @@ func (c *Conn) HandOver() (fd int, unsent []byte) {
 	return c.Release(), unsent
 }
 
-// Adopt is like Init, for a connection from another process. written and unsent are what Written and HandOver returned
-// in that process. wasDialed is set if that process dialled the connection. If the loop cannot watch the socket, the
-// connection is closed, and its user gets Ended in a later turn.
+// Adopt is like Init, for a connection that another process has handed over. The last three arguments come from that
+// process: whether it dialled the connection, the result of Conn.Written, and the unsent output from Conn.HandOver. If
+// the loop cannot watch the socket, Adopt closes the connection, and User.Ended is called in a later turn.
 func (c *Conn) Adopt(l *Loop, fd int, u User, wasDialed bool, written uint64, unsent []byte) {
 	if err := c.Init(l, fd, u); err != nil {
 		l.Post(func() { c.user.Ended(err) })

@@ -23,7 +23,7 @@ const dialsPerTurn = 16
 // dial is a queued connection, which a later turn will start.
 type dial struct {
 	conn   *Conn
-	number uint32 // a copy of conn.index, to detect that conn was closed or dialled again
+	number uint32 // conn.index when this dial was queued; if they differ later, the dial is obsolete
 	to     Remote
 }
 

@@ -53,7 +53,8 @@ func (l *Loop) control(op, fd int, events, index, generation uint32) error {
 	return nil
 }
 
-// wait waits for events and returns how many there are. Under load they are available at once, or within pollTime.
+// wait waits for events and returns how many there are. A busy loop first polls for up to pollTime, and goes to sleep
+// only if no event arrives.
 func (l *Loop) wait() (int, error) {
 	switch {
 	case l.unfinished():
@@ -201,9 +202,9 @@ func rawSendBufferRoom(fd int) int {
 	return int(info[unix.SK_MEMINFO_SNDBUF]) - int(max(info[unix.SK_MEMINFO_WMEM_QUEUED], info[unix.SK_MEMINFO_WMEM_ALLOC]))
 }
 
-// NonBlocking makes fd non-blocking if it is not. O_NONBLOCK belongs to the open file
-// description, which other processes may share and change. A raw system call on a blocking
-// descriptor would stop the whole process.
+// NonBlocking makes sure that fd is non-blocking, because a raw system call that blocks would stall the whole process.
+// Even a descriptor that was created non-blocking may need this: any process that shares its open file description can
+// clear O_NONBLOCK.
 func NonBlocking(fd int) error {
 	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
 	if err != nil {

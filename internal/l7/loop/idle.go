@@ -17,10 +17,12 @@ const (
 	idlePause = 2 * time.Second
 )
 
-// sleepIdle is used instead of Loop.sleep while the loop has only timers to run, to save CPU time. Loop.sleep would
-// make one blocking system call per timer. Each such call is costly, because the Go runtime's monitor thread polls 60
-// times before it takes the processor away. Here, a helper goroutine makes a single blocking call that lasts until the
-// next event, and the loop waits for that goroutine or for a runtime timer.
+// sleepIdle replaces Loop.sleep while the loop has only timers to run, to save CPU time.
+//
+// Loop.sleep would make a new blocking system call after every timer. Such calls are costly: during each one, the Go
+// runtime's monitor thread wakes up 60 times before it reclaims the caller's processor (P). sleepIdle leaves the
+// blocking to a helper goroutine, whose single call lasts until the next event. The loop itself waits for that
+// goroutine or for an ordinary Go timer.
 func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
 	l.idleSince.Store(int64(l.lastEvent))
 	l.idle.Store(true)
@@ -102,8 +104,9 @@ func NewPacer(loops []*Loop) *Pacer {
 	return w
 }
 
-// Wait waits for about one interval, and returns false if ctx has ended. If all loops are idle and busy is false, the
-// interval starts only at their next event. If no event comes, Wait returns after idlePause.
+// Wait normally waits for one interval. If all loops are idle, it first waits for one of them to get an event, and only
+// then starts the interval. If no event comes within idlePause, it returns anyway. Pass busy = true to skip the wait
+// for an event. Wait returns false if ctx has ended.
 func (w *Pacer) Wait(ctx context.Context, interval time.Duration, busy bool) bool {
 	select {
 	case <-w.woken: // discard a wake-up from an earlier event

@@ -39,8 +39,9 @@ func tcpPages(sockstat []byte) int64 {
 	return n
 }
 
-// tcpMemoryLimit returns the first value of net.ipv4.tcp_mem, in pages. Above this value the kernel may start to save
-// memory. The sysctl does not exist inside a network namespace, so there the function computes the kernel's default.
+// tcpMemoryLimit returns the first value of net.ipv4.tcp_mem, in pages. Once TCP uses more than that, the kernel may
+// restrict socket buffers. Inside a network namespace the sysctl does not exist, so the function computes the kernel's
+// default instead.
 func tcpMemoryLimit() int64 {
 	values, _ := os.ReadFile("/proc/sys/net/ipv4/tcp_mem")
 	if f := bytes.Fields(values); len(f) == 3 {

@@ -66,9 +66,8 @@ func (ln *Listener) Close() {
 	unix.Close(ln.fd)
 }
 
-// AcceptQueued accepts the connections that wait in the accept queue, at most
-// acceptsPerTurn. The kernel resets the rest when the last descriptor of the socket is
-// closed.
+// AcceptQueued accepts up to acceptsPerTurn connections from the accept queue. Call it before Close, because closing
+// the socket's last descriptor resets any connections that are still queued.
 func (ln *Listener) AcceptQueued() {
 	if !ln.closed {
 		ln.ready(0)
@@ -94,7 +93,8 @@ func (ln *Listener) ready(uint32) {
 			return
 		}
 		if ln.closed || !rawReadable(ln.fd) {
-			// Poll before accepting again. On an empty queue, accept(2) would allocate a socket and a file for nothing.
+			// Stop if no connection is waiting. Polling is the cheaper way to find out, because accept(2) allocates a
+			// socket and a file even if the queue is empty.
 			return
 		}
 	}

@@ -33,11 +33,11 @@ const (
 	// ms the runtime would preempt it with a signal. Each yield wakes threads of the
 	// runtime, so it should be rare.
 	yieldAfter = 9 * time.Millisecond
-	// pollTime is how long a wait first blocks without informing the Go scheduler. Most waits in a busy loop are
-	// shorter than this. During a longer wait, the processor must be freed for other goroutines.
+	// pollTime is how long the loop may block in epoll without informing the Go scheduler. A busy loop usually gets an
+	// event sooner. To wait any longer, the loop informs the scheduler, so that other goroutines can use its processor.
 	pollTime = time.Millisecond
-	// maxSleep bounds a wait. LastTurn treats a sleeping loop as healthy until its wait should have ended. So a loop
-	// that fails to wake up goes unnoticed for at most this long.
+	// maxSleep is the longest that a loop sleeps at a time. This bounds how long a loop that fails to wake up goes
+	// unnoticed, because LastTurn shows no delay until the planned wake-up time.
 	maxSleep = 2 * time.Second
 	// A turn that takes longer than slowTurn counts as slow.
 	slowTurn = 10 * time.Millisecond
@@ -75,7 +75,7 @@ type Loop struct {
 	queuedDials    []dial // connections to begin in a later turn
 	priorityDials  []dial // like queuedDials, for those with Remote.Priority
 	lastDialNumber uint32 // number of the last queued dial
-	canceledDials  int    // upper bound on the closed connections in both queues
+	canceledDials  int    // at most this many entries in the two dial queues have been cancelled
 
 	memoryPressure memoryPressure
 
@@ -91,9 +91,10 @@ type Loop struct {
 	pacers  []chan<- struct{} // see Pacer; guarded by mu
 	posted  []func()          // functions posted by other threads; guarded by mu
 	stolen  []*Conn           // see ForgetLater; guarded by mu
-	running []func()          // the posted functions being run; the two slices are swapped for reuse
+	running []func()          // the posted functions that are being run; swapped with Loop.posted to reuse memory
 
-	lastTurn     atomic.Int64 // a copy of l.now for other threads; while asleep, the planned wake-up time
+	// lastTurn tells other threads when the last turn began. While the loop sleeps, it holds the planned wake-up time.
+	lastTurn     atomic.Int64
 	slowTurns    atomic.Uint64
 	acceptPauses atomic.Uint64
 	turns        atomic.Uint64
@@ -118,9 +119,9 @@ type target interface{ ready(events uint32) }
 // Runner is work for the end of a turn; see Loop.Later.
 type Runner interface{ RunLater() }
 
-// epoch is the zero time of all loops, so that their times are comparable. It is a multiple of idlePause on the wall
-// clock. The timers of SetPeriodic therefore fire at the same moments as the timers of package pace, and the process
-// wakes up only once for both.
+// epoch is the moment from which all loops measure time, so that their times are comparable. It is the process's start
+// time, rounded down to a multiple of idlePause. The rounding aligns SetPeriodic's timers with those in package pace,
+// so that one wake-up serves both.
 var epoch = func() time.Time {
 	now := time.Now()
 	return now.Add(-time.Duration(now.UnixNano()) % idlePause)
@@ -204,8 +205,9 @@ func (l *Loop) turn() error {
 	return nil
 }
 
-// Simulate replaces Run in a simulation with testing/synctest. It sets Now, and runs the expired timers
-// and the work of Post and Later. Sockets get no events, and Time is the same in every run.
+// Simulate replaces Run in simulations that use testing/synctest. It sets the loop's clock to the given time. Then it
+// runs the expired timers, and any work queued by Loop.Post or Loop.Later. It does not poll sockets. The wall clock
+// starts at a fixed date, so that runs are repeatable.
 func (l *Loop) Simulate(now time.Duration) {
 	l.now, l.wall, l.wallAt = now, time.Unix(1<<31, 0), 0
 	l.wheel.advance(l.now)
@@ -241,8 +243,8 @@ func (l *Loop) readWall() {
 	l.wallAt = l.wall.Sub(l.start)
 }
 
-// countSlowTurn counts the last turn if it took too long. If the loop has slept since then, the turn was already
-// checked before the sleep.
+// countSlowTurn increments slowTurns if the last turn took too long. It is called before a sleep, and again when the
+// next turn begins. After a sleep it skips the check, so that the time asleep does not count as work.
 func (l *Loop) countSlowTurn(end time.Duration) {
 	if !l.slept && end-l.now > slowTurn {
 		l.slowTurns.Add(1)
@@ -312,8 +314,9 @@ func (l *Loop) Clock() time.Duration { return time.Since(l.start) }
 // At converts a result of Now to a wall-clock time.
 func (l *Loop) At(d time.Duration) time.Time { return l.wall.Add(d - l.wallAt) }
 
-// LastTurn returns when the last turn began. While the loop sleeps and is not overdue, it returns the current time. The
-// result has a monotonic clock reading, so time.Since works even if the wall clock is set. Any thread may call it.
+// LastTurn returns when the last turn began. A sleeping loop is not stuck, so for such a loop LastTurn returns the
+// current time, up to the planned wake-up time. The result has a monotonic clock reading, so changes to the wall clock
+// do not affect time.Since. Any thread may call it.
 func (l *Loop) LastTurn() time.Time {
 	return l.start.Add(min(time.Duration(l.lastTurn.Load()), l.Clock()))
 }
@@ -376,7 +379,8 @@ func (l *Loop) MinBytes(d time.Duration) int64 { return max(1, int64(float64(l.m
 // loop may use it. Its content is valid until the callback returns.
 func (l *Loop) Input() []byte { return l.input }
 
-// IsInput reports whether p is part of Input. If so, no other thread reads p or its spare capacity.
+// IsInput reports whether p points into the loop's read buffer; see Input. No other thread reads that buffer, including
+// the part beyond len(p).
 func (l *Loop) IsInput(p []byte) bool {
 	return cap(p) > 0 && &p[:cap(p)][cap(p)-1] == &l.input[MaxIO-1]
 }

@@ -25,8 +25,8 @@ const (
 	stalledAfter       = 100 * time.Millisecond // a peer counts as stalled after this long without progress
 	closeAfterModerate = time.Second            // time without progress before a connection is closed
 	closeAfterHigh     = 250 * time.Millisecond // the same, while the kernel is about to drop segments
-	// One check closes at most a quarter of the blocked connections, or half under high pressure. That cap is never
-	// lower than minClosed.
+	// Each check may close up to a quarter of the blocked connections, or half under high pressure. If that comes to
+	// fewer than minClosed, it may close up to minClosed.
 	minClosed          = 16
 	kernelReadInterval = time.Millisecond // the minimum time between two reads of the kernel's memory use
 	recentPeriod       = 5 * time.Second  // how long pressureRecent lasts after a shortage

@@ -29,9 +29,9 @@ type splicer interface {
 	Spliced(n int)
 }
 
-// splice forwards up to span bytes of input to the user's target, and returns how many it forwarded. If it returns 0
-// without an error, the caller must do a normal read. The reason is that splice(2) also stops at TCP urgent data, and
-// only a read can tell that case from a FIN or an empty socket.
+// splice forwards up to span bytes of input to the user's SpliceTarget, and returns how many it forwarded. If it
+// returns 0 without an error, the caller must do a normal read. splice(2) moves nothing at a FIN, on an empty socket,
+// or at TCP urgent data, and only a read can tell these cases apart.
 func (c *Conn) splice(span int) (int, error) {
 	user, ok := c.user.(splicer)
 	if !ok {
@@ -73,8 +73,8 @@ func (c *Conn) writePipe(n int) {
 		c.stopWriting(errno)
 		return
 	}
-	// Write the rest at once, to detect a RST. The kernel reports a RST's error only once, and a short splice may have
-	// consumed it. A read would then mistake the RST for a FIN, whereas a write still fails.
+	// The splice may have been cut short by a RST, and swallowed the error, which the kernel reports only once. A later
+	// read would then mistake the RST for a FIN. A write still fails, so write the remaining bytes at once to find out.
 	c.write(rest, true)
 }
 

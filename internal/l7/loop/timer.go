@@ -24,8 +24,9 @@ type Timer struct {
 // Expirer owns timers. t is the one that expired.
 type Expirer interface{ Expired(t *Timer) }
 
-// wheel is a hashed timing wheel (Varghese and Lauck, 1987). Each slot stands for one tick. A timer waits in the slot
-// for the tick at which the loop will next check it. That tick may be earlier than the timer's expiry, but never later.
+// wheel is a hashed timing wheel (Varghese and Lauck, 1987). It is a ring of slots, each with a list of timers. At
+// every tick the loop checks the next slot. A timer may sit in a slot that comes up before the timer is due. The loop
+// then moves it to a later slot.
 type wheel struct {
 	heads    [slots]Timer
 	occupied [slots / 64]uint64
@@ -63,8 +64,8 @@ func (l *Loop) Stop(t *Timer) {
 	t.armed, t.owner = false, nil
 }
 
-// Disarm cancels a timer that will soon be set again. The timer stays in its slot until the loop checks it, so the next
-// Set only stores the new time. Call Stop before reusing the timer's memory.
+// Disarm is a cheaper Stop, for a timer that will soon be set again. It leaves the timer linked in the wheel, so the
+// next Set usually only has to store the new time. Call Stop before reusing the timer's memory.
 func (l *Loop) Disarm(t *Timer) { t.armed = false }
 
 // Left returns the time until t expires, or 0.

@@ -13,8 +13,8 @@ type Transport interface {
 	SetUser(u User)
 	// Write buffers p, and sends it at the end of the turn, or earlier.
 	Write(p []byte)
-	// WriteMutable is like Write, for a turn's entire output. It may modify p and its spare capacity during the call,
-	// which saves TLS a copy.
+	// WriteMutable is like Write, but may overwrite p[:cap(p)] during the call. That saves TLS a copy. Use it when p
+	// holds all the output for this turn.
 	WriteMutable(p []byte)
 	// Buffered returns how many written bytes the kernel has not accepted yet.
 	Buffered() int
@@ -33,11 +33,12 @@ type Transport interface {
 	HasInput() bool
 	// Room returns how many more bytes the kernel is likely to accept.
 	Room() int
-	// Pace returns how many bytes to write next, so that few bytes wait unsent in the kernel. If it returns 0, the user
-	// will get Writable later. Pace is meant for accepted connections whose user can reorder its output, because bytes
-	// that the kernel holds can no longer be reordered.
+	// Pace returns how many bytes to write next in order to keep the kernel's send queue short. A short queue helps a
+	// user that prioritises its output, because bytes in the kernel can no longer be reordered. If Pace returns 0,
+	// User.Writable is called later. Pace is meant for accepted connections.
 	Pace() int
-	// AwaitWritable makes the transport Blocked until the kernel needs more output, which may be in the next turn.
+	// AwaitWritable asks for a call to User.Writable when the kernel needs more output. That may be as early as the
+	// next turn. Until then, Blocked returns true.
 	AwaitWritable()
 	// SetReadSize limits the next read from the socket to n bytes, or to 16 KiB if n is less.
 	SetReadSize(n int)
@@ -61,9 +62,10 @@ type Transport interface {
 
 var _ Transport = (*Conn)(nil)
 
-// IdleLeft returns how much of an idle timeout is really left. Call it when the timeout has passed since the last write
-// to t. Some time may be left because the kernel keeps sending buffered output to a slow peer after that write. A
-// blocked transport is never idle, because it has its own timeout.
+// IdleLeft returns how much longer to wait before treating t as idle. Call it once nothing has been written to t for
+// the length of the timeout. The kernel may have kept sending to a slow peer long after the last write, so IdleLeft
+// counts from when the kernel last sent data. If t is blocked, IdleLeft returns the full timeout, because blocked
+// writes have a separate time limit.
 func IdleLeft(t Transport, timeout time.Duration) time.Duration {
 	if t.Blocked() {
 		return timeout

@@ -8,17 +8,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxUnsent is how many unsent bytes the kernel buffers per connection after LimitUnsent, unless the peer reads fast.
+// maxUnsent is the normal limit on the unsent bytes that the kernel buffers for a connection; see LimitUnsent. Peers
+// that read fast get a higher limit.
 const maxUnsent = 128 << 10
 
 // LimitUnsent limits the kernel's buffer to maxUnsent for all connections that listener
 // accepts. Without it a peer that does not read costs the kernel megabytes.
 func LimitUnsent(listener int) { limitUnsent(listener, maxUnsent) }
 
-// maxUnsentFile returns the limit on unsent bytes during SendFile. A high limit saves wake-ups, and so CPU time. It can
-// exceed maxUnsent because the kernel refers to the file's pages instead of copying them. While few connections are
-// blocked, the limit is the whole send buffer (4 MiB by default). Otherwise it is lower, because those pages still
-// count as TCP memory.
+// maxUnsentFile returns the limit on unsent bytes during SendFile. The kernel refers to the file's pages instead of
+// copying them, so the limit can be higher than maxUnsent, which saves wake-ups. Normally a file may fill the whole
+// send buffer (4 MiB by default). But the pages still count as TCP memory, so the limit drops when many connections are
+// blocked.
 func (l *Loop) maxUnsentFile() int {
 	if len(l.memoryPressure.blocked) < minBlocked {
 		return 8 << 20
@@ -31,9 +32,9 @@ func limitUnsent(fd, n int) {
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n)
 }
 
-// A fast connection's limit on unsent bytes is what its peer reads in 5 to 10 ms, up to 1 MiB. The loop then needs
-// fewer and larger writes, and the queue adds little delay. This is hard to abuse: to tie up some amount of memory, a
-// peer must first read at least twice that amount.
+// If a peer reads fast, its connection gets a higher limit on unsent bytes, so that the loop needs fewer writes. The
+// limit is as much as the peer reads in 5 to 10 ms, and at most 1 MiB, so the queue adds little delay. This is hard to
+// abuse: to tie up 1 MiB, for example, a peer must first read at least 2 MiB.
 const (
 	ratePeriod   = 40 * time.Millisecond
 	rateUnit     = 4 * maxUnsent // a peer that reads n*rateUnit bytes per period gets a limit of up to n*maxUnsent
@@ -46,11 +47,12 @@ const roomUnit = 64 << 10
 // outputRate measures how fast a connection's output is read. It is kept small, because idle connections carry it too.
 // All its counters wrap around.
 type outputRate struct {
-	period    uint8 // the period in which the measurement began
-	written   uint8 // bytes written by then, in units of rateUnit
-	doublings int8  // the limit is maxUnsent doubled this many times; only Pace makes it negative
-	// roomEnd caches the kernel's last report of free space in this period: Conn.written can grow to roomEnd*roomUnit
-	// before the socket is full.
+	period  uint8 // the period in which the measurement began
+	written uint8 // bytes written by then, in units of rateUnit
+	// doublings gives the limit on unsent bytes, which is maxUnsent * 2^doublings. Only Pace sets a negative value.
+	doublings int8
+	// roomEnd is the value of Conn.written at which the socket is expected to be full, in units of roomUnit. It is
+	// based on the free space that the kernel last reported, and is reset in each period.
 	roomEnd uint8
 }
 
@@ -87,8 +89,8 @@ func (r *outputRate) knownRoom(written uint64) int {
 	return 0
 }
 
-// Room returns how many more bytes the kernel is likely to accept. It asks the kernel only if less than MaxIO is known
-// to fit.
+// Room returns how many more bytes the kernel is likely to accept. It reuses the kernel's last answer as long as that
+// leaves room for at least MaxIO bytes. Otherwise it asks the kernel again.
 func (c *Conn) Room() int {
 	if c.blocked || c.closed {
 		return 0
@@ -128,9 +130,9 @@ func (c *Conn) Pace() int {
 		c.rate.doublings = doublings
 		limitUnsent(int(c.fd), c.rate.limit())
 	}
-	// Enforce a low limit here instead of relying on the kernel, which always fills its last buffer of up to 64 KiB and
-	// so exceeds the limit. Compare with half of the limit, because the kernel reports the socket as writable once
-	// fewer bytes than that are unsent.
+	// The kernel would overshoot a low limit, because it always fills up its last buffer, which holds up to 64 KiB. So
+	// enforce the limit here. Block at half the limit, to match the kernel: it reports the socket as writable when the
+	// unsent bytes fall below half.
 	if c.rate.doublings < 0 && int(info.Notsent_bytes)+c.Buffered() >= c.rate.limit()/2 {
 		c.block()
 		return 0
@@ -138,8 +140,9 @@ func (c *Conn) Pace() int {
 	return c.rate.limit()
 }
 
-// pacedDoublings selects a limit of about what the kernel sends in 4 to 8 ms. If the peer reads more slowly than the
-// network delivers, the peer's receive window bounds the limit instead.
+// pacedDoublings returns the value of outputRate.doublings for a slow connection. It limits the unsent bytes to about
+// what the kernel sends in 4 to 8 ms. If the peer's receive window is smaller than that, the limit is based on the
+// window instead.
 func pacedDoublings(info *unix.TCPInfo) int8 {
 	soon := min(info.Pacing_rate/125, uint64(info.Snd_wnd), maxUnsent)
 	return int8(bits.Len64(soon/(2*MinUnsent))) - maxHalvings

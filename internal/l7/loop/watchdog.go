@@ -13,7 +13,7 @@ const (
 	// busyInterval is the time between checks while a loop works. If two checks find a loop in the same iteration, it
 	// has delayed all its connections for at least this long.
 	busyInterval = 10 * time.Millisecond
-	// idleInterval is the time between checks while all loops sleep; loop.Pacer extends it for idle ones.
+	// idleInterval is the time between checks while all loops sleep. If they stay idle, the Pacer waits even longer.
 	idleInterval = 100 * time.Millisecond
 	// stackInterval is the minimum time between two stack traces, because taking one stops all goroutines. The loops
 	// still count every slow iteration.

@@ -91,8 +91,8 @@ func (c *Conn) scheduleFlush() {
 	}
 }
 
-// writeNow sends the buffered output and p. It returns how many bytes of p the kernel
-// accepted, and whether it accepts no more.
+// writeNow sends the buffered output, followed by p. It returns how many bytes of p the kernel accepted, and whether
+// the socket is now full.
 func (c *Conn) writeNow(p []byte) (consumed int, blocked bool) {
 	waiting := c.out[c.sent:]
 	var n int
@@ -221,16 +221,16 @@ type stall struct {
 	acked uint64 // acked bytes at the last check
 
 	listIndex int           // in memoryPressure.blocked
-	ackedMark uint64        // bytes acknowledged at the last time that the peer met the minimum rate
+	ackedMark uint64        // the result of Conn.acked when the peer was last seen to read fast enough
 	markedAt  time.Duration // when ackedMark was taken
 }
 
 // acked returns how many bytes the peer's kernel has acknowledged.
 func (c *Conn) acked() uint64 { return c.written + uint64(c.Buffered()) - uint64(c.Unacked()) }
 
-// Expired implements Expirer. It checks the progress of a blocked write by counting acknowledged bytes. Counting the
-// bytes that the kernel accepts would be misleading. The kernel may buffer megabytes that the peer never reads, or
-// accept nothing until the peer has read a third of the buffer.
+// Expired implements Expirer. It fails a blocked write if the peer has acknowledged too few bytes since the last check.
+// The bytes that the kernel accepts would be a poor measure of progress. The kernel may accept megabytes although the
+// peer reads nothing. It may also accept nothing until the peer has read a third of the buffer.
 func (c *Conn) Expired(*Timer) {
 	progress := c.acked() - c.stall.acked
 	switch {
@@ -302,7 +302,8 @@ func (c *Conn) failWrite(err error) {
 	c.stopWriting(err)
 }
 
-// seesReadError reports whether a later read will report a write's error to the user.
+// seesReadError reports whether the loop is still reading from the connection. If so, a failed write need not be
+// reported at once, because a later read will fail too.
 func (c *Conn) seesReadError() bool { return !c.closePending && !c.finReceived && !c.paused }
 
 func (c *Conn) stopWriting(err error) {
@@ -363,9 +364,10 @@ func (c *Conn) HasInput() bool {
 // Written returns how many bytes the kernel has accepted since the connection began.
 func (c *Conn) Written() uint64 { return c.written }
 
-// ReadByPeer returns an upper bound on how many of the written bytes the peer has read. Call it with the error that
-// Ended reported for a TCP connection. A FIN acknowledges everything that the peer had received, so after a FIN the
-// bound is the acknowledged bytes. A RST carries no such information, so after a RST the bound is all written bytes.
+// ReadByPeer returns the most bytes that the peer can have read before a TCP connection ended. Pass it the error from
+// User.Ended. If the peer sent a FIN, that FIN acknowledged all that the peer had received, so ReadByPeer returns the
+// number of acknowledged bytes. A RST gives no such information, so in that case it returns the number of bytes
+// written.
 func (c *Conn) ReadByPeer(err error) uint64 {
 	if err == io.EOF || errors.Is(err, unix.EPIPE) {
 		return c.acked()
@@ -401,9 +403,9 @@ func (c *Conn) Finish() {
 // probeAfter is both the idle time before the first TCP keep-alive probe and the interval between probes, in seconds.
 const probeAfter = 15
 
-// Probe enables TCP keep-alive, so that Ended is called when a silent peer is gone. For example, the peer may have
-// closed its socket and be waiting for our FIN. Linux forgets such a socket after net.ipv4.tcp_fin_timeout (60 s by
-// default), and then answers the next probe with a RST.
+// Probe enables TCP keep-alive, so that User.Ended is called if a silent peer has gone. This also detects a peer that
+// has closed its socket while our side stays open. A Linux peer discards the closed socket after
+// net.ipv4.tcp_fin_timeout (60 s by default), and then answers the next probe with a RST.
 func (c *Conn) Probe() {
 	for option, value := range map[int]int{unix.TCP_KEEPIDLE: probeAfter, unix.TCP_KEEPINTVL: probeAfter, unix.TCP_KEEPCNT: 3} {
 		// This fails on a Unix socket, which is harmless: there the kernel reports a vanished peer at once.

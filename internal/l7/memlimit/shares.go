@@ -10,14 +10,17 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
-// When memory use reaches limits.memory, the proxy rejects only the client networks that use more memory than the
-// average. Their open connections can still grow, so above ClosePercent of the limit it also closes connections of the
-// largest networks. Above CeilingPercent of the limit it rejects all clients.
+// The proxy reacts to rising memory use in three stages. At limits.memory, it rejects the client networks that use more
+// memory than the average. But connections that are already open can go on taking more memory. So above ClosePercent of
+// the limit, it also closes connections from the networks that use the most. Above CeilingPercent, it rejects all
+// clients.
 const (
 	ClosePercent   = 110
 	CeilingPercent = 125     // with `limits.memory: auto`, this is 88 % of the host's memory
 	MinLargeClient = 1 << 20 // a network that uses fewer bytes never counts as large; a browser stays below this
-	closeShare     = 64      // connections are closed only for networks that use over 1/64 of the estimated total
+	// A network's connections may be closed only if it uses more than 1/closeShare of the estimated memory of all
+	// clients.
+	closeShare = 64
 )
 
 // Shares records which client networks were using too much memory at the last scan. It is immutable.
@@ -84,8 +87,9 @@ func (held networkBytes) Large() map[netip.Addr]bool {
 	return large
 }
 
-// Victims selects the holders to close in order to free the given fraction of all bytes. It takes them only from large
-// networks, so it may free less. It cuts those networks down to a common size, starting with their largest holders.
+// Victims selects which holders to close in order to free the given fraction of the clients' memory. It computes one
+// target size for all large networks. From each such network it takes holders, largest first, until the network is down
+// to that size. Other networks are spared, so the result may free less than requested.
 func (held networkBytes) Victims(holders []Holder, fraction float64) map[fairshare.Client]bool {
 	total, fair := held.total(), held.fairShare()
 	keep := max(MinLargeClient, total/closeShare, held.sizeAfterCut(int64(float64(total)*fraction)))

@@ -17,7 +17,7 @@ import (
 // Memory levels.
 const (
 	Normal   int32 = iota
-	High           // connections close after their next response, and idle ones soon
+	High           // connections close after their next response; idle connections are closed early
 	Exceeded       // requests and connections are rejected, see Shares
 )
 
@@ -43,7 +43,7 @@ type Watcher struct {
 
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
 	gcCycles      uint64           // garbage collections so far
-	lastGC        time.Time        // when a new collection was first seen
+	lastGC        time.Time        // when Read last noticed that the garbage collector had run
 	lastFree      time.Time
 	lastFreeCycle uint64 // gcCycles at lastFree
 	freeInterval  time.Duration
@@ -105,10 +105,12 @@ func (m *Watcher) Free() {
 	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles
 }
 
-// freeDue reports whether FreeUnused should return unused memory to the system now. That is the case if memory is
-// short, or if a burst of requests has ended: the garbage collector has run since memory was last returned, but has
-// been quiet for a few seconds. After a burst, the collector may not run again for minutes. If memory use has grown by
-// a quarter, freeDue also resets freeInterval to its minimum.
+// freeDue reports whether it is time to return unused memory to the system. That happens at most once per freeInterval,
+// and for one of two reasons: memory is short, or a burst of requests has ended. After a burst, the garbage collector
+// might otherwise not run for minutes. freeDue recognises the end of a burst by the collector: it has run since the
+// last call to Free, but not in the last few seconds.
+//
+// As a side effect, freeDue resets freeInterval to its minimum if memory use has grown by a quarter.
 func (m *Watcher) freeDue(used int64, now time.Time) bool {
 	if used > m.usedAfterFree+m.usedAfterFree/4+minFreeable/2 {
 		m.freeInterval = minFreeInterval

@@ -10,8 +10,8 @@ import (
 // that.
 const (
 	windowsShare, networkShare = 8, 4
-	// maxWindows caps the total reservation, in bytes. It keeps a backend connection's window, which starts at 1 GiB,
-	// below the HTTP/2 maximum of 2 GiB.
+	// maxWindows is the most bytes that may be reserved in total. A backend connection's window starts at 1 GiB, so
+	// even with this much added it stays below HTTP/2's maximum of 2 GiB.
 	maxWindows = 1000 << 20
 )
 

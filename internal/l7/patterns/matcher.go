@@ -15,18 +15,19 @@ import (
 type Matcher struct {
 	*regexp.Regexp
 
-	wait      atomic.Int64 // MatchString calls left until the automaton is built; then negative
+	// wait counts down with each call to MatchString. The call that brings it to -1 builds the automaton.
+	wait      atomic.Int64
 	automaton atomic.Pointer[automaton]
 }
 
-// ranksPerCall staggers the building of automata. A Matcher builds its automaton after rank/ranksPerCall calls of
-// MatchString, where rank is the argument to Compile. So a request that tries every expression builds only about
-// ranksPerCall automata.
+// ranksPerCall is roughly how many automata a single request builds if it tries every expression. Matchers of rank 0 to
+// 3 build their automata on the first call to MatchString, ranks 4 to 7 on the second call, and so on. See Compile.
 const ranksPerCall = 4
 
-// Compile is like regexp.Compile. rank is roughly the number of expressions that precede this one. The higher the rank,
-// the more calls of MatchString it takes until the automaton is built. This delay matters in a large configuration:
-// most routes never get a request, and a request that tries thousands of expressions must not build all their automata.
+// Compile is like regexp.Compile. The automaton is built later, on demand, because most routes in a large configuration
+// never get a request. A request that tries thousands of expressions must not build all their automata at once, so the
+// rank staggers that work: a Matcher with a higher rank waits for more calls to MatchString. As the rank, pass the
+// expression's approximate position in the configuration.
 func Compile(expression string, rank int) (*Matcher, error) {
 	re, err := regexp.Compile(expression)
 	if err != nil {
@@ -165,8 +166,9 @@ func (c *construction) classify(a *automaton) (readers []subset) {
 	return readers
 }
 
-// closure follows all instructions that consume no input. place says which assertions, such as ^ or $, hold at the
-// current position. It returns the instructions that need a byte next, and whether it has reached a match.
+// closure starts at the given instructions, and follows the program as far as it can without consuming input. It
+// returns the instructions at which it stopped because they need a byte, and whether it reached a match. The second
+// argument says which assertions, such as ^ or $, hold at the current position.
 func (c *construction) closure(from subset, place syntax.EmptyOp) (waiting subset, found bool) {
 	var seen subset
 	var visit func(pc uint32)
@@ -197,8 +199,8 @@ func (c *construction) closure(from subset, place syntax.EmptyOp) (waiting subse
 	return waiting, found
 }
 
-// advance simulates reading one byte. The set "waiting" holds the instructions that need a byte, and "reader" holds
-// those that accept this byte. For each instruction in both, it adds the successor to "next", which it returns.
+// advance simulates reading one byte. An instruction consumes the byte if it needs input (it is in "waiting") and
+// accepts this byte (it is in "reader"). advance returns the set "next" plus the successors of those instructions.
 func (c *construction) advance(next, waiting, reader subset) subset {
 	for i := range waiting {
 		waiting[i] &= reader[i]

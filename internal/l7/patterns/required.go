@@ -10,8 +10,8 @@ import (
 type walk struct {
 	seen   func(trigram) // called for each trigram; may be nil
 	counts *[slots]int   // how many expressions contain each trigram; nil until counted
-	run    []byte        // current sequence of literal bytes, folded
-	best   []trigram     // the rarest required trigrams so far in the current concatenation
+	run    []byte        // the consecutive literal bytes that the walk has just passed, in lower case
+	best   []trigram     // the best result so far for the subexpression being walked; see walk.required
 }
 
 // maxAlternatives limits the trigrams under which an expression is stored.
@@ -68,8 +68,8 @@ func (w *walk) anyOf(trees []*syntax.Regexp) []trigram {
 	return all
 }
 
-// literal adds a character. If case is ignored, the character can be used only if all its case variants are ASCII. For
-// example, (?i)k also matches the Kelvin sign.
+// literal appends a literal character to w.run. Trigrams are built from ASCII only, so a character that can match
+// anything else ends the run. That includes the k in (?i)k, which also matches the Kelvin sign.
 func (w *walk) literal(r rune, anyCase bool) {
 	if r >= utf8.RuneSelf || anyCase && !foldsToASCII(r) {
 		w.run = nil

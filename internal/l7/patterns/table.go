@@ -5,8 +5,8 @@ import (
 	"regexp/syntax"
 )
 
-// table stores expressions by trigrams, whose hashes select one of 4 096 slots. A search
-// keeps a bitmap of the slots on the stack.
+// table is a hash table that maps trigrams to the expressions that require them. It has only 4 096 slots, so a search
+// can keep one bit per slot on its stack.
 type table struct {
 	used   [slots / 64]uint64 // slots with expressions
 	before [slots / 64]uint16 // for each word of the bitmap above, how many bits are set in earlier words
@@ -26,8 +26,8 @@ func hash(three uint32) trigram {
 	return trigram((three & 0xffffff) * 0x9e3779b1 >> (32 - slotBits))
 }
 
-// fold maps upper-case letters to lower-case ones. It also maps some other bytes to each
-// other, which can add candidates but not omit any.
+// fold converts an ASCII letter to lower case. It also changes some other bytes, such as '[' to '{'. That is harmless:
+// a search may find extra candidates, but never misses one.
 func fold(c byte) byte { return c | 0x20 }
 
 // newTable builds the table. The second result lists the expressions that require no trigram, and so must always be

@@ -25,8 +25,9 @@ var nodeCallRoute = &engine.Route{Route: stock.Route{Route: l7.Route{Name: "rout
 	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait}, Retry: new(config.Retry),
 }}}
 
-// Call sends a message to another node, which passes text to its handler for the method. done receives the answer, or
-// ok == false after a failure or after CallWait. done may run before Call returns.
+// Call sends a message to the node n. There, the Handler that is registered for the method receives the text. The
+// callback gets that node's answer. It gets ok == false if the call fails or takes longer than CallWait. The callback
+// may run before Call returns.
 func (n *Node) Call(t *engine.Thread, method, text string, done func(answer string, ok bool)) {
 	req := &l7.Request{Method: method, Scheme: "https", Host: nodesHost, Target: "/", Version: l7.HTTP20}
 	req.Header.Add(Field, text)
@@ -64,9 +65,11 @@ func (c *nodeCall) Done() { c.then(c.answer, c.ok) }
 // still serve.
 const maxFailingTime = CallWait / 2
 
-// Delivery tracks failures to send cache invalidations to a node. All threads share it. Each failure is recorded with a
-// cursor, which is the number of entries that the node had confirmed by then. Once the node confirms more entries, to
-// this process or another, the cursor advances and the old failures no longer count.
+// Delivery tracks failed attempts to send cache invalidations to a node. All threads share it.
+//
+// Its methods take a cursor, which is the number of invalidations that the node has confirmed so far, to any process.
+// Failures count only while the cursor stays the same. So as soon as the node confirms more, its earlier failures are
+// forgotten.
 type Delivery struct{ failures atomic.Pointer[failures] }
 
 type failures struct {

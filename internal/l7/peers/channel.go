@@ -40,11 +40,12 @@ func New(en *engine.Engine) *Channel {
 // Handle registers the handler for a method. Call it before the engine runs.
 func (c *Channel) Handle(method string, h Handler) { c.handlers[method] = h }
 
-// Nodes returns the current nodes, or nil if this node shares neither its cache nor any limits with other nodes.
+// Nodes returns the cluster's current nodes. It returns nil if this node shares nothing with them (no cache, no
+// limits).
 func (c *Channel) Nodes() *Set { return c.current.Load() }
 
-// KeySecret returns the cluster-wide secret for hashing the keys of limits, so that all nodes compute the same hashes.
-// It returns nil if Nodes does.
+// KeySecret returns the secret with which limits hash their keys. The whole cluster uses the same secret, so all nodes
+// compute the same hashes. KeySecret returns nil if this node shares nothing with other nodes.
 func (c *Channel) KeySecret() *[32]byte {
 	if s := c.Nodes(); s != nil {
 		return &s.tls.limits

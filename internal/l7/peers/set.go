@@ -18,7 +18,7 @@ type Set struct {
 	Peers   []*Node // all other nodes, including those that own no keys or have recently left
 	Owners  *balance.Rendezvous
 	tls     *nodeTLS
-	Former  []formerNodes // the owners before each recent change, latest first
+	Former  []formerNodes // which nodes owned the keys in earlier memberships, newest first
 }
 
 // Node is a node of the cluster.
@@ -27,7 +27,8 @@ type Node struct {
 	Backend  *engine.Backend // nil for this node
 	Delivery *Delivery       // tracks failures of the messages that every peer must get
 	late     atomic.Int32    // messages in a row without an answer, see NoteAnswer
-	until    time.Duration   // if the node has left the cluster, the loop time when it leaves Set.Peers; else 0
+	// A node that has left the cluster stays in Set.Peers until this loop time. The field is 0 for current members.
+	until time.Duration
 }
 
 const (
@@ -133,7 +134,8 @@ type formerNodes struct {
 	EndedAt time.Duration // loop time of the change
 }
 
-// formerNodes returns the value for c.Former: the previous set's nodes, followed by that set's own history.
+// formerNodes computes c.Former when c replaces an older Set. The list starts with the older Set's nodes, and continues
+// with old.Former.
 func (c *Set) formerNodes(old *Set, now time.Duration) []formerNodes {
 	if old == nil { // the worker has just started
 		return nil

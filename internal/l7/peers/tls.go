@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// Nodes authenticate each other by TLS 1.3, with a key pair that each derives from the cluster key. Both sides accept
-// only this public key or, during a key rotation, the public key derived from the other cluster key. Names and dates in
-// the certificates have no meaning.
+// Nodes authenticate each other with TLS 1.3. Every node derives the same key pair from the cluster key, and accepts
+// only peers that present this public key. During a key rotation there are two cluster keys, and so two accepted public
+// keys. Names and dates in the certificates are ignored.
 
 // nodeTLS holds the TLS configurations for connections between nodes.
 type nodeTLS struct {

@@ -1,6 +1,6 @@
-// Package private gives the packages stock and nethttp the unexported parts of package l7, so that they stay out of the stable API.
-// Package l7 sets the variables in its init function. They have the type any, because this package cannot import l7;
-// google.golang.org/grpc/internal works the same way.
+// Package private lets the packages stock and nethttp use unexported parts of package l7, without adding those parts to
+// the stable API. Package l7 sets the variables below in its init function. They are declared as "any" because this
+// package cannot import l7. google.golang.org/grpc/internal works the same way.
 package private
 
 import "errors"
@@ -11,8 +11,9 @@ var (
 	StockSession  any // func(*l7.Session) *any
 	FilterExtras  any // func(*l7.Filter) *any
 
-	// KeepLength is called like Session.SkipBody. The filter still gets the body, but guarantees that it returns as many
-	// bytes as it gets. So the message keeps its Content-Length and its validators.
+	// A filter calls KeepLength to promise that it will not change the length of the current message's body. The
+	// message then keeps its Content-Length and its validators. Call it in the Request or Response phase, as with
+	// Session.SkipBody.
 	KeepLength any // func(*l7.Session)
 )
 

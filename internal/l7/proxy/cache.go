@@ -17,9 +17,9 @@ func (p *Proxy) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	return p.cache.Purge(ctx, c)
 }
 
-// PurgesRecorded reports, after PurgeCache, whether the cache's disks have recorded the purge. A disk that is out of
-// use does not record the purge. After the host restarts, the cache would serve the purged responses from that disk
-// again.
+// PurgesRecorded reports whether the cache's disks have recorded the purges so far. Call it after PurgeCache. A disk
+// misses a purge if it is out of use at the time. It then still holds the purged responses, and the cache would serve
+// them again after the host restarts.
 func (p *Proxy) PurgesRecorded() bool { return p.cache.PurgesRecorded() }
 
 // ExplainCache returns what a request would get from the cache at this moment, and the responses stored for its URL. It

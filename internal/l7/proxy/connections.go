@@ -46,8 +46,8 @@ func (p *Proxy) SetTicketKeys(keys [][32]byte) error {
 	return p.engine.Certificates.SetTicketKeys(keys)
 }
 
-// CertificateRequests returns the domains without a certificate that clients have requested since the
-// last call.
+// CertificateRequests returns the domains that clients have asked for since the last call, but that have no
+// certificate.
 func (p *Proxy) CertificateRequests() (all []stats.CertificateRequest) {
 	return p.engine.Certificates.CertificateRequests()
 }

@@ -19,18 +19,19 @@ import (
 type Explanation struct {
 	Route   *config.Route // the request's route; nil if none matches
 	Refused *l7.Error     // the error with which the request is rejected, or nil
-	// Mismatches has an entry for each configured route. The entry is "" if the route matches, and "redirect" if the
-	// route would redirect the request to itself. Otherwise it names the first condition that the request does not
-	// meet: "listener", "host", "sni", "path", "method", "client" or "not". For a named value, it is "header", "query"
-	// or "cookie", followed by the name.
+	// Mismatches says, for each configured route, why the route does not match. The entry is "" if it does match.
+	// Otherwise the entry names the first condition that fails: "listener", "host", "sni", "path", "method", "client",
+	// "not", "header NAME", "query NAME" or "cookie NAME". The entry "redirect" means that the route would redirect the
+	// request to the same URL.
 	Mismatches []string
 	// Applied lists the listener's and the route's filters whose conditions the request meets. Skipped lists the rest.
 	Applied, Skipped []*config.FilterSpec
 }
 
-// Explain selects a request's route just as a proxy with this configuration would. The filters' checks must have run
-// when c was parsed, because that is when filters declare their roles. The map holds the contents of any files named in
-// conditions. Explain fails if the listener does not exist or a route is invalid.
+// Explain selects a request's route just as a proxy with this configuration would. It needs to know each filter's
+// config.Role. Filters declare their roles when they check their settings, so c must have been parsed with those
+// checks. The map holds the contents of any files that conditions refer to. Explain fails if the listener does not
+// exist or a route is invalid.
 func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanation, error) {
 	out := Explanation{Mismatches: make([]string, len(c.Routes))}
 	l := c.Listener(r.Listener)
@@ -67,7 +68,8 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 		out.Refused = httpmsg.RequestError(err)
 	case rule != nil:
 		out.Route = rule.Config
-		// The selected route matches, even if Mismatch said otherwise. Mismatch tested only the canonical path.
+		// Clear any mismatch recorded above. Rule.Mismatch tests only the canonical path, but Select may have chosen
+		// this route for another reading of the request.
 		out.Mismatches[rule.Position] = ""
 	}
 	if out.Refused == nil {
@@ -105,9 +107,9 @@ func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, netwo
 	return nil
 }
 
-// Bypasses returns notes about requests that can reach backends by going around a route that authorises or rejects
-// requests. The first two arguments are the same as for Explain. The notes quote the configuration's lines if it was
-// parsed with Options.Notes.
+// Bypasses looks for ways around the routes that authorise or reject requests. It returns notes on how a request could
+// avoid such a route and still reach the backends. The first two arguments are the same as for Explain. If the
+// configuration was parsed with Options.Notes, the notes quote its lines.
 func Bypasses(c *config.Config, files map[string][]byte, filters map[string]stock.Builder) (config.Errors, error) {
 	return bypass.Find(c, files, filters)
 }

@@ -15,20 +15,21 @@ const SupportedFormats = handover.Supported
 // ParseFormats parses the format names that another build has sent, ignoring any that this build does not know.
 func ParseFormats(names []string) Formats { return handover.ParseFormats(names) }
 
-// DecodeHandover is the inverse of Handover.Encode. The Handover takes ownership of the first descriptors in fds. The
-// second result says how many, and is returned even with an error.
+// DecodeHandover is the inverse of Handover.Encode. It takes the group's sockets from the start of fds, and the
+// Handover then owns them. The second result is the number of descriptors taken. That number is valid even after an
+// error.
 func DecodeHandover(text []byte, fds []int) (h *Handover, sockets int, err error) {
 	return handover.Decode(text, fds)
 }
 
-// Export hands over the open connections, by passing each group to the callback as soon as that group can move. The
-// callback runs on the loops, must not block, and takes ownership of the sockets. The first argument lists the formats
-// that the receiver understands. If it is 0, nothing is exported yet, but a drain leaves the connections open for a
-// later export.
+// Export starts handing over the open connections to another process. As soon as a group of connections can move, it is
+// passed to the callback. The callback runs on the loops, must not block, and takes ownership of the sockets.
 //
-// The caller must call Transferred or Reclaim for each group. Until then the group counts as open. Exporting pauses
-// while 64 sockets or 4 MiB are waiting for such a call, and the remaining connections are still served here. Calling
-// Export again replaces the receiver.
+// The first argument lists the formats that the other process understands. Pass 0 to announce a later export: nothing
+// moves yet, but a drain will leave the connections open. Call Export again to switch to a different receiving process.
+//
+// The caller must call Transferred or Reclaim for each group. Until then the group is in transit, and counts as open.
+// The export pauses while 64 sockets or 4 MiB are in transit. Meanwhile this proxy keeps serving the other connections.
 func (p *Proxy) Export(reads Formats, give func(*Handover)) { p.server.Export(reads, give) }
 
 // EndExport stops exporting. If the proxy is draining, the remaining connections then drain.
@@ -38,16 +39,16 @@ func (p *Proxy) EndExport() { p.server.EndExport() }
 // group. Without a confirmation, the receiver may or may not have it.
 func (p *Proxy) Transferred(h *Handover, confirmed bool) { p.server.Transferred(h, confirmed) }
 
-// Reclaim serves an exported group again, even if its listener or backend has been removed in the meantime. If the
-// receiver rejected the group, it stays here until Export is called with another receiver.
+// Reclaim takes back an exported group and resumes serving it, even if its listener or backend has since been removed.
+// If the other process rejected the group, the group is not offered again until the next call to Export.
 func (p *Proxy) Reclaim(h *Handover, rejected bool) { p.server.Reclaim(h, rejected) }
 
 // Reserve validates a group from another process, and returns an error if this proxy cannot serve it. It neither reads
 // nor writes the sockets. After a success, the group counts as open until Import or Cancel, so that a drain cannot end
 // meanwhile.
 func (p *Proxy) Reserve(h *Handover) error {
-	// Wait for any Commit in progress. Otherwise the group could be bound to a new configuration, and reach the loops
-	// before that configuration does.
+	// Wait for any Commit in progress. Otherwise the group could refer to the new configuration, and a loop might start
+	// serving the group while that loop is still on the old configuration.
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.server.Reserve(h)

@@ -155,7 +155,7 @@ func (p *Proxy) SetState(s state.State) {
 func (p *Proxy) followPeers() {
 	sharing := p.sharing
 	if v := p.engine.View.Load(); v == nil || v.Listeners[engine.PeerListener] == nil {
-		sharing = nil // the configuration shares nothing with other nodes, or there is none yet
+		sharing = nil // there is no configuration yet, or it shares nothing with other nodes
 	}
 	changed, err := p.peers.Update(sharing)
 	if err != nil {
@@ -171,9 +171,10 @@ func (p *Proxy) followPeers() {
 	p.server.ListenForNodes(bind) // call it even without a change, because it may have failed last time
 }
 
-// Drain stops accepting connections and asks clients to close theirs, so that idle connections and short requests
-// finish before the deadline. The parameter "end" is the hard limit, at which any remaining connections are closed. The
-// channel from Done is closed when no connection is left. Calling Drain again can only make the hard limit earlier.
+// Drain stops accepting connections and asks clients to close theirs. It takes two times. The first is a soft deadline,
+// by which idle connections and short requests should have finished. The second is a hard limit, at which all remaining
+// connections are closed. Calling Drain again can only make the hard limit earlier. Use Proxy.Done to wait until no
+// connection is left.
 func (p *Proxy) Drain(deadline, end time.Time) {
 	p.limiter.Drain()
 	p.server.Drain(deadline, end)
@@ -250,5 +251,6 @@ func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
 // configuration.
 func (p *Proxy) MemoryLimit() int64 { return p.engine.Memory.Limit.Load() }
 
-// ServesHTTP3 reports whether a UDP socket is open. Unlike HTTP/1 and HTTP/2 requests, HTTP/3 requests allocate memory.
+// ServesHTTP3 reports whether the proxy has a UDP socket open for HTTP/3. That matters for garbage collection, because
+// HTTP/3 requests allocate memory, whereas HTTP/1 and HTTP/2 requests do not.
 func (p *Proxy) ServesHTTP3() bool { return p.server.ServesHTTP3() }

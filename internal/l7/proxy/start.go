@@ -9,9 +9,9 @@ import (
 // StartTimeout bounds the total time for all Start functions in one configuration.
 const StartTimeout = 30 * time.Second
 
-// start runs Options.Start if there is no configuration yet, and then the Start functions of the new filters in s. If
-// they succeed, it does not cancel the context that they were given, because client libraries for databases and
-// identity providers often keep using that context.
+// start calls the Start function of each new filter in s. For the proxy's first configuration, it calls Options.Start
+// before them. The context that these functions get stays valid if they all succeed, because client libraries for
+// databases and identity providers often keep using it.
 func (p *Proxy) start(s *Snapshot) (err error) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	limit := time.AfterFunc(StartTimeout, func() { cancel(fmt.Errorf("it did not return within %v", StartTimeout)) })

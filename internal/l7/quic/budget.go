@@ -35,8 +35,9 @@ type charge struct {
 }
 
 const (
-	// maxCharge is the most memory that one connection may use, in bytes. It allows for 250 paused uploads: each
-	// retains up to 136 KiB, and the frames that fill the connection's receive window take another 144 MiB.
+	// maxCharge is the most memory that one connection may use, in bytes. It is sized for a connection with 250 paused
+	// uploads. That needs up to 136 KiB per upload, plus 144 MiB for the unread frames in the connection's full receive
+	// window.
 	maxCharge = 180 << 20
 	// A client network that uses less than limit/smallNetwork bytes may always grow its receive windows.
 	smallNetwork = 16
@@ -140,9 +141,9 @@ func (b *Budget) mayGrow(c *charge) bool {
 	return b.limit == 0 || b.total < b.limit/2 || n == nil || n.total < b.limit/smallNetwork
 }
 
-// streamWindow returns the maximum receive window for each stream of a new connection, in bytes. If memory is short, or
-// the client's network already uses a lot, that is the default size. Otherwise the size is chosen so that a connection
-// with pausedStreams full windows takes at most a quarter of the limit.
+// streamWindow returns how large each stream's receive window may grow on a new connection, in bytes. Normally it
+// divides a quarter of the Budget's limit among 16 streams (pausedStreams), up to maxStreamWindow each. It returns the
+// default window instead if memory is short, or if the client's network already uses a lot.
 func (b *Budget) streamWindow(network netip.Addr) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// burst merges the writes of a fast download into fewer system calls. quic-go writes at most 20 KiB
-// at once, whereas GSO accepts 60 KiB. After a full write, the next one usually follows immediately.
+// burst merges a fast download's writes into fewer system calls. quic-go writes at most 20 KiB at a time, but the
+// kernel accepts 60 KiB with segmentation offload (GSO). A write of the maximum size is usually followed by another at
+// once, so burst holds it back briefly.
 type burst struct {
 	to atomic.Pointer[net.UDPAddr] // destination of the buffered data; nil if there is none
 

@@ -34,8 +34,8 @@ type Conn struct {
 	// See priority.go.
 	prioritized bool       // whether any stream's priority has been changed
 	writers     []*Stream  // streams with a runWrite in progress, longest waiting first
-	overtaken   int        // bytes that other streams have sent since writers[0] became first
-	leftovers   []leftover // short responses that may be unsent, oldest first
+	overtaken   int        // bytes sent by other streams while writers[0] has been at the head of the queue
+	leftovers   []leftover // short responses that quic-go has accepted but may not have sent yet, oldest first
 }
 
 // start passes the connection to Options.Accepted. Unless that callback refuses the connection, start then begins

@@ -12,10 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forwarder is a udpConn for hosts where the kernel does not steer packets by connection ID. The kernel then picks one
-// of an address's sockets by a hash, which changes with the client's port and with the number of sockets. So a packet
-// may reach the wrong socket, which forwards it to the inbox of the right one. The sockets that share an address are
-// called siblings. Responses go directly to the client, and no packet is forwarded twice.
+// forwarder is a udpConn that passes stray packets on to the right socket. It is used on hosts where the kernel does
+// not steer packets by connection ID.
+//
+// Several sockets, called siblings, share one address, and the kernel picks one of them by a hash. Its choice can
+// change in mid-connection, if the client's port or the number of sockets changes. The sibling that then gets a packet
+// forwards it to the inbox of the sibling that has the connection. Responses go directly to the client, and no packet
+// is forwarded twice.
 type forwarder struct {
 	*udpConn
 	options *Options
@@ -64,8 +67,9 @@ func (f *forwarder) ReadBatch(messages []ipv4.Message, _ int) (int, error) {
 	}
 }
 
-// forward sends a packet to the sibling socket that owns it. It returns false if this socket should handle the packet
-// itself. That includes packets for a sibling that no longer exists, which then trigger a stateless reset.
+// forward sends a packet to the sibling socket that has its connection. It returns false if this socket should handle
+// the packet itself. It also returns false if the sibling no longer exists, so that this socket answers with a
+// stateless reset.
 func (f *forwarder) forward(p packet) bool {
 	id, long := destinationID(p.data)
 	number, found := uint16(0), false

@@ -16,8 +16,8 @@ import (
 
 // Limits of the unfinished handshakes of a socket.
 const (
-	// Above this number, clients must first prove their address by a Retry (RFC 9000, section 8.1.2),
-	// so that forged packets cause no handshake.
+	// With this many unfinished handshakes, the socket counts as busy. New clients must then prove their address by
+	// answering a Retry packet (RFC 9000, section 8.1.2), so that forged packets cannot start handshakes.
 	busyHandshakes = 512
 	// A busy socket allows each client this many unfinished handshakes, so that one client cannot lock others out.
 	clientHandshakes = 32
@@ -129,8 +129,9 @@ func (s *Socket) endHandshake(h *handshake, r Result) {
 // handshake is an unfinished handshake.
 type handshake struct {
 	serverName atomic.Value // string
-	client     netip.Addr   // the zero Addr while the address is unproven and may be forged
-	// stopWatch cancels the callback that counts the handshake as failed. It returns false if it is too late.
+	client     netip.Addr   // Policy.Client, or the zero Addr if the client has not proven its address
+	// stopWatch cancels the callback that counts the handshake as failed when the connection ends. It returns false if
+	// that callback has already started.
 	stopWatch func() bool
 	network   netip.Addr // the client's network; the Budget charges it after the handshake
 	unread    *unread

@@ -13,15 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inbox receives the packets that siblings forward. It is a Unix socket with an abstract name,
-// which the kernel frees when the process ends. So the workers need no supervisor to number their
-// sockets, to find each other, or to detect a crash.
+// inbox receives the packets that siblings forward. It is a Unix socket whose abstract name contains the sibling's
+// number. The kernel frees that name when the process ends. So workers can use these names to claim a free number, find
+// each other and detect a crash, all without the supervisor.
 type inbox struct {
 	siblings siblings
 	number   uint16 // the socket number that connection IDs carry
 	listener *net.UnixListener
-	// marker is a Unix socket that stays bound while the UDP socket accepts new connections. Siblings test for its
-	// name.
+	// marker tells siblings that this UDP socket accepts new connections. It is a Unix socket that is bound only as
+	// long as that is true, so a sibling just checks whether its name exists.
 	marker  net.PacketConn
 	packets chan packet
 	arrived func() // called for each packet
@@ -110,8 +110,8 @@ func (in *inbox) close() {
 	in.running.Wait()
 }
 
-// checkUser fails if the peer of a Unix socket is another user. Abstract names have no permissions,
-// and a forwarded packet can claim any source address.
+// checkUser fails if the process at the other end of a Unix socket runs as a different user. Anyone can connect to an
+// abstract socket. Without this check, any local user could inject packets with forged source addresses.
 func checkUser(fd int) error {
 	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err == nil && int(peer.Uid) != os.Geteuid() {

@@ -10,12 +10,13 @@ import (
 const (
 	promotedBytes = 16 << 10           // bytes that a stream may send while promoted
 	maxOvertaken  = 16 * promotedBytes // bytes that other streams may send before the longest waiting stream is promoted
-	shortOutput   = 1 << 10            // streams with at most this many bytes to send are promoted at the same time
+	// When the longest-waiting stream is promoted, so are streams that have at most shortOutput bytes to send.
+	shortOutput = 1 << 10
 )
 
-// quic-go accepts a short response at once, and does not report when it has actually sent it. Such a response, called a
-// leftover here, might be stuck behind more urgent streams. So it is promoted after leftoverAge, or once there are
-// maxLeftovers newer leftovers. Promotion has no effect if the response was already sent.
+// A leftover is a short response that quic-go has accepted, but that may still be stuck behind more urgent streams.
+// quic-go does not report when it has sent such a response. So every leftover is promoted eventually: after
+// leftoverAge, or once maxLeftovers newer ones have piled up. If the response was already sent, that does no harm.
 const (
 	leftoverAge  = 5 * time.Second
 	maxLeftovers = 128
@@ -51,8 +52,8 @@ func (s *Stream) applyPriority() {
 	}
 }
 
-// MayBeOvertaken reports whether the stream's output may be waiting only because more urgent streams go first. It
-// returns false for a promoted stream, which only the client can hold up.
+// MayBeOvertaken reports whether more urgent streams, rather than a slow client, may be delaying this stream's output.
+// That is never the case while the stream is promoted.
 func (s *Stream) MayBeOvertaken() bool {
 	return s.conn.prioritized && s.writing > 0 && s.promoted.Load() <= 0
 }

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probeLimit bounds the packets that validate new paths (RFC 9000, section 8.2). They go to
-// addresses that may be forged. A probe above the limit is lost, and repeated later.
+// probeLimit is a rate limit for path probes, the packets that verify a client's new address (RFC 9000, section 8.2).
+// They need a limit because the address may be forged. Excess probes are dropped, and quic-go repeats them later.
 type probeLimit struct {
 	mu sync.Mutex
 	// full holds the token buckets, indexed by a hash of the destination network. Each bucket is stored as the time at
@@ -44,8 +44,9 @@ func (l *probeLimit) allow(to net.IP, now time.Time) bool {
 
 const probeSize = 1200
 
-// isProbe reports whether a packet is a path probe. The content is encrypted, so isProbe relies on the size and the
-// headers: quic-go sends all other packets of this size with a long header or an ECN codepoint.
+// isProbe reports whether an outgoing packet is a path probe. The content is encrypted, so isProbe goes by what is
+// visible: a probe has probeSize bytes, a short header and no ECN codepoint. No other packet from quic-go has all three
+// properties.
 func isProbe(data, control []byte) bool {
 	return len(data) == probeSize && data[0]&0x80 == 0 &&
 		controlValue(control, unix.SOL_IP, unix.IP_TOS) == nil && controlValue(control, unix.SOL_IPV6, unix.IPV6_TCLASS) == nil

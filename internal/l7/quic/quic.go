@@ -57,8 +57,8 @@ type Options struct {
 	Node uint32
 	// NewID generates a connection ID that contains the number of a socket.
 	NewID func(socket uint16) [IDLength]byte
-	// Generated reports whether NewID generated an ID for this socket. If it is nil, short packets get
-	// no stateless reset.
+	// Generated reports whether an ID came from NewID for the given socket. The socket needs it in order to answer very
+	// small packets with a stateless reset; see shortResets. If Generated is nil, those resets are not sent.
 	Generated func(id [IDLength]byte, socket uint16) bool
 	// Steered is true if a BPF program steers packets by connection ID. This socket then gets the packets whose ID
 	// contains Options.Number. Otherwise the sockets that share an address choose their own numbers, and forward
@@ -83,8 +83,9 @@ type Loop interface {
 	Now() time.Duration
 }
 
-// Receive windows. They begin small, and grow while the owner reads fast and the Budget has room. Unread data on paused
-// streams counts against the connection's window, which is large enough that 24 paused streams do not block the others.
+// These are the initial and maximum receive windows. A window grows as long as its data is read quickly and the Budget
+// has room. A paused stream's unread data uses up part of the connection's window. So connWindow is large enough to let
+// other streams continue while 24 streams are paused.
 const (
 	firstStreamWindow = 32 << 10
 	streamWindow      = 256 << 10
@@ -92,9 +93,10 @@ const (
 	connWindow        = 8 << 20
 )
 
-// A distant client needs larger windows, and gets them if the Budget has room when it connects. quic-go can neither
-// shrink a window nor enlarge the window of a blocked connection, so the connection window starts large enough for
-// pausedStreams full streams.
+// A client with a long round-trip time needs larger windows. So if the Budget has room when a client connects, its
+// stream windows may grow up to maxStreamWindow. The connection's window is then pausedStreams times the stream window.
+// It has that size from the start, because quic-go cannot enlarge it once the connection is blocked. quic-go cannot
+// shrink a window either.
 const maxStreamWindow, pausedStreams = 6 << 20, 16
 
 // maxControlStreams is the number of unidirectional streams of a client. HTTP/3 needs three; the
@@ -153,9 +155,9 @@ func Serve(fd int, o Options) (*Socket, error) {
 	return s, nil
 }
 
-// accepts reports whether a packet that BPF steered to this socket can be served here. If not, the caller drops the
-// packet, and the client retransmits it. Passing it to quic-go would kill the connection, with a stateless reset or
-// CONNECTION_REFUSED.
+// accepts reports whether this socket can serve a packet that BPF steered to it. If not, the caller must drop the
+// packet, and the client will retransmit it. If quic-go got such a packet, it would kill the client's connection by
+// answering with a stateless reset or CONNECTION_REFUSED.
 func (s *Socket) accepts(id []byte, longHeader bool) bool {
 	accepted := longHeader && !s.refusing.Load()
 	if len(id) == IDLength {
@@ -186,9 +188,10 @@ func (s *Socket) config() *quicgo.Config {
 	}
 }
 
-// resetKey returns the key for stateless resets. Only sockets with the same address share a key. Otherwise, sending a
-// packet to another address would reveal the token that ends a connection (RFC 9000, section 21.11). A wildcard such as
-// :443 means different addresses on each node, so its key depends on the node.
+// resetKey returns the key for stateless resets. Each local address has its own key. With a common key, an attacker
+// could send a victim's connection ID to another of our addresses. The reset sent in reply would contain the token that
+// ends the victim's connection (RFC 9000, section 21.11). A wildcard such as :443 stands for different addresses on
+// each node, so its key also depends on the node.
 func (o *Options) resetKey(local netip.AddrPort) []byte {
 	purpose := "resets at " + local.String()
 	if local.Addr().IsUnspecified() {
@@ -237,7 +240,8 @@ func (s *Socket) Close() {
 	s.closing.Do(func() {
 		go func() {
 			s.leaving.Wait()
-			// Close the socket before the transport, because a deadline cannot interrupt a forwarder's read.
+			// Close the socket first. The transport tries to interrupt its read by setting a deadline, but a forwarder
+			// ignores deadlines.
 			s.packets.Close()
 			s.transport.Close()
 		}()

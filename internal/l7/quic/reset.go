@@ -11,11 +11,12 @@ import (
 const (
 	resetTokenSize = 16
 	minReset       = 5 + resetTokenSize
-	maxIgnored     = 42 // quic-go sends resets only for longer packets
+	maxIgnored     = 42 // quic-go does not answer packets up to this size with a stateless reset
 )
 
-// shortResets sends the stateless resets that quic-go omits. A client that waits for a response
-// sends only short packets, so without a reset it would notice a crashed worker only at its idle timeout.
+// shortResets answers very small packets with a stateless reset, which quic-go does not do. A client sends only such
+// packets while it waits for a response. If its worker has crashed and no reset comes, the client keeps waiting until
+// its idle timeout.
 type shortResets struct {
 	key   []byte                       // the reset key of quicgo.Transport, so the tokens are the same
 	owns  func(id [IDLength]byte) bool // reports whether this socket generated id; nil disables resets

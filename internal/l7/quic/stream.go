@@ -47,7 +47,7 @@ type Stream struct {
 
 	// Output.
 	output     []byte // data that waits for Flush
-	direct     int    // bytes that Flush passed to quic-go since the last runWrite
+	direct     int    // bytes that Flush has copied straight into quic-go's queue since the last runWrite
 	writing    int    // size of the runWrite in progress, or 0 if there is none
 	sentAt     int64  // value of Stream.sent when runWrite began
 	writeBegan time.Duration
@@ -98,7 +98,8 @@ func (s *Stream) runRead() {
 		s.conn.unread.consumed(s.receive.StreamID(), n)
 		if err != nil {
 			if err != io.EOF {
-				// Make quic-go discard further frames. After a read error, this does not send STOP_SENDING.
+				// Make quic-go discard further frames. CancelRead normally sends STOP_SENDING too, but not after a
+				// failed read.
 				s.receive.CancelRead(0)
 			}
 			s.conn.unread.finished(s.receive)
@@ -244,7 +245,7 @@ func (s *Stream) Unflushed() []byte { return s.output }
 // Each runWrite wakes several goroutines, so streams to fast clients write more at once. Streams to slow clients write
 // less, so that they tie up less memory.
 const (
-	// Both sizes are 1 KiB less than an event loop buffer size, to leave space for frame headers.
+	// Both sizes leave 1 KiB for frame headers, so that the output still fits in one of the event loop's buffers.
 	slowRoom  = 63 << 10
 	fastRoom  = 255 << 10
 	fastWrite = 20 * time.Millisecond

@@ -17,8 +17,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// udpConn is the socket that quic-go uses. It adds generic receive offload (GRO). Its system calls
-// never block, so they bypass the Go scheduler, which would hand the processor to another thread.
+// udpConn is the UDP socket that quic-go uses. It adds support for generic receive offload (GRO). It makes raw system
+// calls, which is safe because they never block. During an ordinary system call, the Go scheduler might hand the
+// processor to another thread.
 type udpConn struct {
 	*net.UDPConn
 	raw    syscall.RawConn
@@ -86,7 +87,8 @@ func (c *udpConn) misrouted(p packet) bool {
 	return !bytes.Equal(id, c.batch.firstID) && c.accepts != nil && !c.accepts(id, long)
 }
 
-// fill copies p into m for quic-go. It may send a stateless reset, so p must not belong to another live socket.
+// fill copies p into m for quic-go. Never pass it a packet that belongs to another live socket, because it may answer
+// an unknown connection ID with a stateless reset.
 func (c *udpConn) fill(m *ipv4.Message, p packet) {
 	c.resetIfShort(p)
 	if p.from != c.lastFrom {
@@ -137,8 +139,9 @@ func (c *udpConn) send(data, control []byte, to *net.UDPAddr) error {
 	if err := c.raw.Write(w.call); err != nil {
 		return err
 	}
-	// quic-go needs EMSGSIZE to find the MTU, and EIO to turn GSO off. Other errors, as from a missing
-	// route or a packet filter, count as packet loss, because quic-go would end the connection.
+	// Report only the two errors that quic-go needs: EMSGSIZE to find the MTU, and EIO to turn GSO off. Any other
+	// error, as from a missing route or a packet filter, would make quic-go end the connection. Hide those errors, so
+	// that they look like packet loss.
 	if w.errno == unix.EMSGSIZE || w.errno == unix.EIO {
 		return os.NewSyscallError("sendmsg", w.errno)
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/quic-go/quic-go/qlogwriter"
 )
 
-// unread tracks how much memory a connection's unread input takes, and charges it to a Budget. Flow-control windows
-// count only bytes, but the memory use also depends on how many frames carried them. quic-go reports frames only
-// through the connection's qlog trace, so unread acts as that trace.
+// unread is a tracker for the memory that one connection's unread input takes. It charges that memory to a Budget.
+// Counting bytes, as flow control does, is not enough, because each frame takes extra memory. quic-go reports
+// individual frames only to a connection's qlog trace, so this type implements the trace interface.
 type unread struct {
 	budget *Budget
 	charge charge
@@ -32,7 +32,8 @@ type unread struct {
 	ended    bool
 }
 
-// unreadStream counts a stream's unread frames, grouped by the block (unreadBlock bytes) in which each frame ends.
+// unreadStream counts a stream's unread frames. It divides the stream into blocks of unreadBlock bytes, and counts each
+// frame in the block that holds the frame's last byte.
 type unreadStream struct {
 	blocks        []unreadFrames  // blocks[0] contains the read offset
 	first         [4]unreadFrames // backing array for blocks, large enough for most streams
@@ -45,9 +46,10 @@ type unreadFrames struct{ frames, bytes int32 }
 
 // Memory in bytes, rounded up.
 const (
-	streamCost  = 8 << 10 // the goroutine that reads, and its first buffer
-	entryCost   = 128     // one entry in quic-go's index of a stream's frames; the index never shrinks
-	smallFrame  = 128     // a frame below this size costs its length plus frameCost, others cost packetCost
+	streamCost = 8 << 10 // the goroutine that reads, and its first buffer
+	entryCost  = 128     // one entry in quic-go's index of a stream's frames; the index never shrinks
+	// A frame shorter than smallFrame is charged its length plus frameCost. Any other frame is charged packetCost.
+	smallFrame  = 128
 	frameCost   = 96
 	packetCost  = 1664
 	chargeStep  = 64 << 10 // the Budget is updated in steps of this size, so most requests never take its lock
@@ -78,7 +80,8 @@ func (u *unread) RecordEvent(e qlogwriter.Event) {
 // Close implements qlogwriter.Recorder.
 func (u *unread) Close() error { return nil }
 
-// received counts a frame that ends at an offset.
+// received charges for a frame that has arrived on a stream. The argument "end" is the stream offset just after the
+// frame's data.
 func (u *unread) received(id quicgo.StreamID, end, length int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -148,8 +151,9 @@ func (u *unread) consumed(id quicgo.StreamID, n int) {
 	u.change(s.cost() - before)
 }
 
-// finished stops tracking a stream that will get no more frames. Its unread frames stay charged until quic-go's stream
-// object is garbage collected. That object keeps the frames in memory, and may live on while it waits for the client.
+// finished stops tracking a stream that will get no more frames. quic-go's stream object still holds any unread frames,
+// and may live on while it waits for the client. So the frames are charged to the Budget until that object is garbage
+// collected.
 func (u *unread) finished(r receiver) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -177,7 +181,8 @@ func (u *unread) change(n int64) {
 	}
 }
 
-// end releases an ended connection's charge, and drops the charge's reference to the connection.
+// end is called when the connection has ended. It sets the charge to zero, and removes the callback with which the
+// Budget could close the connection.
 func (u *unread) end() {
 	u.mu.Lock()
 	defer u.mu.Unlock()

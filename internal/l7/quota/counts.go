@@ -19,8 +19,9 @@ type Counts struct {
 	name          siphash.Key // digest of the name
 }
 
-// Counts returns the Counts for a name. They derive the same keys in all of the node's processes. While clusterSecret
-// returns a secret, the keys are also the same on all nodes that share that secret. clusterSecret may be nil.
+// Counts returns a Counts for the user with the given name. For the same name, all of the node's processes derive the
+// same table keys. If clusterSecret returns a secret, so do all other nodes that have that secret. clusterSecret may be
+// nil.
 func (t *Table) Counts(name string, clusterSecret func() *[32]byte) *Counts {
 	secret, digest := t.Seed(), sha256.Sum256([]byte(name))
 	base := siphash.NewKey([16]byte(secret[:]))
@@ -74,11 +75,12 @@ func Private() (*Table, error) {
 // maxLoopDelay is the most that an event loop's cached time normally lags behind the clock.
 const maxLoopDelay = 10 * time.Millisecond
 
-// Reserve is like Take, for callers that pass an event loop's cached time. Another loop may already have counted a
-// request with a later time, so Reserve reads the clock before it rejects a request by a small margin.
+// Reserve is like Take, for callers that pass an event loop's cached time. That time lags a little, which can make a
+// request seem too early. So if a request misses the limit only narrowly, Reserve tries again with the current time.
 //
-// A positive result is the time to wait. Otherwise the request was counted, and the result tells how early it was: -20
-// ms means 20 ms before the average rate would allow it.
+// A positive result means that the request is rejected, and says how long the client has to wait. Zero or a negative
+// result means that the request was counted. For example, -20 ms means that it came 20 ms ahead of the average rate,
+// but within the tolerance.
 func (t *Table) Reserve(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
 	wait := t.take(key, at, interval, tolerance)
 	if wait > 0 && wait <= maxLoopDelay {

@@ -58,7 +58,7 @@ const lockFormat = maxProcesses
 type Table struct {
 	file      *os.File
 	header    *header
-	processes []atomic.Uint32 // 1 if that process may have non-zero counts in Table.owns
+	processes []atomic.Uint32 // one flag per process: 1 if the process may have non-zero counts in Table.owns
 	rates     []rate
 	uses      []atomic.Uint64
 	counters  []counter
@@ -68,7 +68,7 @@ type Table struct {
 	process   int             // index in processes; -1 before join
 
 	started time.Time     // reference point on Go's monotonic clock
-	clock   time.Duration // CLOCK_MONOTONIC, which all processes share, at the time Table.started
+	clock   time.Duration // the same moment as Table.started, on CLOCK_MONOTONIC, which all processes share
 }
 
 // Create returns a new shared memory file.
@@ -164,7 +164,7 @@ func (t *Table) readClock() error {
 	return nil
 }
 
-// formatTries bounds the wait for another process that is writing the header, in milliseconds.
+// formatTries is how often Table.format tries, 1 ms apart, while another process is writing the header.
 const formatTries = 1000
 
 // format writes the header if the memory is new, and otherwise checks its layout.
@@ -214,7 +214,8 @@ func (t *Table) join() error {
 		if t.processes[i].Load() != 0 || !t.lock(i) {
 			continue
 		}
-		t.bury(i) // clean up, in case another process took this entry and died since Collect
+		// Since the call to Collect above, another process may have taken this entry and died. Release what it held.
+		t.bury(i)
 		t.process, t.own = i, t.ownOf(i)
 		t.processes[i].Store(1)
 		return nil
@@ -257,8 +258,9 @@ func (t *Table) ownOf(process int) []atomic.Uint32 {
 // clients cannot select keys that share an entry.
 func (t *Table) Seed() [16]byte { return t.header.seed }
 
-// untouched returns how many leading elements of counts lie in pages that were never written, so that the caller can
-// skip them. Most processes never write any. Reading all those pages would allocate them, which takes 5 ms.
+// untouched returns how many elements at the start of the slice the caller can skip, because their memory pages were
+// never written. For most processes that is the whole slice. Reading those pages would make the kernel allocate them,
+// which takes 5 ms.
 func (t *Table) untouched(counts []atomic.Uint32) int {
 	start := int64(uintptr(unsafe.Pointer(&counts[0])) - uintptr(unsafe.Pointer(t.header)))
 	data, err := t.file.Seek(start, unix.SEEK_DATA)

@@ -12,12 +12,13 @@ type rate struct {
 	arrival atomic.Int64 // theoretical arrival time of the next request, by the kernel's monotonic clock
 }
 
-// Take counts a request and returns 0, or returns how long the client has to wait. interval is the
-// time between requests at the average rate. Requests may arrive earlier than that by tolerance.
+// Take applies a rate limit to a request. If the request is allowed, Take counts it and returns 0. Otherwise it returns
+// how long the client has to wait. On average, one request is allowed per interval. The tolerance permits bursts: it is
+// how far a client may get ahead of that schedule.
 //
-// This is the generic cell rate algorithm (ITU-T I.371): a token bucket whose state is a single time. A key can be
-// stored in any of 8 entries. If all 8 are taken, a new key evicts the key with the fewest recent requests, whose count
-// is lost. So too many keys make the limit less strict, but cannot exhaust the memory.
+// This is the generic cell rate algorithm (ITU-T I.371): a token bucket whose whole state is one timestamp. A key can
+// be stored in any of 8 entries. If all 8 are taken, the key with the fewest recent requests is evicted and loses its
+// count. So too many keys make the limit less strict, but cannot exhaust the memory.
 func (t *Table) Take(key uint64, at time.Time, interval, tolerance time.Duration) (wait time.Duration) {
 	return max(0, t.take(key, at, interval, tolerance))
 }
@@ -39,9 +40,11 @@ func (t *Table) take(key uint64, at time.Time, interval, tolerance time.Duration
 	}
 }
 
-// Reaches counts an event, and reports whether it is the nth in a window that begins with the first event. The count
-// then starts again. n must be below 2^20, because the entry stores the window's end in nanoseconds, with the count in
-// the low 20 bits (about a millisecond).
+// Reaches counts an event, and reports whether the key has now had n events within one time window. The window opens
+// with the first event. After the nth event, the count starts again.
+//
+// n must be below 2^20, because the count and the window's end time share one word. The count replaces the time's low
+// 20 bits, which costs about a millisecond of precision.
 func (t *Table) Reaches(key uint64, at time.Time, window time.Duration, n int) bool {
 	const countMask = 1<<20 - 1
 	now := int64(t.clock + at.Sub(t.started))
@@ -49,7 +52,8 @@ func (t *Table) Reaches(key uint64, at time.Time, window time.Duration, n int) b
 	for {
 		state := r.arrival.Load()
 		next := state + 1
-		// Allow for maxLoopDelay, because a new entry may carry another loop's slightly later time.
+		// Start a new window if the old one has ended, or if the entry is new. Another loop may have just created the
+		// entry with a time slightly ahead of ours, so allow a margin of maxLoopDelay.
 		if state&^countMask <= now+int64(maxLoopDelay) {
 			next = (now+int64(window))&^countMask + 1
 		}

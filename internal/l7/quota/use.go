@@ -14,10 +14,12 @@ type Use int32
 
 func (u Use) entry() int { return int(u) - 1 }
 
-// Acquire counts a use of a key, unless the key already has limit uses. A limit of 0 means no limit. If ok is true,
-// call Release when the use ends. If a process is killed, the next call of Collect releases its uses.
+// Acquire counts one more concurrent use of a key. It returns false if the key has already reached the limit. A limit
+// of 0 means no limit. If ok is true, call Release when the use ends. If a process is killed, the next call to Collect
+// releases its uses.
 //
-// A key without a free entry is not counted. With 100,000 keys in use, one in 30,000 has none.
+// If the table has no room for the key, Acquire allows the use without counting it. With 100,000 keys in use, that
+// happens to one key in 30,000.
 func (t *Table) Acquire(key uint64, limit int) (use Use, ok bool) {
 	for {
 		i := t.useOf(key)
@@ -129,8 +131,7 @@ func (t *Table) decrement(i int) {
 	}
 }
 
-// lower subtracts 1. It reports false if n is 0, which happens only to the counts of a process that
-// was killed.
+// lower decrements n, or returns false if n is already 0. That happens only if n belongs to a process that was killed.
 func lower(n *atomic.Uint32) bool {
 	for {
 		have := n.Load()

@@ -2,14 +2,16 @@ package quota
 
 import "sync/atomic"
 
-// A visit records that a client was served recently. Its upper 20 bits are a part of the key, and the lower 12 are the minute.
-// So a client that keeps coming writes the shared memory once a minute.
+// A visit is a 32-bit value which records that a client was served recently. The upper 20 bits come from the client's
+// key, and the lower 12 bits hold the time in minutes. So even for a busy client, the shared memory changes only once a
+// minute.
 const (
 	minuteMask   = 1<<12 - 1
 	visitMinutes = 5
 )
 
-// visitOf returns the entries in which a key may be stored, and the value that represents its visit at a Unix time.
+// visitOf returns the entries in which a key's visit may be stored. It also encodes the key and the Unix time as a
+// visit.
 func (t *Table) visitOf(key uint64, unix int64) (entries []atomic.Uint32, visit uint32) {
 	first := key % (visitCount / ways) * ways
 	return t.visits[first : first+ways], uint32(key>>32)&^minuteMask | 1<<31 | uint32(unix/60)&minuteMask

@@ -26,10 +26,12 @@ type listenerMatcher struct {
 	config *config.Match
 }
 
-// Applies reports whether a filter runs for a request. The condition may hold for only some of the ways in which
-// backends interpret the request (its readings). Applies then takes the safe choice: a filter that rejects clients
-// runs, and a cache does not. Any other filter may either add or remove rights, so there is no safe choice. For such a
-// filter Applies returns an error, as Select does.
+// Applies reports whether a filter runs for a request.
+//
+// Backends may read the same request in different ways, and the condition may hold for some of these readings but not
+// for others. Applies then takes the safe choice: it runs a filter that rejects clients, and it skips a cache. Other
+// filters might grant access or restrict it, so neither choice is safe. For them Applies returns an error, as
+// Table.Select does for an ambiguous request.
 func (c *Condition) Applies(r *Readings) (bool, error) {
 	if method := r.session.Request.Method; c.role.Has(config.Caches) && method != "GET" && method != "HEAD" {
 		// Always run a cache for methods such as POST. It stores nothing, but must invalidate the responses that it has
@@ -121,8 +123,8 @@ func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	return r
 }
 
-// agree reports whether c evaluates to want for every reading other than the canonical one. The canonical reading must
-// have been evaluated first.
+// agree reports whether c gives the same result for all readings of the request. The caller must first evaluate c for
+// the canonical reading, and pass that result as the last argument.
 func (r *Readings) agree(c *Condition, want bool) bool {
 	if r.tooMany && c.comparesPaths() {
 		return false
@@ -145,8 +147,8 @@ func (r *Readings) agree(c *Condition, want bool) bool {
 	return true
 }
 
-// holdsForOtherValues reports whether c also evaluates to want for the other ways in which backends read repeated
-// values, such as taking only the first or the last in ?a=1&a=2. Table.withValueReadings makes the same check for
+// holdsForOtherValues reports whether c gives the expected result however a backend reads repeated values. For example,
+// in ?a=1&a=2 some backends take the first value and others the last. Table.withValueReadings makes the same check for
 // routes.
 func (c *Condition) holdsForOtherValues(k *lookup, want bool) bool {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")

@@ -25,9 +25,9 @@ type routeGroup struct {
 // fewRoutes is the largest group size at which comparing all routes is faster than using a map.
 const fewRoutes = 8
 
-// condition is a method, header field, query parameter or cookie that a route requires. If the route matches the value
-// by pattern, the condition holds only the name. Names and methods are hashed case-insensitively. A collision is
-// harmless, because it only adds routes to compare.
+// condition is a key in routeGroup.byCondition. It describes a method, header field, query parameter or cookie that a
+// route requires. If the route matches the value by pattern, the key leaves out the value. Names and methods are stored
+// as case-insensitive hashes. A collision is harmless, because it only adds routes to compare.
 type condition struct {
 	name     uint64
 	value    string
@@ -134,8 +134,8 @@ func (s *search) group(g *routeGroup) {
 		s.list(g.routes)
 		return
 	}
-	// A request that repeats a field or a parameter makes the search compare the same routes again. To bound that work,
-	// fall back to a linear search after more comparisons than the group has routes.
+	// If a request repeats a field or a parameter, the index yields the same routes each time. To bound that work,
+	// allow as many comparisons as the group has routes. Once they are used up, fall back to a linear search.
 	r, left := s.session.Request, len(g.routes)
 	left -= s.list(g.byCondition[condition{}])
 	left -= s.list(g.byCondition[conditionOf(byMethod, r.Method, "")])
@@ -166,8 +166,9 @@ func (s *search) group(g *routeGroup) {
 	}
 }
 
-// named searches the routes that have a condition on c's name: those that require c's value, and those indexed by the
-// name alone. It returns how many routes it compared.
+// named searches the routes that test one header field, parameter or cookie, whose name and value are in c. It first
+// tries the routes that require exactly this value, and then the routes that are indexed by the name alone. It returns
+// how many routes it compared.
 func (s *search) named(g *routeGroup, c condition) (compared int) {
 	compared = s.list(g.byCondition[c])
 	if g.hasNames {

@@ -21,8 +21,8 @@ type Router struct {
 	tables  map[*config.Listener]*Table
 }
 
-// NewRouter compiles the routes of a configuration whose filters have declared their roles. files holds the contents of
-// the files that conditions name.
+// NewRouter compiles a configuration's routes. The filters in c must already have declared their roles; see
+// config.Role. The map holds the contents of any files that conditions refer to.
 func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 	trusted, err := clientip.New(&c.Trusted, files)
 	if err != nil {

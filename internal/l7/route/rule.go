@@ -25,7 +25,9 @@ type Rule struct {
 	match          matcher
 	appliedFilters []appliedFilter // in configuration order
 	Role           config.Role     // the combined roles of all the route's filters
-	groups         *stock.Route    // the path patterns that a redirect's placeholders refer to; nil without such placeholders
+	// groups holds the route's path patterns, so that a redirect can insert their capture groups into its path. It is
+	// nil unless the redirect's path has placeholders.
+	groups *stock.Route
 }
 
 // NewRule compiles the route at a position in the configuration. roles holds each filter's role, and files holds the

@@ -23,12 +23,14 @@ type lookup struct {
 	spellings bool // a tested name has a spelling that only some backends accept, such as X.Role for X-Role
 	namedHost Host // set by firstMatch
 
-	unknownMethod bool // assume a backend that does not read "get" as GET
+	// unknownMethod is set for the reading in which a backend treats a method such as "get" as unknown, rather than as
+	// GET.
+	unknownMethod bool
 }
 
-// Host identifies which of the hosts in a listener's routes matches a request. If several hosts match, the most
-// specific one is used. If none matches, Host is zero. The value always comes from the configuration, so a client
-// cannot invent new values.
+// Host says which configured host a request has matched, such as *.example.com for a request to www.example.com. The
+// candidates are the hosts in the listener's routes, and the most specific match wins. Host is zero if none matches.
+// Because only configured hosts occur, a client cannot invent new values.
 type Host struct {
 	ID *HostID
 	// Name is the host that matched. It is a plain host name, ".suffix" or "prefix." for a wildcard, or "~pattern" for
@@ -36,7 +38,7 @@ type Host struct {
 	Name string
 }
 
-// HostID identifies one of a table's hosts by pointer.
+// HostID is an opaque identity for one host in a Table. Two *HostID pointers are equal if they stand for the same host.
 type HostID hostRoutes
 
 // Requests with these errors get 400.
@@ -115,9 +117,11 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	return route, nil
 }
 
-// withValueReadings handles repeated values, as in ?a=1&a=2, of which some backends read the first and others the last.
-// It compares route with the route for each such reading. It returns the strictest route, or nil if none covers all the
-// others. The caller must already have looked up k, because the lookup records in k whether values repeat.
+// withValueReadings handles repeated values, as in ?a=1&a=2. Some backends use the first value and others the last, so
+// it looks up the route for each such reading. Among those routes and the given one, it returns the strictest. It
+// returns nil if there is no strictest route; see stricterOf.
+//
+// The caller must already have done a route search with k, because that search records in k whether any values repeat.
 func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
 	if !x.matchesValues || !k.repeats && !k.spellings && !semicolons { // all readings agree
@@ -136,9 +140,9 @@ func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	return route
 }
 
-// stricterOf returns the stricter of two routes, as defined by Rule.covers. It prefers r. It returns the other route
-// only if both name the same, non-empty pool, so that switching routes never changes the request's pool. It returns nil
-// if neither route qualifies, or if the argument is nil.
+// stricterOf returns the stricter of two routes. If r is at least as strict as the other route (see Rule.covers), it
+// returns r. If the other route is stricter and both name the same pool, it returns the other route. So switching
+// routes never changes the request's pool. In all remaining cases, including a nil argument, it returns nil.
 func (r *Rule) stricterOf(other *Rule) *Rule {
 	switch {
 	case other == r || other != nil && r.covers(other):

@@ -213,8 +213,8 @@ type search struct {
 	best int // index of the earliest match so far, or len(Routes) if there is none
 }
 
-// firstMatch returns the index of the first matching route at or after the index from. It returns len(Routes) if no
-// route matches.
+// firstMatch returns the index of the first matching route, starting the search at the given index. It returns
+// len(Routes) if no route matches.
 func (x *Table) firstMatch(k *lookup, from int) int {
 	s := search{x, k, from, len(x.Routes)}
 	s.host(x.anyHost)
@@ -264,7 +264,8 @@ func (s *search) host(h *hostRoutes) {
 		s.group(s.exact[hostPath{h, path}])
 	}
 	for i := 1; i <= min(len(path), h.longestPath); i++ {
-		// The path is below the prefix path[:i]; see urlpath.UnderPrefix.
+		// A prefix matches only whole segments, so look up path[:i] only at a segment boundary; see
+		// urlpath.UnderPrefix.
 		if i == len(path) || path[i] == '/' || path[i-1] == '/' {
 			s.group(s.prefixes[hostPath{h, path[:i]}])
 		}

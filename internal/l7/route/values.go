@@ -17,8 +17,9 @@ import (
 type valueReading struct {
 	uses       occurrence
 	semicolons bool // ";" separates parameters, as "&" does (HTML 4.01, appendix B.2.2)
-	// spellings selects which of two kinds of misspelt name the backend accepts. If spellings is true, the header
-	// X.Role counts as X-Role. If it is false, the parameter " a" counts as "a". No reading accepts both.
+	// Some backends accept inexact names: the header X.Role for X-Role, or the query parameter " a" for "a". If
+	// spellings is true, this reading accepts inexact names for headers and cookies only. If it is false, it accepts
+	// them for query parameters only.
 	spellings bool
 }
 
@@ -31,9 +32,10 @@ const (
 	lastValue                    // PHP, Rails and Django
 )
 
-// otherReadings lists every valueReading except the zero value, which the first route lookup uses. Those with spellings
-// == true are needed only if the request has a misspelt name. They come last, because such a name may only be
-// discovered while trying one of the earlier readings.
+// otherReadings lists the valueReadings to try after the first route lookup, which uses the zero value.
+//
+// The readings that set the spellings field matter only if the request has an inexact name, such as X.Role for X-Role.
+// Any of the other readings may be the first to come across such a name, so those are tried first.
 var otherReadings = func() (all []valueReading) {
 	for _, spellings := range [...]bool{false, true} {
 		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {
@@ -104,7 +106,8 @@ func (m *matcher) unmetValue(k *lookup) *valueMatch {
 	return nil
 }
 
-// isMet reports whether a request meets the condition. If the result may depend on the reading, isMet notes that in k.
+// isMet reports whether a request meets the condition. If the name is repeated or spelt inexactly, backends may
+// disagree about its value. isMet records both cases in k.
 func (c *valueMatch) isMet(k *lookup) bool {
 	count, found := 0, false
 	lenient := k.values.spellings != (c.source == fromQuery)

@@ -96,7 +96,7 @@ func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer 
 	t.RecordConnection(&entry)
 }
 
-// countRejected counts a client connection that was accepted from the kernel and closed.
+// countRejected counts a client connection that the proxy has rejected.
 func (t *Thread) countRejected(listener string, reason lb.Reason) {
 	t.Tally.Event("lbd_rejected_connections_total", "listener", listener, "reason", string(reason))
 }
@@ -168,8 +168,9 @@ func (srv *Server) SetMemoryLimit(c *config.Config) {
 // connectionCounts counts the open client connections on this node. All workers share the counts, so
 // limits.connections, each listener's limit and limits.per_client apply to the whole node.
 type connectionCounts struct {
-	table   *quota.Table
-	names   *quota.Counts // derives a key from each listener's name, and the total's key from ""
+	table *quota.Table
+	// names turns a listener's name into the key under which that listener's connections are counted.
+	names   *quota.Counts
 	clients *quota.Counts
 	total   uint64 // the key that counts all connections
 }
@@ -229,8 +230,8 @@ func (c *connectionCounts) release(u connectionUses) {
 	c.table.Release(u.total)
 }
 
-// memoryID identifies the shared memory that holds the counts. It is the key of a fixed name, which works as an ID
-// because each table derives its keys differently.
+// memoryID identifies the shared memory that holds the counts. Each shared memory maps the same string to a different
+// key. So the key for an arbitrary constant string can serve as the ID.
 func (c *connectionCounts) memoryID() uint64 { return c.names.Key("\x00memory") }
 
 func (c *connectionCounts) moving(u connectionUses) handover.Counted {

@@ -13,7 +13,8 @@ import (
 // filtersReject runs the Connect phases of the client's listener, and reports whether a filter rejected the connection.
 // If so, filtersReject counts and logs the rejection and calls c.closed, and the caller must close the socket.
 func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
-	// Look the listener up again, because a reload since the accept may have replaced and stopped its filters.
+	// The configuration may have been reloaded since the connection was accepted, and the old filters may have been
+	// stopped. So use the current version of the listener.
 	l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener)
 	if l == nil || l.Common == nil {
 		return false

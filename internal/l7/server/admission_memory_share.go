@@ -76,7 +76,8 @@ func estimateConnection(c ClientConn) int64 {
 	return int64(n)
 }
 
-// closeHolders closes the victims' connections. For victims behind a trusted proxy, it ends only their requests.
+// closeHolders frees memory by closing the connections of the given clients. A client behind a trusted proxy shares its
+// connection with others, so only its requests are ended.
 func (t *Thread) closeHolders(victims map[fairshare.Client]bool) {
 	v := t.Engine.View.Load()
 	t.Clients.Each(func(c ClientConn) {

@@ -68,8 +68,8 @@ func (srv *Server) SetBans(banned []netip.Prefix) {
 	}
 }
 
-// closeBlocked closes the connections of blocked and banned clients. On listeners with the PROXY protocol, where the
-// client address comes from the header, it applies only bans.
+// closeBlocked closes the connections of clients that are banned, or are blocked by the protect settings. If a listener
+// uses the PROXY protocol, its clients are checked against the bans only.
 func (t *Thread) closeBlocked() {
 	p, v := t.Server.protection.Load(), t.Engine.View.Load()
 	t.Clients.Each(func(c ClientConn) {

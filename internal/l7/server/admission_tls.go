@@ -56,9 +56,12 @@ type candidate struct {
 // connection costs a signature check.
 const readmitAtOnce = 10 * time.Millisecond
 
-// readmit checks connections again after a configuration change, and closes those that their listener no longer admits.
-// If the only problem is that the listener or its client_ca was removed, the client's certificate has not been revoked,
-// so the client gets drain.timeout to finish. readmit then runs again, with isOverdue set, and closes the connection.
+// readmit checks connections again after a configuration change. It closes a connection if the listener would now
+// reject it.
+//
+// There is one exception. Removing a listener or its client_ca does not revoke the clients' certificates, so those
+// clients get drain.timeout to finish. After that time, readmit checks them again with isOverdue set, and makes no
+// exception.
 func (t *Thread) readmit(all []candidate, isOverdue bool) {
 	rejected := map[*Client]error{}
 	var draining []candidate

@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// FindConnections implements proxy.Proxy.Connections. Each loop walks through its connections on demand, so requests
-// need not record anything in advance.
+// FindConnections implements proxy.Proxy.Connections. It asks every event loop to search its own connections. No index
+// is kept for this, so the feature costs nothing between queries.
 func (srv *Server) FindConnections(ctx context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
 	all := stats.Connections{Limit: q.Limit}
 	parts := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []stats.Connections {

@@ -16,8 +16,8 @@ import (
 // with a request that the client is just sending.
 const idleGrace = 10 * time.Second
 
-// mustClose reports whether the connections of this client close after their next response:
-// because of a drain, or because memory is short.
+// mustClose reports whether the client's connection must close after its next response. That is the case during a
+// drain, and while memory is short.
 func (t *Thread) mustClose(c *Client) bool {
 	v := t.Engine.View.Load()
 	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) ||
@@ -153,8 +153,8 @@ func (srv *Server) DrainProgress() *stats.Handover {
 		return nil
 	}
 	now := srv.handoverProgress()
-	// Load lastProgress only after computing the current progress. If closeRemaining has begun to close connections
-	// meanwhile, the final counts that it stored are returned instead.
+	// closeRemaining may have started to close connections while they were being counted above. It stores the final
+	// counts in lastProgress before it starts. So check lastProgress last, and prefer it.
 	return cmp.Or(srv.lastProgress.Load(), &now)
 }
 
@@ -182,8 +182,9 @@ func (srv *Server) finishAfterWrites() {
 	})
 }
 
-// FinishAfterSends ends the drain once all loops have sent their output. joined is the caller's earlier reading of
-// srv.handedOver. If another connection has been handed to this process since then, the drain continues.
+// FinishAfterSends waits until all loops have sent their output, and then ends the drain. But the drain must continue
+// if another process hands over a connection meanwhile. To detect that, the caller passes in the value that
+// srv.handedOver had before the wait.
 func (srv *Server) FinishAfterSends(joined int) {
 	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
 		select {

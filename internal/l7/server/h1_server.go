@@ -31,8 +31,9 @@ type ServerH1 struct {
 	RequestCount uint32
 	lingerRounds uint16 // how many times lingering was extended because output was unacknowledged
 
-	state              serverState
-	consuming          bool // ServerH1.consume is running, so new input is queued in the pipeline field
+	state serverState
+	// consuming is set while ServerH1.consume runs. Input that arrives meanwhile is appended to ServerH1.pipeline.
+	consuming          bool
 	bodyPaused         bool
 	pipelineFull       bool
 	noPreface          bool // the connection does not begin with an HTTP/2 preface
@@ -225,7 +226,7 @@ func (s *ServerH1) readHead(p []byte) []byte {
 	return nil
 }
 
-// isBlank reports whether at most an empty line was received. Such a line may precede a request.
+// isBlank reports whether head is "", "\r" or "\r\n". A client may send an empty line before its request.
 func isBlank(head []byte) bool { return len(head) <= 2 && string(head) == "\r\n"[:len(head)] }
 
 // startHeadTimer limits the time for the rest of the head.

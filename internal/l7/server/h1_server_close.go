@@ -107,8 +107,8 @@ func (s *ServerH1) Ended(err error) {
 	s.Req.exchange.ClientGone(err)
 }
 
-// handleFIN handles the client's FIN once all requests that preceded the FIN have been read. With "half_close: abort",
-// handleFIN does not wait for pipelined requests.
+// handleFIN reacts to the client's FIN. The client may have pipelined requests before the FIN. Normally, handleFIN does
+// nothing until those have all been read. With "half_close: abort", they are dropped instead.
 func (s *ServerH1) handleFIN() {
 	if !s.finReceived || s.consuming || s.state == serverClosed {
 		return
@@ -130,12 +130,13 @@ func (s *ServerH1) handleFIN() {
 	}
 }
 
-// servesHalfClosed reports whether a client that sends FIN after its request still gets the response. The FIN is
-// ambiguous: the client may be waiting for the response, or may have closed its socket and left. In the second case,
-// the client resets the connection when the response arrives.
+// servesHalfClosed reports whether a client that sends FIN after its request still gets the response. Such a client may
+// be waiting for the response, or it may have left. The proxy cannot tell until it sends something, so the listener's
+// half_close setting decides.
 //
-// A generated response is always sent, because there is no backend work to cancel. If the request is still waiting in a
-// backend's queue, the caller always drops it, because most such clients have given up.
+// The setting is ignored in two cases. A response that the proxy generates itself is sent, because there is no backend
+// work to cancel. A request that is still queued for a backend is dropped by handleFIN, because most such clients have
+// given up.
 func (s *ServerH1) servesHalfClosed() bool {
 	if s.Req != nil && s.Req.exchange != nil && s.Req.exchange.HasUnsentBody() {
 		return true
@@ -174,7 +175,7 @@ func (s *ServerH1) ForceClose() {
 	s.closeNow()
 }
 
-// isOtherProtocol reports whether the bytes that were rejected belong to another protocol.
+// isOtherProtocol reports whether e means that the client's input was not HTTP at all.
 func isOtherProtocol(e *l7.Error) bool {
 	codec, ok := e.Err.(*h1.Error)
 	return ok && codec.Kind == h1.NotHTTP

@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// SpliceTarget implements package loop's splicer interface, as does Spliced.
+// SpliceTarget and Spliced implement the splicer interface in package loop.
 func (s *ServerH1) SpliceTarget() (loop.Transport, int64) {
 	if s.pipeline != nil || s.state != serverBody && s.state != serverTunnel {
 		return nil, 0
@@ -30,7 +30,7 @@ func (s *ServerH1) Spliced(n int) {
 	req.exchange.RequestSpliced(n, s.state == serverResponse)
 }
 
-// ResponseTarget implements the engine's spliceDownstream, as does ResponseSpliced.
+// ResponseTarget and ResponseSpliced implement the spliceDownstream interface in package engine.
 func (s *ServerH1) ResponseTarget() (loop.Transport, int64) {
 	switch {
 	case s.state == serverTunnel:

@@ -8,20 +8,20 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Some clients, including httpx, fail every request in progress on a connection when GOAWAY arrives, even a request
-// whose response has begun. So a draining connection waits until it has no open streams, for at most half of the drain
-// time. The GOAWAY then follows the last response in the same write. A later GOAWAY could race with the next request,
-// and those clients would lose that request.
+// This file chooses the moment at which a draining connection sends GOAWAY, so that clients lose no requests.
 //
-// A client with many concurrent tasks may always have a stream open. After the first half of
-// the drain time, the connection therefore withholds the end of each response until all
-// responses are complete. The tasks wait for these ends and send no new requests. All ends
-// are then sent in the same write as the GOAWAY.
+// Some clients, including httpx, fail all requests in progress when GOAWAY arrives. So the proxy waits until the
+// connection has no open streams. It sends GOAWAY in the same write as the last response, before the client can start
+// another request.
 //
-// Node.js's fetch needs the opposite order. It starts the next request as soon as it has read the end of a response,
-// and fails that request if GOAWAY follows in the same read. So for such a client the proxy starts withholding the ends
-// at once, and sends a PING. The acknowledgement shows that the client has read all earlier ends. GOAWAY is then sent
-// before the withheld ends.
+// A busy client may always have a stream open. So after half of the drain time, the proxy starts to withhold the end of
+// each response (END_STREAM). The client's tasks keep waiting for their responses, and send no new requests. Once all
+// responses are ready, the proxy ends the streams and sends GOAWAY, all in one write.
+//
+// Node.js's fetch needs GOAWAY to come first. It starts the next request as soon as a response ends, and fails that
+// request if GOAWAY follows in the same read. For this client, the proxy withholds END_STREAM from the start of the
+// drain, and sends a PING. The reply shows that the client has read all earlier responses. The proxy then sends GOAWAY,
+// and ends the streams afterwards.
 
 // needsGoawayFirst reports whether this client needs GOAWAY before the ends of responses. It decides from the
 // listener's goaway setting and the header of the connection's first request.
@@ -93,8 +93,8 @@ func (c *ServerH2) holdEnds(now time.Duration) {
 	c.conn.HoldEnds(true)
 }
 
-// readyForGoaway reports whether the withheld ends of responses can now be sent. They can when all responses are
-// complete or, with goawayFirst, when the client has acknowledged the PING.
+// readyForGoaway reports whether a draining connection can stop withholding the ends of responses, and send GOAWAY.
+// Normally all responses must be complete. If goawayFirst is set, the client must have acknowledged the PING instead.
 func (c *ServerH2) readyForGoaway() bool {
 	if c.EndsHeldUntil == 0 || c.conn.GoingAway() {
 		return false

@@ -28,38 +28,42 @@ type ServerH2 struct {
 	state          serverState // serverOpen, serverLinger or serverClosed
 	flushScheduled bool        // a call to RunLater is already scheduled
 	readPaused     bool
-	awaitsRefill   bool          // sending waits one loop iteration for a stream's backend; see StreamWritable
-	goawayFirst    bool          // GOAWAY must precede the ends of responses, see h2_drain.go
-	idleSince      time.Duration // when the last stream ended
-	goawayBy       time.Duration // when GOAWAY is due; 0 unless the connection is draining
+	// awaitsRefill is set while output is paused so that an urgent stream can get more data from its backend. See
+	// StreamWritable.
+	awaitsRefill bool
+	goawayFirst  bool          // GOAWAY must precede the ends of responses, see h2_drain.go
+	idleSince    time.Duration // when the last stream ended
+	goawayBy     time.Duration // when GOAWAY is due; 0 unless the connection is draining
 	// EndsHeldUntil is the time until which a drain withholds the ends of responses, or 0 if no ends are withheld. See
 	// h2_drain.go.
 	EndsHeldUntil time.Duration
 	// partialSince is when an incomplete frame, header section or preface began to arrive, or -1 if there is none.
-	partialSince     time.Duration
-	droppedBytes     int32
-	unacked          int32  // the transport's unacknowledged bytes at the last call to newlyAcked
-	lingerRounds     uint16 // how many times lingering was extended because output was unacknowledged
-	dataRead         uint32 // body bytes in the last read
-	sentByEnded      int64  // bytes sent since the last check by streams that have now ended
-	noWindowStreams  int    // streams that began with a zero flow control window
-	stalledStreams   int    // streams that made no progress between the last two checks
-	reportedStalled  int    // what this connection adds to Thread.StalledStreams
-	lingeringStreams int    // streams that discard the rest of a request
-	responseRead     bool   // the client has received a whole response
-	activeRequests   int    // requests still in progress, including those running filters' Log phases
-	unreportedResets int    // cancelled requests not yet counted against the codec's limit on resets
+	partialSince time.Duration
+	droppedBytes int32
+	unacked      int32  // the transport's unacknowledged bytes at the last call to newlyAcked
+	lingerRounds uint16 // how many times lingering was extended because output was unacknowledged
+	dataRead     uint32 // body bytes in the last read
+	// sentByEnded counts the bytes that streams sent between the last check and their end.
+	sentByEnded      int64
+	noWindowStreams  int  // streams that began with a zero flow control window
+	stalledStreams   int  // streams that made no progress between the last two checks
+	reportedStalled  int  // what this connection adds to Thread.StalledStreams
+	lingeringStreams int  // streams that discard the rest of a request
+	responseRead     bool // the client has received a whole response
+	activeRequests   int  // requests still in progress, including those running filters' Log phases
+	unreportedResets int  // cancelled requests not yet counted against the codec's limit on resets
 }
 
-// maxActiveRequests keeps exchanges from piling up on a connection after their streams have closed, which happens while
-// filters' Log phases are still running. A new request is rejected only if there are more than maxActiveRequests
-// exchanges, and more than maxActiveRequests/2 of them no longer have a stream. So this does not limit the number of
-// open streams.
+// maxActiveRequests keeps exchanges from piling up on a connection. An exchange outlives its stream while filters run
+// their Log phases, so the limit on streams is not enough.
+//
+// New requests beyond the limit get a 503. The limit grows so that it stays at least 100 above the number of open
+// streams. For example, a connection with 150 open streams may have 250 exchanges.
 const maxActiveRequests = 200
 
-// maxReadH2 bounds the size of a read, because parsing thousands of small frames would delay other connections. Body
-// data is cheap to parse, so the bound grows during an upload. For example, after a read with 100 KiB of body data, the
-// next read may take twice that.
+// maxReadH2 is the usual limit on the size of a read. Parsing thousands of small frames at once would delay other
+// connections. Uploads may exceed the limit, because body data is cheap to parse: if one read contained n bytes of body
+// data, the next read may take 2n bytes.
 const maxReadH2 = 64 << 10
 
 // serveH2 serves HTTP/2 on a transport. seen holds the bytes that were already read.
@@ -124,8 +128,8 @@ func (c *ServerH2) RunLater() {
 	c.flush()
 }
 
-// flush passes output to the transport as long as the kernel accepts more. If the client causes more output than it
-// reads, flush pauses reading from the client. flush also closes a finished connection.
+// flush passes output to the transport as long as the kernel accepts more. If output piles up because the client does
+// not read it, flush stops reading the client's input. flush also closes a finished connection.
 func (c *ServerH2) flush() {
 	if c.state != serverOpen {
 		return
@@ -260,9 +264,9 @@ func (c *ServerH2) StreamWritable(s *h2.Stream) {
 	if st := s.Owner.(*StreamH2); st.exchange != nil {
 		st.exchange.ClientWritable()
 	}
-	// A fast client can accept more data at once than a stream keeps queued, so this stream's queue may run empty. Less
-	// urgent streams would then fill the socket before the loop has read from this stream's backend again. To prevent
-	// that, the other streams wait for one loop iteration.
+	// A fast client has emptied this stream's queue, but the backend probably has more data. If less urgent streams
+	// could send now, they would fill the socket ahead of that data. So pause them for one loop iteration, in which the
+	// backend can refill the queue.
 	if st, open := s.Owner.(*StreamH2); open && st.backlogged && s.Buffered() == 0 {
 		st.backlogged = false
 		if c.conn.Precedes(s) {
@@ -366,28 +370,32 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	c.setTimer()
 }
 
-// newlyAcked returns by how many bytes the unacknowledged output has shrunk since the last call. This is the only sign of
-// progress from a client that has slowed down: the kernel may hold up to 1 MiB, and the client can take minutes to
-// read that before the socket accepts more.
+// newlyAcked returns how far the number of unacknowledged bytes has dropped since the last call. This shows whether a
+// slow client is still reading. Writes do not show that: the kernel may buffer up to 1 MiB, so minutes can pass before
+// the socket becomes writable again.
 func (c *ServerH2) newlyAcked() int64 {
 	before := c.unacked
 	c.unacked = int32(c.transport.Unacked())
 	return int64(max(0, before-c.unacked))
 }
 
-// stillReads reports whether the client is still reading the last output at limits.body_rate or faster. It also resets
-// lingerRounds. The socket must stay open while the client reads, because a closed socket would answer the client's
-// WINDOW_UPDATE frames with a reset.
+// stillReads reports whether the client is still reading the remaining output, at limits.body_rate or faster. If so,
+// the socket must stay open. The client sends WINDOW_UPDATE frames as it reads, and a closed socket would answer them
+// with a reset.
+//
+// As a side effect, stillReads sets lingerRounds to 0.
 func (c *ServerH2) stillReads() bool {
 	c.lingerRounds = 0
 	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
 }
 
-// shares divides the connection's progress since the last check evenly among the streams that are waiting to send.
-// sentShare is each stream's share of the bytes that all streams have sent.
+// shares measures the connection's progress since the last check, in two ways. Each result is divided by the number of
+// streams that are waiting to send.
 //
-// ackedShare is each stream's share of the amount by which the kernel's send buffer has shrunk (newlyAcked), minus the
-// bytes sent. Without that subtraction, the random shrinking of the buffer during a download would count as progress.
+// sentShare is based on the bytes that all streams have sent.
+//
+// ackedShare is based on how far the kernel's send buffer has shrunk. During a download the buffer also shrinks by
+// chance, which is not progress. So only the amount that exceeds the bytes sent is counted.
 func (c *ServerH2) shares() (sentShare, ackedShare int64) {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0

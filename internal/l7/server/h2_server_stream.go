@@ -24,8 +24,8 @@ type StreamH2 struct {
 	lastSent     int64 // stream.Sent() at the last check
 	stalledSince time.Duration
 	noWindow     bool // the stream began without a flow control window
-	// backlogged is set if a lot of data was queued since the queue was last empty. The backend then probably has more
-	// to send.
+	// backlogged suggests that the backend has more to send. It is set when the stream's output queue grows long, and
+	// cleared when the queue runs empty.
 	backlogged bool
 
 	lingerBudget *lingerBudget // non-nil while the rest of the request is being discarded
@@ -40,7 +40,8 @@ func (st *StreamH2) Reset() {
 // link makes st the owner of the codec's stream s.
 func (st *StreamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
 
-// unlink undoes link when the codec's stream ends, because that stream and st are recycled at different times.
+// unlink separates st from the codec's stream, which has ended. The two objects are recycled at different times, so
+// they must not keep pointers to each other.
 func (st *StreamH2) unlink() {
 	st.Conn.sentByEnded += st.stream.Sent() - st.lastSent
 	st.stream.Owner, st.stream = nil, nil
@@ -162,8 +163,8 @@ func (st *StreamH2) Room() int {
 	return st.Conn.conn.Room(st.stream, st.Conn.transport.Room())
 }
 
-// CountAsReset counts a cancelled request against the limit on resets. The counting is deferred to the end of the loop
-// iteration, because exceeding the limit ends all streams.
+// CountAsReset counts a cancelled request against the limit on resets. Exceeding that limit ends all streams, which
+// must not happen in the middle of this call. So the count is applied at the end of the loop iteration.
 func (st *StreamH2) CountAsReset() {
 	st.Conn.unreportedResets++
 	st.Conn.scheduleFlush()

@@ -23,8 +23,9 @@ type alternatives struct {
 // advertiseTime is how long clients may remember that a listener serves HTTP/3.
 const advertiseTime = time.Hour
 
-// missing returns the Alt-Svc value to add to a response from this listener, or "". A response that already has an
-// Alt-Svc field keeps it, because clients may reach the listener on another port.
+// missing returns the Alt-Svc value to add to a response from this listener, or "" if there is nothing to add. An
+// existing Alt-Svc field is left alone. It may name the port that clients have to use, which can differ from the
+// listener's own port.
 func (a *alternatives) missing(listener string, h l7.Header) string {
 	texts := a.texts.Load()
 	if texts == nil || h.Has("alt-svc") {

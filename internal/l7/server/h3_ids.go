@@ -14,10 +14,11 @@ type idKey struct {
 	node uint32
 }
 
-// idSource creates the connection IDs for one socket. A worker that replaces a crashed one inherits the same socket
-// numbers, but must recognise that the crashed worker's IDs are not its own. So the last byte of each ID's nonce is a
-// checksum of the preceding bytes, computed with a seed that differs for each idSource. An ID from an earlier socket
-// has a valid checksum only by chance, 1 time in 256.
+// idSource creates the connection IDs for one socket, and can recognise them later.
+//
+// The socket number in an ID is not enough for that, because after a crash the new worker reuses the same numbers. So
+// each ID also has a one-byte checksum at the end of its nonce, and each idSource seeds the checksum differently. Only
+// 1 in 256 of the crashed worker's IDs passes this check.
 type idSource struct {
 	key  idKey
 	seed maphash.Seed
@@ -41,8 +42,8 @@ func (s idSource) generated(id [quicid.Len]byte, socket uint16) bool {
 	return ok && target == quicid.Target{Node: s.key.node, Socket: socket} && id[idMark] == s.mark(id[:])
 }
 
-// idKeys holds a thread's last two keys, so that its old and new sockets can forward each other's packets after the
-// secret changes.
+// idKeys holds a thread's current and previous key for connection IDs. After the secret changes, the old socket and the
+// new socket use different keys. Each socket needs both keys, so that it can forward packets meant for the other.
 type idKeys struct{ last atomic.Pointer[[2]idKey] }
 
 func (k *idKeys) add(key idKey) {

@@ -22,8 +22,8 @@ import (
 // of a connection's packets reach the thread that serves the connection.
 type listenerH3 struct {
 	acceptor
-	// openedFor is the initial value of acceptor.listener. Unlike that field, openedFor never changes, so handshake
-	// goroutines may read it.
+	// openedFor is the name of the listener for which the socket was opened. Handshake goroutines read this field,
+	// because a reload may change acceptor.listener.
 	openedFor string
 	fd        int
 	socket    *quic.Socket
@@ -75,9 +75,9 @@ func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	return nil
 }
 
-// Leave drains the socket's connections, and closes the socket after the last connection has ended. Clients are still
-// served if their handshake has begun, or if their first packet is waiting in the socket. If other workers keep
-// running, new clients already go to those workers.
+// Leave drains the socket's connections, and closes the socket after the last one has ended. It still serves clients
+// that have started to connect, even if their first packet has not been read yet. Later clients go to the other
+// workers, if any are running.
 func (a *listenerH3) Leave() {
 	if a.leaves {
 		return
@@ -151,7 +151,7 @@ func (a *listenerH3) countHandshake(r quic.Result) {
 	a.thread.Tally.Event("lbd_quic_handshakes_total", "result", string(r), "", "")
 }
 
-// countEvicted counts a connection that the memory budget has ended.
+// countEvicted counts a connection that was closed because unread HTTP/3 input took too much memory.
 func (a *listenerH3) countEvicted() {
 	a.thread.Loop.Post(func() { a.thread.countRejected(a.listener, lb.MemoryLimit) })
 }

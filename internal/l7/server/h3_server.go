@@ -35,16 +35,18 @@ type ServerH3 struct {
 	unreportedResets int           // cancelled requests not yet counted against the limit on resets
 	stalledStreams   int           // streams that made no progress between the last two checks
 	idleSince        time.Duration // when the last request ended
-	Packets, content uint64        // the results of quic.Conn.Traffic at the last check
-	Sent             uint64        // quic.Conn.Sent at the last call to stillSends
-	sentAtCheck      uint64        // quic.Conn.Sent at the last call to keepAlive
-	quietChecks      int           // consecutive calls to stillSends that saw no output
-	responseRead     bool          // the client has received a whole response
+	// These two fields are totals as of the last check: packets from the client, and stream bytes in both directions.
+	Packets, content uint64
+	Sent             uint64 // quic.Conn.Sent at the last call to stillSends
+	sentAtCheck      uint64 // quic.Conn.Sent at the last call to keepAlive
+	quietChecks      int    // consecutive calls to stillSends that saw no output
+	responseRead     bool   // the client has received a whole response
 
 	equalShares     bool // priorities are ignored
 	hasExpired      bool // the last call to expirePriorities found an expired priority
 	earlyPriorities h2.EarlyPriorities
-	sentByEnded     int64 // bytes sent since the last check by streams that have now ended
+	// sentByEnded counts the bytes that streams sent between the last check and their end.
+	sentByEnded int64
 }
 
 type stateH3 uint8
@@ -58,8 +60,10 @@ const (
 
 // These limits on a client match those for HTTP/2.
 const (
-	MaxResetsH3  = 100  // malformed or rejected streams within 10 s
-	MaxControlH3 = 1000 // burst limit for frames that carry no content; refills by a tenth per second
+	MaxResetsH3 = 100 // malformed or rejected streams within 10 s
+	// MaxControlH3 is how many frames without content a client may send in a burst. The client regains a tenth of this
+	// allowance every second.
+	MaxControlH3 = 1000
 	// Each request allows the client this many more frames without content, because browsers use such frames to set and
 	// change priorities.
 	controlPerRequestH3 = 4
@@ -88,8 +92,8 @@ func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 func (c *ServerH3) Opened(s *quic.Stream) {
 	if s.Unidirectional() {
 		s.SetUser(&ControlH3{Conn: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
-		// Count each unidirectional stream against the limit on resets. A client needs only three, and the server
-		// cancels any others.
+		// A client needs only three unidirectional streams, and the server cancels any others. To stop a flood of such
+		// streams, count each one as if it had been reset.
 		c.countResets(1)
 		return
 	}
@@ -241,15 +245,18 @@ const (
 	FullPacketH3  = 1200 // bytes
 )
 
-// maxClientWaitH3 limits how long a draining worker waits for a client to close a connection without requests. Chromium
-// leaves such connections open, so most upgrades take this long. If the limit were a minute, idle connections alone
-// would make the supervisor count this worker as lingering. The supervisor would then evict older workers that are
-// still serving downloads.
+// maxClientWaitH3 limits how long a draining worker waits for a client to close an idle connection. Chromium leaves
+// such connections open, so most upgrades take this long.
+//
+// The limit must stay below drain.timeout (30 s). After that time, the supervisor counts this worker as lingering. To make
+// room for it, the supervisor could evict an older worker that is still serving downloads.
 const maxClientWaitH3 = 15 * time.Second
 
-// waitsForClient reports whether a draining worker still leaves it to the client to close the connection. Only the client
-// knows when that is safe: it may not have read a response that it has acknowledged, and its next request may be stuck
-// in the network. The wait ends early if memory is short, or if the drain would otherwise reach its deadline.
+// waitsForClient reports whether a draining worker should keep waiting for the client to close the connection. The
+// worker cannot tell when closing is safe. The client may have acknowledged a response without reading it yet, or
+// another request may be on its way.
+//
+// The worker stops waiting early if memory is short or the drain's deadline is near.
 func (c *ServerH3) waitsForClient() bool {
 	t := c.thread
 	return t.Draining && t.Engine.Memory.Level.Load() == memlimit.Normal &&
@@ -262,9 +269,11 @@ func (c *ServerH3) waitsForClient() bool {
 func (c *ServerH3) stillSends() bool {
 	sent := c.Conn.Sent()
 	c.quietChecks++
-	// Output that is not yet acknowledged counts as sending too, because retransmissions become rare while a client is
-	// unreachable. But up to two packets are ignored: a client that has left without closing never acknowledges the
-	// GOAWAY and an MTU probe, and must not hold up the drain.
+	// While a client is unreachable, retransmissions become rare, and the connection looks quiet. So check for
+	// unacknowledged output as well.
+	//
+	// Ignore less than two packets' worth, though. A client that has vanished leaves the GOAWAY and an MTU probe
+	// unacknowledged, and the drain should not wait for those.
 	if sent-c.Sent >= FullPacketH3 && c.Sent > 0 || c.Conn.InFlight() >= 2*FullPacketH3 {
 		c.quietChecks = 0
 	}
@@ -272,8 +281,9 @@ func (c *ServerH3) stillSends() bool {
 	return c.quietChecks < QuietChecksH3 && c.thread.Loop.Now()-c.idleSince < c.thread.H3.Timeouts.flush
 }
 
-// A client may send MaxPacketsH3 packets between two checks, plus one for every minContentH3 bytes of content. The
-// fixed part covers content that is still waiting in buffers.
+// These constants limit how many packets a client may send between two checks. The client earns one packet for every
+// minContentH3 bytes that its streams carry. It gets MaxPacketsH3 packets on top, because bytes that are still in
+// buffers have not been counted yet.
 const (
 	MaxPacketsH3 = 10000
 	minContentH3 = 4

@@ -126,13 +126,12 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 	}
 }
 
-// mayEndSoon reports whether the request may turn out to have no body, although its stream has not ended yet. Some
-// clients send the end of the stream in a separate packet, so the exchange is delayed briefly. If the exchange started
-// at once, the backend would get a body of unknown length, which many backends reject.
+// mayEndSoon reports whether to wait briefly before starting the exchange, to see whether the request has a body. Some
+// clients send a request without a body in two packets: first the head, and then the end of the stream. Without the
+// wait, the proxy would announce a body of unknown length, which many backends reject.
 //
-// A request that does have a body loses no time, because the first body byte ends the delay. The exceptions are gRPC
-// clients and clients that send Expect. They may wait for a response before they send their body, so they are not
-// delayed.
+// If there is a body, its first byte ends the wait. The proxy never waits for gRPC requests or requests with Expect,
+// because their clients may need a response before they send the body.
 func (st *streamH3) mayEndSoon() bool {
 	r := &st.request
 	return r.Length < 0 && st.tunnel == httpmsg.NoTunnel && !r.Header.Has("expect") && !grpc.IsNative(r)
@@ -211,8 +210,10 @@ func (st *streamH3) receiveTrailers(fields []h2.Field) {
 	st.exchange.RequestTrailers(h)
 }
 
-// malformed ends a request that violates the protocol. It also ends the connection if other streams are affected. h
-// holds as much of the head as was parsed. h is nil if the head was received earlier, or is unreadable.
+// malformed handles a protocol violation by ending the request. If the violation affects other streams, the connection
+// is closed too.
+//
+// If the error is in the request's head, h is the part that could be parsed, if any. Otherwise h is nil.
 func (st *streamH3) malformed(h *h2.Head, err error) {
 	c := st.conn
 	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadFraming, Err: err}
@@ -300,8 +301,9 @@ func (st *streamH3) finish() {
 	st.conn.remove(st)
 }
 
-// linger begins to discard the rest of a request whose response is complete, and reports whether the limits permit
-// lingering. Lingering is needed because Chromium reads the response only after it has sent its whole request.
+// linger is called when the response is complete but the client is still sending. It starts to read and discard the
+// rest of the request, because Chromium reads the response only after it has sent everything. It returns false for a
+// tunnel, or if too many streams are already lingering.
 func (st *streamH3) linger() bool {
 	lingering := 0
 	for _, other := range st.conn.Streams {
@@ -333,9 +335,11 @@ func (st *streamH3) reset(code h3.ErrCode) {
 	}
 }
 
-// check ends the stream if the client does not complete the head, reads too slowly, or is silent while the stream
-// lingers. A stream that waits behind more urgent streams must not look slow, so it is credited with its share of the
-// bytes that the connection has sent, which the caller passes in.
+// check enforces the stream's timeouts. It ends the stream if the head is overdue, if the client reads too slowly, or
+// if the client falls silent during lingering.
+//
+// A stream may send little only because more urgent streams go first. Such a stream is treated as if it had sent its
+// equal share of the connection's output. The share argument is that amount in bytes.
 func (st *streamH3) check(now time.Duration, share int64) {
 	sent := st.stream.Sent() - st.lastSent
 	st.lastSent += sent
@@ -485,8 +489,8 @@ func (st *streamH3) Room() int {
 
 func (st *streamH3) ServedBefore() bool { return st.conn.responseRead }
 
-// CountAsReset counts a cancelled request against the limit on resets. The counting is deferred to the end of the loop
-// iteration, because exceeding the limit ends all streams.
+// CountAsReset counts a cancelled request against the limit on resets. Exceeding that limit ends all streams, which
+// must not happen in the middle of this call. So the count is applied at the end of the loop iteration.
 func (st *streamH3) CountAsReset() {
 	st.conn.unreportedResets++
 	st.conn.thread.Loop.Later(st.conn)

@@ -11,9 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// limitSignatures changes c so that the gate limits how many handshakes compute a signature at once. Otherwise hundreds
-// of runnable handshakes would delay the loops. Engine.Handshakes is not used for this, because forged packets could
-// fill its queue and lock out TCP clients. Package quic bounds the number of waiting handshakes.
+// limitSignatures changes c so that a handshake must get one of the given slots before it computes a signature.
+// Otherwise hundreds of handshakes could compete with the event loops for the CPU. Package quic limits how many
+// handshakes can be waiting.
+//
+// TCP handshakes have a separate queue, Engine.Handshakes. If QUIC shared it, forged packets could fill it and lock out
+// TCP clients.
 func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
 	find := c.GetCertificate
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {

@@ -45,7 +45,7 @@ func (t *Thread) headDecoder() *h3.Decoder {
 type TimeoutsH3 struct {
 	// idle is how long a connection may go without packets.
 	idle time.Duration
-	// Unused is how long a connection may go without requests while its client keeps it alive.
+	// Unused is how long a connection may go without requests, even if packets keep arriving.
 	Unused time.Duration
 	// Check is the interval between checks on a connection.
 	Check time.Duration

@@ -12,12 +12,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/handover"
 )
 
-// binding holds the listeners, routes and backends with which this process serves a group of connections. The sender
-// keeps its binding during the handover, so that it can take the group back even if its configuration has changed by
-// then.
+// binding ties a group of connections in a handover to this process's listeners, routes and backends. The sending
+// process keeps its binding until the transfer is over. If the transfer fails, the sender can then take the group back,
+// even after a reload.
 //
-// While a process holds a binding, the group's clients count as connected, and count in their backends' loads. So a
-// drained backend does not look empty while its last connection is moving.
+// As long as the binding exists, the group still counts in the process's open connections and backend loads. Otherwise
+// a drained backend would look unused while its last connection is in transit.
 type binding struct {
 	view     *engine.View
 	followed *engine.Snapshot // the configuration that the clients' listener names refer to
@@ -33,9 +33,11 @@ type boundClient struct {
 	released bool
 }
 
-// move passes a client's group to the receiver, and returns the group. If something prevents the move, the group stays
-// here and g.obstacle says why. All steps that depend on a configuration or a filter run before anything is changed, so
-// the group is still intact if such a step panics.
+// move tries to hand a client's group of connections to the receiving process, and returns the group. If the group
+// cannot move, g.obstacle says why.
+//
+// Code that depends on the configuration or on a filter might panic. So move runs all such code first, while the group
+// is still intact.
 func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 	t := s.thread
 	if t.followed != t.Engine.View.Load().Snapshot {
@@ -71,8 +73,8 @@ func (srv *Server) contain(name string, step func() error) error {
 	return err
 }
 
-// copyExchanges starts building a group's exported state by copying the group's exchanges. The group must have no
-// obstacle, and is not changed.
+// copyExchanges is the first step of an export. It returns a new handover.Group with copies of g's exchanges, and
+// leaves g unchanged. Call it only if g is able to move.
 func (t *Thread) copyExchanges(g *group) *handover.Group {
 	bound := &binding{
 		view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes),

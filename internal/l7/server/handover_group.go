@@ -35,7 +35,9 @@ type group struct {
 	bytes    int   // estimated size of the state
 	shares   []int // how much of group.bytes each client and its exchanges account for
 
-	obstacle handover.Obstacle // why the group cannot move, as seen from its first client
+	// obstacle says why the group cannot move. If the cause lies with a client other than the first, the value is
+	// handover.Shared.
+	obstacle handover.Obstacle
 	culprits []culprit
 }
 
@@ -171,8 +173,8 @@ func clientOf(x *engine.Exchange) movable {
 
 func (g *group) blame(x *engine.Exchange) { g.culprits = append(g.culprits, culprit{x, x.Serial}) }
 
-// isHeld reports whether the group has both exchanges that prevent the move (g.culprits) and exchanges that do not.
-// Aborting the former could then let the latter move.
+// isHeld reports whether some of the group's exchanges are held back only by others, which are listed in g.culprits. If
+// so, aborting the culprits may let the rest of the group move.
 func (g *group) isHeld() bool {
 	return len(g.culprits) > 0 && slices.ContainsFunc(g.links, func(l link) bool {
 		return !slices.Contains(g.culprits, culprit{l.exchange, l.exchange.Serial})
@@ -187,9 +189,8 @@ func (g *group) cutCulprits() {
 	}
 }
 
-// checkListener returns why the named listener in v cannot continue a connection, or nil if it can. This check also
-// stops a client whose certificate has expired. Without it, that client's connection could survive one upgrade after
-// another.
+// checkListener returns an error if the named listener in v cannot take over a connection. One such error is an expired
+// client certificate. If that were not checked here, the client could stay connected through any number of upgrades.
 func checkListener(v *engine.View, name string, security *tlsconn.Security, isHTTP bool) error {
 	l := v.Listeners[name]
 	switch {

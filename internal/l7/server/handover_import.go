@@ -126,7 +126,8 @@ func (srv *Server) Reclaim(g *handover.Group, rejected bool) {
 	t.Loop.Post(func() { t.adopt(g, o) })
 }
 
-// adopt starts serving a group that has a binding. It builds all objects before any of them gets an event.
+// adopt starts serving a handed-over group on this thread. g.Binding must be set. adopt first rebuilds all of the
+// group's connections and exchanges, and only then resumes them.
 func (t *Thread) adopt(g *handover.Group, o handover.Obstacle) {
 	bound := g.Binding.(*binding)
 	clients := make([]movable, len(g.Clients))

@@ -15,7 +15,9 @@ type handoverCounts struct {
 }
 
 const (
-	shortRequest    = 2 * time.Second        // busy connections count as pending for this long, because most requests end soon
+	// shortRequest is how long to wait before reporting busy connections as lingering. Until then they are reported as
+	// pending, because most requests end soon.
+	shortRequest    = 2 * time.Second
 	progressTimeout = 250 * time.Millisecond // how long to wait for the loops; a late loop's connections count as pending
 )
 
@@ -32,7 +34,7 @@ func (srv *Server) handoverProgress() stats.Handover {
 	if time.Since(*srv.progress.firstReport.Load()) >= shortRequest {
 		h = srv.countLingering()
 	}
-	// srv.Connections includes one for each UDP socket that is waiting to close, so subtract those.
+	// During a drain, srv.Connections counts each open UDP socket as a connection. Leave those out.
 	open := srv.Connections.Load() - int64(srv.socketsH3.Load())
 	return h.Plus(stats.Handover{
 		Moved: int(srv.progress.moved.Load()), Pending: max(0, int(open)-stats.Total(h.Lingering)),

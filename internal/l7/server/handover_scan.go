@@ -9,23 +9,26 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// A connection is not served between its export and its import. To keep that pause short, a thread detaches groups only
-// while the process has fewer than maxInTransit sockets in transit. All other clients are served meanwhile. Each thread
-// walks through its clients, and repeats the walk at growing intervals for the clients that could not move.
+// During a handover, each thread scans its clients and moves them to the new process. It repeats the scan at growing
+// intervals for the clients that could not move.
 //
-// A client that may still move is not drained at first. The scan starts to drain it once it is clear that waiting will
-// not help, or when half of the drain time is over. This is called releasing the client. A released client can still
-// move.
+// Nobody serves a connection while it is in transit between the processes. To keep that gap short, the scan pauses
+// whenever maxInTransit sockets are in transit. The remaining clients are served as usual.
+//
+// At first, clients are exempt from the drain, so that they have a chance to move. The scan "releases" a client to the
+// drain when waiting will clearly not help, or when half of the drain time is over. A released client can still move.
 
 const (
 	maxInTransit      = 64      // sockets; the last group may exceed it
 	maxBytesInTransit = 4 << 20 // the last group may exceed this too
 	scanAtOnce        = 1024    // clients per loop iteration
 	maxScanInterval   = time.Second
-	// If a group still cannot move after retireAfter, its shared backend connections get no new requests. The requests
-	// that hold a group back are mostly short, so the group soon breaks up into smaller groups.
+	// Clients that share a backend connection must move together, so one request can hold them all back. If a group is
+	// still stuck after retireAfter, its backend connections get no new requests. Most requests are short, so the group
+	// soon splits into smaller ones.
 	retireAfter = time.Second
-	// When only lastCall is left until the process exits, requests that keep other connections from moving are aborted.
+	// lastCall is the final period before the process exits. In this period, a request is aborted if it keeps other
+	// connections from moving.
 	lastCall = 2 * time.Second
 )
 
@@ -40,7 +43,7 @@ type scan struct {
 	timer    loop.Timer
 	waits    atomic.Bool // the scan is waiting until fewer sockets are in transit
 	retires  bool        // this pass stops reusing backend connections that block a move; see retireAfter
-	retired  bool        // that has been done by an earlier pass
+	retired  bool        // an earlier pass ran with the retires field set
 
 	// blocked holds the backend connections whose group could not move in this pass. It keeps the scan from exploring a
 	// large group again from each of the group's clients.
@@ -114,8 +117,8 @@ func (s *scan) Expired(*loop.Timer) {
 	s.run()
 }
 
-// run continues the pass. It walks the client list backwards. That order misses no client, because the last client in
-// the list takes the place of a removed client.
+// run continues the current pass over the client list. When a client is removed, the list's last client fills the gap.
+// A forward pass would skip that client, so the pass goes backwards.
 func (s *scan) run() {
 	t := s.thread
 	if s.give == nil || s.reads == 0 || s.timer.Armed() {
@@ -181,9 +184,9 @@ func (srv *Server) isLastCall() bool {
 	return end != 0 && time.Until(time.Unix(0, end)) < lastCall
 }
 
-// offer tries to hand over an HTTP/1 connection that is between two requests, and reports whether it did. It does
-// nothing if too many sockets are already in transit. This is needed because a pass may never catch a busy connection
-// between requests.
+// offer tries to hand over an HTTP/1 connection between two requests, and reports whether it succeeded. On a busy
+// connection that moment is so short that the periodic scan might always miss it. offer does nothing if too many
+// sockets are already in transit.
 func (t *Thread) offer(h *ServerH1) bool {
 	s := &t.scan
 	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.exchange != nil || h.client.obstacle().IsLasting() ||

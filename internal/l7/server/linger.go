@@ -48,9 +48,9 @@ func (l *lingerBudget) spend(t *Thread, c *Client, n int) bool {
 	return now-l.startedAt >= limit
 }
 
-// nearLimit reports whether new clients may soon be rejected: seven eighths of all
-// connections, of the listener's connections or of the descriptors are in use, or memory is
-// short.
+// nearLimit reports whether new clients may soon be rejected. That is the case if memory is short, or if usage has
+// reached 7/8 of a limit. The limits are limits.connections, the listener's connection limit and the number of file
+// descriptors.
 func (c *Client) nearLimit() bool {
 	p := c.Server
 	v := p.View.Load()

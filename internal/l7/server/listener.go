@@ -21,8 +21,8 @@ import (
 type acceptor struct {
 	thread   *Thread
 	listener string
-	// bind is the listener's bind address. It comes from the last configuration in which the bind address matched this
-	// socket.
+	// bind is the listener's configured address. If a reload moves the listener away from this socket, the field keeps
+	// the old address.
 	bind      netip.AddrPort
 	ln        *loop.Listener
 	openCount *atomic.Int64  // the listener's open connections in this process
@@ -140,13 +140,12 @@ type ListenerInfo struct {
 	OpenCount *atomic.Int64 // the listener's open connections in this process
 	Scheme    string
 	local     netip.AddrPort
-	// bind is the listener's bind address. It comes from the last configuration in which the bind address matched the
-	// connection's address.
+	// bind is the listener's configured address. If a reload moves the listener away from the connection's address, the
+	// field keeps its old value.
 	bind netip.AddrPort
 
-	// These two fields identify entries in the node-wide connection counts: one for all connections, and one for this
-	// listener's. All clients can use the same two values, because an entry stays the same as long as it counts at
-	// least one open connection.
+	// These fields refer to two node-wide counters: one for all connections, and one for this listener's connections. A
+	// reference stays valid as long as its counter is above zero, so the clients can share it.
 	total, ofListener quota.Use
 }
 
@@ -219,8 +218,8 @@ func (c *Client) mayUseH2() bool {
 	return l == nil || l.Config.HTTP2
 }
 
-// internalStreams is the stream limit on listeners that are not in the configuration. These are the listener for other
-// nodes, and listeners that were removed.
+// internalStreams is the stream limit for connections that have no configured limit. It applies to connections from
+// other nodes, and to connections whose listener has been removed.
 const internalStreams = 100
 
 // maxStreams returns how many concurrent requests a new connection from this client may carry.

@@ -28,7 +28,8 @@ func (srv *Server) FollowListeners(now *engine.Snapshot) {
 		for _, a := range t.listeners { // update old sockets too: they accept until the worker replaces them
 			a.follow(changes)
 		}
-		for _, a := range t.H3.Listeners { // likewise UDP sockets, which finish handshakes even after replacement
+		// Update old UDP sockets too. They still finish their handshakes after they have been replaced.
+		for _, a := range t.H3.Listeners {
 			a.follow(changes)
 		}
 		var affected []candidate
@@ -66,13 +67,13 @@ func isUnchanged(next, old *engine.Listener) bool {
 		canContinue(next.Config, old.Config) && next.Secure.AdmitsSame(old.Secure)
 }
 
-// changeFor returns the change for a connection, and false if there is none. The successor is the listener that now has
-// the connection's address, provided that this listener can continue the connection. Otherwise the old listener keeps
-// the connection.
+// changeFor returns how the new configuration affects a connection. ok is false if there is no effect. The connection
+// passes to the listener that now has its address, if that listener is compatible (see canContinue). Otherwise the
+// connection stays with its old listener.
 //
-// Each additional address of a listener is a separate listener, such as web:8080 for web. If web:8080 is removed and no
-// other listener can continue its connections, their successor is web. They need a successor because an upgrade hands
-// over only connections whose listener exists.
+// Listeners with several addresses are a special case. Internally, an extra address of "web" is a separate listener,
+// such as "web:8080". If that address is removed, its leftover connections pass to "web". Otherwise they would have no
+// listener, and an upgrade could not hand them over.
 func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok bool) {
 	name := conn.clientInfo().Listener
 	old := d.before.Listeners[name]
@@ -115,8 +116,8 @@ func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *
 		return d.ownerOfSocket(old.Config) // the real address differs from the configured one, as with port 0
 	}
 	owner := d.owners.ownerOf(c.local)
-	// If the address's new owner does not serve HTTP/3, it takes only TCP traffic away from a wildcard listener. So
-	// HTTP/3 connections stay with whichever listener has the old socket.
+	// Suppose that a new listener without HTTP/3 takes one address from a wildcard listener. UDP packets for that
+	// address still reach the wildcard socket. So an HTTP/3 connection belongs to the listener that has that socket.
 	if _, isH3 := conn.(*ServerH3); isH3 && owner != nil && !owner.Config.HTTP3 {
 		return d.ownerOfSocket(old.Config)
 	}
@@ -202,9 +203,11 @@ func (a *acceptor) follow(changes *listenerChanges) {
 	}
 }
 
-// checkAddress returns an error if v has given a handed-over client's address to another listener. Such a change can
-// otherwise be missed: the new worker got the configuration before the connection arrived, and the old worker gets it
-// only after the connection has left.
+// checkAddress checks the local address of a handed-over connection. It returns an error if that address belongs to a
+// different listener in v.
+//
+// Workers normally notice such a change when they reload, but during a handover both can miss it. The new worker may
+// reload before the connection arrives, and the old worker after the connection has left.
 func checkAddress(v *engine.View, c *handover.Client) error {
 	binds := func(l *config.Listener) bool {
 		return l.Bind == c.Local || l.Bind.Addr().IsUnspecified() && l.Bind.Port() == c.Local.Port()

@@ -16,11 +16,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// postgresConn is a PostgreSQL client on a tls listener, until the type of the client's first message is known. A
-// connection has one postgresConn before the TLS handshake, and another after the handshake. The first lets the client
-// negotiate TLS. Either may receive a cancel request.
+// postgresConn reads the first message from a PostgreSQL client on a tls listener. It is used twice for a connection.
+// Before the TLS handshake, it answers the client's request to start TLS. After the handshake, a new postgresConn reads
+// the first encrypted message. At both stages, the message may be a request to cancel a query.
 type postgresConn struct {
-	transport loop.Transport // the plain field before the handshake, the secure field after it
+	transport loop.Transport // &postgresConn.plain before the handshake, then postgresConn.secure
 	plain     loop.Conn
 	secure    *tlsconn.Conn // nil before the handshake
 	received  []byte
@@ -86,8 +86,8 @@ func (p *postgresConn) Received(b []byte) {
 		return
 	}
 	length, code := binary.BigEndian.Uint32(p.received), binary.BigEndian.Uint32(p.received[4:])
-	// A request for TLS or GSS encryption is valid only if nothing follows it. Any further bytes would be unencrypted,
-	// because the handshake has not begun.
+	// A client that asks for TLS or GSS encryption must wait for the answer. Any bytes that it sent straight after the
+	// request would be unencrypted, so the request must arrive alone.
 	alone := length == postgresHead && len(p.received) == postgresHead
 	switch {
 	case code == cancelRequest && minCancel <= length && length <= maxCancel:
@@ -120,9 +120,12 @@ func (p *postgresConn) reply(b byte) {
 	_, _ = unix.Write(p.plain.FD(), []byte{b}) // ignore errors: the next read reports a broken connection
 }
 
-// cancel sends a cancel request to every backend that may have the session. The right backend is unknown, because the
-// session may run through another worker or node. Backends that do not know the request's key ignore it. A late cancel
-// request cannot hit the client's next query, because the client first waits for this connection to close.
+// cancel forwards a client's request to cancel a query. The query may have gone through another worker or node, so the
+// proxy does not know which backend is running it. The request therefore goes to all possible backends. The wrong ones
+// do not recognise the key in the request, and ignore it.
+//
+// The client waits for this connection to close before it sends its next query. So that query cannot be cancelled by
+// mistake.
 func (p *postgresConn) cancel(request []byte) {
 	backends := p.candidates()
 	p.received, p.cancels = request, make([]cancelConn, len(backends))

@@ -10,9 +10,9 @@ import (
 // because it carries the requests of many clients, and one client must not delay the others.
 func (c *Client) needsEqualShares() bool { return c.Server.View.Load().Trusts(c.addr.Unmap()) }
 
-// responsePriority returns the priority for sending a response. It starts from the request's priority p, and applies
-// the response's Priority header, which a backend or a filter may have set. Unless that header says otherwise, a
-// download gets the lowest priority. If the client sends no priorities, its streams keep sharing the bandwidth equally.
+// responsePriority returns the priority for sending a response. The default is the request's priority p. A large
+// download gets the lowest priority instead, but only if the client uses priorities. A backend or a filter can override
+// the result with a Priority header in the response.
 func responsePriority(p h2.Priority, res *l7.Response) h2.Priority {
 	if p != (h2.Priority{}) && (res.Length < 0 || res.Length > shortResponse) && isDownload(p, res) {
 		p = p.Overridden("u=7, i")
@@ -27,12 +27,12 @@ func responsePriority(p h2.Priority, res *l7.Response) h2.Priority {
 	return p
 }
 
-// shortResponse is the length up to which a response cannot delay others for long, in bytes.
+// shortResponse is a length in bytes. Responses up to this length are too short to delay others much.
 const shortResponse = 256 << 10
 
-// isDownload reports whether a response is an attachment, or was requested like a page but is not HTML. A browser
-// cannot know where a link leads, so it requests even a file with the priority "u=0, i", and does not lower the
-// priority later.
+// isDownload reports whether a response looks like a file download. An attachment is a download. So is a non-HTML
+// response to a request with the priority "u=0, i". Browsers use that priority whenever the user follows a link, and
+// keep it even if the link turns out to lead to a file.
 func isDownload(p h2.Priority, res *l7.Response) bool {
 	if res.Status != 200 && res.Status != 206 {
 		return false

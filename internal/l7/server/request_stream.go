@@ -95,8 +95,9 @@ func (st *streamRequest) convertConnect(h *h2.Head) error {
 	return nil
 }
 
-// openTunnel returns the status of the response to an extended CONNECT. Any 2xx means that the
-// tunnel is open, so a 2xx that the backend sent instead of a 101 becomes a 502.
+// openTunnel converts the backend's status into the status for a client that sent an extended CONNECT. A 101 opens the
+// tunnel, and becomes a 200. A 2xx means that the backend did not upgrade. It becomes a 502, because the client would
+// take any 2xx to mean that the tunnel is open.
 func (st *streamRequest) openTunnel(res *l7.Response) int {
 	switch {
 	case res.Status == 101:

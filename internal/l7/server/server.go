@@ -47,8 +47,9 @@ type Server struct {
 	progress     handoverCounts                 // for handoverProgress
 	lastProgress atomic.Pointer[stats.Handover] // the progress at the moment the drain time ran out
 
-	mu                sync.Mutex      // guards the fields below
-	drainingListeners map[string]bool // the latest state.State.Listeners
+	mu sync.Mutex // guards the fields below
+	// drainingListeners has an entry for each draining listener. The value is true once its drain time is over.
+	drainingListeners map[string]bool
 	deadline          *time.Timer
 	drainFinished     bool
 	handedOver        int // connections that other processes handed over

@@ -22,8 +22,8 @@ type nodeSockets struct {
 // ListenForNodes opens the sockets on which other nodes connect, one socket for each thread. If bind is invalid, it
 // closes the sockets instead.
 //
-// The worker opens these sockets itself, unlike the sockets for clients. They need not outlive the worker, because a
-// node that loses its connection just fetches the response from the backend.
+// Unlike the sockets for clients, these sockets belong to the worker and close when it exits. That is harmless: if
+// another node cannot get a response from this one, it asks the backend instead.
 func (srv *Server) ListenForNodes(bind netip.AddrPort) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()

@@ -34,10 +34,11 @@ type tcpDial struct {
 	counted quota.Use // the permit that counts this connection among the node's connections to the backend
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
-	timer      loop.Timer        // limits the wait in the queue, and the connect including its TLS handshake
-	startedAt  time.Duration
-	dialedAt   time.Duration
-	connected  bool
+	// timer runs while the client is queued, and again while the proxy connects to the backend and negotiates TLS.
+	timer     loop.Timer
+	startedAt time.Duration
+	dialedAt  time.Duration
+	connected bool
 }
 
 // dialUser is the owner of a tcpDial.
@@ -120,7 +121,8 @@ func (d *tcpDial) Expired(*loop.Timer) {
 	d.failed(e)
 }
 
-// Close leaves the queue, or counts the end of the connection.
+// Close removes the client from the backend's queue if it is still waiting. Otherwise Close stops counting the
+// connection in the backend's load and limits.
 func (d *tcpDial) Close() {
 	delete(d.thread.Dials, d)
 	d.thread.Loop.Stop(&d.timer)
@@ -229,7 +231,7 @@ func (d *tcpDial) Reselect(current *engine.View) {
 	d.connect()
 }
 
-// HashKey implements the key source of View.Pick. A TCP connection can only be hashed by its client address.
+// HashKey returns the hash with which View.Pick selects a backend. For TCP, only the client's address can be hashed.
 func (d *tcpDial) HashKey(c *config.HashKey) (uint64, bool) {
 	if c != nil && !c.Client {
 		return 0, false
@@ -241,9 +243,11 @@ func (d *tcpDial) IsConnection() bool { return true }
 func (d *tcpDial) CanRiskTrial() bool { return len(d.tried) <= 1 }
 func (d *tcpDial) NeedsAnother() bool { return true }
 
-// backendClosed notes that the backend closed the connection before the client did. Closing within a second counts as
-// an error. For example, a database at its connection limit closes new connections at once. Unless that counted as an
-// error, the balancer would see few open connections there and send it all new ones.
+// backendClosed is called when the backend closes the connection before the client does. If the connection is less than
+// a second old, this counts as a backend error.
+//
+// For example, a database at its connection limit closes new connections at once. It would otherwise look lightly
+// loaded, and the balancer would send it all new clients.
 func (d *tcpDial) backendClosed() {
 	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
 		d.backend.Load.Stats.ErrorsOf(true).Add(now)
@@ -256,8 +260,8 @@ func (d *tcpDial) releaseBackend() {
 	d.backend = nil
 }
 
-// useState switches to the pool in the current view, unless a reload has removed the pool. Unlike a request, a TCP
-// client has no route that would tie the client to its original configuration.
+// useState makes d use the latest version of its pool. If a reload has removed the pool, d keeps the old version.
+// Switching is safe because a TCP client has no route that depends on the old configuration.
 func (d *tcpDial) useState(current *engine.View) {
 	if pool := current.ByName[d.pool.Name]; current != d.view && pool != nil {
 		d.view, d.pool, d.tried = current, pool, d.tried[:0]

@@ -36,8 +36,8 @@ type tcpProxy struct {
 
 // tcpEnd is one of the two connections of a tcpProxy.
 type tcpEnd struct {
-	// transport is &conn, or TLS over conn. For a client, transport may instead be the TLS connection from the client's
-	// handshake.
+	// transport is used for all reads and writes. It is normally the conn field, with or without TLS on top. If the
+	// proxy terminates the client's TLS, the client's end reuses the connection that did the handshake instead.
 	transport  loop.Transport
 	conn       loop.Conn
 	proxy      *tcpProxy
@@ -185,7 +185,7 @@ func (e *tcpEnd) Received(b []byte) {
 	e.forwarded(len(b))
 }
 
-// SpliceTarget implements package loop's splicer interface, as does Spliced.
+// SpliceTarget and Spliced implement the splicer interface in package loop.
 func (e *tcpEnd) SpliceTarget() (loop.Transport, int64) { return e.peer.transport, math.MaxInt64 }
 
 func (e *tcpEnd) Spliced(n int) { e.forwarded(n) }
@@ -226,8 +226,8 @@ func (e *tcpEnd) Ended(err error) {
 	case p.finished: // the relay was already over, and was only writing its last bytes
 		e.transport.Close()
 	case err == tlsconn.ErrTruncated && e.peer.readClosed:
-		// A missing close_notify is not an error here, because many programs omit it once their peer has sent one. But
-		// if the backend omitted it, the client still gets a reset, so that the data does not look complete.
+		// This side closed without close_notify, after the other side had already closed. Many programs do that, so log
+		// no error. If this side is the backend, its data may still be truncated, so warn the client with a reset.
 		p.finish(nil, e == &p.backendEnd)
 	case err != io.EOF && e == &p.clientEnd:
 		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})
@@ -292,8 +292,9 @@ func (e *tcpEnd) close(failed bool) {
 const (
 	tcpLinger  = 100 * time.Millisecond
 	tcpLingers = 50
-	// Backends get longer. A client that only writes often closes without close_notify, which counts as a failure. It
-	// cannot resend its data, so the backend must get time to receive it all.
+	// Backends get more time. A client that only uploads often closes without close_notify, and the proxy treats that
+	// as a failure. The client is then gone and cannot resend anything, so its data should reach the backend before the
+	// RST does.
 	tcpBackendLingers = 300
 )
 

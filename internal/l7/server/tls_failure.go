@@ -109,7 +109,8 @@ func describeFailure(why string, err error) string {
 	return text
 }
 
-// In each failureLogPeriod, a worker logs one handshake per client network and cause, and MaxLoggedFailures in all.
+// These constants limit the logging of failed handshakes. In each period, a worker logs at most MaxLoggedFailures of
+// them. It skips failures that repeat the same cause from the same client network.
 const (
 	failureLogPeriod  = time.Minute
 	MaxLoggedFailures = 60

@@ -8,9 +8,11 @@ import (
 
 // CacheSettings make a Filter the HTTP cache of its route.
 type CacheSettings struct {
-	// TTL is the freshness lifetime of responses that state no lifetime. If TTL is 0, such a response is stored only
-	// with Cache-Control: public. TTL does not apply to event streams. Nor does it apply to requests with cookies or
-	// credentials, unless those are part of the cache key.
+	// TTL is how long a response stays fresh if the response itself does not say. If TTL is 0, such a response is
+	// stored only if it has Cache-Control: public.
+	//
+	// TTL never applies to event streams. If a request has cookies or credentials, TTL applies only if they are part of
+	// the cache key.
 	TTL time.Duration
 	// Heuristic derives the lifetime from Last-Modified if a response states none (RFC 9111 section 4.2.2).
 	Heuristic bool
@@ -30,9 +32,9 @@ type CacheSettings struct {
 	WithoutQuery []string
 	// Headers and Cookies list, in lower case, the names whose values are part of the key.
 	Headers, Cookies []string
-	// DropsCookies reports whether the Upstream phase strips this request of all cookies except those listed in
-	// Cookies. If so, the cache removes Set-Cookie fields that would overwrite the stripped cookies. DropsCookies may
-	// be nil.
+	// DropsCookies, if set, reports whether the filter hides this request's cookies from the backend. Only those in the
+	// Cookies list are then sent. The backend might overwrite a cookie that it could not see, so the cache removes any
+	// Set-Cookie field for a hidden cookie.
 	DropsCookies func(*l7.Request) bool
 }
 

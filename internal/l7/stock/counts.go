@@ -13,15 +13,19 @@ type Rate struct {
 	Key       uint64        // from Counts.Key or Counts.KeyOfAddress
 	Interval  time.Duration // the time between requests at the average rate; 0 means no limit
 	Tolerance time.Duration // how far ahead of that rate a request may arrive
-	Wait      time.Duration // beyond Tolerance, a request is delayed by up to this long before it gets a 429
-	DryRun    bool          // requests are neither rejected nor delayed; see Enforce
-	Shared    bool          // several clients may share the key, so protect.ban does not count the 429s for this key
-	InFlight  int           // the limit on concurrent requests; 0 means no limit
-	Err       error         // if set, the request fails with this error, as from a Request phase
+	// Wait is the longest delay for a request that arrives earlier than Tolerance allows. A request that would have to
+	// wait longer gets a 429.
+	Wait   time.Duration
+	DryRun bool // requests are neither rejected nor delayed; see Enforce
+	// Shared is set if several clients may have the same key. A 429 then does not count towards a ban (protect.ban).
+	Shared   bool
+	InFlight int   // the limit on concurrent requests; 0 means no limit
+	Err      error // if set, the request fails with this error, as from a Request phase
 }
 
-// Enforce applies the delay or rejection that resulted from counting a request, and returns the error for the client.
-// With DryRun, Enforce only counts the event, and sets a log field named after the filter.
+// Enforce acts on the result of a rate check: it delays the request, or returns the rejection error. With DryRun, the
+// request always passes at once. Enforce then records "would_delay" or "would_reject" in the metrics and the access
+// log.
 func (r *Rate) Enforce(s *l7.Session, filter string, delay time.Duration, rejection error) error {
 	switch {
 	case rejection == nil && delay <= 0:
@@ -36,7 +40,9 @@ func (r *Rate) Enforce(s *l7.Session, filter string, delay time.Duration, reject
 		r.noteLimit(s)
 		return rejection
 	default:
-		r.noteLimit(s) // record r.Shared here too, in case the proxy rejects the request instead of delaying it
+		// The proxy may still reject the request instead of delaying it. It then needs to know whether the key is
+		// shared.
+		r.noteLimit(s)
 		s.Count(filter, "delayed")
 		s.Delay(delay)
 	}

@@ -17,24 +17,28 @@ type Extras struct {
 	// the fields in Identity, the proxy removes these fields from incoming requests, unless a trusted proxy sent them.
 	ProxyFields []string
 
-	// Discards lists patterns, such as x-debug-*, for the request fields that this filter removes or sets for the
-	// backend. If the filter is on a listener and has no condition, the proxy removes the client's values before
-	// routing, so that no condition or limit depends on them.
+	// Discards lists the request fields that this filter removes or overwrites, as patterns such as x-debug-*.
 	//
-	// The proxy still keeps three kinds of fields: fields that one of the listener's filters names in Copies, fields
-	// that are accepted from a trusted proxy, and fields that clients send on their own behalf (see Identity).
+	// An unconditional filter on a listener discards these fields from every request. In that case the proxy removes
+	// them early, before routing, so that a client cannot use them to influence a condition or a limit.
+	//
+	// A field is not removed early if one of the listener's filters lists it in Copies, or if it is accepted from a
+	// trusted proxy. The same goes for the client's own fields, such as Authorization (see l7.Filter.Identity).
 	Discards []string
 
-	// Sets names request fields that this filter sets or adds for the backend. The filter may apply only to certain
-	// clients, selected by address, header, cookie or parameter. In that case the proxy removes these fields from all
-	// incoming requests, like the fields in Identity.
+	// Sets lists the request fields that this filter sets or adds for the backend.
+	//
+	// A condition on the address, a header, a cookie or a parameter may restrict the filter to certain clients. Other
+	// clients could then pose as those clients by sending the fields themselves. So in that case the proxy removes the
+	// fields from all incoming requests.
 	Sets []string
 
 	// Copies names the request fields whose values this filter puts into other fields.
 	Copies []string
 
-	// ChecksAuthorization declares that the filter passes a request only after verifying or replacing the Authorization
-	// field. The proxy then leaves that field in the request for the filter, even if Identity names it.
+	// ChecksAuthorization promises that the filter verifies or replaces the Authorization field of every request that
+	// it lets through. The filter needs to see that field, so the proxy does not strip it, even if it is listed in
+	// l7.Filter.Identity.
 	ChecksAuthorization bool
 
 	// PerRequest declares that the filter gives each response a different value, so the filter must precede a cache.
@@ -51,19 +55,25 @@ type Extras struct {
 	// listener or route.
 	ShareName string
 
-	// Rate replaces Request in a filter that limits requests across all nodes of the cluster. Requests above a limit
-	// get a 429. While a request waits for another node to count it, the loop serves other requests.
+	// Rate is for filters that limit requests across the whole cluster. It runs instead of the Request phase, and
+	// returns the limits for the request. A request above a limit gets a 429. The proxy may have to ask another node
+	// for the count, but this does not block the loop.
 	Rate func(*l7.Session) Rate
 
-	// Subrequest replaces Request in a filter that must ask a pool before deciding about a request. Subrequest returns
-	// nil if there is no need to ask. The loop serves other requests until Answer gets the pool's response, which can
-	// have any status. If the pool does not respond, the client gets an error. If Answer returns a response, that
-	// response is sent just as if Request had returned it.
+	// Subrequest and Answer are for filters that must ask a pool before deciding about a request. Together they take
+	// the place of the Request phase.
+	//
+	// Subrequest returns the request to send to the pool, or nil if there is no need to ask. The proxy sends it without
+	// blocking the loop. If the pool does not respond, the client gets an error.
+	//
+	// Answer receives the pool's response, whatever its status. Like a Request phase, Answer may return a response for
+	// the client.
 	Subrequest func(*l7.Session) (*Subrequest, error)
 	Answer     func(*l7.Session, *l7.Response) (*l7.Response, error)
 
-	// EditHeader applies the Upstream phase's changes to a copy of the request's fields, for Session.EditedHeader. No
-	// backend has been selected at that point. EditHeader must not block.
+	// EditHeader lets Session.EditedHeader preview what this filter will do to a request. It gets a copy of the
+	// request's fields, and must edit them as the filter's Upstream phase would. It runs before a backend is selected,
+	// and must not block.
 	EditHeader func(*l7.Session, *l7.Header) error
 
 	// Overwrites reports whether the filter sets, edits or removes a request field with this name. The proxy removes
@@ -137,8 +147,8 @@ type settings struct{ config.Node }
 
 func (s settings) Key(name string) l7.Settings { return settings{s.Node.Key(name)} }
 
-// Check returns the value for config.Options.Filters: for each builder, a function that validates that filter's
-// settings.
+// Check returns a function for each filter that validates the filter's settings. The result is meant for
+// config.Options.Filters.
 func Check(filters map[string]Builder) map[string]func(config.Node) error {
 	checks := map[string]func(config.Node) error{}
 	for name, build := range filters {

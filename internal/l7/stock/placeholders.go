@@ -186,10 +186,11 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	return path
 }
 
-// named returns the first value of a header, parameter or cookie. If isKey is set, as for the key of a limit, named
-// fails unless all backends would read that same value. Some backends read the last value, or accept other spellings of
-// the name. Without the check, a client could escape its limit by varying the first value. For example,
-// ?user=x1&user=bob would be counted as x1 but might be served as bob.
+// named returns the first value of a header, parameter or cookie.
+//
+// isKey is set if the value will be used as a key, for example for a rate limit. An ambiguous value is then an error,
+// because some backends read the last value or accept other spellings of the name. Without this check, a client could
+// evade its limit with ?user=x1&user=bob: the proxy would count x1, while the backend might serve bob.
 func (s *Session) named(v placeholder.Value, isKey bool) (first string, err error) {
 	r, part, found := s.Request, httpfield.InHeader, false
 	switch v.Kind {
@@ -223,17 +224,19 @@ func (s *Session) named(v placeholder.Value, isKey bool) (first string, err erro
 	return first, nil
 }
 
-// pathMatch caches the last match of one of the route's patterns. Each match allocates its indices, so the placeholders
-// for all groups reuse a single match.
+// pathMatch caches the result of matching a path against one of the route's regular expressions. Matching allocates
+// memory, so it should not be repeated for every placeholder that refers to a capture group.
 type pathMatch struct {
 	pattern *regexp.Regexp
 	path    string
 	indices []int // nil if the pattern does not match
 }
 
-// group returns a capture group from the route's first matching pattern, or "" if no pattern has this group. The result
-// keeps escapes of reserved characters, such as %2F, provided that the pattern also matches the path with those
-// escapes. A result that is used as a key is always decoded.
+// group matches the request's path against the route's patterns, and returns a capture group from the first match. It
+// returns "" if no pattern has such a group.
+//
+// The path is first tried with escapes such as %2F left in place. If no pattern matches, the decoded path is tried. If
+// the destination is placeholder.Key, only the decoded path is used.
 func (s *Session) group(name string, into placeholder.Destination) (string, error) {
 	if s.Route == nil {
 		return "", nil

@@ -117,12 +117,12 @@ func (s *Session) DiscardBody() *l7.Response {
 	return s.Response
 }
 
-// EditedHeader returns a copy of the request's fields with the changes that earlier filters will make for the backend;
-// see Extras.EditHeader. Any error comes from one of those filters.
+// EditedHeader returns a copy of the request's fields, edited as earlier filters will edit them for the backend. It
+// fails if one of those filters fails; see Extras.EditHeader.
 //
-// Use EditedHeader in a Request or Subrequest phase that lets another server judge the request. That server must judge
-// the client and not the proxy, so some fields are left unchanged: Authorization, Cookie and the fields that report the
-// client's address, scheme and host.
+// Use it in a Request or Subrequest phase that asks another server whether to allow the request. That server needs to
+// see who the client is. So the edits are not applied to Authorization, Cookie, or the fields that report the client's
+// address, scheme and host.
 func (s *Session) EditedHeader() (l7.Header, error) {
 	if s.proxy == nil {
 		return slices.Clone(s.Request.Header), nil

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// WithOwnStrings wraps a filter so that its phases see only strings that stay valid. The proxy parses heads in buffers
-// that it reuses, and stock filters reuse the buffers for the fields that they add. So each phase begins by copying the
-// strings that no earlier phase has copied.
+// WithOwnStrings wraps a filter so that the filter may safely keep any string that it sees. Normally, the strings in a
+// request or response point into buffers that will be reused. The wrapper copies these strings before each phase, and
+// skips those that it has already copied.
 func WithOwnStrings(f l7.Filter) l7.Filter {
 	out := f
 	if f.Inline != nil {
@@ -152,7 +152,8 @@ func (c *copier) flush() {
 	c.count, c.size = 0, 0
 }
 
-// maxKnownBlocks bounds Session.copies. The strings in further blocks are copied again by each phase.
+// maxKnownBlocks limits how many blocks of copied strings a session remembers. Beyond the limit, the session cannot
+// tell that a string is already a copy, so each phase copies it again.
 const maxKnownBlocks = 128
 
 // hasCopied reports whether a string lies in one of the session's blocks.

@@ -10,7 +10,7 @@ type Subrequest struct {
 	Pool *l7.Pool
 	// Request has no body. It may share memory with the client's request.
 	Request *l7.Request
-	// More asks the proxy to run the Subrequest phase again, if the Answer phase lets the request continue. The filter
-	// itself must limit how often this happens.
+	// If More is set, the filter's Subrequest phase runs again after its Answer phase has let the request through. The
+	// filter itself must limit the number of rounds.
 	More bool
 }

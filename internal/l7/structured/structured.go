@@ -38,8 +38,8 @@ const (
 // then invalid as a whole (RFC 9651 section 4.2).
 type parser struct{ rest string }
 
-// ParseDictionary passes each dictionary member to the callback, in order. If a key is repeated, the callback sees
-// every occurrence, although the last one should win. Parameters are checked and then ignored.
+// ParseDictionary passes each dictionary member to the callback, in order. A repeated key is passed each time, and the
+// callback should keep the last value. A member's parameters are checked for syntax, but are not passed on.
 func ParseDictionary(text string, member func(key string, v Value)) bool {
 	p := parser{strings.Trim(text, " ")}
 	for p.rest != "" {

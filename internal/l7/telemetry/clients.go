@@ -18,15 +18,17 @@ type Clients struct {
 	seed    uint64 // hash seed; odd, and secret so that a client cannot choose its bucket
 }
 
-// clientMinute ranks one minute's addresses and networks, each by requests, by errors and by bytes.
+// clientMinute holds the heaviest clients of one minute. There are three rankings of single addresses: by requests, by
+// errors and by bytes. The same three rankings exist for whole networks.
 type clientMinute struct {
 	number   int64 // minutes since 1970
 	rankings [2][3]ranking
 }
 
-// A ranking applies the Misra-Gries algorithm to each bucket. A client without an entry reduces the weight of the
-// bucket's lightest entry. When that weight reaches 0, the client takes the entry over. Heavy clients thus stay, while
-// the light clients in a flood only replace each other.
+// A ranking finds the heaviest clients in a fixed amount of memory (the Misra-Gries algorithm). It is a hash table with
+// four entries per bucket. If a client has an entry, its traffic is added to the entry's weight. Otherwise its traffic
+// is subtracted from the lightest entry in the bucket. When that entry reaches 0, the new client takes it over. So a
+// flood of light clients does not push out the heavy ones.
 type ranking [1 << bucketBits][4]clientEntry
 
 const bucketBits = 6
@@ -39,8 +41,8 @@ type clientEntry struct {
 
 type clientCounts [3]uint64 // requests, errors, bytes
 
-// A key is the upper 64 bits of an IPv6 address, or ipv4Key plus an IPv4 address. ipv4Key is an IPv6 multicast prefix,
-// so the two cannot collide.
+// ipv4Key marks the keys of IPv4 clients, which have the address in their lower 32 bits. An IPv6 client's key is the
+// upper half of its address. The two kinds cannot collide, because only multicast IPv6 addresses begin with these bits.
 const ipv4Key = 0xffffffff << 32
 
 // Count counts a request, or a connection of a TCP listener, at its end.

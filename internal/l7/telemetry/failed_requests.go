@@ -38,8 +38,10 @@ type failureGroup struct {
 
 func (g *failureGroup) newest() *stats.FailedRequest { return &g.examples[len(g.examples)-1] }
 
-// Add records a failure on a route, which may be nil. The texts in r may point into the request. If err is set, err
-// replaces r.Error. A client that repeats one request causes allocations only once a second.
+// Add records a failed request. route is nil if no route matched. If err is set, its text is stored instead of r.Error.
+//
+// Add copies the strings in r, so they may point into the request's buffers. If a client repeats a request within the
+// same second, Add only updates the existing example, and allocates nothing.
 func (f *FailedRequests) Add(route *config.Route, r *stats.FailedRequest, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -89,8 +91,8 @@ func (groups *failureGroups) groupOf(route *config.Route, r *stats.FailedRequest
 	return g
 }
 
-// leastNeeded returns the group to replace: the oldest group of the failure type that has the most groups. For example,
-// a scanner that gets a 404 on every route creates many groups, but they replace only other groups of 404s.
+// leastNeeded selects a group to evict. It finds the failure type that has the most groups, and returns the oldest of
+// them. So if a scanner gets a 404 on every route, its groups push out only other 404s.
 func (groups failureGroups) leastNeeded() *failureGroup {
 	type tally struct {
 		of     stats.FailureType
@@ -128,9 +130,9 @@ func (g *failureGroup) indexOf(r *stats.FailedRequest) int {
 	return -1
 }
 
-// dropExample removes an example from the client that has the most examples, but never the newest example. It prefers
-// to keep requests that were repeated in the last minute. Repeated requests are unlikely to come from a scanner,
-// because a scanner tries each path only once.
+// dropExample removes one example to make room for the newest. It takes the example from the client network that has
+// the most. Given a choice, it keeps requests that were repeated in the last minute. Those probably come from real
+// users, since a scanner tries each path only once.
 func (g *failureGroup) dropExample() {
 	victim, highest := 0, 0
 	for i := range len(g.examples) - 1 {

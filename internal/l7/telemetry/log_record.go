@@ -44,8 +44,8 @@ type Record struct {
 	BytesIn   int64 // request body bytes
 	BytesOut  int64 // response body bytes
 	Total     time.Duration
-	// Latency runs from the end of the upload to the response head, so that neither uploads nor streams count as slow.
-	// Latency is 0 if the record describes a connection.
+	// Latency is the time from the end of the request body to the response head. It leaves out both bodies, so that a
+	// long upload or download does not look like a slow response. It is 0 if the record describes a connection.
 	Latency time.Duration
 	// Connect is the time that the last attempt took to open its connection, or 0 if the attempt opened no connection.
 	Connect time.Duration
@@ -160,7 +160,7 @@ func (l *AccessLog) Write(thread int, o *Record) {
 	}
 }
 
-// signal sends without waiting. A signal that is still in the channel is sufficient.
+// signal wakes the receiver of c without blocking. If c is full, a wake-up is already pending.
 func signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -349,8 +349,8 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 		return dst
 	}
 	req, target := o.Session.Request, o.Session.Request.Target
-	// Mask the target before the fields are expanded. Masking finds a query by its "?", which the values of {query} and
-	// {query.NAME} lack.
+	// The redactor recognises a query only by its leading "?". The placeholders {query} and {query.NAME} expand without
+	// the "?", so their secrets would be missed. Mask the target first, and expand them from the masked target.
 	req.Target = o.Redact.Text(&b.masked, target)
 	start, separator := len(dst), `,"fields":{"`
 	for _, t := range o.Fields {

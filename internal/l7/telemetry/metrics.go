@@ -129,8 +129,7 @@ func (t *Tally) seriesOf(key seriesKey) *series {
 	return s
 }
 
-// Event increments a counter of rare events. Unlike the other methods it may be called
-// off the loop, where Blocking filters run.
+// Event increments a counter of rare events. It may be called from any goroutine, including that of a Blocking filter.
 func (t *Tally) Event(name, label, value, label2, value2 string) {
 	key := eventKey{name, label, value, label2, value2}
 	t.mu.Lock()

@@ -12,8 +12,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Cause describes the request's outcome, without the route. failed is true for an error or a rejection. failed is false
-// if the client disconnects, or if the configuration asks for the 5xx, as with a maintenance page.
+// Cause describes the request's outcome, but leaves the route unset. It also reports whether the request failed, which
+// covers both errors and rejections. A client that disconnects is not a failure. Nor is a configured 5xx response, such
+// as a maintenance page.
 func (o *Record) Cause() (c stats.Cause, failed bool) {
 	c = stats.Cause{Pool: o.Pool, Backend: o.Backend, Status: o.Status, GRPC: stats.ParseGRPCCode(o.GRPCStatus), Reason: o.Reason}
 	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied
@@ -43,11 +44,11 @@ type failureKey struct {
 	cause stats.Cause   // without the route's name, which takes time to render
 }
 
-// maxCauses limits the number of distinct error causes, and separately the number of rejection causes. Once half of the
-// limit is used, new causes are recorded without their backend.
+// maxCauses limits how many distinct causes are counted. Errors and rejections each have a table of this size. Once a
+// table is half full, new causes omit the backend's name, so that they need fewer entries.
 const maxCauses = stats.MaxFailures / 2
 
-// Failed counts a request that has failed on a route, which may be nil.
+// Failed counts a failed request. route is nil if no route matched.
 func (t *Tally) Failed(route *config.Route, cause stats.Cause) {
 	f, key := &t.failures, failureKey{route, cause}
 	f.mu.Lock()

@@ -20,8 +20,8 @@ const anyHost = "*"
 
 // Routed counts a request by its route, which may be nil, and by its host.
 func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
-	// The key is the route's configuration instead of r. The configuration stays the same when backends change, and a
-	// pointer to it keeps no pool in memory.
+	// Use r.Config as the key, because it stays the same when backends change. Using r itself would also keep old pools
+	// from being garbage collected.
 	var key *config.Route
 	if r != nil {
 		key = r.Config
@@ -38,12 +38,13 @@ const (
 	probes    = 16
 )
 
-// slots holds a thread's counts that Breakdowns.Collect has not taken yet, keyed by a pointer into the configuration.
-// Only keys with recent requests occupy a slot, so the memory does not depend on the number of routes.
+// slots is a fixed-size hash table in which a thread counts requests by route or by host. The keys are pointers into
+// the configuration. Breakdowns.Collect takes the counts and frees idle slots, so only keys with recent requests need
+// room.
 //
-// Only the loop fills a slot, and only Collect frees a slot, so the slots need no lock. There is one race: Collect may
-// free an idle slot after a request has looked the slot up but before the request is counted. That request then counts
-// for the slot's next key, which is usually the same key again.
+// The table needs no lock, because only the loop fills slots and only Collect frees them. One race is tolerated:
+// Collect may free a slot just as the loop is about to count a request in it. That request is then credited to the next
+// key that gets the slot, which is usually the same key.
 type slots[K any] struct {
 	all [slotCount]struct {
 		key    atomic.Pointer[K] // nil if the slot is free

@@ -34,12 +34,12 @@ func NewRedactor(patterns []string) Redactor {
 	return Redactor{httpfield.NewGlobs(patterns)}
 }
 
-// Text masks the secrets in text. If text has any secrets, the result is appended to *memory, and stays valid until
-// *memory is overwritten. A text without a query costs one search for "?".
+// Text returns text with the secrets in its URL queries masked. If there are secrets, the result is built at the end of
+// *memory, and is valid until that buffer is overwritten. Otherwise nothing is copied.
 //
-// A query runs from a "?" to the end of its line. Text looks for parameter names after every separator, even one that
-// only some backends accept. It also looks inside escaped URLs, so it finds the token in next=%2Fa%3Ftoken%3D1. A
-// secret ends only at "&" or at white space.
+// Everything from a "?" to the end of the line counts as a query. A parameter may begin after "?", "&", ";" or "#".
+// Escaped characters count too, so the token in next=%2Fa%3Ftoken%3D1 is found. A secret value is masked up to the next
+// "&" or white space.
 func (n Redactor) Text(memory *[]byte, text string) string {
 	at := strings.IndexByte(text, '?')
 	if at < 0 || n.list == nil {

@@ -8,8 +8,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// appendSpanName appends the span's name, and opens the span's attribute list with the method. Unknown methods are
-// replaced, because trace stores index both the name and the method, and clients can invent any number of methods.
+// appendSpanName appends the span's name and its first attribute, the HTTP method. Trace stores index both, so clients
+// must not be able to invent new values. For an unknown method, the name therefore uses "HTTP", and the attribute is
+// "_OTHER".
 func appendSpanName(dst []byte, method, pattern string) []byte {
 	name, original := method, ""
 	switch method {

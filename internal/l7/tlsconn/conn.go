@@ -17,16 +17,19 @@ import (
 
 // Conn is a transport that runs TLS on top of a loop.Conn.
 //
-// The handshake runs on its own goroutine and blocks on Wire's buffers. After handshakeDone everything runs on the
-// loop, and output is collected and encrypted at the end of each loop iteration. If the record layer (package
-// tlsrecord) has taken over, that layer encrypts and decrypts. Otherwise input from the socket goes into Wire, and
-// crypto/tls reads from Wire until no input is left.
+// crypto/tls performs the handshake on a separate goroutine. It does not use the socket, but reads and writes in-memory
+// buffers (see Wire). After the handshake, everything runs on the loop. Output is collected, and is encrypted at the
+// end of each loop iteration.
+//
+// Package tlsrecord, the "record layer", may take over encryption and decryption after the handshake. If it does not,
+// the loop keeps feeding the socket's input to crypto/tls through the Wire.
 type Conn struct {
-	raw         *loop.Conn
-	loop        *loop.Loop
-	user        loop.User
-	idleUser    idleUser  // the same as Conn.user if that implements idleUser, else nil
-	conn        *tls.Conn // nil, like Wire, once the record layer no longer needs it
+	raw      *loop.Conn
+	loop     *loop.Loop
+	user     loop.User
+	idleUser idleUser // the same as Conn.user if that implements idleUser, else nil
+	// conn and Wire are set to nil once the record layer has taken over and no longer needs them.
+	conn        *tls.Conn
 	Wire        *Wire
 	onHandshake func(err error) // called on the loop after the handshake
 
@@ -34,9 +37,11 @@ type Conn struct {
 	state     tlsState
 
 	// These fields are used by the record layer.
-	layer         *tlsrecord.Layer // nil while crypto/tls handles the connection
-	session       session
-	input         []byte     // buffered ciphertext; input[inputAt:] is undelivered; nil or from the loop's pool
+	layer   *tlsrecord.Layer // nil while crypto/tls handles the connection
+	session session
+	// input buffers ciphertext, in memory from the loop's pool. It may be nil. The bytes before inputAt have already
+	// been delivered.
+	input         []byte
 	ticket        []byte     // session ticket to send before the next output; see withholdTicket
 	readErr       error      // reported to the user after the buffered records have been delivered
 	shrinker      loop.Timer // frees the cipher's key schedules when idle; see useKeys
@@ -72,13 +77,16 @@ const recordSize = tlsrecord.MaxPlaintext
 
 var _ loop.Transport = (*Conn)(nil)
 
-// Accept starts the server side of a handshake on the connected socket raw. The callbacks in config must use Wire.Admit
-// and Wire.LimitSignature. In these callbacks, ClientHelloInfo.Conn is the Wire, and Wire.Value holds the value
-// argument. done runs on the loop, never from within this call, and not at all if the connection is closed first. The
-// caller must call SetUser.
+// Accept starts the server side of a handshake on the connected socket raw. The caller must call SetUser on the result.
 //
-// takeOver allows the record layer to take over after the handshake. Session tickets then use the keys in config, even
-// if config.GetConfigForClient returns other keys.
+// When the handshake ends, the done callback runs on the loop, always after Accept has returned. Closing the connection
+// first cancels the callback.
+//
+// The callbacks in config get the connection's *Wire as ClientHelloInfo.Conn. They must use Wire.Admit and
+// Wire.LimitSignature. The value argument is passed to them in Wire.Value.
+//
+// If takeOver is set, package tlsrecord may replace crypto/tls after the handshake. Session tickets then use the keys
+// in config, even if config.GetConfigForClient returns other keys.
 func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
 	done func(error)) *Conn {
 	c := newConn(l, gates, raw, done)
@@ -93,8 +101,8 @@ func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, take
 	return c
 }
 
-// capturing is a tls.Config that gives each client its own copy of the real configuration. The copy reports the session
-// keys to the Capture of that client's Wire.
+// capturing is the tls.Config that Accept uses if the record layer may take over. That layer needs the session keys. So
+// each client gets a copy of the real configuration, set up to record the keys in Wire.capture.
 var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	w := hello.Conn.(*Wire)
 	if w.config.GetConfigForClient == nil {
@@ -202,9 +210,8 @@ func (c *Conn) RunLater() {
 	c.notifyIdle()
 }
 
-// idleUser is implemented by a loop.User that lets other threads take its connection while it is idle. TransportIdle
-// tells the user that this thread has nothing left to do for the connection. The user gets no other call for that
-// connection in the same loop iteration.
+// idleUser is a loop.User whose connection may move to another thread while it is idle. The Conn calls TransportIdle
+// when it has no work left on this thread. After that, it does not call the user again in the same loop iteration.
 type idleUser interface{ TransportIdle() }
 
 func (c *Conn) notifyIdle() {
@@ -265,8 +272,8 @@ func (c *Conn) readAvailable() {
 	c.notifyIdle()
 }
 
-// endInput reports the end of the input: io.EOF after close_notify, ErrTruncated after a
-// FIN alone, or else an error.
+// endInput tells the user that the input has ended. err is io.EOF if the peer sent close_notify, and ErrTruncated if
+// the peer sent a FIN without close_notify. Any other error means that the connection has failed.
 func (c *Conn) endInput(err error) {
 	c.state = tlsEnded
 	if err != io.EOF {
@@ -323,8 +330,9 @@ func (c *Conn) SetUser(u loop.User) {
 // Write collects small pieces, which are encrypted as one record at the end of the loop iteration. Once the collected
 // output reaches the size of a record, Write encrypts it at once and hands it to the socket.
 //
-// Large output must not stay in the Conn. A caller that sees a large Buffered pauses until Writable, and the socket
-// calls Writable only for output in its own buffer.
+// Keeping large output in the Conn could stall the caller. When Buffered returns a large number, the caller stops
+// writing and waits for a call of Writable. But the socket makes that call only if the output was in the socket's own
+// buffer.
 func (c *Conn) Write(p []byte) {
 	switch {
 	case c.state == tlsRenegotiating:

@@ -13,15 +13,19 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
-// Gates bounds how many of a worker's handshakes compute at the same time. A handshake holds a slot only while it
-// computes, not while it waits for its peer.
+// Gates limits how many of a worker's handshakes use the CPU at the same time. Each gate is a semaphore, whose permits
+// are called slots here. A handshake holds a slot while it computes, and releases the slot while it waits for its peer.
 //
 // When more clients arrive than the CPUs can serve, the worker must reject them before it has spent work on them. So
-// each kind of work has its own gate, and a crowd of new clients fills only the Full gate.
+// each kind of work has its own gate, and a crowd of new clients fills only Gates.Full.
 type Gates struct {
-	Full    *fairshare.Gate // new clients, from their ClientHello to the signature
-	Resumed *fairshare.Gate // clients that may resume a session, until it turns out that they need a signature
-	Begun   *fairshare.Gate // for later steps of admitted handshakes, and for handshakes with backends; never rejects
+	// Full is the gate for new clients. It covers the work from the ClientHello to the server's signature.
+	Full *fairshare.Gate
+	// Resumed is the gate for clients that may be resuming a session. If a client needs a full handshake after all, it
+	// moves to the Full gate for the signature.
+	Resumed *fairshare.Gate
+	// Begun is the gate for the later steps of admitted handshakes, and for handshakes with backends. It never rejects.
+	Begun *fairshare.Gate
 }
 
 const (
@@ -32,7 +36,7 @@ const (
 	maxGateWait = 3 * time.Second
 )
 
-// ErrTooManyHandshakes rejects a client for which the worker has no CPU time.
+// ErrTooManyHandshakes means that a client was rejected because the worker has no CPU time for its handshake.
 var ErrTooManyHandshakes = errors.New("too many TLS handshakes at the same time")
 
 // NewGates returns the gates of a worker with this number of event loops.
@@ -126,9 +130,11 @@ func (w *Wire) ReleaseSlot() {
 	}
 }
 
-// LimitSignature returns a copy of c that signs only while holding a slot at Gates.Full, and only if the client is
-// still connected. Otherwise a new client could bypass that gate: offering an invalid ticket gets it in through
-// Gates.Resumed.
+// LimitSignature returns a copy of c whose key takes a slot at Gates.Full before it signs. The key refuses to sign if
+// the client has disconnected.
+//
+// Without this, a new client could bypass Gates.Full. It could offer an invalid ticket, enter through Gates.Resumed,
+// and still get a full handshake.
 func (w *Wire) LimitSignature(c *tls.Certificate) *tls.Certificate {
 	signer, ok := c.PrivateKey.(crypto.Signer)
 	if !ok {

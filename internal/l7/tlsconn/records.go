@@ -9,7 +9,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
 )
 
-// takeOver replaces crypto/tls by the record layer after the handshake, or notes why the replacement is impossible.
+// takeOver switches the connection from crypto/tls to the record layer (package tlsrecord) after the handshake. If that
+// is impossible, it stores the reason in Wire.fallback.
 func (c *Conn) takeOver(s tls.ConnectionState) {
 	w := c.Wire
 	capture := w.capture
@@ -55,7 +56,9 @@ func (c *Conn) openRecords(p []byte) {
 	if c.readErr != nil {
 		p = nil // ignore anything after close_notify
 	}
-	if c.reading { // a re-entrant call; p is empty, because socket input never arrives during a call
+	// Return if openRecords is already running further up the stack. No input is lost: the socket delivers nothing
+	// while the outer call runs, so p is empty.
+	if c.reading {
 		return
 	}
 	c.reading, c.inputPending = true, false
@@ -81,7 +84,8 @@ func (c *Conn) openRecords(p []byte) {
 // completeInput moves bytes from p to the stored input until the stored input ends with a whole record. It returns the
 // rest of p.
 func (c *Conn) completeInput(p []byte) []byte {
-	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // whole records are still buffered from a pause, so queue all of p
+	// If the user has paused, a whole record may still be waiting in the stored input. Queue all of p behind it.
+	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 {
 		c.storeInput(p)
 		return nil
 	}
@@ -196,8 +200,9 @@ func (c *Conn) sealRecords(p []byte, mutable bool) {
 	}
 }
 
-// beginOutput reports whether a record may be sent. It first sends any withheld ticket, because the ticket's sequence
-// number comes before the next record's.
+// beginOutput prepares for sending a record, and reports false if no more records may be sent. If the session ticket
+// was held back (see withholdTicket), beginOutput sends it now. The ticket must go first, because it was encrypted with
+// an earlier sequence number.
 func (c *Conn) beginOutput() bool {
 	if c.closeSent || c.failed {
 		return false
@@ -233,11 +238,12 @@ func (c *Conn) sealCloseNotify() {
 // The ciphers' expanded key schedules take half of an idle connection's memory. So a timer drops them, and they are
 // rebuilt for the next record. The timer runs only while there are schedules to drop.
 const (
-	// firstShrink is how long after the handshake the key schedules are first dropped, even if they are in use. Many
-	// connections go silent after one request, and a wave of them should not grow the heap.
+	// firstShrink is the delay between the handshake and the first time that the key schedules are dropped. This
+	// happens even if the connection is active. The delay is short because many connections go idle after one request,
+	// and a burst of such connections should not grow the heap.
 	firstShrink = 100 * time.Millisecond
-	// shrinkEvery is how long a connection must go without a record before the key schedules are dropped again. All
-	// connections share the timer's wake-ups.
+	// shrinkEvery is how long a connection must be idle before its key schedules are dropped again. The timers of all
+	// connections fire together, which saves wake-ups.
 	shrinkEvery = 2 * time.Second
 )
 

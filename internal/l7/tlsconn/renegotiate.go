@@ -19,8 +19,8 @@ const (
 	handshakeRecord  = 22
 )
 
-// scan returns how many bytes of p it has processed. If stop is set, it stops before the
-// next handshake record. finished reports that a Finished message ended in these bytes.
+// scan advances through the records in p. It returns the number of bytes consumed, and whether a Finished message ended
+// within them. If the stop argument is true, scan goes no further than the start of the next handshake record.
 func (r *recordScanner) scan(p []byte, stop bool) (n int, finished bool) {
 	for n < len(p) {
 		if r.headerBytes < len(r.head) {

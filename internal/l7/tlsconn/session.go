@@ -10,7 +10,7 @@ import (
 type session struct {
 	alpn, serverName string
 	peer             *peerCertificates // nil if the peer sent none
-	version, suite   uint16            // version is 0 unless the record layer has taken over
+	version, suite   uint16            // version stays 0 for as long as crypto/tls handles the connection
 	curve            tls.CurveID
 	resumed, retried bool
 }
@@ -29,9 +29,9 @@ func sessionOf(s tls.ConnectionState) session {
 	return d
 }
 
-// blankState is an empty tls.ConnectionState whose ExportKeyingMaterial returns an error. On the zero value, that
-// method would panic. crypto/tls makes the method return an error on connections that permit renegotiation, so the
-// state is taken from such a connection.
+// blankState is an empty tls.ConnectionState on which it is safe to call ExportKeyingMaterial. On the zero value, that
+// method panics. But if a connection permits renegotiation, the method just returns an error. So blankState comes from
+// a dummy connection with that setting.
 var blankState = tls.Client(nil, &tls.Config{Renegotiation: tls.RenegotiateOnceAsClient}).ConnectionState()
 
 func (d *session) state() tls.ConnectionState {

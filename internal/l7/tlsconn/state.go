@@ -89,12 +89,12 @@ func encodeChain(chain []*x509.Certificate) [][]byte {
 	return der
 }
 
-// Attach continues a connection on raw, which must be initialised and already hold the unsent output. s must come from
-// Detach or have passed Check. Attach wipes the keys in s, and panics if it gets the same State again. The caller must
-// call SetUser at once.
+// Attach rebuilds a detached TLS connection on top of the socket raw. The socket must be initialised, and must already
+// hold the unsent output. The State must come from Detach or have passed Check. Attach wipes the keys in the State, and
+// panics if it gets the same State again. The caller must call SetUser at once.
 //
-// Any carried-over input, and a close_notify that was received earlier, are delivered through Loop.Later. The socket
-// itself reports an earlier FIN again.
+// The State may hold unread input or a close_notify. The user receives these after Attach has returned, through
+// Loop.Later. A FIN needs no such handling, because the socket reports it again.
 func Attach(l *loop.Loop, raw *loop.Conn, s *State) *Conn {
 	layer, err := tlsrecord.Attach(&s.Records)
 	if err == nil {

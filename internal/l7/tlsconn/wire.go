@@ -11,9 +11,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
 )
 
-// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the handshake its reads block.
-// Afterwards only the loop reads, and gets errWouldBlock instead. Writes always accept all bytes, because crypto/tls
-// cannot recover from a write error.
+// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the handshake, Read blocks until there
+// is input. After the handshake, Read runs on the event loop, so it returns errWouldBlock if there is no input. Write
+// always accepts all bytes, because crypto/tls cannot recover from a write error.
 type Wire struct {
 	conn     *Conn
 	isServer bool
@@ -30,7 +30,7 @@ type Wire struct {
 	rejected error
 
 	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
-	config   *tls.Config        // the configuration passed to Accept; see the variable "capturing"
+	config   *tls.Config        // the real configuration, as passed to Accept; crypto/tls gets a copy
 	fallback tlsrecord.Fallback
 	// muted is set once the record layer has taken over. Writes by crypto/tls are then dropped, because they would
 	// reuse a nonce of the record layer.
@@ -109,7 +109,9 @@ func (w *Wire) readHandshake(p []byte) (int, error) {
 			w.ready.Wait()
 		}
 		w.Mu.Unlock()
-		if !w.isServer || w.admittedBy != nil { // take a slot again, unless still reading the ClientHello
+		// Take a slot again. The exception is a server that is still reading the ClientHello: it gets its first slot
+		// later, in Admit.
+		if !w.isServer || w.admittedBy != nil {
 			w.AcquireSlot()
 		}
 		w.Mu.Lock()
@@ -200,8 +202,8 @@ func (w *Wire) write(p []byte) {
 	}
 }
 
-// addInput passes input to the handshake. It runs on the loop. renewed is set if p completes the backend's part of a
-// renegotiation.
+// addInput passes p to the handshake, and runs on the loop. During a renegotiation, the caller passes renewed = true if
+// p completes the backend's Finished message.
 func (w *Wire) addInput(p []byte, renewed bool) {
 	w.Mu.Lock()
 	defer w.Mu.Unlock()

@@ -13,7 +13,7 @@ type Fallback string
 
 const (
 	Off           Fallback = "off"           // disabled by the configuration
-	FIPS          Fallback = "fips"          // only crypto/tls may construct nonces in that mode
+	FIPS          Fallback = "fips"          // FIPS mode is on, so only crypto/tls may construct nonces
 	OtherSuite    Fallback = "suite"         // an unsupported cipher suite, such as CBC
 	Renegotiation Fallback = "renegotiation" // a backend with TLS 1.2 may start another handshake
 	UnprovenKeys  Fallback = "keys"          // a secret is missing, or does not fit the records of the handshake
@@ -27,8 +27,9 @@ const (
 type Capture struct {
 	client bool
 
-	// These secrets come from the key log (tls.Config.KeyLogWriter). Each connection has its own log. In a shared log,
-	// only the client's random value would identify the connection, and the client can choose that freely.
+	// These secrets come from the key log (tls.Config.KeyLogWriter). Each connection has its own log, because a shared
+	// log would be unsafe. Its lines identify a connection only by the Random field of the ClientHello, and a client
+	// could send the same value as another client.
 	clientSecret, serverSecret []byte // TLS 1.3
 	master                     []byte // TLS 1.2; in a resumption it comes from the session
 
@@ -37,8 +38,8 @@ type Capture struct {
 	peerHello []byte // the beginning of the peer's first message
 }
 
-// Server returns a copy of config for this connection. Session tickets are encrypted with the ticket keys of the second
-// argument, unless config wraps sessions itself.
+// Server returns a copy of config that reports this connection's secrets to c. If config.WrapSession is set, that
+// function encrypts the session tickets. Otherwise tickets.EncryptTicket does.
 func (c *Capture) Server(config, tickets *tls.Config) *tls.Config {
 	wrap, unwrap := config.WrapSession, config.UnwrapSession
 	if wrap == nil {
@@ -137,8 +138,9 @@ func (s sessionCache) Put(key string, session *tls.ClientSessionState) {
 	s.shared.Put(key, session)
 }
 
-// Received records the bytes of p that crypto/tls may read now, and returns their number. It stops at the end of the
-// current record, because crypto/tls would otherwise buffer records that follow the handshake.
+// Received captures input from the peer. It takes bytes from p up to the end of the current TLS record, and returns how
+// many it took. The caller must pass only those bytes to crypto/tls. Given more, crypto/tls would buffer records that
+// follow the handshake.
 func (c *Capture) Received(p []byte) int {
 	if Missing(c.last) == 0 {
 		c.last = c.last[:0]
@@ -189,8 +191,11 @@ func (c *Capture) Take(version, cipherSuite uint16) (*Layer, Fallback) {
 		return nil, UnprovenKeys
 	}
 	l := &Layer{suite: s, client: c.client}
-	// Find the sequence numbers by decrypting the captured records. They cannot be assumed, because a TLS 1.3 server
-	// may already have sent any number of tickets. Layer.replay uses l.in, so the output key goes there first.
+	// Find the sequence numbers by decrypting the captured records. The numbers vary, because a TLS 1.3 server may
+	// already have sent any number of tickets.
+	//
+	// Layer.replay can only decrypt with l.in. So load the output key into l.in, replay the sent records, and move the
+	// result to l.out. Then repeat with the input key.
 	copy(l.in.secret[:], out)
 	sentFinished := l.replay(c.sent)
 	l.out, l.in = l.in, direction{}
@@ -198,7 +203,8 @@ func (c *Capture) Take(version, cipherSuite uint16) (*Layer, Fallback) {
 	receivedFinished := l.replay(c.last)
 	proven := sentFinished && receivedFinished && l.out.sequence == 1 && l.in.sequence == 1
 	if s.tls13 {
-		// The peer's Finished was encrypted with a handshake key, so the traffic key must still be unused.
+		// The last record received is the peer's Finished message, which TLS 1.3 encrypts with a separate handshake
+		// key. So the replay with the traffic key should have decrypted nothing.
 		proven = l.in.sequence == 0
 	}
 	if !proven {

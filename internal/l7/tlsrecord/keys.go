@@ -107,8 +107,11 @@ func (d *direction) cipher(s *suite) cipher.AEAD {
 	return d.aead
 }
 
-// nonce computes the next record's nonce. The cipher method must have been called first. For GCM in TLS 1.2, the IV
-// ends with 8 zero bytes, so the explicit part of the nonce equals the sequence number.
+// nonce computes the next record's nonce from the IV and the sequence number. Call d.cipher first, because it sets the
+// IV.
+//
+// With GCM in TLS 1.2, the last 8 bytes of the nonce are sent in the record. The IV is zero there, so these bytes equal
+// the sequence number.
 func (d *direction) nonce(nonce *[nonceSize]byte) {
 	*nonce = d.iv
 	binary.BigEndian.PutUint64(nonce[4:], binary.BigEndian.Uint64(d.iv[4:])^d.sequence)
@@ -149,8 +152,8 @@ func (s *suite) expandMaster(master, clientRandom, serverRandom []byte) (client,
 	return slices.Concat(keys[:s.keySize], ivs[:ivSize]), slices.Concat(keys[s.keySize:], ivs[ivSize:2*ivSize])
 }
 
-// must panics on an error. It wraps crypto calls that fail only for a wrong length or in FIPS mode. Neither can happen:
-// the lengths come from the suites table, and no Layer is created in FIPS mode.
+// must returns v, or panics if err is not nil. It wraps crypto calls that fail only for a wrong length or in FIPS mode.
+// Neither can happen: the lengths come from the suites table, and no Layer is created in FIPS mode.
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic("record: " + err.Error())

@@ -37,8 +37,8 @@ func (l *Layer) readMessages(p []byte) error {
 	return nil
 }
 
-// keyUpdateHeader is the header of a KeyUpdate message. If Layer.message holds a complete header between records, it
-// must be this one: other headers are consumed or rejected at once.
+// keyUpdateHeader is the header of a KeyUpdate message. It is the only complete header that can remain in Layer.message
+// at the end of a record, because beginMessage consumes or rejects all others at once.
 var keyUpdateHeader = [messageHeaderSize]byte{messageKeyUpdate, 0, 0, 1}
 
 // beginMessage checks the header of a message once it is complete.

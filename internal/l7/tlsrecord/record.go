@@ -95,12 +95,14 @@ func (l *Layer) Tailroom() int {
 // Tailroom more bytes after data.
 func (l *Layer) Seal(dst, data []byte) []byte { return l.seal(dst, typeData, slices.Clip(data)) }
 
-// SealMutable is like Seal, but avoids a copy if data has spare capacity. TLS 1.3 encrypts the content type after the
-// data, so SealMutable temporarily overwrites the byte that follows data. data must not overlap dst.
+// SealMutable is like Seal, but may temporarily overwrite the byte just past the end of data. TLS 1.3 appends a content
+// type byte to the plaintext before encrypting it. If data has spare capacity, SealMutable writes that byte in place,
+// which saves a copy. The two slices must not overlap.
 func (l *Layer) SealMutable(dst, data []byte) []byte { return l.seal(dst, typeData, data) }
 
-// NextSize returns the most data that the next record should carry. A peer can only decrypt whole records, so the first
-// record fits into one TCP segment, and each further record is one segment longer.
+// NextSize returns how many bytes of data the next record should carry at most. A peer cannot decrypt a record until
+// all of it has arrived, so records start small. The first fits into one TCP segment, the second into two, and so on up
+// to MaxPlaintext.
 func (l *Layer) NextSize() int {
 	return int(min((min(l.out.sequence, 16)+1)*segmentData, MaxPlaintext))
 }
@@ -145,7 +147,8 @@ func (l *Layer) AppendCloseNotify(dst []byte) []byte {
 	return l.seal(dst, typeAlert, []byte{levelWarning, closeNotify})
 }
 
-// AppendAlert appends the alert for an error of Size or Open, or nothing if the error came from the peer.
+// AppendAlert appends an alert that tells the peer about err, which Size or Open has returned. It appends nothing if
+// err stands for an alert from the peer.
 func (l *Layer) AppendAlert(dst []byte, err error) []byte {
 	e, ok := err.(*net.OpError)
 	if !ok || e.Op != localOp {
@@ -190,8 +193,9 @@ func (l *Layer) Size(p []byte) (int, error) {
 	return 0, nil
 }
 
-// Open decrypts a record of the length that Size returned, and returns its data, which may be empty. The result is
-// stored in the capacity of buffer. buffer must either be record[Headroom():] or not overlap record.
+// Open decrypts one whole record, as measured by Size, and returns the record's data, which may be empty. It appends
+// the plaintext to buffer[:0]. To decrypt in place, pass record[Headroom():] as the buffer. Any other buffer must not
+// overlap the record.
 //
 // The error is io.EOF for close_notify. After any error the caller must not call Open again.
 func (l *Layer) Open(buffer, record []byte) ([]byte, error) {

@@ -10,11 +10,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h1"
 )
 
-// readingSteps are changes that servers make to a path before they look up its resource.
-// Some make none, and others several, in different orders. A server behind another one
-// continues with the changed path. For example nginx decodes %2F before it resolves dot
-// segments, Apache may decode it afterwards, and servlet containers remove path
-// parameters first.
+// readingSteps lists the transformations that servers apply to a path before they look up its resource. Servers differ
+// in which steps they apply, and in what order. For example, nginx decodes %2F before it resolves dot segments, Apache
+// may decode it afterwards, and servlet containers remove path parameters first. If a request passes through several
+// servers, each one starts from the result of the one before.
 var readingSteps = [...]func(path string) string{
 	func(p string) string { return strings.ReplaceAll(p, "%2F", "/") },
 	func(p string) string { return strings.ReplaceAll(p, "%5C", `\`) },
@@ -66,15 +65,16 @@ func Readings(path string) ([]string, error) {
 func decodeUnambiguous(path string) string {
 	path = DecodeEscapes(path, func(c byte) bool { return Visible(c) && c != '\\' && c != ';' && c != '.' })
 	if plain := strings.ReplaceAll(path, "%2E", "."); !HasDotSegments(plain) {
-		return plain // decoding %2E creates no dot segment, as in nearly all paths
+		return plain // the usual case: decoding %2E is safe, because the result has no "." or ".." segment
 	}
 	return path
 }
 
-// separators replaces everything that some server treats as the end of a segment by a plain "/" or ";".
+// separators normalises the characters that end a path segment on at least some servers. For example, it turns %2F and
+// a backslash into "/", and %3B into ";".
 var separators = strings.NewReplacer("%2F", "/", "%5C", "/", `\`, "/", "%3B", ";", "%00", "/", "%0A", "/")
 
-// HasDotSegments reports whether some server finds "." or ".." among the segments.
+// HasDotSegments reports whether the path has a segment that a server might read as "." or "..".
 func HasDotSegments(path string) bool {
 	path = withoutParameters(separators.Replace(path)) + "/"
 	return strings.Contains(path, "/./") || strings.Contains(path, "/../")
@@ -176,8 +176,8 @@ func OfTarget(target string) (path string, unambiguous bool) {
 	return target, unambiguous
 }
 
-// beginsName reports whether a segment that starts with "." followed by the byte c must be an ordinary name, such as
-// .git, rather than a dot segment.
+// beginsName examines c, the byte after the leading dot of a segment. It reports true if c proves that the segment is
+// an ordinary name, and not "." or "..". An example is the "g" in ".git".
 func beginsName(c byte) bool { return c != '.' && Unreserved(c) }
 
 // DecodeEscapes decodes the escapes of the characters for which plain returns true, and writes the other escapes with

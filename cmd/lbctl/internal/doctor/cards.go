@@ -36,8 +36,8 @@ func (p *checkedHost) genericFix(name, kind string, cards []netdev.Card) string 
 	case kind == "bridge" || kind == "macvlan":
 		return "if no other host receives frames through the card below " + name + ", name that card in fastpath.interfaces"
 	}
-	// Large receive offload (LRO) may have prevented native mode. Attaching in generic mode has since turned LRO off,
-	// so a second attempt may succeed.
+	// Suggest attaching the program again. Native mode may have failed only because large receive offload (LRO) was on.
+	// LRO is off now, as a side effect of attaching in generic mode.
 	fix := detachFirst + "start lbd; if the mode does not change, see lbctl status and dmesg"
 	for _, c := range cards {
 		if len(c.Obstacles()) > 0 {

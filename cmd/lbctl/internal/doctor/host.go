@@ -55,8 +55,8 @@ func Examine(ctx context.Context, o Options) []Finding {
 	return append(found, p.ports()...)
 }
 
-// lacking reports a missing privilege or kernel feature: as a failure if the configuration
-// requires the fast path, else as a warning.
+// lacking returns the finding for a missing privilege or kernel feature. The finding is a failure if the configuration
+// requires the fast path, and a warning otherwise.
 func (p *checkedHost) lacking(check, found, fix string) Finding {
 	if p.config != nil && p.config.Fastpath.Required {
 		return Finding{Check: check, Result: "fail", Found: found, Fix: fix, Lacks: true}

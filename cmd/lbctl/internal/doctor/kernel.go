@@ -20,8 +20,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// The oldest supported kernels. The programs call bpf_xdp_load_bytes, which is new in 5.18,
-// and tests load them on 6.1.
+// The BPF programs need at least Linux 5.18, which added bpf_xdp_load_bytes. Linux 6.1 is recommended, because the
+// programs are tested on it.
 const (
 	kernelNeeded = 5_018
 	kernelWanted = 6_001
@@ -69,8 +69,8 @@ func (p *checkedHost) bpffs() Finding {
 	return p.lacking("bpffs", path+" is not mounted, so lbd cannot pin BPF maps", "mount -t bpf bpf "+path)
 }
 
-// capabilities checks the capabilities of the lbctl process itself. If lbctl runs as root, an lbd started by root would
-// have the same capabilities.
+// capabilities checks for the Linux capabilities that lbd needs. It inspects lbctl's own process as a stand-in for lbd:
+// if root starts both, they have the same capabilities.
 func (p *checkedHost) capabilities() Finding {
 	held, err := p.effective()
 	if err != nil {
@@ -107,9 +107,11 @@ func (p *checkedHost) effective() (uint64, error) {
 	return 0, errors.New("/proc/self/status has no CapEff")
 }
 
-// The first two constants are the bytes to reserve for tunnel headers, on a node with an IPv4 address and on one with
-// an IPv6 address. Forwarding between nodes adds up to 48 bytes over IPv4, and 92 over IPv6. A service adds up to 52
-// bytes, if a backend has an IPv6 address.
+// The MTU must leave room for tunnel headers. An IPv4 node reserves `encapsulation` bytes, and an IPv6 node reserves
+// `encapsulation6` bytes.
+//
+// Forwarding to another node adds up to 48 bytes over IPv4, or 92 over IPv6. Forwarding to a service's IPv6 backend
+// adds up to 52 bytes.
 const (
 	encapsulation  = 60
 	encapsulation6 = 92
@@ -150,8 +152,8 @@ func (p *checkedHost) link(name string) []Finding {
 	return found
 }
 
-// fullMTU returns the MTU that a full, encapsulated packet needs, or 0 if the
-// configuration has no peers or services to forward packets to.
+// fullMTU returns the MTU needed to carry a 1500-byte packet plus tunnel headers. It returns 0 if the configuration
+// needs no tunnels to peers or backends.
 func (p *checkedHost) fullMTU() int {
 	switch c := p.config; {
 	case c == nil:

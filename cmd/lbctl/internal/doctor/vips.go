@@ -10,8 +10,10 @@ import (
 	"strings"
 )
 
-// vips reports how the network reaches each VIP. If lbd is not running, vips warns about each VIP that lies in one of
-// this host's subnets while announce.l2 is off, because lbd would not answer ARP for that VIP.
+// vips checks how the network reaches each VIP. If lbd is running, the findings come from its status.
+//
+// Otherwise only one mistake can be detected: a VIP is in one of this host's subnets, but announce.l2 is off. lbd would
+// not answer ARP for that VIP.
 func (p *checkedHost) vips() []Finding {
 	var found []Finding
 	if p.daemon != nil {
@@ -75,8 +77,8 @@ func hostNetworks() map[string][]netip.Prefix {
 	return all
 }
 
-// networkOf returns the interface whose network contains an address, unless the host owns
-// the address.
+// networkOf finds the local subnet that contains the address, and returns it with the name of its interface. The name
+// is "" if there is no such subnet, or if the address is one of the host's own.
 func networkOf(a netip.Addr, of map[string][]netip.Prefix) (name string, network netip.Prefix) {
 	for candidate, prefixes := range of {
 		for _, p := range prefixes {

@@ -32,7 +32,8 @@ type model struct {
 	paused     bool
 	message    string
 	blocks     bool // the terminal shows Unicode block characters
-	// override is an override that the user has confirmed. Viewer.sendOverride sends it, and resets the field.
+	// override holds a drain or undrain that the user has confirmed. Viewer.sendOverride sends it to lbd, and then
+	// clears this field.
 	override *api.BackendOverride
 }
 
@@ -58,7 +59,8 @@ type column struct {
 	width int
 	cell  func(rate) string
 	order func(a, b rate) int
-	spare int // order in which columns disappear in a narrow terminal, highest first; 0 is never hidden
+	// In a narrow terminal, the column with the highest `spare` value is hidden first. A column with 0 is always shown.
+	spare int
 }
 
 var columns = []column{
@@ -86,8 +88,8 @@ func columnNames() []string {
 // learn adds a sample.
 func (m *model) learn(t admin.Traffic) {
 	m.since = 0
-	// Compute rates only if both samples add up the same nodes. Otherwise the counters of a node that has come back
-	// would look like a burst of traffic.
+	// Each sample is a sum over nodes. Compute rates only if both samples cover the same nodes. Otherwise, when a node
+	// comes back, its counters would look like a burst of traffic.
 	if !m.last.Time.IsZero() && slices.Equal(m.last.Summed, t.Summed) {
 		m.since = t.Time.Sub(m.last.Time)
 	}

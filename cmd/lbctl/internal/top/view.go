@@ -227,8 +227,8 @@ func (m *model) fitting(width, name int) []column {
 	return shown
 }
 
-// row returns a backend's line or the heading, and the position of the errors in that line. In the
-// heading, an arrow marks the sort order.
+// row formats one backend's line of the table. If head is set, it formats the heading instead, with an arrow on the
+// sort column. The second result is where the ERR/S column starts and ends in the line.
 func (m *model) row(r rate, shown []column, name int, head bool) (text string, errors [2]int) {
 	for i, c := range shown {
 		value := c.cell(r)

@@ -69,7 +69,8 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 		"listenAddress": c.address, "managementListenAddress": c.manage[len("https://"):], "certificate": c.File,
 		"privateKey": filepath.Join(dir, "ca.key"),
 		"httpPort":   ports.HTTP, "tlsPort": ports.TLS,
-		// pebble generates two keys at every start, so use slow RSA only in the thorough test run.
+		// RSA keys are slow to generate, and pebble generates two at every start. So only the thorough test run uses
+		// RSA.
 		"keyAlgorithm": testenv.Amount("rsa", "ecdsa"),
 	}
 	maps.Copy(settings, ports.More)
