@@ -1409,7 +1409,7 @@ type Check struct {
 	// Time between two checks of a backend, with 10 % jitter.
 	// From 100ms to 1h. Default: 2s.
 	Interval time.Duration `key:"interval"`
-	// Time between two checks while lbd confirms a change in a backend's health, such as after its first failed check.
+	// Time between two checks while lbd confirms a change in a backend's health, such as after a failure.
 	// Default: a quarter of `interval`, at least 100ms.
 	// From 100ms to 1h.
 	Fast time.Duration `key:"fast"`

@@ -430,7 +430,7 @@ pools: # Groups of backends, by name
       headers: { authorization: "Bearer 5f1c0e" } # Additional request headers, for `http` and `grpc`
       certificate: 7d # Fail the check if the backend's certificate expires within this time, such as `7d`
       interval: 2s # Time between two checks of a backend, with 10 % jitter
-      fast: 500ms # Time between two checks while lbd confirms a change in a backend's health, such as after its first failed check
+      fast: 500ms # Time between two checks while lbd confirms a change in a backend's health, such as after a failure
       timeout: 1s # Time after which a check without a result fails
       rise: 2 # Successful checks in a row after which a backend is healthy
       fall: 3 # Failed checks in a row after which a backend is unhealthy

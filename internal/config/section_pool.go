@@ -210,7 +210,7 @@ type Check struct {
 	Certificate time.Duration `yaml:"certificate" range:"1m..720h"`
 	// Time between two checks of a backend, with 10 % jitter.
 	Interval time.Duration `yaml:"interval" default:"2s" range:"100ms..1h"`
-	// Time between two checks while lbd confirms a change in a backend's health, such as after its first failed check.
+	// Time between two checks while lbd confirms a change in a backend's health, such as after a failure.
 	// Default: a quarter of `interval`, at least 100ms.
 	Fast time.Duration `yaml:"fast" range:"100ms..1h"`
 	// Time after which a check without a result fails. A backend that accepted the connection before the timeout counts
