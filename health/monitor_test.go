@@ -85,23 +85,32 @@ func (f *fakeBackends) dial(ctx context.Context, _, address string) (net.Conn, e
 	client, backend := net.Pipe()
 	f.open++
 	f.maxOpen = max(f.maxOpen, f.open)
-	go serve(backend, status)
-	return &countedConn{Conn: client, backends: f}, nil
+	closed := make(chan struct{})
+	go serve(backend, status, closed)
+	return &countedConn{Conn: client, backends: f, closed: closed}, nil
 }
 
 // countedConn counts as open until the prober closes it.
 type countedConn struct {
 	net.Conn
 	backends *fakeBackends
+	closed   chan struct{}
 	once     sync.Once
 }
 
 func (c *countedConn) Close() error {
-	c.once.Do(func() { c.backends.mu.Lock(); c.backends.open--; c.backends.mu.Unlock() })
+	c.once.Do(func() {
+		close(c.closed)
+		c.backends.mu.Lock()
+		defer c.backends.mu.Unlock()
+		c.backends.open--
+	})
 	return c.Conn.Close()
 }
 
-func serve(conn net.Conn, status int) {
+// serve responds to one probe after a millisecond. It returns at once if the prober closes the connection, because
+// synthetic time stops when a test ends, and synctest panics if a goroutine is still asleep then.
+func serve(conn net.Conn, status int, closed <-chan struct{}) {
 	defer conn.Close()
 	req, err := http.ReadRequest(bufio.NewReader(conn))
 	if err != nil {
@@ -111,7 +120,11 @@ func serve(conn net.Conn, status int) {
 		io.Copy(io.Discard, conn) // until the probe times out
 		return
 	}
-	time.Sleep(time.Millisecond)
+	select {
+	case <-time.After(time.Millisecond):
+	case <-closed:
+		return
+	}
 	fmt.Fprintf(conn, "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 %d x\r\nX-Path: %s\r\nContent-Length: 2\r\n\r\nok", status, req.URL.Path)
 }
 
