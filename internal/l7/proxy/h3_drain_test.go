@@ -12,6 +12,7 @@ import (
 	"github.com/quic-go/quic-go/http3"
 
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/quictest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -121,6 +122,23 @@ func TestAnUpgradeWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 			l := startStallLab(t, test.drops)
 			test.run(t, l)
 			l.wantDoneWithin(30 * time.Second)
+		})
+	}
+}
+
+func TestADrainOfANodeOrAListenerWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
+	testenv.NeedThorough(t, "stalls clients for over 6 s")
+	t.Parallel()
+	for name, drain := range map[string]state.State{"node": {Draining: true}, "listener": {Listeners: map[string]bool{"web": false}}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := startStallLab(t, true)
+			l.stall(stallH3)
+			l.proxy.SetState(drain)
+			_, err := l.conn.RoundTrip(newRequest(t, "POST", "/", nil))
+			if e, ok := errors.AsType[*http3.Error](err); !ok || e.ErrorCode != http3.ErrCodeRequestRejected {
+				t.Errorf("got %v, want a rejection that lets the client repeat the request", err)
+			}
 		})
 	}
 }

@@ -37,6 +37,14 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 		return
 	}
 	srv.OnEachThread(func(t *Thread) {
+		began := map[string]time.Duration{}
+		for name, isNew := range toDrain {
+			began[name] = t.listenerDrainBegan[name]
+			if isNew {
+				began[name] = t.Loop.Now()
+			}
+		}
+		t.listenerDrainBegan = began
 		t.Clients.Each(func(c ClientConn) {
 			switch name := c.clientInfo().Listener; {
 			case toClose[name]:
@@ -46,6 +54,37 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 			}
 		})
 	})
+}
+
+// beginNodeDrain sends GOAWAY to all HTTP/3 clients, including idle ones. Other clients learn of the node's drain with
+// their next response; see mustClose.
+func (t *Thread) beginNodeDrain() {
+	t.nodeDrainBegan = t.Loop.Now()
+	t.Clients.Each(func(c ClientConn) {
+		if _, isH3 := c.(*ServerH3); isH3 {
+			c.Drain()
+		}
+	})
+}
+
+// drainTimeLeft returns the time until a drain of the worker, the node or the client's listener cuts the connection. It
+// returns 0 if none of them drains.
+func (t *Thread) drainTimeLeft(c *Client) time.Duration {
+	v := t.Engine.View.Load()
+	var left []time.Duration
+	if t.Draining {
+		left = append(left, time.Until(time.Unix(0, t.Server.end.Load())))
+	}
+	if v.Draining {
+		left = append(left, t.nodeDrainBegan+v.Config.Drain.Timeout-t.Loop.Now())
+	}
+	if v.ListenerDrains(c.Listener) {
+		left = append(left, t.listenerDrainBegan[c.Listener]+v.Config.Drain.Timeout-t.Loop.Now())
+	}
+	if len(left) == 0 {
+		return 0
+	}
+	return slices.Min(left)
 }
 
 // drainMoved drains a connection that now belongs to another node (state.State.Moved), or whose listener has changed.

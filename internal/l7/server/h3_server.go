@@ -245,23 +245,23 @@ const (
 	FullPacketH3  = 1200 // bytes
 )
 
-// maxClientWaitH3 limits how long a draining worker waits for a client to close an idle connection. Chromium leaves
+// maxClientWaitH3 limits how long a drain waits for a client to close an idle connection. Chromium leaves
 // such connections open, so most upgrades take this long.
 //
 // The limit must stay below drain.timeout (30 s). After that time, the supervisor counts this worker as lingering. To make
 // room for it, the supervisor could evict an older worker that is still serving downloads.
 const maxClientWaitH3 = 15 * time.Second
 
-// waitsForClient reports whether a draining worker should keep waiting for the client to close the connection. The
+// waitsForClient reports whether a drain should keep waiting for the client to close the connection. The
 // worker cannot tell when closing is safe. The client may have acknowledged a response without reading it yet, or
 // another request may be on its way.
 //
 // The worker stops waiting early if memory is short or the drain's deadline is near.
 func (c *ServerH3) waitsForClient() bool {
 	t := c.thread
-	return t.Draining && t.Engine.Memory.Level.Load() == memlimit.Normal &&
-		t.Loop.Now()-c.idleSince < min(maxClientWaitH3, t.BusyGrace) &&
-		time.Until(time.Unix(0, t.Server.end.Load())) > t.H3.Timeouts.Leave
+	return t.Engine.Memory.Level.Load() == memlimit.Normal &&
+		t.Loop.Now()-c.idleSince < min(maxClientWaitH3, t.goawayDelay()) &&
+		t.drainTimeLeft(c.client) > t.H3.Timeouts.Leave
 }
 
 // stillSends reports whether responses may still be on their way although their streams have ended. The transport

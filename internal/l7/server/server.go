@@ -50,6 +50,7 @@ type Server struct {
 	mu sync.Mutex // guards the fields below
 	// drainingListeners has an entry for each draining listener. The value is true once its drain time is over.
 	drainingListeners map[string]bool
+	nodeDrains        bool // state.State.Draining in the last state
 	deadline          *time.Timer
 	drainFinished     bool
 	handedOver        int // connections that other processes handed over
@@ -76,8 +77,13 @@ type Thread struct {
 	// adoptedInfo is the last handed-over client's info. Later clients share it if their info is equal.
 	adoptedInfo *ListenerInfo
 	drainBegan  time.Duration // loop time
-	IdleGrace   time.Duration // how long a drain keeps idle connections
-	BusyGrace   time.Duration // how long a drain waits before it sends GOAWAY to a busy client: half of the drain time
+
+	// These are the loop times at which the latest drain of the node, and of each draining listener, began.
+	nodeDrainBegan     time.Duration
+	listenerDrainBegan map[string]time.Duration
+
+	IdleGrace time.Duration // how long a drain keeps idle connections
+	BusyGrace time.Duration // how long a drain waits before it sends GOAWAY to a busy client: half of the drain time
 
 	accepts atomic.Uint64
 }
@@ -105,6 +111,10 @@ func (srv *Server) ApplyState(s *state.State) {
 	defer srv.mu.Unlock()
 	srv.drainListeners(srv.drainingListeners, s.Listeners)
 	srv.drainingListeners = s.Listeners
+	if s.Draining && !srv.nodeDrains {
+		srv.OnEachThread((*Thread).beginNodeDrain)
+	}
+	srv.nodeDrains = s.Draining
 	if s.Cut {
 		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
 	}
