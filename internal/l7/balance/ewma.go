@@ -93,7 +93,7 @@ func (e *ewma) nextServing(o *PickOptions) int {
 func (e *ewma) serves(i int, o *PickOptions) bool {
 	s := e.stats[i]
 	if s.IsSuspended() {
-		return s.isTrialDue(o.Now) || e.monitor.IsOverloaded()
+		return s.isTrialDue(o.Now) || e.monitor.NeedsSuspended(o.Random)
 	}
 	return o.HasLongQueues || !s.hasStopped(o.Now) || e.monitor.isOverlooked(s, o.Now) || e.monitor.hasFarFasterPeer(s)
 }

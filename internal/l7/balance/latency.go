@@ -57,6 +57,7 @@ type poolLatency struct {
 
 // backendLatency describes one backend's latency since the backend last joined the pool or restarted.
 type backendLatency struct {
+	ahead  average // log of the recent values of Outcome.Ahead; see forecastLatency
 	recent average
 	usual  average       // the long-term average; frozen while the backend is avoided
 	since  time.Duration // the time of the first sample

@@ -95,6 +95,7 @@ type Outcome struct {
 	Latency     time.Duration
 	Queued      time.Duration // time spent in the proxy's queues before the attempt
 	Ahead       int           // other requests that were in progress at the backend when the attempt began; 0 if unknown
+	Behind      int           // the same number when the attempt ended
 	IsOvertaken bool          // see Stats.IsOvertaken
 	Client      netip.Addr    // the client's network; needed only for a failure, or while Stats.IsObserved
 	Trial       bool          // see Stats.BeginTrial
@@ -138,8 +139,8 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 		}
 	}
 	if m.weight > weightBefore {
-		// The pool has gained capacity, so stop holding it in the overloaded state.
-		m.load.heldUntil, m.load.collapsedAt = 0, 0
+		// The pool has gained capacity, so it may now have room for all requests of its suspended backends.
+		m.load.giveBack.set(0)
 	}
 	m.policy, m.members = p, all
 	m.countsBound.Store(!p.compares())

@@ -10,7 +10,8 @@ import (
 // backend's failures. So in an overloaded pool, every backend gets its normal share again.
 //
 // A pool counts as overloaded while its latency is far above the normal latency, called the baseline. It also counts as
-// overloaded while the other backends fail most of their requests too.
+// overloaded while the other backends fail most of their requests too. While a backend is suspended, a fast-growing queue
+// is enough (see forecastLatency).
 //
 // High latency does not always come from a queue. The backends may share a database that has become slow. Normally, the
 // baseline adapts to that within minutes. But the baseline is frozen while a backend is suspended, because it would
@@ -37,19 +38,10 @@ const (
 	// gets its share again. The value must be high. Otherwise one popular URL that fails on all backends would be
 	// enough to send requests to a dead backend.
 	overloadFailing = 0.75
-	// overloadHold is how long the pool stays marked as overloaded after clients have timed out during a suspension.
-	// Each new attempt to avoid the suspended backend would cause more timeouts, so such attempts must be rare.
-	overloadHold = 30 * time.Second
-	// A pool has "collapsed" if most clients give up while they are queued. Avoiding a suspended backend can cause
-	// this, so the monitor waits before it tries that again. The wait is collapseHold times as long as the collapse,
-	// but at most maxHold. For example, after a collapse of 5 s, the pool stays marked as overloaded for 50 s.
-	collapseHold = 10
-	maxHold      = 5 * time.Minute
-	// If the other backends cope with a suspended backend's requests for 15 s, they have proved that they have enough
-	// capacity. The proof is valid for 2 minutes. A collapse in that time must have another cause, such as a stalled
-	// database, so the wait described above does not apply.
-	roomProvenAfter = 15 * time.Second
-	roomProvenFor   = 2 * time.Minute
+	// These constants shape the forecast of the latency; see forecastLatency. growthPadding is added to both counts of
+	// requests, because a step from 1 to 3 requests is mere chance. growthExponent is above 1 to make up for that.
+	growthPadding  = 4
+	growthExponent = 1.5
 
 	recentSpan   = 8    // samples in the recent latency
 	failingSpan  = 32   // samples in the recent failure rate
@@ -66,18 +58,22 @@ type poolLoad struct {
 	sampledAt        time.Duration // when the last latency was added
 	failing          float64       // the fraction of recent attempts that failed
 	usualFailing     float64       // the same fraction over a longer time
-	givingUp         float64       // the fraction of recent clients that gave up waiting
-	collapsedAt      time.Duration // when the current collapse began; 0 if there is none
-	heldUntil        time.Duration // see overloadHold and collapseHold
-	sparingSince     time.Duration // the start of the current period of avoiding a suspended backend
-	hasRoomUntil     time.Duration // see roomProvenAfter
+	giveBack         giveBack
 	noEjectionBefore time.Duration
 	plateau          plateau
-	looksQueued      bool // the latency indicates a queue; see judgeLatency
+	looksQueued      bool    // the latency indicates a queue; see judgeLatency
+	forecast         float64 // the last result of forecastLatency; 0 while no backend is suspended
 }
 
 // IsOverloaded reports whether the pool has no room for the requests of a slow or suspended backend.
 func (m *Monitor) IsOverloaded() bool { return m.isOverloaded.Load() }
+
+// NeedsSuspended reports whether a suspended backend should get a request, because the other backends have no room for
+// it. random is the request's PickOptions.Random. That holds for all requests in an overloaded pool, and may hold for
+// some requests afterwards; see giveBack.
+func (m *Monitor) NeedsSuspended(random uint64) bool {
+	return m.IsOverloaded() || m.load.giveBack.includes(random)
+}
 
 // observeLoad takes a sample from a backend that is not suspended, and reports whether the sample ended any ejections.
 func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
@@ -95,19 +91,31 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 		isHealthy := m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved()
 		l.addLatency(o.Latency+o.Queued, now, isHealthy)
 		l.plateau.add(o, now, isSparing)
+		s.latency.ahead.add(logOfRequests(o.Ahead), recentSpan)
+		l.forecast = l.forecastLatency(s, o)
+	}
+	if m.suspended == 0 {
+		l.forecast = 0
 	}
 	l.judgeLatency(m.suspended > 0)
-	l.holdAfterCollapse(o, now, isSparing)
+	hasQueue := l.looksQueued || l.forecast > 1
+	l.giveBack.advance(now, max(l.threshold(), l.plateau.threshold()), hasQueue, isSparing)
+	// If clients have timed out, the threshold was too high for them, so react up to twice as early. This does not
+	// count as hasQueue, or the caution would keep itself alive.
+	isCautious := l.forecast > 1-l.giveBack.share/2
 
 	// High latency indicates overload only if the request may have queued. A request that was alone at its backend did
 	// not queue there, however long it took.
 	mayHaveQueued := o.Ahead > 0 || s.Waiting() > 0 || o.Queued > 0
-	restIsFailing := m.suspended > 0 && (l.failing > overloadFailing || now < l.heldUntil)
-	isOverloaded := m.policy.compares() && (mayHaveQueued && l.looksQueued || restIsFailing)
+	restIsFailing := m.suspended > 0 && l.failing > overloadFailing
+	isOverloaded := m.policy.compares() && (mayHaveQueued && (hasQueue || isCautious) || restIsFailing)
 	if isOverloaded != m.isOverloaded.Load() {
 		m.isOverloaded.Store(isOverloaded)
 	}
-	if !isOverloaded || m.suspended == 0 {
+	if isOverloaded && hasQueue && o.Result == Abandoned && l.plateau.mayStemFromSparing(durationOf(l.recent.value), now) {
+		l.giveBack.addTimeout(now)
+	}
+	if m.suspended == 0 || !isOverloaded && l.giveBack.share == 0 {
 		return false
 	}
 	l.noEjectionBefore, changed = now+maxBackoff, len(m.ejected) > 0
@@ -132,11 +140,7 @@ func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (ch
 	if m.suspended == 0 || s.IsSuspended() || s.weight == 0 || !m.load.isHigh(logOf(estimate.Latency)) {
 		return false
 	}
-	changed = m.observeLoad(s, now, &estimate, false)
-	if m.load.looksQueued && m.load.isHigh(m.load.recent.value) {
-		m.load.heldUntil = max(m.load.heldUntil, now+overloadHold)
-	}
-	return changed
+	return m.observeLoad(s, now, &estimate, false)
 }
 
 // addLatency adds a sample to the recent latency. If isHealthy is set, the sample also counts in the baseline.
@@ -171,28 +175,21 @@ func (l *poolLoad) judgeLatency(hasSuspended bool) {
 		if l.looksQueued {
 			threshold = time.Duration(overloadEnd * float64(threshold))
 		}
-		threshold = max(threshold, time.Duration(plateauMargin*float64(l.plateau.level)))
+		threshold = max(threshold, l.plateau.threshold())
 	}
 	l.looksQueued = durationOf(l.recent.value) > threshold
 }
 
-// holdAfterCollapse keeps the pool marked as overloaded for longer if most clients are giving up; see collapseHold.
-func (l *poolLoad) holdAfterCollapse(o *Outcome, now time.Duration, isSparing bool) {
-	if !isSparing {
-		l.sparingSince = now
-	} else if now-l.sparingSince > roomProvenAfter {
-		l.hasRoomUntil = now + roomProvenFor
-	}
-	l.givingUp *= 1 - 1.0/failingSpan
-	if o.Result == Abandoned {
-		l.givingUp += 1.0 / failingSpan
-	}
-	switch {
-	case l.givingUp < 0.5:
-		l.collapsedAt = 0
-	case l.collapsedAt > 0:
-		l.heldUntil = max(l.heldUntil, now+min(collapseHold*(now-l.collapsedAt), maxHold))
-	case l.looksQueued && now >= l.hasRoomUntil && l.plateau.mayStemFromSparing(durationOf(l.recent.value), now):
-		l.collapsedAt = now
-	}
+// forecastLatency estimates how long a request would take if it went to s now, as a multiple of the overload threshold.
+//
+// A response shows only the queue that its request found, and a queue can double in that time. So the forecast scales
+// the recent latency by the growth of the number of requests in progress. For example, if recent requests found 12
+// others at the backend and took 1 s, but now 24 are there, the forecast is (28/16)^1.5 * 1 s = 2.3 s.
+func (l *poolLoad) forecastLatency(s *Stats, o *Outcome) float64 {
+	growth := max(0, logOfRequests(o.Behind)-s.latency.ahead.value)
+	forecast := durationOf(l.recent.value + growthExponent*growth)
+	threshold := max(l.threshold(), overloadFactor*l.plateau.level)
+	return float64(forecast) / float64(threshold)
 }
+
+func logOfRequests(n int) float64 { return math.Log(float64(n + growthPadding)) }

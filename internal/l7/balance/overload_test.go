@@ -1,6 +1,7 @@
 package balance
 
 import (
+	"math"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -143,18 +144,43 @@ func TestAFewImpatientClientsDoNotEndAPlateau(t *testing.T) {
 	}
 }
 
-func TestTheHoldAfterACollapse(t *testing.T) {
+func TestAGrowingQueueIsAnOverloadBeforeItsResponsesArrive(t *testing.T) {
 	for name, c := range map[string]struct {
-		spared, collapsed, recovered time.Duration // the three phases, in seconds
-		added                        int           // new backends
-		want                         bool
+		ahead, behind int
+		standing      int32 // of the other backend
+		want          bool
 	}{
-		"lasts for a while":                   {spared: 1, collapsed: 10, recovered: 60, want: true},
-		"ends after ten times the collapse":   {spared: 1, collapsed: 10, recovered: 100},
-		"ends after five minutes":             {spared: 1, collapsed: 60, recovered: 301},
-		"ends with a new backend":             {spared: 1, collapsed: 10, recovered: 60, added: 1},
-		"does not begin if the pool had room": {spared: 20, collapsed: 10, recovered: 60},
-		"does not begin if none was spared":   {collapsed: 10, recovered: 60},
+		"a growing queue":                 {12, 24, suspended, true},
+		"a constant queue":                {24, 24, suspended, false},
+		"a few requests that coincide":    {1, 3, suspended, false},
+		"a burst while no one is avoided": {12, 24, healthy, false},
+	} {
+		p := newTimedPool(1)
+		p.setStanding(p.backends[1].Stats, c.standing)
+		p.ahead = c.ahead
+		p.respond(time.Second, 150) // half of the threshold
+		p.Observe(p.backends[0].Stats, p.now+sampleEvery, &Outcome{Latency: 150 * time.Millisecond, Ahead: c.ahead, Behind: c.behind})
+		if got := p.IsOverloaded(); got != c.want {
+			t.Errorf("%s: IsOverloaded is %t", name, got)
+		}
+	}
+}
+
+func TestTheShareThatASuspendedBackendKeepsAfterTimeouts(t *testing.T) {
+	for name, c := range map[string]struct {
+		spared, recovered time.Duration // the seconds before and after the timeouts
+		timeouts          int
+		added             int // new backends
+		want              float64
+	}{
+		"begins as the whole share":    {spared: 1, timeouts: 1000, want: 1},
+		"is small after few timeouts":  {spared: 1, timeouts: 2, want: 0.2},
+		"shrinks gradually":            {spared: 1, timeouts: 1000, recovered: 9, want: 0.5},
+		"ends after 60 thresholds":     {spared: 1, timeouts: 1000, recovered: 18},
+		"ends with a new backend":      {spared: 1, timeouts: 1000, added: 1},
+		"is zero if the pool had room": {spared: 20, timeouts: 1000},
+		"is zero if none was spared":   {timeouts: 1000},
+		"is zero if nobody timed out":  {spared: 1},
 	} {
 		p := newTimedPool(1)
 		if c.spared > 0 {
@@ -163,14 +189,29 @@ func TestTheHoldAfterACollapse(t *testing.T) {
 		p.respond(c.spared*time.Second, 50)
 		p.respond(time.Second, 2000) // the queue has grown
 		p.setStanding(p.backends[1].Stats, suspended)
-		for end := p.now + c.collapsed*time.Second; p.now < end; p.now += 5 * time.Millisecond {
+		for range c.timeouts {
+			p.now += 5 * time.Millisecond
 			p.Observe(p.backends[0].Stats, p.now, &Outcome{Result: Abandoned, Latency: 3 * time.Second, Ahead: 50})
 		}
-		p.respond(c.recovered*time.Second, 50)
+		p.respond(c.recovered*time.Second+500*time.Millisecond, 50)
 		p.Configure(Policy{}, append(p.backends, candidates(1)[:c.added]...))
-		p.respond(time.Second, 50)
-		if got := p.IsOverloaded(); got != c.want {
-			t.Errorf("%s: IsOverloaded is %t", name, got)
+		got, random := 0.0, rand.New(rand.NewPCG(1, 0))
+		for range 10_000 {
+			if p.NeedsSuspended(random.Uint64()) {
+				got += 1.0 / 10_000
+			}
 		}
+		if math.Abs(got-c.want) > 0.05 {
+			t.Errorf("%s: got %.2f, want %.2f", name, got, c.want)
+		}
+	}
+}
+
+func TestTheKeptShareEndsWithinFiveMinutesInASlowPool(t *testing.T) {
+	var g giveBack
+	g.set(1)
+	g.advance(5*time.Minute, time.Minute, false, true)
+	if g.share != 0 {
+		t.Errorf("the share is still %.2f", g.share)
 	}
 }

@@ -74,6 +74,9 @@ func (p *plateau) add(o *Outcome, now time.Duration, isSparing bool) {
 	p.previous, p.current = mean, window{start: now}
 }
 
+// threshold returns the highest latency that still belongs to the plateau, or 0 if there is no plateau.
+func (p *plateau) threshold() time.Duration { return time.Duration(plateauMargin * float64(p.level)) }
+
 // mayStemFromSparing reports whether the latency may be due to a queue that built up while a suspended backend was
 // being avoided; see drainLatencies.
 func (p *plateau) mayStemFromSparing(latency, now time.Duration) bool {

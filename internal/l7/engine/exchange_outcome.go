@@ -125,6 +125,7 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 		return
 	}
 	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Ahead: int(a.ahead) - 1, Trial: a.isTrial}
+	o.Behind = int(max(0, x.Backend.Load.Active.Load()-x.Backend.Endpoint.LongLived.Load()-1))
 	switch {
 	case a.sentAt == 0, x.bypassesQueue():
 	case a.answeredAt > 0:

@@ -265,11 +265,16 @@ func TestAQueueThatDrainsSlowlyIsNotTakenForASlowDatabase(t *testing.T) {
 	}
 }
 
-// Each attempt to spare the failing backend builds a queue that outlasts the clients' patience, so attempts must be rare.
-// With a fixed pause of 30 s between them, 65 % of the requests fail.
-func TestACollapseIsSeldomRepeated(t *testing.T) {
+// Sparing the failing backend at once builds a queue that outlasts the clients' patience within seconds.
+func TestSparingABackendOfABusyPoolIsNoWorseThanRoundRobin(t *testing.T) {
 	testenv.SkipIfShort(t)
-	if got := longOutage(0.9, 3*time.Second).summary(t); got.failed > 0.58 {
-		t.Error(got)
+	for f, load := range map[fault]float64{fails: 0.9, failsHalf: 0.8} {
+		in := longOutage(load, 3*time.Second)
+		in.fault = f
+		got := in.summary(t)
+		in.keys = plainKeys
+		if plain := in.summary(t); got.failures > plain.failures {
+			t.Errorf("%s: %v; round robin: %v", f, got, plain)
+		}
 	}
 }

@@ -64,7 +64,7 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 		isPassed = true
 	// In an overloaded pool, use b without making this request a trial. A failed trial is retried, which would add to
 	// the load on the other backends.
-	case isOverloaded:
+	case isOverloaded, b.Load.Stats.IsSuspended() && p.monitor.NeedsSuspended(o.Random):
 	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now):
 		// Use this request to test whether b has recovered. A retry is never used for that, because it may be the
 		// request's last attempt.

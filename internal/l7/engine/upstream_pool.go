@@ -99,7 +99,7 @@ type load struct {
 	telemetry.Backend
 	connected, unconnected atomic.Uint64 // see stats.BackendLoad
 	boundStats             balance.Stats // see poolState.boundMonitor
-	_                      [8]byte       // pads the struct to a size that the allocator aligns to cache lines
+	_                      [40]byte      // pads the struct to a size that the allocator aligns to cache lines
 }
 
 func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }
