@@ -118,6 +118,9 @@ func (p pins) lock(o Options) (*os.File, error) {
 		err = errPinsInUse
 		time.Sleep(lockPause)
 	}
+	if err == nil && p.otherOwner(o) != "" { // the owner may have started its workers during the wait
+		err = errPinsInUse
+	}
 	if err != nil {
 		dir.Close()
 		return nil, fmt.Errorf("lock %s: %w", p.base(), err)
