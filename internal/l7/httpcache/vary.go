@@ -117,7 +117,10 @@ const maxCodings = 12
 
 // appendCodings appends the set of codings that the request's Accept-Encoding allows (RFC 9110 section 12.5.3).
 // Preferences are ignored, so "gzip;q=0.5" equals "gzip". The dictionary codings dcb and dcz are left out, because
-// responses that use them are never stored.
+// responses that use them are never stored. So is identity, which is allowed by default.
+//
+// A list with a wildcard, a refusal or a malformed member is appended as it is, because backends differ in how they read
+// it. If it shared a key with a plain list, a client could get a coding that it cannot read.
 func appendCodings(dst []byte, fields []h1.Field) []byte {
 	var set [maxCodings]string
 	n, present := 0, false
@@ -126,26 +129,16 @@ func appendCodings(dst []byte, fields []h1.Field) []byte {
 			continue
 		}
 		if fields[i].Name[len("accept")] != '-' {
-			return appendValues(dst, "accept-encoding", fields, true)
+			return appendValues(dst, "accept-encoding", fields, false)
 		}
 		present = true
 		for member := range members(fields[i].Value) {
 			coding, weight := cutToken(member)
-			if coding == "" || equalFold(coding, "dcb") || equalFold(coding, "dcz") {
-				continue
+			if coding == "*" || !isPositiveWeight(weight) || n == maxCodings {
+				return appendValues(dst, "accept-encoding", fields, false)
 			}
-			refused := isZeroWeight(weight)
-			switch {
-			case coding == "*":
-				// A wildcard changes the defaults, so every entry matters, as in "*, gzip;q=0".
-				return appendValues(dst, "accept-encoding", fields, true)
-			case equalFold(coding, "identity") != refused:
-				// Skip an entry such as "identity" or "gzip;q=0". By default, a client already accepts identity and
-				// refuses the codings that it does not list.
+			if coding == "" || equalFold(coding, "identity") || equalFold(coding, "dcb") || equalFold(coding, "dcz") {
 				continue
-			}
-			if n == maxCodings {
-				return appendValues(dst, "accept-encoding", fields, true)
 			}
 			set[n] = coding
 			n++
@@ -178,12 +171,11 @@ func compareFold(a, b string) int {
 	return len(a) - len(b)
 }
 
-// isZeroWeight reports whether a list member's parameters give it the weight zero, as in ";q=0" or ";q=0.000" (RFC 9110
-// section 12.4.2).
-func isZeroWeight(parameters string) bool {
-	if parameters == "" {
-		return false
+// isPositiveWeight reports whether the text after a coding is empty, or is just a weight above zero, as in ";q=0.5" (RFC
+// 9110 section 12.4.2).
+func isPositiveWeight(text string) bool {
+	if digits, found := strings.CutPrefix(text, ";q=0."); found {
+		return len(digits) <= 3 && strings.Trim(digits, "0123456789") == "" && strings.Trim(digits, "0") != ""
 	}
-	_, weight, found := strings.Cut(parameters, "=")
-	return found && strings.Trim(weight, "0. \t") == ""
+	return text == "" || text == ";q=1" || text == ";q=1.0"
 }
