@@ -185,7 +185,14 @@ func (l *poolLoad) judgeLatency(hasSuspended bool) {
 // A response shows only the queue that its request found, and a queue can double in that time. So the forecast scales
 // the recent latency by the growth of the number of requests in progress. For example, if recent requests found 12
 // others at the backend and took 1 s, but now 24 are there, the forecast is (28/16)^1.5 * 1 s = 2.3 s.
+//
+// A burst also raises that number, even at a backend with many free workers. So the result is 0 unless there is another
+// sign of a queue: the latency has doubled, or clients have timed out.
 func (l *poolLoad) forecastLatency(s *Stats, o *Outcome) float64 {
+	normal := max(durationOf(l.baseline.value), l.plateau.level)
+	if l.giveBack.share == 0 && durationOf(l.recent.value) < 2*normal {
+		return 0
+	}
 	growth := max(0, logOfRequests(o.Behind)-s.latency.ahead.value)
 	forecast := durationOf(l.recent.value + growthExponent*growth)
 	threshold := max(l.threshold(), overloadFactor*l.plateau.level)

@@ -278,3 +278,12 @@ func TestSparingABackendOfABusyPoolIsNoWorseThanRoundRobin(t *testing.T) {
 		}
 	}
 }
+
+// A burst raises the number of requests in progress, but builds no queue if the backend has enough workers.
+func TestBurstsInAnIdlePoolDoNotReachAFailingBackend(t *testing.T) {
+	in := incident{seed: 1, weights: equal(2), processes: 1, workers: 256, work: 200 * time.Millisecond, load: 0.02, batch: 30,
+		writes: 1, fault: fails, sick: 1, from: time.Minute, until: 4 * time.Minute, end: 4 * time.Minute}
+	if got := in.run(t).between(in.from+10*time.Second, in.end); got.failed > 0.005 {
+		t.Error(got)
+	}
+}

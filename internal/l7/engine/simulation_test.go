@@ -92,6 +92,7 @@ type incident struct {
 	downAt  time.Duration // after so much of it, the checks find all backends down for 5 s
 	burst   int           // the requests that 50 new clients send at its beginning
 
+	batch    int           // visitors send so many requests together; default: 1
 	files    float64       // the share of the requests that are static files
 	visitors int           // default: 250
 	nodes    int           // the processes are divided among them; default: 1
@@ -367,7 +368,7 @@ type simulatedRequest struct {
 func (s *simulation) startClients() {
 	s.openSessions()
 	visitors := rand.New(rand.NewPCG(s.seed, 100))
-	s.repeat(visitors, s.rate(), s.end, func() {
+	visit := func() {
 		if s.fault == cold && s.now < s.from && visitors.IntN(sum(s.weights)) < sum(s.weights[:s.sick]) {
 			return // the load grows when the cold backends join
 		}
@@ -380,6 +381,11 @@ func (s *simulation) startClients() {
 		}
 		s.requests = append(s.requests, r)
 		r.send(thread, client)
+	}
+	s.repeat(visitors, s.rate()/float64(max(1, s.batch)), s.end, func() {
+		for range max(1, s.batch) {
+			visit()
+		}
 	})
 	s.after(s.from, s.startSurge)
 	if s.hostile == "" {
