@@ -10,6 +10,10 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
+// QuietTime is how long a node must have no connection before it counts as empty. A single count of zero is not enough.
+// A load balancer in front of the node may still be sending short connections, which open and close between two counts.
+const QuietTime = 5 * time.Second
+
 // Admin is an operator override for a backend. The override has priority over the configuration, survives restarts, and
 // appears in the status.
 type Admin struct {

@@ -5,15 +5,12 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // cutTime is how long the workers get to close the remaining connections of an overdue drain.
 const cutTime = 5 * time.Second
-
-// quietTime is how long a node must have no connection before it counts as empty. A single count of zero is not enough.
-// A load balancer in front of the node may still be sending short connections, which open and close between two counts.
-const quietTime = 5 * time.Second
 
 // nodeDrain is the drain of this node.
 type nodeDrain struct {
@@ -97,7 +94,7 @@ func (n *Node) countNodeConnections(s stats.Stats) {
 	}
 }
 
-// isQuiet reports whether the node has had no connection for quietTime. For a leaving node a single moment without
+// isQuiet reports whether the node has had no connection for state.QuietTime. For a leaving node a single moment without
 // connections is enough, because that node closes its listeners next.
 func (d *nodeDrain) isQuiet(s stats.Stats, now time.Time) bool {
 	accepted := 0.0
@@ -109,7 +106,7 @@ func (d *nodeDrain) isQuiet(s stats.Stats, now time.Time) bool {
 	if s.Connections > 0 || accepted != d.accepted {
 		d.accepted, d.lastBusy = accepted, now
 	}
-	return s.Connections == 0 && (d.leaving || now.Sub(d.lastBusy) >= quietTime)
+	return s.Connections == 0 && (d.leaving || now.Sub(d.lastBusy) >= state.QuietTime)
 }
 
 // finish unblocks Leave.

@@ -28,7 +28,7 @@ type stallLab struct {
 }
 
 // startStallLab starts a lab whose relay drops or delays all packets in a stall. A request for /stall begins a stall and
-// an upgrade before it gets its response.
+// an upgrade before it gets its response. A request for /drain-node drains the node, and takes 12 s.
 func startStallLab(t *testing.T, drops bool) *stallLab {
 	l := new(stallLab)
 	started := make(chan bool)
@@ -38,6 +38,11 @@ func startStallLab(t *testing.T, drops bool) *stallLab {
 			<-started
 			l.stall(stallH3)
 			l.upgrade()
+		}
+		if r.URL.Path == "/drain-node" {
+			<-started
+			l.proxy.SetState(state.State{Draining: true})
+			time.Sleep(12 * time.Second)
 		}
 		io.WriteString(w, "ok")
 	})
@@ -167,4 +172,16 @@ func TestAVanishedHTTP3ClientDoesNotDelayAStopUntilItsDeadline(t *testing.T) {
 	l.upgrade()
 	l.drainUntil(time.Now().Add(15 * time.Second))
 	l.wantDoneWithin(15 * time.Second)
+}
+
+// A node counts as empty only after 5 s without a connection, and that time must fit into drain.timeout (30 s).
+func TestAVanishedHTTP3ClientDoesNotMakeTheDrainOfANodeOverdue(t *testing.T) {
+	testenv.NeedThorough(t, "waits for 24 s")
+	t.Parallel()
+	l := startStallLab(t, true)
+	began := time.Now()
+	exchangeH3(t, &http.Client{Transport: l.conn}, newRequest(t, "GET", "/drain-node", nil))
+	l.stall(time.Hour)
+	time.Sleep(24*time.Second - time.Since(began))
+	(&packetsH3{labH3: l.labH3}).onServer(func(*server.ServerH3) { t.Error("the connection is still open") })
 }

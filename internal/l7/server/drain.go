@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -67,7 +68,7 @@ func (t *Thread) beginNodeDrain() {
 	})
 }
 
-// drainTimeLeft returns the time until a drain of the worker, the node or the client's listener cuts the connection. It
+// drainTimeLeft returns the time until the connection would make a drain of its worker, node or listener overdue. It
 // returns 0 if none of them drains.
 func (t *Thread) drainTimeLeft(c *Client) time.Duration {
 	v := t.Engine.View.Load()
@@ -76,7 +77,7 @@ func (t *Thread) drainTimeLeft(c *Client) time.Duration {
 		left = append(left, time.Until(time.Unix(0, t.Server.end.Load())))
 	}
 	if v.Draining {
-		left = append(left, t.nodeDrainBegan+v.Config.Drain.Timeout-t.Loop.Now())
+		left = append(left, t.nodeDrainBegan+v.Config.Drain.Timeout-state.QuietTime-t.Loop.Now())
 	}
 	if v.ListenerDrains(c.Listener) {
 		left = append(left, t.listenerDrainBegan[c.Listener]+v.Config.Drain.Timeout-t.Loop.Now())
