@@ -39,7 +39,8 @@ const (
 	// enough to send requests to a dead backend.
 	overloadFailing = 0.75
 	// These constants shape the forecast of the latency; see forecastLatency. growthPadding is added to both counts of
-	// requests, because a step from 1 to 3 requests is mere chance. growthExponent is above 1 to make up for that.
+	// requests, because a step from 1 to 3 requests is mere chance. growthExponent is above 1 because the padding also
+	// hides a part of a real growth.
 	growthPadding  = 4
 	growthExponent = 1.5
 
@@ -69,8 +70,8 @@ type poolLoad struct {
 func (m *Monitor) IsOverloaded() bool { return m.isOverloaded.Load() }
 
 // NeedsSuspended reports whether a suspended backend should get a request, because the other backends have no room for
-// it. random is the request's PickOptions.Random. That holds for all requests in an overloaded pool, and may hold for
-// some requests afterwards; see giveBack.
+// it. That holds for all requests in an overloaded pool, and may hold for some requests afterwards (see giveBack).
+// Pass the request's PickOptions.Random.
 func (m *Monitor) NeedsSuspended(random uint64) bool {
 	return m.IsOverloaded() || m.load.giveBack.includes(random)
 }
@@ -100,8 +101,8 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	l.judgeLatency(m.suspended > 0)
 	hasQueue := l.looksQueued || l.forecast > 1
 	l.giveBack.advance(now, max(l.threshold(), l.plateau.threshold()), hasQueue, isSparing)
-	// If clients have timed out, the threshold was too high for them, so react up to twice as early. This does not
-	// count as hasQueue, or the caution would keep itself alive.
+	// If clients have timed out, the threshold was too high for them, so lower it by up to a half. hasQueue ignores the
+	// lower threshold, because the share would otherwise never shrink in a pool that has merely become slower.
 	isCautious := l.forecast > 1-l.giveBack.share/2
 
 	// High latency indicates overload only if the request may have queued. A request that was alone at its backend did

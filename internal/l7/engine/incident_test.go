@@ -61,8 +61,8 @@ func TestEjectionCausesNoCollapseWhenClientsHaveShortTimeouts(t *testing.T) {
 	for _, timeout := range []time.Duration{800, 1000, 1500, 2000, 3000} {
 		c := compare(t, incident{seed: 1, weights: equal(2), load: 0.7, fault: fails, sick: 1, work: 400 * time.Millisecond,
 			timeout: timeout * time.Millisecond, from: time.Minute, until: 10 * time.Minute, end: 10 * time.Minute})
-		// With the two shortest timeouts, the attempts to spare the sick backend still cost a tenth more failures.
-		if c.own.failed > 1.15*c.plain[0].failed {
+		// With the shortest timeout, sparing the sick backend gains nothing, and costs about 1 % more failures.
+		if c.own.failed > 1.05*c.plain[0].failed {
 			t.Errorf("with a timeout of %d ms, %v", timeout, c)
 		}
 	}
