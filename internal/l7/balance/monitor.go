@@ -138,8 +138,9 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 			s.connectionErrors.Reset()
 		}
 	}
-	if m.weight > weightBefore {
-		// The pool has gained capacity, so it may now have room for all requests of its suspended backends.
+	if m.weight > weightBefore || !p.compares() {
+		// A pool that has gained capacity may now have room for all requests of its suspended backends. A policy that
+		// makes no comparison ejects them regardless of room.
 		m.load.giveBack.set(0)
 	}
 	m.policy, m.members = p, all

@@ -215,3 +215,15 @@ func TestTheKeptShareEndsWithinFiveMinutesInASlowPool(t *testing.T) {
 		t.Errorf("the share is still %.2f", g.share)
 	}
 }
+
+// A share that outlived the change would end each new ejection at once.
+func TestAPolicyThatMayEjectAllBackendsKeepsNoShare(t *testing.T) {
+	p := newTimedPool(1)
+	p.load.giveBack.set(1)
+	p.Configure(Policy{MaxEjected: 1, Failures: 1, Eject: time.Minute}, p.backends)
+	p.Observe(p.backends[1].Stats, p.now, &Outcome{Result: Failed})
+	p.respond(time.Second, 50)
+	if len(p.Ejected(p.now)) != 1 {
+		t.Error("the failing backend is not ejected")
+	}
+}
