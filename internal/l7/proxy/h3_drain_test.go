@@ -134,12 +134,19 @@ func TestAnUpgradeWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 func TestADrainOfANodeOrAListenerWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 	testenv.NeedThorough(t, "stalls clients for over 6 s")
 	t.Parallel()
-	for name, drain := range map[string]state.State{"node": {Draining: true}, "listener": {Listeners: map[string]bool{"web": false}}} {
+	for name, states := range map[string][]state.State{
+		"node":               {{Draining: true}},
+		"listener":           {{Listeners: map[string]bool{"web": false}}},
+		"node, then undrain": {{Draining: true}, {}},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			l := startStallLab(t, true)
 			l.stall(stallH3)
-			l.proxy.SetState(drain)
+			for _, s := range states {
+				l.proxy.SetState(s)
+				(&packetsH3{labH3: l.labH3}).onServer(func(*server.ServerH3) {}) // waits until the loop has applied s
+			}
 			_, err := l.conn.RoundTrip(newRequest(t, "POST", "/", nil))
 			if e, ok := errors.AsType[*http3.Error](err); !ok || e.ErrorCode != http3.ErrCodeRequestRejected {
 				t.Errorf("got %v, want a rejection that lets the client repeat the request", err)

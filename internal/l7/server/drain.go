@@ -69,8 +69,8 @@ func (t *Thread) beginNodeDrain() {
 }
 
 // drainTimeLeft returns the time until the connection would make a drain of its worker, node or listener overdue. It
-// returns 0 if none of them drains.
-func (t *Thread) drainTimeLeft(c *Client) time.Duration {
+// returns false if none of them drains.
+func (t *Thread) drainTimeLeft(c *Client) (time.Duration, bool) {
 	v := t.Engine.View.Load()
 	var left []time.Duration
 	if t.Draining {
@@ -83,9 +83,9 @@ func (t *Thread) drainTimeLeft(c *Client) time.Duration {
 		left = append(left, t.listenerDrainBegan[c.Listener]+v.Config.Drain.Timeout-t.Loop.Now())
 	}
 	if len(left) == 0 {
-		return 0
+		return 0, false
 	}
-	return slices.Min(left)
+	return slices.Min(left), true
 }
 
 // drainMoved drains a connection that now belongs to another node (state.State.Moved), or whose listener has changed.

@@ -41,6 +41,7 @@ type ServerH3 struct {
 	sentAtCheck      uint64 // quic.Conn.Sent at the last call to keepAlive
 	quietChecks      int    // consecutive calls to stillSends that saw no output
 	responseRead     bool   // the client has received a whole response
+	wasInDrain       bool   // GOAWAY was sent during a drain, which an operator may have undone since
 
 	equalShares     bool // priorities are ignored
 	hasExpired      bool // the last call to expirePriorities found an expired priority
@@ -259,9 +260,12 @@ const maxClientWaitH3 = 15 * time.Second
 // The worker stops waiting early if memory is short or the drain's deadline is near.
 func (c *ServerH3) waitsForClient() bool {
 	t := c.thread
-	return t.Engine.Memory.Level.Load() == memlimit.Normal &&
-		t.Loop.Now()-c.idleSince < min(maxClientWaitH3, t.goawayDelay()) &&
-		t.drainTimeLeft(c.client) > t.H3.Timeouts.Leave
+	left, drains := t.drainTimeLeft(c.client)
+	if drains && left <= t.H3.Timeouts.Leave {
+		return false
+	}
+	return (drains || c.wasInDrain) && t.Engine.Memory.Level.Load() == memlimit.Normal &&
+		t.Loop.Now()-c.idleSince < min(maxClientWaitH3, t.goawayDelay())
 }
 
 // stillSends reports whether responses may still be on their way although their streams have ended. The transport
@@ -328,6 +332,7 @@ func (c *ServerH3) sentShare() int64 {
 func (c *ServerH3) Drain() {
 	if c.State == OpenH3 {
 		c.State = announcedH3
+		_, c.wasInDrain = c.thread.drainTimeLeft(c.client)
 		c.sendGoaway(h3.MaxStreamID)
 		c.setTimer()
 	}
