@@ -95,7 +95,7 @@ type Outcome struct {
 	Latency     time.Duration
 	Queued      time.Duration // time spent in the proxy's queues before the attempt
 	Ahead       int           // other requests that were in progress at the backend when the attempt began; 0 if unknown
-	Behind      int           // the same number when the attempt ended
+	Behind      int           // other requests that were in progress at the backend when the attempt ended
 	IsOvertaken bool          // see Stats.IsOvertaken
 	Client      netip.Addr    // the client's network; needed only for a failure, or while Stats.IsObserved
 	Trial       bool          // see Stats.BeginTrial

@@ -117,7 +117,7 @@ const maxCodings = 12
 
 // appendCodings appends the set of codings that the request's Accept-Encoding allows (RFC 9110 section 12.5.3).
 // Preferences are ignored, so "gzip;q=0.5" equals "gzip". The dictionary codings dcb and dcz are left out, because
-// responses that use them are never stored. So is identity, which is allowed by default.
+// responses that use them are never stored. The coding identity is left out too, because it is allowed by default.
 //
 // A list with a wildcard, a refusal or a malformed member is appended as it is, because backends differ in how they read
 // it. If it shared a key with a plain list, a client could get a coding that it cannot read.
