@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -24,8 +25,22 @@ import (
 var loopback = netip.MustParseAddrPort("127.0.0.1:0")
 
 func TestMain(m *testing.M) {
+	if status := m.Run(); status != 0 {
+		os.Exit(status)
+	}
 	// memberlist does not end this goroutine at Shutdown, but after the timeout of its probe.
-	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).handleIndirectPing.func2"))
+	probe := goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).handleIndirectPing.func2")
+	// After Shutdown, memberlist also delivers the messages that it has already queued. On a busy machine, that can take
+	// longer than the 0.4 s for which goleak waits.
+	deadline := time.Now().Add(20 * time.Second)
+	leaks := goleak.Find(probe)
+	for leaks != nil && time.Now().Before(deadline) {
+		leaks = goleak.Find(probe)
+	}
+	if leaks != nil {
+		fmt.Fprintln(os.Stderr, leaks)
+		os.Exit(1)
+	}
 }
 
 // calm has fast gossip and long timeouts, so that a busy machine makes no node look dead.
