@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -32,11 +33,11 @@ func TestMain(m *testing.M) {
 	probe := goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).handleIndirectPing.func2")
 	// After Shutdown, memberlist also delivers the messages that it has already queued. On a busy machine, that can take
 	// longer than the 0.4 s for which goleak waits.
-	deadline := time.Now().Add(20 * time.Second)
-	leaks := goleak.Find(probe)
-	for leaks != nil && time.Now().Before(deadline) {
+	var leaks error
+	poll.Until(20*time.Second, time.Millisecond, func() bool {
 		leaks = goleak.Find(probe)
-	}
+		return leaks == nil
+	})
 	if leaks != nil {
 		fmt.Fprintln(os.Stderr, leaks)
 		os.Exit(1)
