@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // host is a node in a model of heartbeats and doubts.
@@ -375,7 +376,7 @@ func TestANewProcessKnowsItsPeersBeforeAnyGossip(t *testing.T) {
 }
 
 func TestGossipIsMarkedAsNetworkControl(t *testing.T) {
-	sockets, _, err := listen(loopback)
+	sockets, _, err := listen(netip.MustParseAddrPort(porttest.Address(t)))
 	if err != nil {
 		t.Fatal(err)
 	}

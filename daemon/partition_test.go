@@ -31,6 +31,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -165,7 +166,7 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 		Name: "world", Self: steering.Member{
 			Name: p.name, Boot: steering.BootID{byte(i + 1)}, Address: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), Weight: 1,
 		},
-		Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key}, Notify: note,
+		Bind: netip.MustParseAddrPort(porttest.Address(w.t)), Join: join, Keys: []cluster.Key{key}, Notify: note,
 		IdentityFile: filepath.Join(home, "data", "identity.json"),
 		Reaches: func(to netip.AddrPort) bool {
 			from := own.Load()

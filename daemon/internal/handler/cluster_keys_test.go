@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.T) {
@@ -70,7 +71,7 @@ func joined(t *testing.T, name string, join []string, key cluster.Key) *cluster.
 	t.Helper()
 	c, err := cluster.Open(cluster.Options{
 		Name: "t", Self: steering.Member{Name: name, Address: netip.MustParseAddr("127.0.0.1"), Weight: 1},
-		Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key},
+		Bind: netip.MustParseAddrPort(porttest.Address(t)), Join: join, Keys: []cluster.Key{key},
 	})
 	if err != nil {
 		t.Fatal(err)
