@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -99,7 +100,9 @@ func self(name string) steering.Member {
 // start runs a node that joins the others and reports that it is ready.
 func (n *network) start(name string, change ...func(*Options)) *node {
 	n.t.Helper()
-	o := Options{Name: n.name, Self: self(name), Bind: loopback, Keys: n.keys, IdentityFile: filepath.Join(n.dir, name+".identity")}
+	// Peers keep dialing a node that has stopped, so its port must not pass to another test.
+	bind := netip.MustParseAddrPort(porttest.Address(n.t))
+	o := Options{Name: n.name, Self: self(name), Bind: bind, Keys: n.keys, IdentityFile: filepath.Join(n.dir, name+".identity")}
 	for _, other := range n.nodes {
 		o.Join = append(o.Join, other.Address().String())
 	}
@@ -107,9 +110,6 @@ func (n *network) start(name string, change ...func(*Options)) *node {
 		c(&o)
 	}
 	c, err := open(o, n.pace, n.cut)
-	for try := 0; try < 5 && err != nil && o.Bind.Port() == 0; try++ { // a free port of TCP may be in use for UDP
-		c, err = open(o, n.pace, n.cut)
-	}
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -195,7 +196,8 @@ func (n *network) foreign(name string, f *foreign) *memberlist.Memberlist {
 	n.t.Helper()
 	m := memberlist.DefaultLANConfig()
 	m.Name, m.Label = name, n.name
-	m.BindAddr, m.BindPort, m.AdvertiseAddr = "127.0.0.1", 0, "127.0.0.1"
+	m.BindAddr, m.BindPort = "127.0.0.1", porttest.Free(n.t)
+	m.AdvertiseAddr, m.AdvertisePort = m.BindAddr, m.BindPort
 	m.Delegate, m.Logger = f, log.New(bytes.NewBuffer(nil), "", 0)
 	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = f.oldest, f.oldest, f.oldest+1
 	m.PushPullInterval, m.GossipInterval, m.EnableCompression = 200*time.Millisecond, 10*time.Millisecond, false

@@ -34,13 +34,7 @@ type nameserver struct {
 }
 
 func newNameserver(t *testing.T) *nameserver {
-	z := &nameserver{records: map[string][]string{}}
-	l, err := net.ListenPacket("udp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	z.address = l.LocalAddr().String()
-	l.Close() // no server responds yet
+	z := &nameserver{address: porttest.Address(t), records: map[string][]string{}} // no server responds yet
 	t.Cleanup(func() { z.stop() })
 	return z
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/proxyproto"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 var sockets = prober{}
@@ -40,8 +41,6 @@ func TestProbesOverRealSockets(t *testing.T) {
 	defer secure.Close()
 	roots := x509.NewCertPool()
 	roots.AddCert(secure.Certificate())
-	closed := httptest.NewServer(handler)
-	closed.Close()
 	socket := filepath.Join(t.TempDir(), "s")
 	local, err := net.Listen("unix", socket)
 	if err != nil {
@@ -100,7 +99,7 @@ func TestProbesOverRealSockets(t *testing.T) {
 		{"tcp without a response", server.Listener.Addr().String(), func(t *Target) {
 			t.Check.HTTP, t.Check.Receive, t.Check.Timeout = "", "+OK", 50*time.Millisecond
 		}, "", "receive: no response within 50ms"},
-		{"a refused connection", closed.Listener.Addr().String(), nil, "", "connect: connection refused"},
+		{"a refused connection", porttest.Address(t), nil, "", "connect: connection refused"},
 		{"no such socket", "unix:" + socket + "x", nil, "", "connect: no such file or directory"},
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 func TestChecksByUDPJudgeTheReply(t *testing.T) {
@@ -47,7 +48,7 @@ func TestChecksByUDPJudgeTheReply(t *testing.T) {
 		{config.Check{DNS: "."}, echo, "down: received 17 bytes that are not a response"},
 		{config.Check{DNS: "example.com"}, nil, "down: port unreachable"},
 	} {
-		socket, err := net.ListenPacket("udp", "127.0.0.1:0")
+		socket, err := net.ListenPacket("udp", porttest.Address(t))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -157,12 +158,7 @@ func TestLoadNoticesEveryWayToLoseAConnection(t *testing.T) {
 			}
 		})
 	}
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed.Close()
-	l := newLoad(netip.MustParseAddrPort(closed.Addr().String()))
+	l := newLoad(netip.MustParseAddrPort(porttest.Address(t))) // nothing listens there
 	l.one(t.Context())
 	if r := l.take(); len(r.Failures) != 1 || r.Failures[0].Stage != "connect" || r.all().Reset != 1 {
 		t.Errorf("refused: %+v", r)

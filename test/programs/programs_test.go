@@ -65,7 +65,7 @@ func testBalancer(t *testing.T, site *programtest.Site) {
 		}))
 		s.TLS = &tls.Config{Certificates: []tls.Certificate{ca.Issue(time.Hour, "app", "app.example").TLS()}}
 		s.StartTLS()
-		defer s.Close()
+		t.Cleanup(s.Close)
 		addresses = append(addresses, s.Listener.Addr().String())
 	}
 	p := start(t, site, "balancer", "CA_FILE="+site.Dir+"/ca.pem", "BACKENDS="+strings.Join(addresses, " "))
@@ -89,7 +89,7 @@ func testTenants(t *testing.T, site *programtest.Site) {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprint(w, r.Context().Value(http.LocalAddrContextKey))
 		}))
-		defer s.Close()
+		t.Cleanup(s.Close)
 		backends = append(backends, s.Listener.Addr().String())
 	}
 	tenants := map[string]string{}
@@ -128,7 +128,7 @@ func testMiddleware(t *testing.T, site *programtest.Site) {
 		}
 		io.WriteString(w, "backend")
 	}))
-	defer backend.Close()
+	t.Cleanup(backend.Close)
 	issuer, token := startProvider(t, "ann")
 	p := start(t, site, "middleware", "ISSUER="+issuer, "BACKEND="+backend.Listener.Addr().String())
 	c := newClient(p, nil)
@@ -184,6 +184,8 @@ func start(t *testing.T, site *programtest.Site, name string, env ...string) *pr
 		if t.Failed() {
 			t.Log(rig.LogTail(p.Log))
 		}
+		// Stop before the backends do. Otherwise, health checks would reach the tests that get their ports next.
+		p.Supervisor.Stop(3 * time.Second)
 	})
 	must(t, p.AwaitReady(1))
 	return p

@@ -14,6 +14,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // zone is a DNS server on loopback, UDP and TCP.
@@ -33,18 +34,12 @@ type zone struct {
 func newZone(t *testing.T) *zone {
 	t.Helper()
 	z := &zone{records: map[string][]dns.RR{}, extra: map[string][]dns.RR{}, rcodes: map[string]int{}, asked: map[string]int{}}
-	var packets net.PacketConn
-	var streams net.Listener
-	var err error
-	for range 10 { // until one port is free for UDP and TCP
-		if packets, err = net.ListenPacket("udp", "127.0.0.1:0"); err != nil {
-			t.Fatal(err)
-		}
-		if streams, err = net.Listen("tcp", packets.LocalAddr().String()); err == nil {
-			break
-		}
-		packets.Close()
+	address := porttest.Address(t)
+	packets, err := net.ListenPacket("udp", address)
+	if err != nil {
+		t.Fatal(err)
 	}
+	streams, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -259,13 +254,9 @@ func TestTheNextServerIsAskedWhenOneDoesNotKnow(t *testing.T) {
 	broken.fail("app.internal. A", dns.RcodeRefused)
 	broken.fail("app.internal. AAAA", dns.RcodeRefused)
 	z.set(t, "app.internal. A", "app.internal. 30 IN A 10.0.0.1")
-	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	silent.Close() // now its port is closed
+	closed := netip.MustParseAddrPort(porttest.Address(t))
 	s := newHosts(config.Discovery{
-		DNS: "app.internal:80", Servers: []netip.AddrPort{netip.MustParseAddrPort(silent.LocalAddr().String()), broken.address, z.address},
+		DNS: "app.internal:80", Servers: []netip.AddrPort{closed, broken.address, z.address},
 	})
 	if got, _, err := find(t, s); got != "10.0.0.1:80*1" || err != nil {
 		t.Errorf("found %s, %v", got, err)

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 )
 
@@ -177,12 +178,7 @@ func startNginx(t testing.TB) string {
 	if err != nil {
 		t.Skip("nginx is not installed: apt install nginx-light")
 	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address, dir := ln.Addr().String(), t.TempDir()
-	ln.Close()
+	address, dir := porttest.Address(t), t.TempDir()
 	config := fmt.Sprintf(`daemon off; worker_processes 1; pid %[1]s/pid; error_log %[1]s/error.log; events { worker_connections 64; }
 http { access_log off; client_body_temp_path %[1]s/b; proxy_temp_path %[1]s/p; fastcgi_temp_path %[1]s/f; uwsgi_temp_path %[1]s/u; scgi_temp_path %[1]s/s;
   server { listen %[2]s default_server; location /internal { return 200 secret; } location / { return 200 public; } }

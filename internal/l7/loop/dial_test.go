@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 func TestDial(t *testing.T) {
@@ -39,12 +41,7 @@ func TestDial(t *testing.T) {
 
 func TestRefusedDial(t *testing.T) {
 	l := startLoop(t)
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := netip.MustParseAddrPort(ln.Addr().String())
-	ln.Close()
+	addr := netip.MustParseAddrPort(porttest.Address(t))
 	r := &recorder{events: make(chan string, 10)}
 	runOn(t, l, func() {
 		if err := r.conn.Dial(l, Remote{Addr: addr}, r); err != nil {

@@ -366,6 +366,11 @@ func TestDrain(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
+	ln, err := net.Listen("tcp", porttest.Address(t)) // the test dials this port again after the drain has closed it
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.addr = l.acceptOn("web", ln)
 	busy, idle := l.dial(), l.dial()
 	idle.get("/").want(t, "200", "ok")
 	busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")

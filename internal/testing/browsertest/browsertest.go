@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
 // Browser controls Chromium by WebDriver.
@@ -34,12 +34,7 @@ func Start(t *testing.T) *Browser {
 	if err != nil || missing != nil {
 		t.Skip("no chromedriver and chromium here (Debian: chromium-driver)")
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	port := l.Addr().(*net.TCPAddr).Port
-	l.Close()
+	port := porttest.Free(t)
 	c := exec.Command(driver, fmt.Sprintf("--port=%d", port))
 	if err := c.Start(); err != nil {
 		t.Fatal(err)

@@ -1,5 +1,9 @@
 // Package porttest keeps parallel tests from taking a port between its selection and the start of the program that listens on it.
 // Tests call Free or Address, and suites call Select.
+//
+// Listening on port 0 is safe only if the socket stays open for as long as anything dials it. Once it is closed, the kernel
+// may give the port to another test, which then receives those connections. So also use this package for a server that
+// stops during a test, and for an address that must refuse connections.
 package porttest
 
 import (
