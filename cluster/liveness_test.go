@@ -348,6 +348,7 @@ func TestANewProcessKnowsItsPeersBeforeAnyGossip(t *testing.T) {
 	}
 	knowsBoth := func(c *Cluster) bool { return len(c.Records(gossip.PeerAddress.Name)) == 2 && c.peer("b").alive() }
 	n.eventually("both records", knowsBoth, "a")
+	n.eventually("the end of the start", (*Cluster).Synced, "a") // a node that stops earlier may have no state to save
 	n.kill("a")
 
 	o := a.options
