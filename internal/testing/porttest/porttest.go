@@ -59,7 +59,7 @@ func Select() (int, error) {
 		taken.Unlock()
 		return port, nil
 	}
-	return 0, errors.New("no free port")
+	return 0, errors.New("no free port from 10000 to 31999: a test process keeps its ports until it exits, so use a lower -count")
 }
 
 // isFree binds the port and releases it again. A child that another test forks meanwhile would hold a copy of the
