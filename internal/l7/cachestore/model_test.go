@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // model is the expected content of the memory. Two handles stand for two processes.
@@ -210,11 +212,18 @@ func (m *model) die(t *rapid.T) {
 			t.Fatal("no memory")
 		}
 	}
-	if err := m.stores[i].unmap(); err != nil { // the kernel releases its locks
+	survivor, entry := m.stores[1-i], m.stores[i].process
+	if err := m.stores[i].unmap(); err != nil {
 		t.Fatal(err)
 	}
+	// The kernel releases the lock with the last reference to the file. That can be after Close has returned, because
+	// a program that reads /proc/PID/fd holds a reference for a moment. For example, lbd reads it to name a port's owner.
+	if !poll.Until(time.Minute, time.Millisecond, func() bool { return survivor.lock(entry) }) {
+		t.Fatal("the lock of the dead process is still held after a minute")
+	}
+	survivor.unlock(entry)
 	m.open(i)
-	m.stores[1-i].maintain()
+	survivor.maintain()
 }
 
 // check compares each key in each process.
