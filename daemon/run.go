@@ -241,8 +241,8 @@ func (d *daemon) serve() (next *successor, err error) {
 	d.triesAgain = d.mayFallBack(err)
 	if signalled {
 		if d.handover != nil {
-			// Remember that lbd was asked to exit. If the drain hangs, the previous binary may be restored, and must
-			// then exit too.
+			// Remember that lbd was asked to exit. If the upgrade is not confirmed yet and the drain hangs, the
+			// upgrade times out and restores the previous binary. This flag makes that binary exit too.
 			d.handover.terminating.Store(true)
 		}
 		d.workersStay = d.prepareRestart(ctx)

@@ -11,7 +11,7 @@ import (
 // the reason as a comment.
 type Pcapng struct {
 	w          io.Writer
-	interfaces map[int]uint32 // interface index to number in the file
+	interfaces map[int]uint32 // maps the kernel's index of an interface to that interface's number in the file
 	snaplen    int
 	name       func(ifindex int) string
 }

@@ -47,6 +47,6 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Code + " " + e.Detail }
 
-// Public returns the error without values of the configuration, for logs and read-only
-// addresses.
+// Public returns the error's text without any values from the configuration. Use it in logs, and in responses to
+// clients that have only read access to the admin API.
 func (e *Error) Public() string { return e.Code + " " + cmp.Or(e.Brief, e.Detail) }

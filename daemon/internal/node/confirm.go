@@ -162,8 +162,9 @@ func revertAction(back Generation) string {
 	return fmt.Sprintf("revert to %s: not confirmed", back)
 }
 
-// before returns the source for going back to the earlier generation g. The objects, the files and the revision are
-// read from g's record in data_dir. The settings stay as they are now.
+// before returns the configuration source that restores the earlier generation g. It reads the objects (listeners,
+// routes, pools and services), the shared files and the revision from g's record in data_dir. All other settings
+// keep their current values.
 func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 	r, err := lc.dataDir.Read(g)
 	if err != nil {

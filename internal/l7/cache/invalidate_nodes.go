@@ -122,9 +122,9 @@ func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	if len(names) == 0 && !lost {
-		// Nothing is left to send, because another thread has just received the confirmation. An empty message could do
-		// harm: if it failed, the failure would count against the node until there is a new invalidation for it to
-		// confirm.
+		// Nothing is left to send, because another thread has just received the confirmation. Do not send an empty
+		// message, which might fail. A node's failures are forgotten only when it confirms a new invalidation, so
+		// such a failure would still count against the node when the next invalidation is sent.
 		return
 	}
 	text := allNames

@@ -18,10 +18,10 @@ import (
 // One process may store a new response while another is copying the old one to a disk. The outdated copy must not stay
 // in the index, so the two take these steps:
 //
-//	new response                            copy
-//	P1 publish the record                   C1 put the place on the disk into the index
-//	P2 remove copies from the index         C2 does the memory have another response?
-//	                                        C3 then remove the copy from the index
+//	storing the new response                copying the old response
+//	P1 publish the record                   C1 add the copy's disk position to the index
+//	P2 remove copies from the index         C2 check whether the memory has another response for the key
+//	                                        C3 if it has, remove the copy from the index
 //
 // If C1 comes before P2, P2 removes the copy. Otherwise P1 comes before C2, so C2 sees the new response.
 //
