@@ -78,18 +78,25 @@ func (c *cacheCluster) awaitOwners() {
 	next := 1 << 20
 	c.nodes[0].until("the nodes share the cache", func() bool {
 		const probes = 20
-		before := c.fetches.Load()
-		for range probes {
-			next++
-			for node := range c.nodes {
-				if err := c.get(http.DefaultClient, node, next); err != nil {
-					c.t.Fatal(err)
-				}
-			}
-		}
-		return c.fetches.Load()-before <= probes+probes/4 // a busy owner may be late
+		next += probes
+		return c.countFetches(next, probes) <= probes+probes/4 // a busy owner may be late
 	})
 	c.fetches.Store(0)
+}
+
+// countFetches requests n objects, beginning with number first, from one node after another. It returns how many requests
+// the backend got meanwhile.
+func (c *cacheCluster) countFetches(first, n int) int {
+	c.t.Helper()
+	before := c.fetches.Load()
+	for object := first; object < first+n; object++ {
+		for node := range c.nodes {
+			if err := c.get(http.DefaultClient, (object+node)%len(c.nodes), object); err != nil {
+				c.t.Fatal(err)
+			}
+		}
+	}
+	return int(c.fetches.Load() - before)
 }
 
 // object returns the body of a path, which differs from all others in each part.
@@ -215,16 +222,18 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 	t.Parallel()
 	objects := testenv.Amount(1000, 200)
 	c := newCacheCluster(t, 3, testenv.Amount(80<<10, 8<<10), true) // in the long run, more than a node can store
-	client := &http.Client{}
-	for i := range objects {
-		for node := range c.nodes {
-			if err := c.get(client, (i+node)%3, i); err != nil {
-				t.Fatal(err)
-			}
+	// If an owner gets no CPU time for 100 ms, the other nodes use the backend for a while, as they should. That happens on
+	// a busy machine, so a round with too many fetches is repeated with new objects.
+	const rounds = 5
+	for round := range rounds {
+		fetches := c.countFetches(round*objects, objects)
+		if fetches <= objects+objects/50 {
+			break
 		}
-	}
-	if n := c.fetches.Load(); n > int64(objects+objects/50) {
-		t.Errorf("3 nodes requested %d objects %d times from the backend", objects, n)
+		t.Logf("3 nodes requested %d objects %d times from the backend", objects, fetches)
+		if round == rounds-1 {
+			t.Fatalf("the backend got too many requests in all %d rounds", rounds)
+		}
 	}
 	left := c.nodes[2]
 	for _, step := range []struct {
