@@ -162,9 +162,9 @@ func revertAction(back Generation) string {
 	return fmt.Sprintf("revert to %s: not confirmed", back)
 }
 
-// before returns the configuration source that restores the earlier generation g. It reads the objects (listeners,
-// routes, pools and services), the shared files and the revision from g's record in data_dir. All other settings
-// keep their current values.
+// before returns the configuration source that restores the earlier generation g. It reads the objects (the sections
+// that a cluster can share, such as routes and pools), the shared files and the revision from g's record in data_dir.
+// The node's own settings keep their current values.
 func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 	r, err := lc.dataDir.Read(g)
 	if err != nil {

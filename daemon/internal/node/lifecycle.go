@@ -35,7 +35,7 @@ type Lifecycle struct {
 	log     *slog.Logger
 	now     func() time.Time
 
-	// These fields are copied from Options. See there for which may be nil.
+	// These fields are copied from Options. All of them except workers may be nil; Options says when.
 	workers workerFacts
 	finder  Discovery
 	issuer  Certificates

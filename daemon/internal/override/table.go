@@ -8,8 +8,9 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// maxWriters limits how many writers without marks a table remembers. A writer is an lbd process that has executed a
-// command. The table needs to remember a writer in order to know that the writer's marks were removed.
+// maxWriters limits how many writers a table remembers after all their marks are gone. A writer is an lbd process that
+// has executed a command, and a mark is one override that it created, such as a drain. If another node still sends a
+// removed mark, the table needs its record of the writer to tell that the mark is not new.
 //
 // Suppose that a node is unreachable while more than maxWriters processes execute commands. When that node rejoins, it
 // can bring back an override that was cancelled.

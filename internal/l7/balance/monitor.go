@@ -55,8 +55,11 @@ type Stats struct {
 	silentSince atomic.Int64 // the start of the current silence; see ResetSilence
 	waiting     atomic.Int32
 	debt        atomic.Int32 // see earnedPerTurn
-	penalty     atomic.Int32 // the slowness in percent that ewma applies to the backend; 0 during warm-up
-	standing    atomic.Int32
+	// penalty is the backend's latency in percent of the expected latency, or 0 if the backend is not slow. ewma avoids
+	// a backend with a penalty. Unlike slowness, penalty tolerates a backend that is warming up, as long as that
+	// backend is not much slower than its own usual latency.
+	penalty  atomic.Int32
+	standing atomic.Int32
 
 	requestErrors, connectionErrors Errors
 

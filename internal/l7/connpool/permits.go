@@ -71,9 +71,9 @@ func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 		waiting: flag{key: n.keys.Key("waiting " + name)}, starved: flag{key: n.keys.Key("starved " + name)}}
 }
 
-// Reserve takes a permit, unless the node's processes together already hold limit permits. If Reserve succeeds, the
-// caller may increment the local counter that was passed to Count. Afterwards the caller must call Done, even if it
-// did not increment the counter.
+// Reserve takes a permit, unless the node's processes together already hold limit permits, or this process is leaving
+// a free permit to a starved one. If Reserve succeeds, the caller may increment the local counter that was passed to
+// Count. Afterwards the caller must call Done, even if it did not increment the counter.
 func (c *Permits) Reserve(limit int) bool { return c == nil || c.reserve(limit) }
 
 func (c *Permits) reserve(limit int) bool {

@@ -503,7 +503,8 @@ func (c *clientH2) finish() {
 	}
 }
 
-// close closes the connection at once. conn.Fail informs the streams.
+// close closes the connection at once, but does not end its streams. If there may be open streams, the caller must
+// also call c.conn.Fail.
 func (c *clientH2) close() {
 	if c.unregister() {
 		c.transport.Close()
