@@ -1,14 +1,17 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 func TestTwoNodesDoNotShareADataDir(t *testing.T) {
@@ -26,7 +29,11 @@ func TestTwoNodesDoNotShareADataDir(t *testing.T) {
 		t.Errorf("a second lbd on the same data_dir: %v, want it refused", err)
 	}
 	first.Close()
-	again, err := Load(Origin{File: file})
+	var again *State
+	poll.Until(time.Minute, time.Millisecond, func() bool { // the lock can outlive Close for a moment; see unlockAndClose
+		again, err = Load(Origin{File: file})
+		return !errors.Is(err, ErrLocked)
+	})
 	if err != nil {
 		t.Fatalf("after the first is gone: %v", err)
 	}

@@ -18,6 +18,8 @@ import (
 	"time"
 	"unsafe"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -323,13 +325,13 @@ func (l *lab) start(how string) string {
 	l.state = state
 	l.node, err = New(o)
 	if err != nil {
-		state.Close()
+		unlockAndClose(state)
 		return failure(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- l.node.Run(ctx) }()
-	l.stop = func() { cancel(); <-ended; state.Close() }
+	l.stop = func() { cancel(); <-ended; unlockAndClose(state) }
 	synctest.Wait()
 	select {
 	case err := <-ended:
@@ -339,6 +341,15 @@ func (l *lab) start(how string) string {
 	default:
 	}
 	return ""
+}
+
+// unlockAndClose closes s so that the next Load can lock data_dir at once. Close alone does not guarantee that: a program
+// that reads /proc/PID/fd keeps the file open for a moment, and a test in simulated time cannot wait for it.
+func unlockAndClose(s *State) {
+	if s.lock != nil {
+		_ = unix.Flock(int(s.lock.Fd()), unix.LOCK_UN)
+	}
+	s.Close()
 }
 
 // now combines the wall clock of the script with a monotonic one, as time.Now does outside

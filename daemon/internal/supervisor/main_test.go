@@ -439,6 +439,17 @@ func testLog() io.Writer {
 	return io.Discard
 }
 
+// openWhenUnlocked calls Open until the previous supervisor's lock is gone. The lock can outlive that supervisor's Close
+// for a moment, because a program that reads /proc/PID/fd keeps the file open.
+func openWhenUnlocked(t *testing.T, o Options) (sv *Supervisor, err error) {
+	poll.Until(time.Minute, time.Millisecond, func() bool {
+		sv, err = Open(t.Context(), o)
+		_, locked := errors.AsType[*LockedError](err)
+		return !locked
+	})
+	return sv, err
+}
+
 // openSupervisor opens a supervisor that ends with the test.
 func openSupervisor(t *testing.T, dir string, changes ...func(*Options)) *Supervisor {
 	t.Helper()
@@ -446,7 +457,7 @@ func openSupervisor(t *testing.T, dir string, changes ...func(*Options)) *Superv
 	for _, change := range changes {
 		change(&o)
 	}
-	sv, err := Open(t.Context(), o)
+	sv, err := openWhenUnlocked(t, o)
 	if err != nil {
 		t.Fatal(err)
 	}

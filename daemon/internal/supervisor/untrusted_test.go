@@ -114,7 +114,7 @@ func TestAWorkerThatStartedWithAnUnsupportedProtocolContinues(t *testing.T) {
 	r := w.record
 	r.Protocol = 99
 	new(Supervisor).saveRecord(recordPath(w.socket), r)
-	if _, err := Open(t.Context(), testOptions(dir, testLog())); !errors.Is(err, errForeign) || w.gone() {
+	if _, err := openWhenUnlocked(t, testOptions(dir, testLog())); !errors.Is(err, errForeign) || w.gone() {
 		t.Errorf("got %v; the worker has exited: %v", err, w.gone())
 	}
 }
