@@ -216,8 +216,8 @@ func (c *cacheCluster) visit(nodes []int, objects int) {
 
 func never() bool { return false }
 
-// Three nodes share a cache. One is killed, starts again and drains, while clients use the
-// others. No request fails, and the backend is asked again only for what the nodes lost.
+// Three nodes share a cache, so they fetch each object about once. Then one node is killed, starts again and drains,
+// while clients use the others. No request fails.
 func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 	t.Parallel()
 	objects := testenv.Amount(1000, 200)

@@ -219,7 +219,7 @@ func (m *model) die(t *rapid.T) {
 	// The kernel releases the lock with the last reference to the file. That can be after Close has returned, because
 	// a program that reads /proc/PID/fd holds a reference for a moment. For example, lbd reads it to name a port's owner.
 	if !poll.Until(time.Minute, time.Millisecond, func() bool { return survivor.lock(entry) }) {
-		t.Fatal("the lock of the dead process is still held after a minute")
+		t.Error("the lock of the dead process is still held after a minute")
 	}
 	survivor.unlock(entry)
 	m.open(i)
