@@ -73,9 +73,11 @@ func newAgentProbes() (*agentProbes, error) {
 	return &agentProbes{conn: conn.(*net.UDPConn), wake: make(chan struct{}, 1), targets: map[agentTarget]*agentState{}}, nil
 }
 
-// follow sets the targets to probe, which are the keys of the map. Each value says whether the caller currently treats
-// that target as silent (not answering). For a new target, the value becomes its initial state. For a known target, the
-// probes may have shown that the value is out of date. The result maps each such target to its correct value.
+// follow sets the targets to probe. `silent` has an entry for each target, which is true if the caller currently treats
+// that target as silent (not answering). A new target starts in that state.
+//
+// follow returns only the targets for which the probes contradict the caller: true if the target has become silent, and
+// false if it has begun to answer.
 func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

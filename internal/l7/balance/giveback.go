@@ -9,8 +9,9 @@ const (
 	// giveBackStep is how much of its normal share a suspended backend gets back for each client that times out. So ten
 	// timeouts give it the whole share.
 	giveBackStep = 0.1
-	// The whole share moves to the other backends again in fadeThresholds times the overload threshold, but in at most
-	// maxFade. For example, with a threshold of 350 ms, this takes 21 s.
+	// While the backends have no queue, the share gradually moves to the other backends again. The time to move the
+	// whole share is the overload threshold multiplied by fadeThresholds, up to maxFade. For example, with a threshold
+	// of 350 ms, it takes 21 s.
 	fadeThresholds = 60
 	maxFade        = 5 * time.Minute
 	// If the other backends cope with a suspended backend's requests for 15 s, they have proved that they have enough

@@ -143,7 +143,8 @@ func (r *Reader) takesCopy(o cachestore.Object) bool {
 	if !ok || !b.canCompare() {
 		return ok && r.combinable() && r.stored.SameBody(r.fields, &other, fields)
 	}
-	// Reject a stale copy: it may be another user's response that merely begins with the same bytes.
+	// The copy must be fresh. A personal page often has a lifetime of 0, and so is always stale. A stale copy could
+	// therefore be another user's page that merely begins with the same bytes.
 	if o.Length() != want || other.TTL(r.thread.Loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
 		return false
 	}
