@@ -63,11 +63,11 @@ func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", lie.meta, err, errForged)
 		}
 	}
-	// A genuine description that is older than the current one is a replay.
-	newer := b.gossip.NodeMeta(512)
-	if err := a.verifyMetadata("b", b.Address(), newer); err != nil {
-		t.Error(err)
-	}
+	// A genuine description that is older than the current one is a replay. Meanwhile b gossips descriptions of its own,
+	// which can overtake the one that the test hands over.
+	n.eventually("a newer description of b", func(c *Cluster) bool {
+		return c.verifyMetadata("b", b.Address(), b.gossip.NodeMeta(512)) == nil
+	}, "a")
 	if err := a.verifyMetadata("b", b.Address(), meta); err != errReplayed {
 		t.Errorf("got %v, want %v", err, errReplayed)
 	}
