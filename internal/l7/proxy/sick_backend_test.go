@@ -118,6 +118,9 @@ func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 		}
 		l := startLab(t, labOptions{}, pool(startOrigin(t, serve).addr, startOrigin(t, serve).addr))
 		stream, busy := l.dial().send(long), l.member(0).Load
+		if strings.Contains(long, "/events") {
+			stream.line() // without the response, the next condition would also hold before the request begins to wait
+		}
 		l.await(func() bool { return busy.Active.Load() == 1 && busy.Stats.Waiting() == 0 })
 		for range 10 {
 			l.dial().get("/").want(t, "200", "ok")
