@@ -157,13 +157,14 @@ func (r *rack) start(names ...string) {
 		o.Requests = n.collect
 		n.Manager = New(o)
 		var running sync.WaitGroup
-		running.Go(func() { n.Run(ctx) })
-		running.Go(func() { n.apply(ctx, r.config) })
 		n.stop = sync.OnceFunc(func() { cancel(); running.Wait() })
 		r.t.Cleanup(n.stop)
 		r.mu.Lock()
 		r.nodes = append(r.nodes, n)
 		r.mu.Unlock()
+		// The node starts last, because the CA must be able to reach it as soon as it orders a certificate.
+		running.Go(func() { n.Run(ctx) })
+		running.Go(func() { n.apply(ctx, r.config) })
 	}
 }
 
