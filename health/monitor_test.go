@@ -231,10 +231,11 @@ func TestStateSurvivesAReload(t *testing.T) {
 		other := testTarget("a:1")
 		other.Check.Fall = 5
 		m.Update([]Target{other})
+		synctest.Wait() // the new check sends its first probe at once; the probes of the old check must not count
 		if got := m.Health()[other.ID]; got != lb.Unknown {
 			t.Errorf("with another check: %v", got)
 		}
-		if d := m.Reports(); len(d) != 1 || d[0].Checks != 0 {
+		if d := m.Reports(); len(d) != 1 || d[0].Checks != 1 {
 			t.Errorf("with another check: %+v", d)
 		}
 	})
