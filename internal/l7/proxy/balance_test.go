@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -328,26 +329,30 @@ func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
 }
 
 func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
-	reached, release := make(chan bool), make(chan bool)
+	reached := make(chan bool, 1)
+	held, release := context.WithCancel(t.Context())
 	slow := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			reached <- true
-			<-release
+			<-held.Done()
 			c.send(ok)
 		}
 	})
-	l := startLab(t, labOptions{},
-		poolWith("connections: { per_backend: 1, wait: 200ms }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
-			slow, &origin{addr: "127.0.0.1:1"}))
+	withWait := func(wait string) string {
+		return poolWith("connections: { per_backend: 1, wait: "+wait+" }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
+			slow, &origin{addr: "127.0.0.1:1"})
+	}
+	l := startLab(t, labOptions{}, withWait("200ms"))
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.1:1"}: lb.Down}})
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-reached
 	l.dial().get("/").want(t, "503", "503 Service Unavailable: overload\n")
+	l.configure(withWait("1m")) // the next request must stay in the queue until its client leaves
 	left := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.await(func() bool { return l.queued() == 1 })
 	left.Close()
 	l.await(func() bool { return l.queued() == 0 })
-	close(release)
+	release()
 	first.response().want(t, "200", "ok")
 	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
 	if n := b.Load.Failures.Total(); n != 0 {

@@ -188,14 +188,15 @@ func TestReloadsBeforeThePROXYHeader(t *testing.T) {
 func TestTCPForwardsResets(t *testing.T) {
 	ends := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
-		c.line()
+		c.send(c.line() + "\n")
 		ends <- c.readAll()
 	})
 	l := startLab(t, labOptions{}, tcpTo(o.addr))
 	c := l.dial().send("begin\nhalf of it")
-	l.await(func() bool { return l.proxy.Stats().Connections == 1 })
+	if got := c.line(); got != "begin" { // the echo shows that the data has arrived
+		t.Fatalf("the client got %q", got)
+	}
 	c.Conn.(*net.TCPConn).SetLinger(0)
-	time.Sleep(50 * time.Millisecond) // until the data has arrived
 	c.Close()
 	if got := <-ends; !strings.HasSuffix(got, "<reset>") {
 		t.Errorf("the backend got %q", got)
