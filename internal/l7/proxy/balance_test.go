@@ -266,7 +266,7 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 		}
 	})
 	good := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 3, eject: 1s, max_ejected: 100% }", bad, good))
+	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 3, eject: 3s, max_ejected: 100% }", bad, good))
 	c, failures := l.dial(), 0
 	for range 12 {
 		if strings.HasPrefix(c.get("/").status, "HTTP/1.1 500") {

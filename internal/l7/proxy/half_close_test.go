@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"crypto/tls"
 	"net"
 	"strings"
@@ -10,23 +11,24 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// respondLate responds after the client's FIN has arrived.
-func respondLate(c *peer) {
-	for {
-		head := c.request()
-		if head == "" {
-			return
+// startLateOrigin starts an origin that responds only after the client's FIN has reached the proxy. Call sentFIN when
+// the client has sent it.
+func startLateOrigin(t *testing.T) (addr string, sentFIN func()) {
+	open, sentFIN := context.WithCancel(t.Context())
+	o := startOrigin(t, func(c *peer) {
+		for head := c.request(); head != ""; head = c.request() {
+			<-open.Done()
+			time.Sleep(50 * time.Millisecond) // no event shows that the proxy has seen the FIN
+			path := strings.Fields(head)[1]
+			c.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n" + path)
 		}
-		time.Sleep(50 * time.Millisecond)
-		path := strings.Fields(head)[1]
-		c.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n" + path)
-	}
+	})
+	return o.addr, sentFIN
 }
 
 func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	o := startOrigin(t, respondLate)
 	const get, post = "GET /a HTTP/1.1\r\nHost: a.example\r\n\r\n", "POST /b HTTP/1.1\r\nHost: a.example\r\nContent-Length: 2\r\n\r\n"
 	for _, c := range []struct {
 		name, listener, sent string
@@ -52,18 +54,22 @@ func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 		}
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			p := startLab(t, labOptions{}, listening(c.listener, pool(o.addr))).dial().send(c.sent)
+			addr, sentFIN := startLateOrigin(t)
+			p := startLab(t, labOptions{}, listening(c.listener, pool(addr))).dial().send(c.sent)
 			p.closeWrite()
+			sentFIN()
 			check(t, p)
 		})
 		t.Run(c.name+" over TLS", func(t *testing.T) {
 			t.Parallel()
+			addr, sentFIN := startLateOrigin(t)
 			a := newAuthority("ca")
 			p, conn := startLabTLS(t, a, labOptions{},
-				listening(c.listener, listenerTLS("", o.addr))).dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
+				listening(c.listener, listenerTLS("", addr))).dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 			p.send(c.sent)
 			conn.CloseWrite()
 			conn.NetConn().(*net.TCPConn).CloseWrite()
+			sentFIN()
 			check(t, p)
 		})
 	}

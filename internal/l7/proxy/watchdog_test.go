@@ -35,17 +35,27 @@ func blockLoop(until func() bool) {
 
 func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
 	t.Parallel()
-	log := new(lines)
-	l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
-	logged := func() bool { return strings.Contains(log.String(), "blockLoop") }
-	done := make(chan struct{})
-	l.proxy.server.Threads[0].Loop.Post(func() { blockLoop(logged); close(done) })
-	<-done
-	if !logged() {
-		t.Fatalf("the log has no stack of the blocked loop:\n%s", log)
+	// The watchdog logs one stack per minute. On a busy machine, the loop can be late before the test blocks it. The
+	// log then has that stack instead, and the test needs a new proxy.
+	var log *lines
+	for range 10 {
+		log = new(lines)
+		l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
+		logged := func() bool { return strings.Contains(log.String(), "is blocked") }
+		done := make(chan struct{})
+		l.proxy.server.Threads[0].Loop.Post(func() { blockLoop(logged); close(done) })
+		<-done
+		if !logged() {
+			break
+		}
+		if !strings.Contains(log.String(), "blockLoop") {
+			continue
+		}
+		l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
+		if n := strings.Count(log.String(), "is blocked"); n != 1 {
+			t.Errorf("logged %d times within a minute, want once\n%s", n, log)
+		}
+		return
 	}
-	l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
-	if n := strings.Count(log.String(), "is blocked"); n != 1 {
-		t.Errorf("logged %d times within a minute, want once\n%s", n, log)
-	}
+	t.Fatalf("the log has no stack of the blocked loop:\n%s", log)
 }
