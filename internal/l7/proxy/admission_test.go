@@ -226,8 +226,10 @@ func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 		t.Errorf("Connection: %q", got)
 	}
 	l.proxy.engine.Memory.Limit.Store(1) // exceeded by any use
-	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() >= memlimit.Exceeded }) {
-		t.Fatal("the level is never reached")
+	// When the level is reached, the watcher first tries to free memory. Only then does it reject all clients.
+	client := netip.MustParseAddr("127.0.0.1")
+	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Rejects(client) }) {
+		t.Fatal("the watcher never rejects the client")
 	}
 	if got := l.dial().readAll(); !strings.HasSuffix(got, ": memory_limit\n") {
 		t.Errorf("got %q", got)
@@ -255,10 +257,7 @@ func TestRequestsWithoutABackendDescriptorGetA503(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	k := l.dial()
-	done := make(chan bool)
-	th := l.proxy.server.Threads[0]
-	th.Loop.Post(func() { close(done) })
-	<-done
+	l.awaitClients(1)
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		t.Fatal(err)
