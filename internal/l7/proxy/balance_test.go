@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -329,15 +328,7 @@ func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
 }
 
 func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
-	reached := make(chan bool, 1)
-	held, release := context.WithCancel(t.Context())
-	slow := startOrigin(t, func(c *peer) {
-		for c.request() != "" {
-			reached <- true
-			<-held.Done()
-			c.send(ok)
-		}
-	})
+	slow, asked, gate := startGatedOrigin(t)
 	withWait := func(wait string) string {
 		return poolWith("connections: { per_backend: 1, wait: "+wait+" }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
 			slow, &origin{addr: "127.0.0.1:1"})
@@ -345,14 +336,14 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	l := startLab(t, labOptions{}, withWait("200ms"))
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.1:1"}: lb.Down}})
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-	<-reached
+	<-asked
 	l.dial().get("/").want(t, "503", "503 Service Unavailable: overload\n")
 	l.configure(withWait("1m")) // the next request must stay in the queue until its client leaves
 	left := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.await(func() bool { return l.queued() == 1 })
 	left.Close()
 	l.await(func() bool { return l.queued() == 0 })
-	release()
+	gate <- struct{}{}
 	first.response().want(t, "200", "ok")
 	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
 	if n := b.Load.Failures.Total(); n != 0 {

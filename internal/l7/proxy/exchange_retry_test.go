@@ -201,9 +201,9 @@ func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
 		route string
 		twice bool // every call is answered
 	}{
-		"a listed method":                   {"timeout: { request: 300ms }, retry: { methods: [POST] }", true},
-		"a method that is not listed":       {"timeout: { request: 300ms }", false},
-		"within the deadline of the client": {"timeout: { attempt: 300ms }, retry: { methods: [POST] }", true},
+		"a listed method":                   {"timeout: { request: 1s }, retry: { methods: [POST] }", true},
+		"a method that is not listed":       {"timeout: { request: 1s }", false},
+		"within the deadline of the client": {"timeout: { attempt: 1s }, retry: { methods: [POST] }", true},
 		"after the deadline of the client":  {"timeout: { attempt: 50s }, retry: { methods: [POST] }", false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -214,7 +214,7 @@ func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
 			for range 2 {
 				r := l.raw()
 				if strings.Contains(name, "deadline") {
-					r.call(1, "grpc-timeout", "2000m")
+					r.call(1, "grpc-timeout", "3000m")
 				} else {
 					r.call(1)
 				}

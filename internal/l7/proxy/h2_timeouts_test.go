@@ -29,11 +29,14 @@ func (l *lab) setTimeoutsH2(change func(*engine.TimeoutsH2)) {
 }
 
 func TestH2ClosesIdleConnections(t *testing.T) {
-	o := startOrigin(t, respondWith(ok))
+	o, asked, gate := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = 50 * time.Millisecond })
+	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = time.Hour }) // until the client has sent its request
 	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
+	<-asked
+	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = 50 * time.Millisecond })
+	gate <- struct{}{}
 	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "ok" end`, "GOAWAY 1 NO_ERROR", "EOF")
 }
 
@@ -168,6 +171,7 @@ func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.PingAfter = 50 * time.Millisecond })
 	res, body := l.do(l.h2c(), "GET", "/", nil)
+	l.await(func() bool { return len(pings) > 0 }) // the origin may read the PING after the proxy has given up
 	if res.StatusCode != 504 || len(pings) != 1 {
 		t.Errorf("got %d %q after %d PINGs", res.StatusCode, body, len(pings))
 	}

@@ -131,9 +131,13 @@ func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
 // Old clients send an empty line behind a body.
 func TestEmptyLinesAreNotRequests(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
-	l := startLabWithTimeouts(t, 50*time.Millisecond, 300*time.Millisecond, pool(o.addr))
-	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n\r\n")
-	c.response().want(t, "200", "ok")
+	l := startLabWithTimeouts(t, time.Minute, time.Minute, pool(o.addr))
+	c := l.dial()
+	c.get("/").want(t, "200", "ok") // with the short timeouts, a new client would have only 50 ms for its first request
+	l.setTimeouts(server.ClientTimeouts{
+		Head: 50 * time.Millisecond, KeepAlive: 300 * time.Millisecond, Linger: patience, Handshake: patience,
+	})
+	c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n\r\n").response().want(t, "200", "ok")
 	c.wantClosed(t)
 }
 

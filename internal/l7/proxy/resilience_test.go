@@ -172,12 +172,11 @@ func TestASlowRequestHeadGetsA408(t *testing.T) {
 
 func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
-	l := startLabWithTimeouts(t, 50*time.Millisecond, 100*time.Millisecond, pool(o.addr))
-	c := l.dial()
+	c := startLabWithTimeouts(t, 50*time.Millisecond, time.Minute, pool(o.addr)).dial()
 	if rest := c.readAll(); rest != "" {
 		t.Errorf("got %q", rest)
 	}
-	c = l.dial()
+	c = startLabWithTimeouts(t, time.Minute, 100*time.Millisecond, pool(o.addr)).dial()
 	c.get("/").want(t, "200", "ok")
 	if rest := c.readAll(); rest != "" {
 		t.Errorf("got %q", rest)

@@ -14,7 +14,7 @@ import (
 
 // timeout.total limits a request with all its attempts, even if it makes progress.
 func TestTheTotalTimeoutEndsARequest(t *testing.T) {
-	const total = 200 * time.Millisecond
+	const total = time.Second // on a busy machine, the origin needs time to begin its response
 	for name, c := range map[string]struct {
 		origin func(*peer)
 		say    string
@@ -36,8 +36,9 @@ func TestTheTotalTimeoutEndsARequest(t *testing.T) {
 			want: "408", why: "408 Request Timeout: client_timeout\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			o := startOrigin(t, c.origin)
-			l := startLab(t, labOptions{}, routed("timeout: { total: 200ms }", o.addr))
+			l := startLab(t, labOptions{}, routed("timeout: { total: "+total.String()+" }", o.addr))
 			began := time.Now()
 			p := l.dial()
 			if c.say == "" {

@@ -94,8 +94,12 @@ func TestH2DrainWaitsForALimitedTime(t *testing.T) {
 func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 	const keepAlive = 50 * time.Millisecond
 	o := startOrigin(t, respondWith(ok))
-	l := startLabWithTimeouts(t, time.Second, keepAlive, pool(o.addr))
-	for range 3 {
+	l := startLabWithTimeouts(t, time.Minute, keepAlive, pool(o.addr))
+	for rounds, deadline := 0, time.Now().Add(patience); rounds < 3; {
+		began := time.Now()
+		if began.After(deadline) {
+			t.Fatalf("the machine is too busy to hold the loop within %v of a request", keepAlive)
+		}
 		c := l.dial()
 		c.get("/").want(t, "200", "ok")
 		held, done := make(chan bool), make(chan bool)
@@ -104,6 +108,12 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 			<-done
 		})
 		<-held
+		if time.Since(began) >= keepAlive { // the test was late, so the connection may have timed out already
+			close(done)
+			c.Close()
+			continue
+		}
+		rounds++
 		c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 		time.Sleep(2 * keepAlive) // the loop is late
 		close(done)
