@@ -34,7 +34,7 @@ func TestH2ClosesIdleConnections(t *testing.T) {
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = time.Hour }) // until the client has sent its request
 	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
-	<-asked
+	l.await(func() bool { return len(asked) > 0 })
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = 50 * time.Millisecond })
 	gate <- struct{}{}
 	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "ok" end`, "GOAWAY 1 NO_ERROR", "EOF")

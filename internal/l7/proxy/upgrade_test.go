@@ -89,12 +89,21 @@ func TestH2DrainWaitsForALimitedTime(t *testing.T) {
 	}
 }
 
-// A request that arrived before the timeout of its connection gets a response, even if the
-// loop handles the timeout first.
+// A request that has arrived when the loop handles the timeout of its connection gets a response, although the loop has
+// not read it yet.
 func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 	const keepAlive = 50 * time.Millisecond
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, time.Minute, keepAlive, pool(o.addr))
+	// hold blocks the loop from its next turn until release is called.
+	hold := func() (held chan bool, release func()) {
+		held, done := make(chan bool), make(chan bool)
+		l.proxy.server.Threads[0].Loop.Post(func() {
+			close(held)
+			<-done
+		})
+		return held, func() { close(done) }
+	}
 	for rounds, deadline := 0, time.Now().Add(patience); rounds < 3; {
 		began := time.Now()
 		if began.After(deadline) {
@@ -102,21 +111,22 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 		}
 		c := l.dial()
 		c.get("/").want(t, "200", "ok")
-		held, done := make(chan bool), make(chan bool)
-		l.proxy.server.Threads[0].Loop.Post(func() {
-			close(held)
-			<-done
-		})
+		held, release := hold()
 		<-held
 		if time.Since(began) >= keepAlive { // the test was late, so the connection may have timed out already
-			close(done)
+			release()
 			c.Close()
 			continue
 		}
 		rounds++
+		time.Sleep(2 * keepAlive)
+		// The next turn begins after the timeout. The request arrives during that turn, when the loop has already
+		// polled its sockets but has not yet run its timers.
+		heldAgain, releaseAgain := hold()
+		release()
+		<-heldAgain
 		c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-		time.Sleep(2 * keepAlive) // the loop is late
-		close(done)
+		releaseAgain()
 		c.response().want(t, "200", "ok")
 		c.Close()
 	}

@@ -52,6 +52,9 @@ func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
 			continue
 		}
 		l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
+		done = make(chan struct{})
+		l.proxy.server.Threads[0].Loop.Post(func() { time.Sleep(300 * time.Millisecond); close(done) }) // blocked again
+		<-done
 		if n := strings.Count(log.String(), "is blocked"); n != 1 {
 			t.Errorf("logged %d times within a minute, want once\n%s", n, log)
 		}
