@@ -89,9 +89,7 @@ func TestAPurgeRemovesTheResponseOfAFetchInProgress(t *testing.T) {
 
 // onLoop runs f on the first thread, and waits for it.
 func (l *lab) onLoop(f func(*server.Thread)) {
-	done := make(chan bool)
-	l.proxy.server.Threads[0].Loop.Post(func() { f(l.proxy.server.Threads[0]); close(done) })
-	<-done
+	runOnLoop(l, func() { f(l.proxy.server.Threads[0]) })
 }
 
 // The list of the variants of a URL can be evicted before a variant.

@@ -70,9 +70,7 @@ func routeWithFilters(names []string, backends ...string) string {
 func (tr *trace) awaitLog(l *lab) string {
 	for l.proxy.Stats().Requests > 0 {
 	}
-	done := make(chan bool)
-	l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
-	<-done
+	runOnLoop(l, func() {})
 	return tr.String()
 }
 

@@ -87,9 +87,7 @@ func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
 // finishTurn returns after the first loop has handled the events that its sockets have now.
 func (l *lab) finishTurn() {
 	for range 3 {
-		done := make(chan bool)
-		l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
-		<-done
+		runOnLoop(l, func() {})
 	}
 }
 

@@ -392,12 +392,7 @@ func startLabWithTimeouts(t testing.TB, head, keepAlive time.Duration, document 
 
 // setTimeouts changes the timeouts of a lab with one thread.
 func (l *lab) setTimeouts(to server.ClientTimeouts) {
-	done := make(chan struct{})
-	l.proxy.server.Threads[0].Loop.Post(func() {
-		l.proxy.server.SetTimeouts(to)
-		close(done)
-	})
-	<-done
+	runOnLoop(l, func() { l.proxy.server.SetTimeouts(to) })
 }
 
 // exchangeOf returns the exchange that contains a session as its first field.

@@ -75,9 +75,7 @@ func TestPROXYHeadersMayArriveInPieces(t *testing.T) {
 // waitForLoop returns after the loop has handled everything that was sent before.
 func (l *lab) waitForLoop() {
 	for range 3 {
-		done := make(chan struct{})
-		l.proxy.server.Threads[0].Loop.Post(func() { close(done) })
-		<-done
+		runOnLoop(l, func() {})
 	}
 }
 

@@ -42,9 +42,7 @@ func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
 		log = new(lines)
 		l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
 		logged := func() bool { return strings.Contains(log.String(), "is blocked") }
-		done := make(chan struct{})
-		l.proxy.server.Threads[0].Loop.Post(func() { blockLoop(logged); close(done) })
-		<-done
+		runOnLoop(l, func() { blockLoop(logged) })
 		if !logged() {
 			break
 		}
@@ -52,9 +50,7 @@ func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
 			continue
 		}
 		l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
-		done = make(chan struct{})
-		l.proxy.server.Threads[0].Loop.Post(func() { time.Sleep(300 * time.Millisecond); close(done) }) // blocked again
-		<-done
+		runOnLoop(l, func() { time.Sleep(300 * time.Millisecond) }) // blocked again
 		if n := strings.Count(log.String(), "is blocked"); n != 1 {
 			t.Errorf("logged %d times within a minute, want once\n%s", n, log)
 		}
