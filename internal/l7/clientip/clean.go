@@ -30,7 +30,8 @@ type discarded struct {
 }
 
 func (d *discarded) has(name string) bool {
-	return (d.names.has(name) || d.patterns != nil && d.patterns.Matches(name)) && !d.except.has(name)
+	isListed := d.names.has(name) || d.patterns != nil && d.patterns.Matches(name)
+	return isListed && !d.except.has(name)
 }
 
 // Discard registers fields to remove from a listener's requests, because one of its filters overwrites them. The
@@ -105,8 +106,10 @@ func (c *Cleaner) Trailers(h []h1.Field) []h1.Field {
 func (c *Cleaner) IsIdentity(name string) bool { return c.identity.has(name) }
 
 func (c *Cleaner) isReserved(name string) bool {
-	return httpfield.IsForwarded(name) || httpfield.IsFromProxy(name) || c.identity.has(name) || c.fromProxy.has(name) ||
-		c.Proxies.HasHeader() && httpfield.SameName(name, c.Proxies.Header)
+	isWellKnown := httpfield.IsForwarded(name) || httpfield.IsFromProxy(name)
+	isSetByFilter := c.identity.has(name) || c.fromProxy.has(name)
+	reportsClient := c.Proxies.HasHeader() && httpfield.SameName(name, c.Proxies.Header)
+	return isWellKnown || isSetByFilter || reportsClient
 }
 
 // proxyMaySend reports whether a reserved field is accepted from a trusted proxy. The danger is that the proxy has

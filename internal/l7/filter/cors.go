@@ -81,15 +81,17 @@ type wildcard struct{ scheme, suffix string }
 
 func (p *corsPolicy) setOrigins(n config.Node, origins []string) error {
 	for _, o := range origins {
-		scheme, host, ok := strings.Cut(strings.ToLower(o), "://")
-		switch rest, wild := strings.CutPrefix(host, "*."); {
+		scheme, host, _ := strings.Cut(strings.ToLower(o), "://")
+		rest, wild := strings.CutPrefix(host, "*.")
+		hasHost := rest != "" && !strings.ContainsAny(rest, "*/?# ")
+		switch {
 		case o == "*" && p.credentials:
 			return n.Key("origins").Errorf(`origins "*" with credentials would let any site act as the user; list the origins`)
 		case o == "*":
 			p.any = true
 		case o == "null":
 			p.exact = append(p.exact, o)
-		case !ok || host == "" || rest == "" || strings.ContainsAny(rest, "*/?# ") || scheme == "":
+		case scheme == "" || !hasHost:
 			return n.Key("origins").Errorf("%q is not an origin: write scheme://host or scheme://host:port", o)
 		case wild:
 			p.suffixes = append(p.suffixes, wildcard{scheme + "://", "." + rest})

@@ -60,8 +60,8 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 	if err != nil {
 		return l7.Filter{}, err
 	}
-	if !strings.HasPrefix(path.Sample(), "/") ||
-		strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
+	needsEscape := func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }
+	if !strings.HasPrefix(path.Sample(), "/") || strings.ContainsFunc(c.Path, needsEscape) {
 		return l7.Filter{}, n.Key("path").Errorf("%q is not a path; it must begin with /", c.Path)
 	}
 	g := gateway{settings: c, path: path, named: namedValues(path), asked: &l7.Local[authState]{}}
@@ -107,7 +107,8 @@ func (g *gateway) compileSignIn(n config.Node) (err error) {
 		return nil
 	}
 	url, ok := splitURL(text)
-	if !ok || url.scheme == "//" || strings.ContainsAny(url.host, "@\\") || !inTarget(url.host) {
+	isPlainHost := inTarget(url.host) && !strings.ContainsAny(url.host, "@\\")
+	if !ok || url.scheme == "//" || !isPlainHost {
 		return n.Errorf("%q is neither a path nor a URL; begin it with / or https://HOST/", text)
 	}
 	p.scheme = url.scheme

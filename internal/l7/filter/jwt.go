@@ -197,11 +197,12 @@ func (v *tokenVerifier) refusal(err error) error {
 func findToken(field string) (string, error) {
 	scheme, token, _ := strings.Cut(field, " ")
 	token = strings.Trim(token, " ")
-	switch {
-	case !strings.EqualFold(scheme, "bearer"):
+	if !strings.EqualFold(scheme, "bearer") {
 		return "", errNoToken
-		// Three calls of strings.Contains are faster than one of strings.ContainsAny.
-	case token == "" || strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ","):
+	}
+	// Three calls of strings.Contains are faster than one of strings.ContainsAny.
+	hasSeveral := strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ",")
+	if token == "" || hasSeveral {
 		return "", errNotOneToken
 	}
 	return token, nil

@@ -61,9 +61,14 @@ func escapeClaim(s string, element bool) string {
 	first, end := len(s)-len(strings.TrimLeftFunc(s, unicode.IsSpace)), len(strings.TrimRightFunc(s, unicode.IsSpace))
 	b := make([]byte, 0, len(s))
 	for i, c := range []byte(s) {
-		if i < first || i >= end || c < ' ' || c == 0x7f || c == ',' && element || c == '%' && beginsWithHexByte(s[i+1:]) {
+		isOuterSpace := i < first || i >= end
+		isControl := c < ' ' || c == 0x7f
+		splitsElement := c == ',' && element
+		looksEscaped := c == '%' && beginsWithHexByte(s[i+1:])
+		switch {
+		case isOuterSpace, isControl, splitsElement, looksEscaped:
 			b = fmt.Appendf(b, "%%%02X", c)
-		} else {
+		default:
 			b = append(b, c)
 		}
 	}

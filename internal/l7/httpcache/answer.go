@@ -40,7 +40,8 @@ func (o *Object) Answer(q *Request, stored []h1.Field, length int64) (a Answer) 
 		a.Status = 304
 		return a
 	}
-	if a.Status != 200 || !q.HasRange() || length <= 0 || !o.rangeApplies(q, stored) {
+	hasWholeBody := a.Status == 200 && length > 0
+	if !hasWholeBody || !q.HasRange() || !o.rangeApplies(q, stored) {
 		return a
 	}
 	text, _ := lookup(q.Fields, "range")
@@ -132,7 +133,23 @@ func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
 		return condition == etag
 	}
 	date, ok := parseDate(condition, time.Unix(o.Date, 0))
-	return ok && o.Modified != 0 && date == o.Modified && o.Modified < o.Date && !isEncoded(stored)
+	if !ok || date != o.Modified {
+		return false
+	}
+	return o.hasStrongDate(stored)
+}
+
+// hasStrongDate reports whether Last-Modified identifies the bytes of the stored body.
+func (o *Object) hasStrongDate(stored []h1.Field) bool {
+	if isEncoded(stored) {
+		return false // the gzip and plain bodies share a date, so a client could join parts of both
+	}
+	return o.wasModifiedBeforeDate()
+}
+
+// wasModifiedBeforeDate reports whether the response has a Last-Modified that is at least a second before its Date.
+func (o *Object) wasModifiedBeforeDate() bool {
+	return o.Modified != 0 && o.Modified < o.Date
 }
 
 // parseRanges parses a Range field (RFC 9110 section 14.1.2) for a body of the given length. count is the number of
@@ -180,7 +197,8 @@ func parseRange(s string, length int64) (r ByteRange, valid bool) {
 		return ByteRange{Offset: length - n, Length: n}, lastOK
 	}
 	first, ok := parsePosition(from)
-	if !ok || to != "" && (!lastOK || last < first) {
+	hasValidEnd := to == "" || lastOK && last >= first
+	if !ok || !hasValidEnd {
 		return r, false
 	}
 	if first >= length {

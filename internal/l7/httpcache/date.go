@@ -10,12 +10,12 @@ const dateLayout = "Mon, 02 Jan 2006 15:04:05 GMT"
 func parseDate(s string, now time.Time) (seconds int64, ok bool) {
 	var day, month, year, clock string
 	switch {
-	case len(s) == 29 && s[3:5] == ", " && s[7] == ' ' && s[11] == ' ' && s[16] == ' ': // Sun, 06 Nov 1994 08:49:37 GMT
-		if dayOfWeek(s[:3]) < 0 || !equalFold(s[25:], " GMT") {
+	case hasShape(s, "___, __ ___ ____ __:__:__ GMT"): // Sun, 06 Nov 1994 08:49:37 GMT
+		if dayOfWeek(s[:3]) < 0 {
 			return 0, false
 		}
 		day, month, year, clock = s[5:7], s[8:11], s[12:16], s[17:25]
-	case len(s) == 24 && s[3] == ' ' && s[7] == ' ' && s[10] == ' ' && s[19] == ' ': // Sun Nov  6 08:49:37 1994
+	case hasShape(s, "___ ___ __ __:__:__ ____"): // Sun Nov  6 08:49:37 1994
 		if dayOfWeek(s[:3]) < 0 {
 			return 0, false
 		}
@@ -30,12 +30,25 @@ func parseDate(s string, now time.Time) (seconds int64, ok bool) {
 			return 0, false
 		}
 		s = s[n:]
-		if s[:2] != ", " || s[4] != '-' || s[8] != '-' || s[11] != ' ' || !equalFold(s[20:], " GMT") {
+		if !hasShape(s, ", __-___-__ __:__:__ GMT") {
 			return 0, false
 		}
 		day, month, year, clock = s[2:4], s[5:8], s[9:11], s[12:20]
 	}
 	return dateOf(day, month, year, clock, now)
+}
+
+// hasShape reports whether s equals shape, ignoring case. Each "_" in shape stands for any byte.
+func hasShape(s, shape string) bool {
+	if len(s) != len(shape) {
+		return false
+	}
+	for i := range len(shape) {
+		if shape[i] != '_' && lowerByte(s[i]) != lowerByte(shape[i]) {
+			return false
+		}
+	}
+	return true
 }
 
 func dateOf(day, month, year, clock string, now time.Time) (int64, bool) {
@@ -45,8 +58,10 @@ func dateOf(day, month, year, clock string, now time.Time) (int64, bool) {
 	m, okMinute := number(clock[3:5])
 	s, okSecond := number(clock[6:])
 	mon := monthOf(month)
-	if !okDay || !okYear || !okHour || !okMinute || !okSecond || mon == 0 || clock[2] != ':' || clock[5] != ':' ||
-		h > 23 || m > 59 || s > 60 {
+	hasDate := okDay && okYear && mon != 0
+	hasTime := okHour && okMinute && okSecond
+	timeExists := h <= 23 && m <= 59 && s <= 60 // 60 is a leap second
+	if !hasDate || !hasTime || !timeExists {
 		return 0, false
 	}
 	if len(year) == 2 {

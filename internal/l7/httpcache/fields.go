@@ -47,7 +47,8 @@ func (h *head) isUnshared(fields []h1.Field, name string) bool {
 // isEndToEnd reports whether the named response field is passed on unchanged. That excludes hop-by-hop fields, fields
 // listed in Connection, Content-Length and Age.
 func isEndToEnd(fields []h1.Field, name string) bool {
-	return !isHopByHop(name) && !equalFold(name, "content-length") && !equalFold(name, "age") && !isListed(fields, "connection", name)
+	isComputed := equalFold(name, "content-length") || equalFold(name, "age")
+	return !isComputed && !isHopByHop(name) && !isListed(fields, "connection", name)
 }
 
 // isHopByHop reports whether a field concerns one connection or one proxy.
@@ -82,7 +83,8 @@ func (h *head) forbids(fields []h1.Field, name string) bool {
 	if h.targeted {
 		found := false
 		structured.ParseDictionary(joined(fields, "cdn-cache-control"), func(key string, v structured.Value) {
-			found = found || (key == "no-cache" || key == "private") && hasMember(v.Text, name)
+			restricts := key == "no-cache" || key == "private"
+			found = found || restricts && hasMember(v.Text, name)
 		})
 		return found
 	}

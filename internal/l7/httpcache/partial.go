@@ -21,9 +21,8 @@ type Part struct {
 // The 206 must have a strong validator, to prove that later parts belong to the same version (RFC 9111 section 3.4). It
 // must also state the body's total length. Otherwise StorePart returns the reason Range.
 func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason Reason) {
-	text, _ := lookup(r.Fields, "content-range")
-	part, ok := parseContentRange(text)
-	if r.Status != 206 || !ok || r.Length >= 0 && r.Length != part.Length {
+	part, ok := r.part()
+	if !ok {
 		return o, part, Range
 	}
 	// A server should compress the whole body and then cut out the range, but some do it the other way round. The check
@@ -39,6 +38,15 @@ func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason
 		reason = Range
 	}
 	return o, part, reason
+}
+
+// part returns the range that a response carries. It reports false unless the response is a 206 whose Content-Range
+// agrees with its length.
+func (r *Response) part() (Part, bool) {
+	text, _ := lookup(r.Fields, "content-range")
+	part, ok := parseContentRange(text)
+	lengthAgrees := r.Length < 0 || r.Length == part.Length
+	return part, ok && r.Status == 206 && lengthAgrees
 }
 
 // AppendStoredPart appends the fields to store for a 206. It works like AppendStored, but drops Content-Range and adds
@@ -72,9 +80,7 @@ func (o *Object) AppendFetchPart(dst []h1.Field, q *Request, stored []h1.Field, 
 // HasPart reports whether the 206 response r carries the wanted range of the stored response. It returns false if r
 // belongs to another version, or gives a different total length.
 func (o *Object) HasPart(stored []h1.Field, total int64, r *Response, want ByteRange) bool {
-	text, _ := lookup(r.Fields, "content-range")
-	part, ok := parseContentRange(text)
-	if r.Status != 206 || !ok || part != (Part{want, total}) || r.Length >= 0 && r.Length != want.Length {
+	if part, ok := r.part(); !ok || part != (Part{want, total}) {
 		return false
 	}
 	before, _ := lookup(stored, "content-encoding")
@@ -101,7 +107,8 @@ func (o *Object) SameBody(stored []h1.Field, other *Object, fields []h1.Field) b
 	before, _ := lookup(stored, "content-encoding")
 	now, _ := lookup(fields, "content-encoding")
 	v := o.validator(stored)
-	return v != "" && v == other.validator(fields) && before == now && o.Status == other.Status
+	sameVersion := v != "" && v == other.validator(fields)
+	return sameVersion && before == now && o.Status == other.Status
 }
 
 // SameDescription reports whether two responses have the same status, validators, digests and Content-* fields. If so,
@@ -115,7 +122,9 @@ func (o *Object) SameDescription(stored []h1.Field, other *Object, fields []h1.F
 func description(fields []h1.Field) []h1.Field {
 	return slices.DeleteFunc(slices.Clone(fields), func(f h1.Field) bool {
 		name := strings.ToLower(f.Name)
-		return name != "etag" && name != "last-modified" && !strings.HasSuffix(name, "digest") && !strings.HasPrefix(name, "content-")
+		isValidator := name == "etag" || name == "last-modified"
+		describesContent := strings.HasSuffix(name, "digest") || strings.HasPrefix(name, "content-")
+		return !isValidator && !describesContent
 	})
 }
 
@@ -144,7 +153,8 @@ func (o *Object) validator(stored []h1.Field) string {
 	}
 	ranges, _ := lookup(stored, "accept-ranges")
 	_, part := lookup(stored, "content-range")
-	if o.Modified == 0 || o.Modified >= o.Date || isEncoded(stored) || !part && !equalFold(ranges, "bytes") {
+	offersRanges := part || equalFold(ranges, "bytes")
+	if !offersRanges || !o.hasStrongDate(stored) {
 		return ""
 	}
 	modified, _ := lookup(stored, "last-modified")
@@ -162,7 +172,9 @@ func parseContentRange(s string) (p Part, ok bool) {
 	first, okFirst := parsePosition(from)
 	last, okLast := parsePosition(to)
 	length, okLength := parsePosition(total)
-	if !okFirst || !okLast || !okLength || last < first || last >= length {
+	hasNumbers := okFirst && okLast && okLength
+	isWithinBody := first <= last && last < length
+	if !hasNumbers || !isWithinBody {
 		return p, false
 	}
 	return Part{ByteRange{first, last - first + 1}, length}, true

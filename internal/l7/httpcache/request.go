@@ -148,5 +148,6 @@ func (q *Request) wantsValidation(age int64, immutable bool) bool {
 	if !q.Reload {
 		return false
 	}
-	return q.has&hasNoCache != 0 || q.maxAge >= 0 && !immutable && age >= int64(q.maxAge)*1000
+	isTooOld := q.maxAge >= 0 && age >= int64(q.maxAge)*1000
+	return q.has&hasNoCache != 0 || isTooOld && !immutable
 }

@@ -39,7 +39,8 @@ func (p *Policy) MayStore(fields []h1.Field) bool {
 	case p.HasLifetime():
 		return true
 	}
-	return h.hasExpires || h.public || h.noCache || h.maxAge >= 0 || h.sharedMaxAge >= 0
+	hasLifetime := h.hasExpires || h.maxAge >= 0 || h.sharedMaxAge >= 0
+	return hasLifetime || h.public || h.noCache
 }
 
 // Why returns every reason against storing the response to q, in the order of the
@@ -83,19 +84,24 @@ func (p *Policy) decide(q *Request, r *Response) (o Object, reasons reasonSet) {
 	validator := h.etag || o.Modified != 0
 	shared := h.public || h.shared
 	assumed := o.Lifetime > 0 && !h.statesLifetime()
-	o.Anonymous = assumed || o.Lifetime == 0 && !shared && h.staleRevalidate <= 0
+	alwaysValidated := o.Lifetime == 0 && h.staleRevalidate <= 0
+	o.Anonymous = assumed || alwaysValidated && !shared
+	servesStale := o.StaleRevalidate > 0 || h.staleError > 0
+	reusable := o.Lifetime > 0 || servesStale || validator
 
 	_, varies := VaryNames(r.Fields)
 	reasons.add(Method, q.Method != "GET")
 	reasons.add(Range, r.Status == 206 || r.Status == 416)
-	reasons.add(Status, r.Status < 200 || r.Status == 304 || describesRequest(r.Status) || h.mustUnderstand && !understood(r.Status))
+	reasons.add(Status, r.Status < 200 || r.Status == 304)
+	reasons.add(Status, describesRequest(r.Status))
+	reasons.add(Status, h.mustUnderstand && !understood(r.Status))
 	reasons.add(NoStore, h.noStore && !h.mustUnderstand) // RFC 9111 section 5.2.2.3
 	reasons.add(Private, h.private)
 	reasons.add(Authorization, q.identified() && !shared && !h.mustRevalidate) // RFC 9111 section 3.5
 	reasons.add(SetCookie, h.setsCookie(r.Fields))
 	reasons.add(Vary, !varies)
 	reasons.add(Encoding, h.dictionary)
-	reasons.add(NoLifetime, !stated || o.Lifetime == 0 && o.StaleRevalidate == 0 && h.staleError <= 0 && !validator)
+	reasons.add(NoLifetime, !stated || !reusable)
 	reasons.add(TooLarge, p.MaxObject > 0 && r.Length > p.MaxObject)
 	reasons.add(EventStream, (assumed || o.Lifetime == 0) && isEventStream(r))
 	reasons.add(Credentials, reasons == 0 && o.Anonymous && p.IsPersonal(q))
@@ -146,7 +152,8 @@ func (h *head) setsCookie(fields []h1.Field) bool {
 // statesLifetime reports whether a response has s-maxage, max-age or Expires. Expires does not count if
 // CDN-Cache-Control is in use (RFC 9213 section 2.2).
 func (h *head) statesLifetime() bool {
-	return h.sharedMaxAge >= 0 || h.maxAge >= 0 || h.hasExpires && !h.targeted
+	expiresCounts := h.hasExpires && !h.targeted
+	return h.sharedMaxAge >= 0 || h.maxAge >= 0 || expiresCounts
 }
 
 func readHead(fields []h1.Field) (h head) {
@@ -235,7 +242,7 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 		return true
 	case h.pragma || !cacheable:
 		return false
-	case p.Heuristic && o.Modified != 0 && o.Modified < o.Date:
+	case p.Heuristic && o.wasModifiedBeforeDate():
 		o.Lifetime = int32(min((o.Date-o.Modified)/10, int64(heuristicLimit/time.Second)))
 		return true
 	}

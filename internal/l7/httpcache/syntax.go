@@ -9,8 +9,8 @@ import (
 
 // tokenByte marks the bytes of a token (RFC 9110 section 5.6.2).
 var tokenByte = func() (t [256]bool) {
-	for c := '0'; c <= 'z'; c++ {
-		t[c] = c <= '9' || 'A' <= c && c <= 'Z' || 'a' <= c
+	for c := byte('0'); c <= 'z'; c++ {
+		t[c] = isDigit(c) || isLower(lowerByte(c))
 	}
 	for _, c := range "!#$%&'*+-.^_`|~" {
 		t[c] = true

@@ -137,7 +137,8 @@ func appendCodings(dst []byte, fields []h1.Field) []byte {
 			if coding == "*" || !isPositiveWeight(weight) || n == maxCodings {
 				return appendValues(dst, "accept-encoding", fields, false)
 			}
-			if coding == "" || equalFold(coding, "identity") || equalFold(coding, "dcb") || equalFold(coding, "dcz") {
+			needsDictionary := equalFold(coding, "dcb") || equalFold(coding, "dcz")
+			if coding == "" || equalFold(coding, "identity") || needsDictionary {
 				continue
 			}
 			set[n] = coding

@@ -207,8 +207,11 @@ func canonicalHost(h string) string {
 
 // matchOthers reports whether a request meets the conditions besides host and path.
 func (m *matcher) matchOthers(k *lookup) bool {
-	return m.matchMethod(k.session.Request.Method) && m.matchClient(k.session) && m.matchServerName(k.session.Request) &&
-		m.unmetValue(k) == nil && !m.excludes(k)
+	return m.matchMethod(k.session.Request.Method) &&
+		m.matchClient(k.session) &&
+		m.matchServerName(k.session.Request) &&
+		m.unmetValue(k) == nil &&
+		!m.excludes(k)
 }
 
 // excludes reports whether a request meets all the conditions of any entry under `not`.
@@ -222,7 +225,10 @@ func (m *matcher) excludes(k *lookup) bool {
 }
 
 func (m *matcher) matches(k *lookup) bool {
-	return m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k) && !(k.unknownMethod && len(m.methods) > 0)
+	if k.unknownMethod && len(m.methods) > 0 {
+		return false
+	}
+	return m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k)
 }
 
 // matchesAll reports whether there is no condition.
@@ -242,12 +248,21 @@ func (m *matcher) matchClient(s *l7.Session) bool {
 
 func (m *matcher) matchHost(host string) bool {
 	for _, h := range m.hosts {
-		if h == host ||
-			len(host) > len(h) && (h[0] == '.' && strings.HasSuffix(host, h) || h[len(h)-1] == '.' && strings.HasPrefix(host, h)) {
+		if h == host || matchesWildcard(host, h) {
 			return true
 		}
 	}
 	return m.anyHost() || slices.ContainsFunc(m.hostPatterns, func(re *patterns.Matcher) bool { return re.MatchString(host) })
+}
+
+// matchesWildcard reports whether pattern is a wildcard, ".suffix" or "prefix.", that covers the host.
+func matchesWildcard(host, pattern string) bool {
+	if len(host) <= len(pattern) {
+		return false // "*" stands for at least one character
+	}
+	bySuffix := pattern[0] == '.' && strings.HasSuffix(host, pattern)
+	byPrefix := pattern[len(pattern)-1] == '.' && strings.HasPrefix(host, pattern)
+	return bySuffix || byPrefix
 }
 
 // anyHost reports whether there is no condition on the host.

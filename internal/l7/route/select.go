@@ -78,7 +78,8 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *
 			return route, err
 		}
 	}
-	if !unambiguous && (x.RewritesPath || route.Role.Has(config.RewritesPath)) && urlpath.HasDotSegments(l7.Normal(path)) {
+	rewritesPath := x.RewritesPath || route.Role.Has(config.RewritesPath)
+	if !unambiguous && rewritesPath && urlpath.HasDotSegments(l7.Normal(path)) {
 		return route, errUnclearDots
 	}
 	return route, nil
@@ -144,10 +145,14 @@ func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 // returns r. If the other route is stricter and both name the same pool, it returns the other route. So switching
 // routes never changes the request's pool. In all remaining cases, including a nil argument, it returns nil.
 func (r *Rule) stricterOf(other *Rule) *Rule {
-	switch {
-	case other == r || other != nil && r.covers(other):
+	if other == nil {
+		return nil
+	}
+	if other == r || r.covers(other) {
 		return r
-	case other != nil && other.covers(r) && other.Config.Pool == r.Config.Pool && r.Config.Pool != "":
+	}
+	samePool := r.Config.Pool != "" && other.Config.Pool == r.Config.Pool
+	if samePool && other.covers(r) {
 		return other
 	}
 	return nil

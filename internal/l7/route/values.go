@@ -117,7 +117,8 @@ func (c *valueMatch) isMet(k *lookup) bool {
 			return
 		}
 		count++
-		if count == 1 || k.values.uses == lastValue || k.values.uses == anyValue && !found {
+		keepsLooking := k.values.uses == anyValue && !found
+		if count == 1 || k.values.uses == lastValue || keepsLooking {
 			found = c.accepts(value)
 		}
 	}

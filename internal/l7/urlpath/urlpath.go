@@ -63,7 +63,10 @@ func Readings(path string) ([]string, error) {
 // decodeUnambiguous decodes the escapes that all servers treat alike. It leaves the others, such as %2F, to
 // readingSteps.
 func decodeUnambiguous(path string) string {
-	path = DecodeEscapes(path, func(c byte) bool { return Visible(c) && c != '\\' && c != ';' && c != '.' })
+	path = DecodeEscapes(path, func(c byte) bool {
+		hasReadingStep := c == '\\' || c == ';' || c == '.'
+		return Visible(c) && !hasReadingStep
+	})
 	if plain := strings.ReplaceAll(path, "%2E", "."); !HasDotSegments(plain) {
 		return plain // the usual case: decoding %2E is safe, because the result has no "." or ".." segment
 	}
@@ -170,7 +173,11 @@ func OfTarget(target string) (path string, unambiguous bool) {
 		case '/':
 			unambiguous = unambiguous && (i == 0 || target[i-1] != '/')
 		case '.':
-			unambiguous = unambiguous && (i == 0 || target[i-1] != '/' || i+1 < len(target) && beginsName(target[i+1]))
+			beginsSegment := i > 0 && target[i-1] == '/'
+			isName := i+1 < len(target) && beginsName(target[i+1])
+			if beginsSegment && !isName {
+				unambiguous = false
+			}
 		}
 	}
 	return target, unambiguous
@@ -233,13 +240,23 @@ func hexDigit(c byte) int {
 // Unreserved reports whether a character has the same meaning with and without an escape
 // (RFC 3986, section 2.3).
 func Unreserved(c byte) bool {
-	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_' || c == '~'
+	switch c {
+	case '-', '.', '_', '~':
+		return true
+	}
+	isLetter := 'a' <= c|0x20 && c|0x20 <= 'z'
+	isDigit := '0' <= c && c <= '9'
+	return isLetter || isDigit
 }
 
 // Visible reports whether c is a visible ASCII character other than %, /, ? and #. Escaping such a character does not
 // change which resource a backend finds.
 func Visible(c byte) bool {
-	return ' ' < c && c < 0x7f && c != '%' && c != '/' && c != '?' && c != '#'
+	switch c {
+	case '%', '/', '?', '#':
+		return false
+	}
+	return ' ' < c && c < 0x7f
 }
 
 // PortOf returns the port of an authority, or the default port of the scheme.
