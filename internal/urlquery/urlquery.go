@@ -40,24 +40,52 @@ func Parameters(query string, semicolons bool) iter.Seq[Parameter] {
 	}
 }
 
-// HasName compares the parameter's decoded name with name, without allocating. The first result says whether at least
-// some backends would see a match, and the second whether all would. The two can differ because PHP ignores leading
-// spaces: only some backends read "+a" as "a".
-func (p Parameter) HasName(name string) (some, all bool) {
-	matched, padded := 0, false
+// Spelling is a set of the ways in which a parameter's name differs from another name. Each way is ignored by
+// different backends. Zero means that the names are equal.
+type Spelling uint8
+
+// The ways in which names differ.
+const (
+	OtherCase Spelling = 1 << iota // ASP.NET reads DEBUG as debug
+	Subscript                      // PHP, Rails and Express read debug[] and debug[x] as debug
+	Mangled                        // PHP skips leading spaces, ends a name at a zero byte, and reads a.b as a_b
+)
+
+// HasName reports whether at least some backends read the parameter's decoded name as name. If so, it also returns the
+// differences that such a backend has to ignore. It does not allocate.
+func (p Parameter) HasName(name string) (differences Spelling, ok bool) {
+	rest := name
 	for text := p.Name; text != ""; {
 		c, size := FirstByte(text)
 		text = text[size:]
 		switch {
-		case matched < len(name) && c == name[matched]:
-			matched++
-		case matched == 0 && c == ' ':
-			padded = true
+		case rest != "" && c == rest[0]:
+		case c == ' ' && len(rest) == len(name):
+			differences |= Mangled
+			continue
+		case c == 0:
+			return differences | Mangled, rest == ""
+		case rest == "":
+			return differences | Subscript, c == '['
+		case lower(c) == lower(rest[0]):
+			differences |= OtherCase
+		case isUnderscoreInPHP(c) && isUnderscoreInPHP(rest[0]):
+			differences |= Mangled
 		default:
-			return false, false
+			return 0, false
 		}
+		rest = rest[1:]
 	}
-	return matched == len(name), matched == len(name) && !padded
+	return differences, rest == ""
+}
+
+func isUnderscoreInPHP(c byte) bool { return strings.IndexByte("_. [", c) >= 0 }
+
+func lower(c byte) byte {
+	if 'A' <= c && c <= 'Z' {
+		return c | 0x20
+	}
+	return c
 }
 
 // Decode decodes a name or a value. It allocates only if the text has a "%" or a "+".
@@ -92,9 +120,4 @@ func FirstByte(text string) (c byte, size int) {
 	return c, 1
 }
 
-func hexDigit(c byte) int {
-	if 'A' <= c && c <= 'F' {
-		c |= 0x20
-	}
-	return strings.IndexByte("0123456789abcdef", c)
-}
+func hexDigit(c byte) int { return strings.IndexByte("0123456789abcdef", lower(c)) }

@@ -16,11 +16,32 @@ func TestDecodingAgreesWithNetURLAndSurvivesAStrayPercent(t *testing.T) {
 			t.Fatalf("got %q, want %q (%v)", got, want+stray, err)
 		}
 		p := Parameter{Name: text}
-		if _, all := p.HasName(want); !all {
+		if differences, ok := p.HasName(want); !ok || differences != 0 {
 			t.Fatalf("it is not the name %q", want)
 		}
-		if some, _ := p.HasName(want + "a"); some {
+		if _, ok := p.HasName(want + "a"); ok {
 			t.Fatal("it is also a longer name")
 		}
 	})
+}
+
+func TestANameHasTheSpellingsThatBackendsAccept(t *testing.T) {
+	for written, want := range map[string]Spelling{
+		"a_z": 0, "%61%5Fz": 0, "A_z": OtherCase, "a_%5A": OtherCase,
+		"a_z[]": Subscript, "a_z[x][y]": Subscript, "a_z%5bx%5d": Subscript,
+		"+%20a_z": Mangled, "a.z": Mangled, "a+z": Mangled, "a[z": Mangled, "a_z%00x": Mangled,
+		"+A_z[]": OtherCase | Subscript | Mangled,
+	} {
+		if got, ok := (Parameter{Name: written}).HasName("a_z"); !ok || got != want {
+			t.Errorf("%s: got %03b, %v, want %03b", written, got, ok, want)
+		}
+	}
+	for _, written := range []string{"", "a", "a_zz", "xa_z", "a_z+", "a_+z", "a-z", "a_.", "a%00", "a[]", "x[a_z]", "a%7Fz"} {
+		if _, ok := (Parameter{Name: written}).HasName("a_z"); ok {
+			t.Errorf("%s is read as a_z", written)
+		}
+	}
+	if _, ok := (Parameter{Name: "@"}).HasName("`"); ok {
+		t.Error("a character that is no letter has a lower case")
+	}
 }

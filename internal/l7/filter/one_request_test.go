@@ -14,7 +14,6 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
-	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -34,7 +33,6 @@ func getRaw(t *testing.T, p *proxytest.Proxy, target string, lines ...string) *h
 }
 
 func TestNoReaderOfARequestSeesAForgedField(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
 	const near, cdn = "[127.0.0.0/8]", "{ from: 127.0.0.0/8, header: x-cdn }"
 	backend := reflecting(t, 200)
@@ -203,7 +201,8 @@ pools: { app: { backends: [%q] } }
 			lines  []string
 			want   int
 		}{
-			{"/?do=%61dmin%", nil, 403}, {"/?+do=admin", nil, 403}, {"/?+do=x", nil, 200},
+			{"/?do=%61dmin%", nil, 403}, {"/?+do=admin", nil, 400}, {"/?+do=x", nil, 200},
+			{"/?DO=admin", nil, 400}, {"/?do[]=admin", nil, 400}, {"/?DO=x", nil, 200}, {"/l?K=a", nil, 400}, {"/l?k=1&k[]=a", nil, 400},
 			{"/", []string{"X.Role: admin"}, 400}, {"/", []string{"X.Role: guest"}, 200},
 			{"/l?k=a", nil, 200}, {"/l?%6b=%61", nil, 429}, {"/l?k=1&+k=a", nil, 400}, {"/l?k=a;1", nil, 429},
 			{"/l", []string{"X-K: 2", "X.K: a"}, 400}, {"/l", []string{"Cookie: k=a"}, 200}, {"/l", []string{"Cookie: k=%61"}, 429},

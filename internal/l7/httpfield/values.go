@@ -42,8 +42,8 @@ func (p Part) Values(h []h1.Field, target, name string, see func(value string, e
 	default:
 		_, query, _ := strings.Cut(target, "?")
 		for parameter := range urlquery.Parameters(query, p == InQueryWithSemicolons) {
-			if some, all := parameter.HasName(name); some {
-				see(parameter.Value, all)
+			if differences, ok := parameter.HasName(name); ok {
+				see(parameter.Value, differences == 0)
 			}
 		}
 	}

@@ -20,7 +20,7 @@ func TestRepeatedValuesAreRejectedOnlyIfFiltersDiffer(t *testing.T) {
 		{"/guarded", "X-Debug: 0\r\nX-Debug: 2\r\n", "200"},
 		{"/guarded?action=view&action=delete", "", "403"},
 		{"/guarded?x=1;action=delete", "", "400"},
-		{"/guarded?%20+action=delete", "", "403"},
+		{"/guarded?%20+action=delete", "", "400"},
 		{"/guarded?x=1;action=view;y", "", "200"},
 		{"/open?x=1;action=delete&x=2", "X-Debug: 0\r\nX-Debug: 1\r\n", "200"},
 	} {

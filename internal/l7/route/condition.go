@@ -152,19 +152,19 @@ func (r *Readings) agree(c *Condition, want bool) bool {
 // routes.
 func (c *Condition) holdsForOtherValues(k *lookup, want bool) bool {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
-	if !k.repeats && !k.spellings && !semicolons {
+	if k.hasOneReading(semicolons) {
 		return true
 	}
 	other := *k
 	for _, other.values = range otherReadings {
-		if other.values.semicolons && !semicolons || other.values.spellings && !other.spellings {
+		if other.isRedundant(semicolons) {
 			continue
 		}
 		if c.holds(&other) != want {
 			return false
 		}
 	}
-	return true
+	return !other.spellings.areMixed()
 }
 
 func (c *Condition) comparesPaths() bool {

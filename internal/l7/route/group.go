@@ -18,6 +18,7 @@ type routeGroup struct {
 	byCondition  map[condition][]int32
 	fieldLengths uint64 // bit n is set if a header name in byCondition is n bytes long (modulo 64)
 	hasQueries   bool   // byCondition has query parameters
+	longestQuery int    // the length of the longest name among those parameters
 	hasCookies   bool
 	hasNames     bool // byCondition has names without a value
 }
@@ -88,10 +89,14 @@ func (g *routeGroup) index(routes []*Rule) {
 		}
 		g.hasNames = g.hasNames || rarest[0].anyValue
 		for _, c := range m.values {
-			if c.source == fromHeader {
+			switch c.source {
+			case fromHeader:
 				g.fieldLengths |= 1 << (len(c.name) % 64)
+			case fromQuery:
+				g.hasQueries, g.longestQuery = true, max(g.longestQuery, len(c.name))
+			case fromCookie:
+				g.hasCookies = true
 			}
-			g.hasQueries, g.hasCookies = g.hasQueries || c.source == fromQuery, g.hasCookies || c.source == fromCookie
 		}
 	}
 }
@@ -146,8 +151,7 @@ func (s *search) group(g *routeGroup) {
 	}
 	if g.hasQueries {
 		for p := range urlquery.Parameters(r.Query(), s.values.semicolons) {
-			name := strings.TrimLeft(urlquery.Decode(p.Name), " ") // PHP ignores leading spaces; see Parameter.HasName
-			left -= s.named(g, conditionOf(byQuery, name, urlquery.Decode(p.Value)))
+			left -= s.parameter(g, p)
 			if left < 0 {
 				break
 			}
@@ -164,6 +168,18 @@ func (s *search) group(g *routeGroup) {
 	if left < 0 {
 		s.list(g.routes)
 	}
+}
+
+// parameter searches the routes that test any name that p has according to Parameter.HasName. For example, a[b][] may
+// be read as a or as a[b]. The hash of a name already ignores case and punctuation.
+func (s *search) parameter(g *routeGroup, p urlquery.Parameter) (compared int) {
+	name, value := strings.TrimLeft(urlquery.Decode(p.Name), " "), urlquery.Decode(p.Value)
+	for end := range min(len(name), g.longestQuery) + 1 {
+		if end == len(name) || name[end] == '[' || name[end] == 0 {
+			compared += s.named(g, conditionOf(byQuery, name[:end], value))
+		}
+	}
+	return compared
 }
 
 // named searches the routes that test one header field, parameter or cookie, whose name and value are in c. It first

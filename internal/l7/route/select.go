@@ -19,9 +19,9 @@ type lookup struct {
 	port      uint16 // 0 if the client sent none
 	path      string // canonical, or as some backend reads it
 	values    valueReading
-	repeats   bool // a header, parameter or cookie that a condition tests occurs more than once
-	spellings bool // a tested name has a spelling that only some backends accept, such as X.Role for X-Role
-	namedHost Host // set by firstMatch
+	repeats   bool      // a header, parameter or cookie that a condition tests occurs more than once
+	spellings spellings // how tested names are spelt if only some backends accept them, such as X.Role for X-Role
+	namedHost Host      // set by firstMatch
 
 	// unknownMethod is set for the reading in which a backend treats a method such as "get" as unknown, rather than as
 	// GET.
@@ -44,7 +44,7 @@ type HostID hostRoutes
 // Requests with these errors get 400.
 var (
 	errUnclearPath   = errors.New("backends read this path in different ways, which lead to routes with different filters")
-	errUnclearValues = errors.New("backends read repeated fields or parameters in different ways, " +
+	errUnclearValues = errors.New("backends read repeated or differently spelt fields or parameters in different ways, " +
 		"which lead to routes with different filters")
 	errUnclearDots = errors.New("some backends resolve the dot segments of this path, " +
 		"and would then serve a path outside the one that a filter sets")
@@ -125,11 +125,11 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 // The caller must already have done a route search with k, because that search records in k whether any values repeat.
 func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
-	if !x.matchesValues || !k.repeats && !k.spellings && !semicolons { // all readings agree
+	if !x.matchesValues || k.hasOneReading(semicolons) {
 		return route
 	}
 	for _, k.values = range otherReadings {
-		if k.values.semicolons && !semicolons || k.values.spellings && !k.spellings {
+		if k.isRedundant(semicolons) {
 			continue
 		}
 		route = route.stricterOf(x.firstRule(k))
@@ -138,6 +138,9 @@ func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 		}
 	}
 	k.values = valueReading{}
+	if k.spellings.areMixed() {
+		return nil
+	}
 	return route
 }
 

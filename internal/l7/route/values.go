@@ -3,6 +3,7 @@ package route
 import (
 	"fmt"
 	"maps"
+	"math/bits"
 	"slices"
 	"strings"
 
@@ -17,10 +18,33 @@ import (
 type valueReading struct {
 	uses       occurrence
 	semicolons bool // ";" separates parameters, as "&" does (HTML 4.01, appendix B.2.2)
-	// Some backends accept inexact names: the header X.Role for X-Role, or the query parameter " a" for "a". If
-	// spellings is true, this reading accepts inexact names for headers and cookies only. If it is false, it accepts
-	// them for query parameters only.
-	spellings bool
+	spellings  bool // inexact names count, such as the header X.Role for X-Role, or the parameter DEBUG for debug
+}
+
+// spellings is a set of the ways in which the names in a request differ from those that conditions test. Its low byte
+// is a urlquery.Spelling.
+type spellings uint16
+
+// punctuatedField stands for a header such as X.Role, which CGI backends read as X-Role.
+const punctuatedField spellings = 1 << 8
+
+// areMixed reports whether a backend could accept some of the spellings and ignore others. For example, ASP.NET finds
+// only debug in ?DEBUG=1&safe[]=1, and PHP finds only safe. A valueReading accepts all spellings or none, because trying
+// each combination would let a client multiply the cost of routing. So such a request always counts as ambiguous.
+func (s spellings) areMixed() bool { return bits.OnesCount16(uint16(s)) > 1 }
+
+// hasOneReading reports whether all backends agree about the values that were tested so far. semicolons is set if the
+// query contains one.
+func (k *lookup) hasOneReading(semicolons bool) bool {
+	return !k.repeats && k.spellings == 0 && !semicolons
+}
+
+// isRedundant reports whether the reading k.values is about something that the request lacks, so that another reading
+// has the same result.
+func (k *lookup) isRedundant(semicolons bool) bool {
+	lacksSemicolons := k.values.semicolons && !semicolons
+	lacksSpellings := k.values.spellings && k.spellings == 0
+	return lacksSemicolons || lacksSpellings
 }
 
 // occurrence says which value a backend uses if several have the same name.
@@ -110,10 +134,9 @@ func (m *matcher) unmetValue(k *lookup) *valueMatch {
 // disagree about its value. isMet records both cases in k.
 func (c *valueMatch) isMet(k *lookup) bool {
 	count, found := 0, false
-	lenient := k.values.spellings != (c.source == fromQuery)
-	see := func(value string, exact bool) {
-		k.spellings = k.spellings || !exact
-		if !exact && !lenient {
+	see := func(value string, differences spellings) {
+		k.spellings |= differences
+		if differences != 0 && !k.values.spellings {
 			return
 		}
 		count++
@@ -124,19 +147,25 @@ func (c *valueMatch) isMet(k *lookup) bool {
 	}
 	switch r := k.session.Request; c.source {
 	case fromHeader:
-		httpfield.InHeader.Values(r.Header, r.Target, c.name, see)
+		httpfield.InHeader.Values(r.Header, r.Target, c.name, func(value string, exact bool) {
+			if exact {
+				see(value, 0)
+			} else {
+				see(value, punctuatedField)
+			}
+		})
 	case fromQuery:
-		part := httpfield.InQuery
-		if k.values.semicolons {
-			part = httpfield.InQueryWithSemicolons
+		for p := range urlquery.Parameters(r.Query(), k.values.semicolons) {
+			if differences, ok := p.HasName(c.name); ok {
+				see(urlquery.Decode(p.Value), spellings(differences))
+			}
 		}
-		part.Values(r.Header, r.Target, c.name, func(value string, exact bool) { see(urlquery.Decode(value), exact) })
 	case fromCookie:
-		httpfield.InCookie.Values(r.Header, r.Target, c.name, see)
+		httpfield.InCookie.Values(r.Header, r.Target, c.name, func(value string, _ bool) { see(value, 0) })
 	case fromUpgrade:
 		if r.Upgrade != "" {
 			for protocol := range strings.SplitSeq(r.Upgrade, ",") { // the backend may choose any of them
-				see(strings.Trim(protocol, " \t"), true)
+				see(strings.Trim(protocol, " \t"), 0)
 			}
 		}
 	}
