@@ -61,7 +61,8 @@ func (c *Condition) holds(k *lookup) bool {
 func (c *Condition) AppliesToConnection(listener string, client netip.AddrPort) bool {
 	k := &lookup{session: &l7.Session{Request: &l7.Request{Client: client}}}
 	may := func(m listenerMatcher) bool {
-		return m.isOn(listener) && m.matchClient(k.session) && (m.config.NeedsRequest() || m.matches(k))
+		fitsConnection := m.isOn(listener) && m.matchClient(k.session)
+		return fitsConnection && (m.config.NeedsRequest() || m.matches(k))
 	}
 	must := func(m listenerMatcher) bool { return !m.config.NeedsRequest() && may(m) }
 	return (c.when == nil || slices.ContainsFunc(c.when, may)) && !slices.ContainsFunc(c.unless, must)

@@ -257,9 +257,6 @@ func (m *matcher) matchHost(host string) bool {
 
 // matchesWildcard reports whether pattern is a wildcard, ".suffix" or "prefix.", that covers the host.
 func matchesWildcard(host, pattern string) bool {
-	if len(host) <= len(pattern) {
-		return false // "*" stands for at least one character
-	}
 	bySuffix := pattern[0] == '.' && strings.HasSuffix(host, pattern)
 	byPrefix := pattern[len(pattern)-1] == '.' && strings.HasPrefix(host, pattern)
 	return bySuffix || byPrefix
