@@ -157,6 +157,40 @@ func TestAllSpellingsOfAPathHaveTheSameRoute(t *testing.T) {
 	}
 }
 
+func TestARequestIsRejectedUnlessOneRouteCoversAllItsReadings(t *testing.T) {
+	for routes, requests := range map[string]map[string]int{
+		`{ match: { path: /a }, filters: [guard], pool: app }, { pool: app }`:                          {"/a;x": 0, "*;/../a": 1, tangledPath: rejected},
+		`{ match: { path: /a }, filters: [guard], pool: app }, { filters: [limit], pool: app }`:        {"/a;x": rejected},
+		`{ match: { path: /a }, filters: [grant, guard], pool: app }, { filters: [grant], pool: app }`: {"/a;x": 0},
+		`{ match: { path: /a }, pool: other }, { pool: app }`:                                          {"/a;x": 1, tangledPath: 1},
+		`{ pool: app, match: { path: /a } }`:                                                           {"/a/x;y": 0, "/a/..%2Fx": rejected, "/x": noRoute},
+		`{ pool: app, match: { not: { path: /a } } }`:                                                  {"/a;x": rejected},
+		`{ pool: app, match: { not: { query: { a: "1" } } } }`:                                         {"/?b;c": 0, "/?b;a=1": rejected},
+		`{ match: { path: /a }, respond: { status: 403 } }, { pool: app }`:                             {"/a;x": rejected, "/a/..%2Fx": 0},
+		`{ match: { path: /a }, redirect: { path: /b } }, { pool: app }`:                               {"/a;x": rejected, "/a/..%2Fx": 0},
+		`{ match: { path: /a }, filters: [guard], respond: { status: 200 } }, { pool: app }`:           {"/a;x": rejected},
+		`{ match: { path: /a, query: { b: "1" } }, filters: [grant], pool: app }, { pool: app }`:       {"/a;x?c;b=1": rejected},
+		`{ match: { header: { x-a: "1" } }, filters: [guard], pool: app }, { pool: app }`:              {"/|x.a: 1": 0, "/|x.a: 2": 1},
+		`{ match: { cookie: { a: "1" } }, pool: app }, { filters: [guard], pool: app }`:                {"/|cookie: a=1; a=2": 1},
+		`{ filters: [move], pool: app }`:                                                               {"/a/..%2Fx": rejected, "/a/../x": 0, "/a%2Fx": 0},
+	} {
+		expectRoutes(t, routes, requests)
+	}
+	expectRoutesOn(t, ", filters: [move]", `{ pool: app }`, map[string]int{"/a/..%2Fx": rejected})
+	const closed = `{ match: { path: /a }, respond: { status: 403 } }, { pool: app }`
+	expectRoutesOn(t, ", normalize: false", closed, map[string]int{"/a/../x": rejected})
+	expectRoutesOn(t, ", normalize: true", closed, map[string]int{"/a/../x": 1})
+}
+
+// Routes without a pool may serve different folders, for example.
+func TestARequestNeverSwitchesBetweenRoutesWithoutAPool(t *testing.T) {
+	open := &Rule{Config: &config.Route{}}
+	guarded := &Rule{Config: &config.Route{}, appliedFilters: []appliedFilter{{"guard", "", config.AddsNoRights}}}
+	if got := open.stricterOf(guarded); got != nil {
+		t.Errorf("got %+v", got)
+	}
+}
+
 // testListener has the routes of a listener.
 type testListener struct {
 	index     *Table

@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -108,7 +108,8 @@ func drawLookup(t *rapid.T) *lookup {
 	one := func(of []string, label string) string { return rapid.SampledFrom(of).Draw(t, label) }
 	target, separator := one(somePaths, "path"), "?"
 	for range rapid.IntRange(0, 3).Draw(t, "parameters") {
-		target += separator + one([]string{"x", "y", "%78", "longer", "X"}, "name") + "=" + one([]string{"1", "2", "", "%31"}, "value")
+		target += separator + one([]string{"x", "y", "%78", "longer", "X", "x[]", "+y", "y%00z"}, "name") +
+			"=" + one([]string{"1", "2", "", "%31"}, "value")
 		separator = "&"
 	}
 	var fields []l7.Field
@@ -120,14 +121,18 @@ func drawLookup(t *rapid.T) *lookup {
 	}
 	k := lookupOf(one([]string{"GET", "HEAD", "POST", "post"}, "method"), one(someHosts, "host"), target, fields...)
 	k.session.Request.Client = netip.MustParseAddrPort(one(someClients, "client"))
+	k.values.spellings = rapid.Bool().Draw(t, "spellings")
 	return k
 }
 
 func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
-	testenv.SkipIfShort(t)
+	mostRoutes := 60
+	if testing.Short() {
+		mostRoutes = 8
+	}
 	rapid.Check(t, func(t *rapid.T) {
 		var matches []config.Match
-		for range rapid.IntRange(0, 60).Draw(t, "routes") {
+		for range rapid.IntRange(0, mostRoutes).Draw(t, "routes") {
 			m := drawMatch(t)
 			// Some matches are repeated, because the index of a long group is different.
 			for range rapid.SampledFrom([]int{1, 1, 1, 12}).Draw(t, "times") {
@@ -139,7 +144,7 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 			}
 		}
 		x := indexOf(t, matches)
-		for range 30 {
+		for range mostRoutes / 2 {
 			k := drawLookup(t)
 			for from := 0; from <= len(matches); from++ {
 				want := searchAll(x.Routes, k, from)
@@ -152,6 +157,27 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestAnIndexFindsARouteBehindManyRepeatedValues(t *testing.T) {
+	for source, request := range map[string]func(int) string{
+		"header": func(n int) string { return "/" + strings.Repeat("|x: a0", n) + "|x: b" },
+		"query":  func(n int) string { return "/?" + strings.Repeat("x=a0&", n) + "x=b" },
+		"cookie": func(n int) string { return "/|cookie: " + strings.Repeat("x=a0; ", n) + "x=b" },
+	} {
+		matches := make([]config.Match, fewRoutes+1)
+		for i := range fewRoutes {
+			decode(t, fmt.Sprintf("client: 10.0.0.0/8, %s: { x: a%d }", source, i), &matches[i])
+		}
+		decode(t, source+": { x: b }", &matches[fewRoutes])
+		x := indexOf(t, matches)
+		for repeats := range 2 * fewRoutes {
+			s, _ := requestOf(request(repeats))
+			if got := x.firstMatch(&lookup{session: s, path: "/"}, 0); got != fewRoutes {
+				t.Errorf("%s: got route %d", request(repeats), got)
+			}
+		}
+	}
 }
 
 func TestPatternsMatchHostsAndServerNames(t *testing.T) {
