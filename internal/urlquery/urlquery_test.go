@@ -3,6 +3,7 @@ package urlquery
 import (
 	"net/url"
 	"pgregory.net/rapid"
+	"slices"
 	"testing"
 )
 
@@ -43,5 +44,31 @@ func TestANameHasTheSpellingsThatBackendsAccept(t *testing.T) {
 	}
 	if _, ok := (Parameter{Name: "@"}).HasName("`"); ok {
 		t.Error("a character that is no letter has a lower case")
+	}
+}
+
+func TestAQueryIsSplitAtEachSeparator(t *testing.T) {
+	for semicolons, want := range map[bool][]Parameter{
+		false: {{}, {"a=1=2;b", "a", "1=2;b"}, {}},
+		true:  {{}, {"a=1=2", "a", "1=2"}, {"b", "b", ""}, {}},
+	} {
+		if got := slices.Collect(Parameters("&a=1=2;b&", semicolons)); !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	for p := range Parameters("a&b", false) {
+		if p.Name == "a" {
+			break // the runtime panics if the iterator goes on
+		}
+	}
+}
+
+func TestOnlyPlusSignsAndWholeEscapesAreDecoded(t *testing.T) {
+	for text, want := range map[string]string{
+		"": "", "a+b": "a b", "%00%aF%Af": "\x00\xaf\xaf", "+a41": " a41", "%4g%g4%4": "%4g%g4%4", "%2541": "%41",
+	} {
+		if got := Decode(text); got != want {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
 	}
 }
