@@ -57,6 +57,16 @@ func TestStoredResponsesAnswerConditionsAndRanges(t *testing.T) {
 		{"9110 13.1.5: a weak tag", `ETag: W/"a"`, `If-Range: W/"a"|Range: bytes=0-1`, "200"},
 		{"9110 13.1.5: the same time", modified, "If-Range: " + date(-100) + "|Range: bytes=0-1", "206 0+2"},
 		{"9110 13.1.5: a later time", modified, "If-Range: " + date(-99) + "|Range: bytes=0-1", "200"},
+		{"a date for a compressed body", modified + "|Content-Encoding: gzip", "Range: bytes=0-1|If-Range: " + date(-100), "200"},
+		{"a date for a plain body", modified + "|Content-Encoding: identity", "Range: bytes=0-1|If-Range: " + date(-100), "206 0+2"},
+		{"a date without Last-Modified", "", "Range: bytes=0-1|If-Range: Thu, 01 Jan 1970 00:00:00 GMT", "200"},
+		{"an empty tag", "", "If-None-Match:", "200"},
+		{"an empty member", "", "Range: bytes=,0-1", "206 0+2"},
+		{"one byte past the end", "", "Range: bytes=9-10", "206 9+1"},
+		{"no hyphen", "", "Range: bytes=1", "200"},
+		{"only a hyphen", "", "Range: bytes=-", "200"},
+		{"a malformed end", "", "Range: bytes=0-x", "200"},
+		{"no unit", "", "Range: 0-1", "200"},
 		{"9110 8.8.2.2: a time that is no strong validator", "Last-Modified: " + date(0), "If-Range: " + date(0) +
 			"|Range: bytes=0-1", "200"},
 	} {
@@ -128,5 +138,18 @@ func TestPartsAreMultipart(t *testing.T) {
 	}
 	if got := string(AppendContentRange(nil, ByteRange{}, 10)); got != "bytes */10" {
 		t.Errorf("9110 14.4: Content-Range of a 416: %q", got)
+	}
+}
+
+func TestAResponseThatIsNotStoredStillAnswersConditions(t *testing.T) {
+	for _, c := range [][3]string{
+		{"", "", "200"}, {"", "Range: bytes=1-2", "206 1+2"}, {`ETag: "a"`, `If-None-Match: "a"`, "304"},
+		{"Last-Modified: " + date(-5), "If-Modified-Since: " + date(-5), "304"},
+		{"", "If-Modified-Since: " + date(5), "200"}, {"", "Range: bytes=1-2|If-Modified-Since: " + date(5), "206 1+2"},
+	} {
+		q := NewRequest("GET", fieldsOf(c[1]))
+		if a := AnswerUnstored(&q, responseOf(200, c[0])); describe(&a) != c[2] {
+			t.Errorf("%q: got %s", c, describe(&a))
+		}
 	}
 }

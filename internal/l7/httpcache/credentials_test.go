@@ -9,6 +9,7 @@ func TestOnlyAStatedLifetimeAppliesToPersonalRequests(t *testing.T) {
 	p := Policy{TTL: time.Minute, Heuristic: true, KeyFields: []string{"x-api-key"}, KeyCookies: []string{"lang"}}
 	requests := map[string]bool{
 		"": false, "Cookie: lang=de; ": false, "X-Api-Key: 1": false, "User-Agent: a|Sec-Fetch-User: ?1|Accept-Language: de": false,
+		"X-Credential: 1": true, "X-JWT: 1": true, "Password: 1": true, "X-Secret: 1": true, "X-Auth: 1": true, "Token: 1": true,
 		"Cookie: sid=1": true, "Cookie: lang=de|Cookie: lang=de; sid=1": true, "Cookie: =1": true,
 		"X-Auth-Token: 1": true, "apikey: 1": true, "X_SessionId: 1": true, "Remote-User: 1": true,
 	}
@@ -43,6 +44,8 @@ func TestThePolicyGivesEventStreamsNoLifetime(t *testing.T) {
 		{"Content-Type: text/event-stream|Cache-Control: max-age=5", -1, None},
 		{"Content-Type: application/x-ndjson", -1, EventStream},
 		{"Content-Type: application/x-ndjson", 10, None},
+		{"Content-Type: application/x-ndjson", 0, None},
+		{"Content-Type: text/html", -1, None},
 		{"Content-Type: multipart/x-mixed-replace; boundary=a", -1, EventStream},
 	} {
 		q, r := NewRequest("GET", nil), responseOf(200, c.response)

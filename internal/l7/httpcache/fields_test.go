@@ -27,6 +27,8 @@ func TestStoredFieldsAreThoseForLaterClients(t *testing.T) {
 			day, `Cache-Control: private="Set-Cookie", max-age=5` + day},
 		{"9213 2.1: a list in CDN-Cache-Control", `CDN-Cache-Control: no-cache="a", max-age=5|A: 1|B: 2` +
 			day, `CDN-Cache-Control: no-cache="a", max-age=5|B: 2` + day},
+		{"Set-Cookie is never stored", "Set-Cookie: a|B: 2" + day, "B: 2" + day},
+		{"only Connection lists fields of the connection", "A: b|B: 2" + day, "A: b|B: 2" + day},
 		{"9110 6.6.1: no Date", "B: 2", "B: 2" + day},
 	} {
 		if got := linesOf(AppendStored(nil, fieldsOf(c.response), received)); got != c.want {
@@ -55,6 +57,8 @@ func TestNotModifiedUpdatesStoredFields(t *testing.T) {
 		{"9111 3.2: fields of a 304 replace all lines", "A: 1|A: 2|B: 3|Date: 1", "a: 4|Date: 2", "B: 3|a: 4|Date: 2"},
 		{"9111 3.2: the body stays as it is", "Content-Length: 3|Content-Encoding: br",
 			"Content-Length: 0|Content-Encoding: gzip", "Content-Length: 3|Content-Encoding: br"},
+		{"a weak tag stays", `ETag: W/"a"|A: 1`, `ETag: "a"|A: 2`, `ETag: W/"a"|A: 2`},
+		{"a strong tag becomes weak", `ETag: "a"`, `ETag: W/"a"|Content-Range: x`, `ETag: W/"a"`},
 		{"9111 4.2.3: a 304 without Date is not as old as the stored response", "A: 1|Date: 1", "", "A: 1"},
 	} {
 		if got := linesOf(AppendUpdated(nil, fieldsOf(c.stored), fieldsOf(c.notModified))); got != c.want {
@@ -90,6 +94,7 @@ func TestFetchesHaveTheConditionsOfTheCache(t *testing.T) {
 		want         string
 	}{
 		{"nothing is stored", "", false, "A: 1"},
+		{"empty validators", "ETag:|Last-Modified:", false, "A: 1"},
 		{"9111 4.3.1: the stored validators", `ETag: "a"|Last-Modified: b`, false, `A: 1|If-None-Match: "a"|If-Modified-Since: b`},
 		{"9111 5.2: a client that may reload", "", true, "A: 1|Cache-Control: no-cache|Pragma: no-cache"},
 	} {
@@ -109,9 +114,20 @@ func TestUnsatisfiedRangesAreNotCacheable(t *testing.T) {
 }
 
 func TestNotModifiedResponsesDoNotDescribeTheBody(t *testing.T) {
-	stored := `ETag: "a"|Content-Type: b|Content-Language: de|Content-Encoding: br|Content-Location: /c|Content-Security-Policy: d|Vary: e`
+	stored := `ETag: "a"|Content-Type: b|Content-Language: de|Content-Encoding: br|Content-Location: /c|Content-Security-Policy: d|Vary: e` +
+		"|Content-MD5: f|Content-Digest: g|Repr-Digest: h"
 	want := `ETag: "a"|Content-Location: /c|Content-Security-Policy: d|Vary: e`
 	if got := linesOf(AppendNotModified(nil, fieldsOf(stored))); got != want {
 		t.Errorf("9110 15.4.5: %s, want %s", got, want)
+	}
+}
+
+func TestUnknownFieldsOfAnyLengthPassBothWays(t *testing.T) {
+	for length := range 40 {
+		fields := fieldsOf("Date: x|" + strings.Repeat("c", length) + ": 1")
+		q := NewRequest("GET", fields)
+		if len(AppendFetch(nil, &q, nil)) != 2 || len(AppendStored(nil, fields, received)) != 2 {
+			t.Errorf("a name of %d bytes is dropped", length)
+		}
 	}
 }

@@ -12,6 +12,7 @@ func TestUnsafeMethodsInvalidateWhenTheySucceed(t *testing.T) {
 		want   bool
 	}{
 		{"POST", 200, true}, {"PUT", 204, true}, {"DELETE", 303, true}, {"M-SEARCH", 200, true}, {"UNKNOWN", 200, true},
+		{"POST", 199, false}, {"POST", 399, true}, {"POST", 400, false},
 		{"POST", 404, false}, {"POST", 500, false}, {"GET", 200, false}, {"HEAD", 200, false}, {"PROPFIND", 207, false},
 	} {
 		if got := Invalidates(c.method, c.status); got != c.want {
@@ -31,6 +32,7 @@ func TestLocationsOfTheSameOriginAreInvalidated(t *testing.T) {
 		{"a final dot", "Location: http://example.com./b", []string{"/b"}},
 		{"another host", "Location: http://example.org/b", nil},
 		{"another scheme", "Location: https://example.com/b", nil},
+		{"another scheme on the same port", "Location: https://example.com:80/b", nil},
 		{"another port", "Location: //example.com:81/b", nil},
 		{"the target itself", "Content-Location: a", nil},
 		{"bytes as they were sent", "Location: /%62%2f", []string{"/%62%2f"}},
@@ -54,6 +56,7 @@ func TestTagsComeFromTheFieldsOfFourVendors(t *testing.T) {
 		{"Cache-Tag: a,b c,, d", []string{"a", "b c", "d"}},
 		{`Cache-Groups: "a", "b\"";x=1`, []string{"a", "https://a a", `b"`, `https://a b"`}},
 		{"Cache-Groups: a", nil}, // a token, no string
+		{`Cache-Groups: a, "b"`, nil},
 		{`Cache-Groups: "a`, nil},
 	} {
 		if got := AppendTags(nil, origin, fieldsOf(c.response)); !slices.Equal(got, c.want) {
@@ -63,5 +66,22 @@ func TestTagsComeFromTheFieldsOfFourVendors(t *testing.T) {
 	got := AppendInvalidatedGroups(nil, origin, fieldsOf(`Cache-Group-Invalidation: "a"|Cache-Group-Invalidation: "b"`))
 	if want := []string{GroupTag(origin, "a"), GroupTag(origin, "b")}; !slices.Equal(got, want) {
 		t.Errorf("9875 3: %q, want %q", got, want)
+	}
+}
+
+func TestTheDefaultPortOfHTTPSIsTheSameOrigin(t *testing.T) {
+	if got := AppendInvalidated(nil, "https", "a", "/", fieldsOf("Location: https://a:443/b")); !slices.Equal(got, []string{"/b"}) {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestADestinationIsInvalidatedInEachSpelling(t *testing.T) {
+	for request, want := range map[string][]string{
+		"": nil, "Destination: mailto:a": nil, "Destination: http://[/": nil,
+		"Destination: b": {"/x/b"}, "Destination: b^": {"/x/b%5E"}, "Destination: http://other/b^?c": {"/b%5E?c", "/b^?c"},
+	} {
+		if got := Destination("/x/a", fieldsOf(request)); !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", request, got, want)
+		}
 	}
 }

@@ -47,6 +47,9 @@ func TestStaleResponsesServeOnlyWithinTheirWindows(t *testing.T) {
 			[3]Use{Fresh, Validate, Validate}, true},
 		{"5861 4: stale-if-error", Policy{}, "Cache-Control: max-age=5, stale-if-error=26", [3]Use{Fresh, Validate, Validate}, true},
 		{"5861 4: stale-if-error has ended", windows, "Cache-Control: max-age=5, stale-if-error=25", [3]Use{Fresh, Stale, Validate}, false},
+		{"stale-if-error=0 precedes the policy's", windows, "Cache-Control: max-age=5, stale-if-error=0",
+			[3]Use{Fresh, Stale, Validate}, false},
+		{"s-maxage=0 and public", windows, `Cache-Control: public, s-maxage=0|ETag: "a"`, [3]Use{Validate, Validate, Validate}, false},
 		{"5861 4: without a lifetime", Policy{}, "Cache-Control: max-age=0, stale-if-error=60", [3]Use{Validate, Validate, Validate}, true},
 	} {
 		o := storedObject(t, c.policy, c.response)
@@ -72,6 +75,10 @@ func TestClientsCauseValidationsOnlyWithReload(t *testing.T) {
 		{"9111 5.4: Pragma beside Cache-Control", "Pragma: no-cache|Cache-Control: x", "", Fresh},
 		{"9111 5.2.1.1: max-age of less than the age", "Cache-Control: max-age=10", "", Validate},
 		{"9111 5.2.1.1: max-age of more than the age", "Cache-Control: max-age=11", "", Fresh},
+		{"no demand", "Pragma: x", "", Fresh},
+		{"another directive with a number", "Cache-Control: max-stale=0", "", Fresh},
+		{"a malformed max-age", "Cache-Control: max-age=x", "", Fresh},
+		{"the first max-age", "Cache-Control: max-age=0, max-age=60", "", Validate},
 		{"8246 2: max-age and immutable", "Cache-Control: max-age=0", ", immutable", Fresh},
 		{"8246 2: no-cache and immutable", "Cache-Control: no-cache", ", immutable", Validate},
 	} {
@@ -95,6 +102,7 @@ func TestBypassNamesWhyTheCacheTakesNoPart(t *testing.T) {
 		want                  Reason
 	}{
 		{"GET", "GET", "Authorization: x|Range: bytes=0-1|Cache-Control: no-store", false, None},
+		{"a reload", "GET", "Cache-Control: no-cache", true, None},
 		{"HEAD", "HEAD", "", false, None},
 		{"POST", "POST", "", false, Method},
 		{"9111 4.3.2: If-Match", "GET", "If-Match: *", false, Condition},
@@ -178,6 +186,24 @@ func BenchmarkHit(b *testing.B) {
 		key = AppendVariant(key[:0], "accept-encoding", q.Fields)
 		if a := o.Answer(&q, nil, 10); o.Use(&q, received) != Fresh || a.Status != 200 {
 			b.Fatal("not served from the cache")
+		}
+	}
+}
+
+func TestAResponseIsImmutableOnlyWhileItIsFresh(t *testing.T) {
+	o := storedObject(t, Policy{}, "Cache-Control: max-age=60, immutable, stale-while-revalidate=60")
+	q := NewRequest("GET", fieldsOf("Cache-Control: max-age=0"))
+	q.Reload = true
+	if got := o.Use(&q, received.Add(time.Minute)); got != Validate {
+		t.Errorf("got use %d", got)
+	}
+}
+
+func TestAResponseThatAgedOnItsWayWasFreshAtItsOrigin(t *testing.T) {
+	q := NewRequest("GET", nil)
+	for response, want := range map[string]bool{"Cache-Control: max-age=5|Age: 9": true, `Cache-Control: no-cache|ETag: "a"`: false} {
+		if o := storedObject(t, Policy{}, response); o.FreshAtOrigin(&q) != want || o.BornStale != want {
+			t.Errorf("%s: got %+v", response, o)
 		}
 	}
 }

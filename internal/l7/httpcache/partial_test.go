@@ -19,6 +19,7 @@ func TestPartsAreStoredOnlyWithAStrongValidator(t *testing.T) {
 		{"9110 14.4: a part behind the end", fresh + `ETag: "a"|Content-Range: bytes 5-14/14`, 206, Range},
 		{"9110 14.6: several parts", fresh + `ETag: "a"|Content-Type: multipart/byteranges; boundary=b`, 206, Range},
 		{"9110 15.3.1: a complete response", fresh + `ETag: "a"|Content-Range: bytes 5-14/100`, 200, Range},
+		{"the first reason counts", "Cache-Control: private|Content-Range: bytes 5-14/100", 206, Private},
 		{"9111 3: no lifetime", `ETag: "a"|Content-Range: bytes 5-14/100`, 206, NoLifetime},
 		{"larger than MaxObject", fresh + `ETag: "a"|Content-Range: bytes 5-14/1001`, 206, TooLarge},
 	} {
@@ -85,7 +86,7 @@ func TestFirstByteIsThatOfTheFirstRange(t *testing.T) {
 }
 
 func TestStoredPartsDescribeTheWhole(t *testing.T) {
-	got := linesOf(AppendStoredPart(fieldsOf("A: 1"), fieldsOf("Date: x|Content-Range: bytes 5-14/100|B: 2"), received))
+	got := linesOf(AppendStoredPart(fieldsOf("A: 1"), fieldsOf("Date: x|Content-Range: bytes 5-14/100|Accept-Ranges: x|B: 2"), received))
 	if want := "A: 1|Date: x|B: 2|Accept-Ranges: bytes"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
@@ -111,5 +112,43 @@ func TestAStrongValidatorProvesThatTwoResponsesHaveTheSameBody(t *testing.T) {
 		if got := o.SameBody(fieldsOf(c.stored), &other, fieldsOf(c.other)); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
+	}
+}
+
+func TestAPartNeedsAValidRangeThatAgreesWithItsLength(t *testing.T) {
+	for _, c := range []struct {
+		contentRange string
+		length       int64
+		want         Reason
+	}{
+		{"Bytes 0-0/1", 1, None}, {"bytes 0-0/1", -1, None}, {"bytes 0-0/1", 0, Range},
+		{"bytes 0-0/1|Content-Encoding: br", 1, None}, {"bytes 0-0/1|Content-Encoding: br", -1, Range},
+		{"bytes x-0/1", -1, Range}, {"bytes 0-x/1", -1, Range}, {"bytes 0-0/x", -1, Range},
+		{"bytes 1-0/2", -1, Range}, {"bytes 0-1/1", -1, Range}, {"lines 0-0/1", -1, Range},
+	} {
+		q, r := NewRequest("GET", nil), responseOf(206, `Cache-Control: max-age=5|ETag: "a"|Content-Range: `+c.contentRange)
+		r.Length = c.length
+		if _, _, got := new(Policy).StorePart(&q, r); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+func TestAHeadDescribesAnotherBodyOnlyIfItsContentFieldsAgree(t *testing.T) {
+	o := &Object{Status: 200}
+	for name, describes := range map[string]bool{
+		"ETag": true, "Last-Modified": true, "Repr-Digest": true, "Content-Type": true, "Date": false,
+	} {
+		stored := fieldsOf(name + ": 1")
+		if !o.SameDescription(stored, o, stored) || o.SameDescription(stored, o, fieldsOf(name+": 2")) == describes {
+			t.Errorf("%s describes the body: %v", name, !describes)
+		}
+	}
+	tag, missing := fieldsOf(`ETag: "a"`), &Object{Status: 404}
+	if o.SameDescription(tag, o, fieldsOf(`Digest: "a"`)) {
+		t.Error("the names of fields are ignored")
+	}
+	if o.SameDescription(tag, missing, tag) || o.SameBody(tag, missing, tag) {
+		t.Error("the status is ignored")
 	}
 }

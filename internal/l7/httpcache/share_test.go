@@ -25,6 +25,12 @@ func TestMayBeShared(t *testing.T) {
 		"Cache-Control: private|CDN-Cache-Control: max-age=60": true,
 		"Expires: Mon, 21 Dec 2026 13:00:00 GMT":               true,
 		"Expires: Mon, 21 Dec 2026 11:00:00 GMT":               false,
+		"Cache-Control: no-cache, max-age=60":                  false,
+		"Cache-Control: public, max-age=0":                     false,
+		"Cache-Control: max-age=0, stale-while-revalidate=1":   true,
+		"Cache-Control: max-age=0, stale-while-revalidate=0":   false,
+		"CDN-Cache-Control: private":                           false,
+		"Expires: Mon, 21 Dec 2026 12:00:00 GMT":               false,
 		"Expires: 0":                                           false,
 	} {
 		var fields []h1.Field

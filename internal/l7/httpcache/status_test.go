@@ -17,6 +17,9 @@ func TestCacheStatusHasTheParametersOfRFC9211(t *testing.T) {
 		{CacheStatus{Name: "edge", Forward: ForwardStale, ForwardStatus: 304, HasTTL: true, TTL: -5},
 			"edge; fwd=stale; fwd-status=304; ttl=-5"},
 		{CacheStatus{Name: `rack 1 "é"`}, `"rack 1 \"\""; hit`},
+		{CacheStatus{}, `""; hit`},
+		{CacheStatus{Name: "~\\\x1f\x7f"}, `"~\\"; hit`},
+		{CacheStatus{Name: "~"}, `"~"; hit`},
 		{CacheStatus{Name: "1a"}, `"1a"; hit`},
 	} {
 		got := string(c.status.Append(nil))
@@ -37,7 +40,7 @@ func TestEveryReasonHasAName(t *testing.T) {
 		}
 		seen[r.String()] = true
 	}
-	if Reason(200).String() != "unknown" {
+	if next := Reason(len(reasonNames)); next.String() != "unknown" || next.Explain() == Signed.Explain() {
 		t.Error("an undefined reason has a name")
 	}
 }

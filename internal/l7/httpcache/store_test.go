@@ -1,6 +1,7 @@
 package httpcache
 
 import (
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -75,6 +76,34 @@ func TestStoreFollowsTheRulesOfSharedCaches(t *testing.T) {
 		{"9213 2.2: a lifetime beside Cache-Control: no-store", "", 200, "CDN-Cache-Control: max-age=60|Cache-Control: no-store", None},
 		{"9213 2.2: no-store beside Cache-Control: max-age", "", 200, "CDN-Cache-Control: no-store|Cache-Control: max-age=60", NoStore},
 		{"9213 2.2: an invalid structured field", "", 200, "CDN-Cache-Control: max-age=60, &|Cache-Control: no-store", NoStore},
+		{"an empty ETag is no validator", "", 200, "Cache-Control: no-cache|ETag:", NoLifetime},
+		{"Last-Modified is a validator", "", 200, "Cache-Control: no-cache|Last-Modified: " + date(-5), None},
+		{"public with a validator", "", 200, `Cache-Control: public|ETag: "a"`, None},
+		{"an empty stale window", "", 200, "Cache-Control: max-age=0, stale-if-error=0", NoLifetime},
+		{"no-cache and max-age with any status", "", 302, `Cache-Control: no-cache, max-age=0|ETag: "a"`, None},
+		{"no-cache and s-maxage with any status", "", 302, `Cache-Control: no-cache, s-maxage=0|ETag: "a"`, None},
+		{"a malformed public", "Authorization: x", 200, "Cache-Control: max-age=60, public x", Authorization},
+		{"a public with an empty value", "Authorization: x", 200, "Cache-Control: max-age=60, public=", Authorization},
+		{"s-maxage before max-age", "Authorization: x", 200, "Cache-Control: s-maxage=60, max-age=60", None},
+		{"an empty s-maxage", "Authorization: x", 200, `Cache-Control: s-maxage=""|ETag: "a"`, Authorization},
+		{"a malformed private", "", 200, "Cache-Control: max-age=60, private=a b", Private},
+		{"text after the list in private", "", 200, `Cache-Control: max-age=60, private="a"b`, Private},
+		{"a malformed list in private", "", 200, `Cache-Control: max-age=60, private="a b"`, Private},
+		{"an empty member in private", "", 200, `Cache-Control: max-age=60, private="a,"`, None},
+		{"Set-Cookie in another list", "", 200, `Cache-Control: max-age=60, private="a", b="set-cookie"|Set-Cookie: a`, SetCookie},
+		{"Set-Cookie in a malformed list", "", 200, `Cache-Control: no-cache="set-cookie, a b"|ETag: "a"|Set-Cookie: a`, SetCookie},
+		{"a cookie and no stale window", "Cookie: a", 200, `Cache-Control: max-age=0, stale-while-revalidate=0|ETag: "a"`, Credentials},
+		{"the other dictionary coding", "", 200, "Cache-Control: max-age=60|Content-Encoding: gzip, dcz", Encoding},
+		{"an event stream that is never fresh", "", 200, `Cache-Control: no-cache|ETag: "a"|Content-Type: text/event-stream`, EventStream},
+		{"9213: max-age and Authorization", "Authorization: x", 200, "CDN-Cache-Control: max-age=60", Authorization},
+		{"9213: s-maxage and Authorization", "Authorization: x", 200, `CDN-Cache-Control: s-maxage=0, max-age=5|ETag: "a"`, None},
+		{"9213: a negative s-maxage", "Authorization: x", 200, `CDN-Cache-Control: s-maxage=-1|ETag: "a"`, Authorization},
+		{"9213: public is switched off", "Authorization: x", 200, "CDN-Cache-Control: max-age=60, public=?0", Authorization},
+		{"9213: private with a number", "", 200, "CDN-Cache-Control: max-age=60, private=0", Private},
+		{"9213: private lists Set-Cookie", "", 200, `CDN-Cache-Control: private="set-cookie", max-age=60|Set-Cookie: a`, None},
+		{"9213: another list", "", 200, `CDN-Cache-Control: max-age=60, private="a", b="set-cookie"|Set-Cookie: a`, SetCookie},
+		{"9213: an invalid field alone", "", 200, "CDN-Cache-Control: max-age=60, &", NoLifetime},
+		{"9213: a wrong type before a right one", "", 200, `CDN-Cache-Control: max-age="5", s-maxage=5`, NoLifetime},
 		{"9213 2.1: a value of the wrong type", "", 200, `CDN-Cache-Control: max-age="60"|Cache-Control: no-store`, NoStore},
 	} {
 		q := NewRequest("GET", fieldsOf(c.request))
@@ -140,6 +169,15 @@ func TestLifetimeIsTheFirstOfTheStatedOnes(t *testing.T) {
 		{"9213 2.2: CDN-Cache-Control without a lifetime hides the others", "",
 			200, "CDN-Cache-Control: x|Cache-Control: max-age=60|Expires: " + date(60), -1},
 		{"9213 2.2: an empty CDN-Cache-Control", "", 200, "CDN-Cache-Control:|Cache-Control: max-age=60", 60},
+		{"s-maxage=0 precedes max-age", "", 200, `Cache-Control: s-maxage=0, max-age=60|ETag: "a"`, 0},
+		{"max-age=0 precedes Expires", "", 200, `Cache-Control: max-age=0|ETag: "a"|Expires: ` + date(60), 0},
+		{"a colon in place of the equals sign", "", 200, `Cache-Control: max-age:5|ETag: "a"`, 0},
+		{"Last-Modified at Date", "heuristic", 200, "Last-Modified: " + date(0), 60},
+		{"the first Last-Modified", "heuristic", 200, "Last-Modified: " + date(-500) + "|Last-Modified: " + date(-50), 50},
+		{"the first Date", "", 200, "Date: " + date(-10) + "|Date: " + date(0) + "|Expires: " + date(20), 30},
+		{"another Pragma", "ttl", 200, "Pragma: x", 60},
+		{"Pragma beside any Cache-Control", "ttl", 200, "Pragma: no-cache|Cache-Control: x", 60},
+		{"Pragma beside CDN-Cache-Control", "ttl", 200, "Pragma: no-cache|CDN-Cache-Control: x", 60},
 		{"9651 3.2: the last of two equal keys", "", 200, "CDN-Cache-Control: max-age=5, max-age=6", 6},
 		{"9651 3.2: keys are lower case", "", 200, "CDN-Cache-Control: Max-Age=5|Cache-Control: max-age=60", 60},
 		{"9651 3.2: two lines are one dictionary", "", 200, "CDN-Cache-Control: x|CDN-Cache-Control: max-age=5", 5},
@@ -182,6 +220,57 @@ func TestAgeCountsFromWhereTheResponseWasMade(t *testing.T) {
 		}
 		if got := o.Age(received.Add(5 * time.Second)); got != c.want+5 {
 			t.Errorf("%s: age %d after 5 s, want %d", c.name, got, c.want+5)
+		}
+	}
+}
+
+func TestEachStatusIsStoredOrNotByItsClass(t *testing.T) {
+	q := NewRequest("GET", nil)
+	never := []int{206, 304, 400, 401, 407, 408, 411, 412, 413, 416, 417, 421, 429, 431}
+	outsideRFC9110 := []int{207, 208, 226, 418, 423, 424, 425, 428, 429, 431, 451, 506, 507, 508, 510, 511}
+	for status := 100; status < 600; status++ {
+		storable := status >= 200 && !slices.Contains(never, status)
+		known := http.StatusText(status) != "" && !slices.Contains(outsideRFC9110, status)
+		for response, want := range map[string]bool{
+			"Cache-Control: max-age=5":                  storable,
+			"Cache-Control: max-age=5, must-understand": storable && known,
+			"": slices.Contains([]int{200, 203, 204, 300, 301, 308, 404, 405, 410, 414, 501}, status),
+		} {
+			if _, reason := (&Policy{TTL: time.Minute}).Store(&q, responseOf(status, response)); (reason == None) != want {
+				t.Errorf("%d with %q: reason %q, want stored: %v", status, response, reason, want)
+			}
+		}
+		if want := slices.Contains([]int{500, 502, 503, 504}, status); IsError(status) != want {
+			t.Errorf("%d lets a stale response be served: %v", status, !want)
+		}
+	}
+}
+
+func TestStoreChecksTheMethodTheIdentityAndTheSize(t *testing.T) {
+	for _, c := range []struct {
+		q     Request
+		limit int64
+		want  Reason
+	}{
+		{Request{Method: "GET"}, 10, None}, {Request{Method: "GET"}, 9, TooLarge},
+		{Request{Method: "HEAD"}, 0, Method}, {Request{Method: "GET", Identified: true}, 0, Authorization},
+	} {
+		p := Policy{MaxObject: c.limit}
+		if _, got := p.Store(&c.q, responseOf(200, "Cache-Control: max-age=5")); got != c.want || p.IsPersonal(&c.q) != c.q.Identified {
+			t.Errorf("%+v: reason %q, personal: %v", c, got, p.IsPersonal(&c.q))
+		}
+	}
+}
+
+func TestThePrecheckAgreesWithStore(t *testing.T) {
+	q := NewRequest("GET", nil)
+	for _, p := range []Policy{{}, {TTL: time.Minute}, {Heuristic: true}} {
+		for _, control := range []string{"", "|Expires: 0", "public", "no-cache", "max-age=0", "s-maxage=0", "max-age=5, private",
+			"max-age=5, no-store", "max-age=5, no-store, must-understand", "max-age=5|Set-Cookie: a"} {
+			r := responseOf(200, "Last-Modified: "+date(-500)+"|Cache-Control: "+control)
+			if _, reason := p.Store(&q, r); p.MayStore(r.Fields) != (reason == None) {
+				t.Errorf("%+v, %s: Store gives the reason %q, and MayStore disagrees", p, control, reason)
+			}
 		}
 	}
 }

@@ -2,6 +2,7 @@ package httpcache
 
 import (
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -49,4 +50,29 @@ func costOfLists(value string) time.Duration {
 		least = min(least, cpu()-began)
 	}
 	return least
+}
+
+func TestListsAreSplitAtCommasOutsideOfStrings(t *testing.T) {
+	for list, want := range map[string][]string{
+		" \ta \t,\t b\t , ": {"a", "b", ""}, `"a,\",b",c`: {`"a,\",b"`, "c"}, `a,"b,c`: {"a", `"b`, "c"}, `"",a`: {`""`, "a"},
+	} {
+		if got := slices.Collect(members(list)); !slices.Equal(got, want) {
+			t.Errorf("%q: got %q, want %q", list, got, want)
+		}
+	}
+}
+
+func TestEachByteHasTheClassThatTheGrammarGivesIt(t *testing.T) {
+	const digits, letters = "0123456789", "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	for i := range 256 {
+		s := string([]byte{byte(i)})
+		token, _ := cutToken(s)
+		_, isNumber := parseSeconds(s)
+		hasOtherCase := equalFold(s, string([]byte{byte(i) ^ 0x20}))
+		for class, got := range map[string]bool{digits + letters + "!#$%&'*+-.^_`|~": token == s, digits: isNumber, letters: hasOtherCase} {
+			if got != strings.Contains(class, s) {
+				t.Errorf("%q counts as one of %s: %v", s, class, got)
+			}
+		}
+	}
 }

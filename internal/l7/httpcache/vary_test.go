@@ -18,6 +18,7 @@ func TestVaryNamesAreSortedAndUnique(t *testing.T) {
 		{"9110 12.5.5: * among names", "Vary: foo, *", "", false},
 		{"9110 12.5.5: * after an empty line", "Vary: ,|Vary: *", "", false},
 		{"a name with a space", "Vary: foo bar", "", false},
+		{"as many names as MaxVary", "Vary: a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p", true},
 		{"more names than MaxVary", "Vary: a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", "", false},
 	} {
 		got, ok := VaryNames(fieldsOf(c.response))
@@ -80,6 +81,14 @@ func TestRequestsShareAResponseWhenTheirValuesMeanTheSame(t *testing.T) {
 		{"9110 12.5.3: absent", "accept-encoding", "", "Accept-Encoding:", false},
 		{"9842 6.2: dictionaries are never in stored responses", "accept-encoding", "Accept-Encoding: gzip, dcb, dcz",
 			"Accept-Encoding: gzip", true},
+		{"a tab in a language", "accept-language", "Accept-Language: de;\tq=0.5", "Accept-Language: de;q=0.5", true},
+		{"empty and repeated codings", "accept-encoding", "Accept-Encoding: br,,BR", "Accept-Encoding: br", true},
+		{"codings of the same length", "accept-encoding", "Accept-Encoding: zstd, gzip", "Accept-Encoding: gzip, zstd", true},
+		{"another second coding", "accept-encoding", "Accept-Encoding: br, gzip", "Accept-Encoding: br, zstd", false},
+		{"the order around a wildcard", "accept-encoding", "Accept-Encoding: br, *", "Accept-Encoding: *, br", false},
+		{"the smallest weight", "accept-encoding", "Accept-Encoding: br;q=0.001", "Accept-Encoding: br", true},
+		{"a weight of zero", "accept-encoding", "Accept-Encoding: br;q=0.0", "Accept-Encoding: br", false},
+		{"a weight with a letter", "accept-encoding", "Accept-Encoding: br;q=0.x", "Accept-Encoding: br", false},
 		{"more codings than maxCodings", "accept-encoding", "Accept-Encoding: a,b,c,d,e,f,g,h,i,j,k,l,m",
 			"Accept-Encoding: a,b,c,d,e,f,g,h,i,j,k,l", false},
 	} {
