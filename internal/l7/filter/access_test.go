@@ -55,6 +55,18 @@ func TestAccess(t *testing.T) {
 	}
 }
 
+func TestAccessRejectsAConnectionOnlyIfItCarriesNoRequests(t *testing.T) {
+	f := built(t, access, `deny: [10.0.0.0/8]`)
+	for client, denied := range map[string]bool{"10.0.0.1:1": true, "[::ffff:10.0.0.1]:1": true, "192.0.2.1:1": false} {
+		for _, hasRequests := range []bool{false, true} {
+			err := f.Connect(&l7.Conn{Client: netip.MustParseAddrPort(client), HasRequests: hasRequests})
+			if (err != nil) != (denied && !hasRequests) {
+				t.Errorf("%s, with requests: %v: got %v", client, hasRequests, err)
+			}
+		}
+	}
+}
+
 // The result of a lookup equals that of a comparison with every network.
 func TestNetworksFindTheLongestPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

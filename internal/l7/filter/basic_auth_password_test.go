@@ -3,6 +3,8 @@ package filter
 import (
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/l7"
 )
 
 // openssl passwd wrote the hashes of crypt.
@@ -30,6 +32,67 @@ func TestPlainTextAndSlowHashesAreRejected(t *testing.T) {
 	for _, text := range []string{"", "s3cr3t", "{PLAIN}s3cr3t", "$6$rounds=2000000$s3cr3t$" + strings.Repeat("a", 86)} {
 		if _, err := parsePasswordHash(text); err == nil || strings.Contains(err.Error(), "s3cr3t") {
 			t.Errorf("%q: got %v, want an error without the text", text, err)
+		}
+	}
+}
+
+func TestTheCostOfAHashMayReachItsLimit(t *testing.T) {
+	for _, text := range []string{"$2y$14$" + strings.Repeat("a", 53), "$6$rounds=1000000$salt$" + strings.Repeat("a", 86)} {
+		if _, err := parsePasswordHash(text); err != nil {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
+
+// loggedHash matches passwords that begin with "right", and logs its name at each check.
+type loggedHash struct {
+	name string
+	log  *string
+}
+
+func (h loggedHash) MatchesPassword(password string) bool {
+	*h.log += h.name
+	return strings.HasPrefix(password, "right")
+}
+
+// The time of a rejection must not reveal whether a user exists.
+func TestEachNewWrongPasswordCostsTheSlowestHashOnce(t *testing.T) {
+	var log string
+	a := newAuthenticator("x")
+	a.dummy = passwordHash{loggedHash{"S", &log}, 2}
+	a.hashes["slow"], a.hashes["fast"] = a.dummy, passwordHash{loggedHash{"F", &log}, 1}
+	longest := "right" + strings.Repeat("x", maxCredentials/4*3-len("fast:right"))
+	for _, c := range []struct {
+		authorization, hashes string
+		allowed               bool
+	}{
+		{basic("fast", "right"), "F", true}, {basic("fast", "wrong"), "FS", false},
+		{basic("slow", "wrong"), "S", false}, {basic("nobody", "right"), "S", false},
+		{basic("fast", longest), "F", true}, {basic("fast", longest+"x"), "", false},
+		{strings.Replace(basic("fast", "right"), "Basic", "Other", 1), "", false}, {"", "", false},
+	} {
+		for _, want := range []string{c.hashes, ""} { // the second result is cached
+			log = ""
+			s := &l7.Session{Request: &l7.Request{Header: l7.Header{{Name: "Authorization", Value: c.authorization}}}}
+			inline := a.needsNoHash(s)
+			if _, err := a.request(s); (err == nil) != c.allowed || log != want || inline != (want == "") {
+				t.Errorf("%.40s: got %v after the hashes %q, want %q; on the loop: %v", c.authorization, err, log, want, inline)
+			}
+			if c.allowed && (a.verify(s, a.credentials.Of(s)) != nil || log != want) {
+				t.Errorf("%.40s: a request that waited for its turn does not use the result", c.authorization)
+			}
+		}
+	}
+}
+
+func TestAUserNameMustFitIntoCredentialsAndAHeader(t *testing.T) {
+	for name, valid := range map[string]bool{"a b~": true, "": false, "a:": false, "a\x1f": false, "a\x7f": false} {
+		a := newAuthenticator("x")
+		if err := a.add(name, "{SHA}i69eePmkar6dL/jZzqrSAvOgn7E="); (err == nil) != valid {
+			t.Errorf("%q: got %v", name, err)
+		}
+		if valid && a.dummy.EncodedPasswd == nil {
+			t.Error("there is no hash to check for unknown users")
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // startSignOn runs a proxy whose backend returns the user, and asks the gateway before.
@@ -211,6 +212,10 @@ pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, hash, app, sso))
 func TestForwardAuthRejectsWrongSettings(t *testing.T) {
 	refuses(t, forwardAuth, []refusal{
 		{`{ path: /a }`, `pool is missing`}, {`{ pool: a }`, `path is missing`}, {`{ pool: a, path: a }`, `"a" is not a path`},
+		{`{ pool: a, path: "/a b" }`, `is not a path`}, {`{ pool: a, path: "/a#b" }`, `is not a path`},
+		{`{ pool: a, path: "/a\x7f" }`, `is not a path`}, {`{ pool: a, path: /, headers: { host: a } }`, `the proxy writes host`},
+		{`{ pool: a, path: /, sign_in: "https://a@b/" }`, `neither a path nor a URL`},
+		{`{ pool: a, path: /, sign_in: "https://a b/" }`, `neither a path nor a URL`},
 		{`{ pool: a, path: /, copy: ["a b"] }`, `"a b" is not a field name`}, {`{ pool: a, path: /, cache: 2h }`, `cache`},
 	})
 }
@@ -394,4 +399,40 @@ func TestA401OfTheGatewayLeadsToTheSignInPage(t *testing.T) {
 		{`{ pool: a, path: /, headers: { x-forwarded-host: a } }`, `the proxy writes x-forwarded-host`},
 		{`{ pool: a, path: /, headers: { a: "{backend}" } }`, `not known yet`},
 	})
+}
+
+func TestOnlyA2xxOfTheGatewayAllowsARequest(t *testing.T) {
+	for status := 100; status < 600; status++ {
+		g, s := gateway{asked: new(l7.Local[authState]), copied: []string{"x-user"}}, &l7.Session{Request: &l7.Request{}}
+		rejection, err := g.answer(s, &l7.Response{Status: status, Header: l7.Header{{Name: "X-User", Value: "a"}, {Name: "X-Other"}}})
+		allowed := status/100 == 2
+		if err != nil || (rejection == nil) != allowed {
+			t.Errorf("%d: got %v, %v", status, rejection, err)
+		}
+		if h := s.Request.Header; h.Has("x-user") != allowed || h.Has("x-other") || len(g.allowed.all) > 0 {
+			t.Errorf("%d: the backend gets %v, and %d verdicts are cached", status, h, len(g.allowed.all))
+		}
+	}
+}
+
+func TestTheGatewayIsAskedAboutEachReadingButNotAboutConflictingValues(t *testing.T) {
+	var asked atomic.Int64
+	p := startSignOn(t, `, cache: 1h, headers: { x-all: "{header.a}{cookie.a}{query.a}" }`, func(w http.ResponseWriter, _ *http.Request) {
+		asked.Add(1)
+		w.Header().Set("Set-Cookie", "session=1")
+	})
+	for _, c := range []struct {
+		target string
+		fields []string
+		asks   int64
+	}{
+		{"/", nil, 1}, {"/", nil, 1}, // a verdict with a cookie is not cached
+		{"/a;x/b%2Fc/d%00", nil, maxReadings},
+		{"/", []string{"A", "1", "A", "2"}, 0}, {"/", []string{"Cookie", "a=1; a=2"}, 0}, {"/?a=1&A=2", nil, 0}, {"/?a[]=1", nil, 0},
+	} {
+		got, _ := sendWithoutRedirects(t, p, c.target, c.fields...)
+		if n := asked.Swap(0); n != c.asks || (got == "400") != (c.asks == 0) {
+			t.Errorf("%+v: got %s after %d requests to the gateway", c, got, n)
+		}
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestEveryClaimHasATextForAField(t *testing.T) {
@@ -32,5 +33,26 @@ func TestLargeTokensTakeBoundedMemory(t *testing.T) {
 	}
 	if want := maxAllowanceBytes >> 20; len(a.all) != want {
 		t.Errorf("the cache has %d tokens of 1 MiB, want %d", len(a.all), want)
+	}
+}
+
+func TestAClaimIsEscapedWhereABackendWouldMisreadIt(t *testing.T) {
+	for claim, want := range map[string]string{"a\x1f \x7f~": "a%1F %7F~", "%4": "%4", "%4g": "%4g", "%41": "%2541", "a41": "a41"} {
+		if got := claimText(claim); got != want {
+			t.Errorf("%q: got %q, want %q", claim, got, want)
+		}
+	}
+}
+
+func TestAllowancesAreBoundedAndExpire(t *testing.T) {
+	var a allowances[int]
+	end := time.Unix(100, 0)
+	for i := range maxAllowances + 1 {
+		a.add(i, allowance{until: end})
+	}
+	_, before := a.find(maxAllowances, end.Add(-1))
+	_, after := a.find(maxAllowances, end)
+	if len(a.all) != maxAllowances || !before || after {
+		t.Errorf("the cache has %d entries; the last is valid before its end: %v, and at it: %v", len(a.all), before, after)
 	}
 }

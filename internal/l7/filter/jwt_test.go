@@ -230,6 +230,8 @@ func TestJWTRejectsInvalidTokens(t *testing.T) {
 		{"a password", basic("alice", "secret"), `401 Bearer realm="api"`},
 		{"an empty token", "Bearer ", `400 Bearer realm="api", error="invalid_request"`},
 		{"two tokens", good.sign(nil) + " x", `400 Bearer realm="api", error="invalid_request"`},
+		{"two tokens with a tab", "Bearer a\tb", `400 Bearer realm="api", error="invalid_request"`},
+		{"two tokens with a comma", "Bearer a,b", `400 Bearer realm="api", error="invalid_request"`},
 		{"no JWT", "Bearer abc", invalid},
 		{"nearly as long as limits.head", good.sign(jwt.MapClaims{"x": strings.Repeat("x", 46<<10)}), "[alice] []"},
 		{"another issuer", good.sign(jwt.MapClaims{"iss": "https://id.example/"}), invalid},
@@ -475,6 +477,8 @@ func TestJWTRejectsWrongSettings(t *testing.T) {
 		{`{ issuer: i, audience: a, keys: "ftp://id.example/k" }`, `is not the URL of an HTTP server`},
 		{`{ issuer: i, audience: 'a"b', keys: f }`, `has a quote`}, {`{ issuer: i, audience: [], keys: f }`, `audience has 0 elements`},
 		{`{ issuer: i, audience: a, keys: f, claims: { "x y": sub } }`, `not a field name`},
+		{`{ issuer: i, audience: a, keys: f, claims: { Host: sub } }`, `cannot carry a claim`},
+		{`{ issuer: i, audience: [""], keys: f }`, `is empty`},
 		{`{ issuer: i, audience: a, keys: f, claims: { Authorization: sub } }`, `cannot carry a claim`},
 		{`{ issuer: i, audience: a, keys: f, claims: { x-user: sub, X-User: email } }`, `is listed twice`},
 	})

@@ -13,14 +13,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
-	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
 const denyAll = `access: { deny: [0.0.0.0/0] }`
 
 func TestAGuardAppliesIfAnyReadingMeetsItsCondition(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
 	backend := reflecting(t, 200)
 	for condition, requests := range map[string]map[string]int{
