@@ -11,12 +11,12 @@ func TestEveryClaimHasATextForAField(t *testing.T) {
 	var claims map[string]any
 	if err := json.Unmarshal([]byte(`{"realm": {"roles": ["a", 7, true]}, "a.b": "flat", "a": {"b": "nested", "c.d": {"e": "deep"}},
 		"https://x.example/c": {"plan": "gold"}, "ldap": ["cn=ops,dc=x", "cn=b"], "dn": "cn=kim,dc=x", "name": " Zoë K ",
-		"percent": "5% %2C", "objects": [{"a": 1}, 2]}`), &claims); err != nil {
+		"": {"x": 1}, "percent": "5% %2C", "objects": [{"a": 1}, 2]}`), &claims); err != nil {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{
 		"realm.roles": "a,7,true", "a.b": "flat", "a.c.d.e": "deep", "https://x.example/c.plan": "gold",
-		"realm.none": "", "dn.x": "", "realmxroles": "",
+		"realm.none": "", "dn.x": "", ".x": "", "realmxroles": "",
 		"ldap": "cn=ops%2Cdc=x,cn=b", "dn": "cn=kim,dc=x", "name": "%20Zoë K%20", "percent": "5% %252C", "objects": `[{"a":1},2]`,
 	} {
 		if got := claimText(findClaim(claims, name)); got != want {

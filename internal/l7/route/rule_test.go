@@ -58,3 +58,11 @@ func TestEachConditionAdmitsOnlyItsRequests(t *testing.T) {
 		}
 	}
 }
+
+// This saves memory in a configuration with 100 000 sites.
+func TestRoutesByHostAndPathShareTheirEmptyConditions(t *testing.T) {
+	x := indexOf(t, []config.Match{matching(config.Conditions{Host: []string{"a"}, Path: []string{"/b"}})})
+	if x.Routes[0].match.rareConditions != &noConditions {
+		t.Error("the route has conditions of its own")
+	}
+}
