@@ -25,13 +25,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/poll"
-	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // Alice's requests have her name in every part. After them, Bob sends a request that ends early, and so fills the
 // recycled objects only partly. The listener copies all that it can into responses, log lines and requests to backends.
 func TestNoRequestShowsDataOfAnEarlierOne(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
 	for name, send := range brokenRequests() {
 		t.Run(name, func(t *testing.T) {

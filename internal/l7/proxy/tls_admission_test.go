@@ -34,7 +34,6 @@ type admissionChange struct {
 const trustsClient = "client_ca: ca.pem, client_crl: ca.crl, client_auth: optional"
 
 func TestOneRuleAdmitsAClientCertificate(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
 	ca, stranger := newAuthority("clients"), newAuthority("strangers")
 	me := ca.Issue(time.Hour, "me")

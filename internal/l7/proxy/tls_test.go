@@ -283,7 +283,6 @@ func TestTLSSelectsCertificatesByName(t *testing.T) {
 // RFC 6066, section 3, forbids the final dot of https://b.example./ in SNI. Go's client removes
 // it, so the test uses openssl.
 func TestTLSRejectsServerNamesWithAFinalDot(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
 	program, err := exec.LookPath("openssl")
 	if err != nil {

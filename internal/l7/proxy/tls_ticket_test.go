@@ -16,7 +16,6 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
-	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // recordReader reads no byte ahead, as OpenSSL does.
@@ -70,7 +69,6 @@ func (c *ticketSizes) Put(key string, s *tls.ClientSessionState) {
 }
 
 func TestTicketsOfClientsWithAChainAreSmallAndKeepTheirIdentity(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
 	a, root := newAuthority("ca"), newAuthority("root")
 	issuer := root.Intermediate("issuer")
