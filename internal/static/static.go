@@ -87,7 +87,9 @@ func (f *folder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		respond(w, http.StatusNotFound)
 		return
 	}
-	file, err := onDisk(r.Context(), func() (*file, error) { return f.find(name, strings.HasSuffix(r.URL.Path, "/")) })
+	// Guards have seen the canonical path, in which /a.sql/. names a folder and not the file /a.sql.
+	isFolder := strings.HasSuffix(l7.CanonicalPath(r.RequestURI), "/")
+	file, err := onDisk(r.Context(), func() (*file, error) { return f.find(name, isFolder) })
 	if err != nil {
 		f.fail(w, r, err)
 		return

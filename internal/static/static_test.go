@@ -65,6 +65,7 @@ func TestARouteServesItsFolderAndNothingElse(t *testing.T) {
 		}
 		return res.Header
 	}
+	expect("GET /static/a.css/.", "", 404, "")
 	for target, want := range map[string]string{
 		"/static/": "<www/index.html>", "/static/index.html": "<www/index.html>", "/static/docs/": "<www/docs/index.html>",
 		"/static/a.css?v=1": "text/css", "/a.css": "<www/a.css>", "/st%61tic//a.css": "<www/a.css>", "/static/inner": "<www/a.css>",
