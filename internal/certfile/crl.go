@@ -2,26 +2,39 @@ package certfile
 
 import (
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
-	"fmt"
 	"slices"
+	"strconv"
 	"time"
 )
 
 // This file reads certificate revocation lists (RFC 5280, section 5).
 
-// CRLs is a set of revoked certificates. It never changes once it is built. A nil CRLs is an empty set.
-type CRLs map[certificateID]bool
+// CRLs is a set of revoked certificates. It never changes once it is built. A nil *CRLs is an empty set.
+type CRLs struct {
+	revoked map[certificateID]bool
+	signers map[string]bool // the subjects of the CAs that have signed a list
+	// orphans maps serial numbers to the lists that name them, for the lists that none of the CAs has signed. Such a
+	// list may still matter: its signer can be an intermediate CA that clients send along.
+	orphans map[string][]*crl
+
+	// UnknownIssuer names the issuer of a list that none of the CAs has signed, or is "".
+	UnknownIssuer string
+}
 
 type certificateID struct{ issuer, serial string }
 
-// ParseCRLs reads any number of revocation lists in PEM, or a single one in DER. The second argument holds CA
-// certificates in PEM, and each list must be signed by one of them.
+//lint:ignore SA1019 version 1, see add
+type crl = pkix.CertificateList
+
+// ParseCRLs reads any number of revocation lists in PEM, or a single one in DER. The second argument holds the
+// certificates of the CAs that should have signed them, in PEM.
 //
 // A list stays in force after its nextUpdate time. Otherwise, a forgotten renewal would either lock out all clients or
 // let revoked ones in.
-func ParseCRLs(text, cas []byte) (CRLs, error) {
+func ParseCRLs(text, cas []byte) (*CRLs, error) {
 	var issuers []*x509.Certificate
 	for _, der := range blocks(cas, "CERTIFICATE") {
 		if ca, err := x509.ParseCertificate(der); err == nil {
@@ -32,34 +45,54 @@ func ParseCRLs(text, cas []byte) (CRLs, error) {
 	if lists == nil {
 		lists = [][]byte{text}
 	}
-	revoked := CRLs{}
+	s := &CRLs{revoked: map[certificateID]bool{}, signers: map[string]bool{}, orphans: map[string][]*crl{}}
 	for _, der := range lists {
-		if err := revoked.add(der, issuers); err != nil {
+		if err := s.add(der, issuers); err != nil {
 			return nil, err
 		}
 	}
-	return revoked, nil
+	return s, nil
 }
 
 // add adds the entries of one revocation list to the set. It uses the deprecated parser, because
 // x509.ParseRevocationList rejects version 1 lists. Such lists still occur: `openssl ca -gencrl` writes them for a CA
 // without CRL numbers.
-func (s CRLs) add(der []byte, issuers []*x509.Certificate) error {
+func (s *CRLs) add(der []byte, issuers []*x509.Certificate) error {
 	//lint:ignore SA1019 version 1
-	list, err := x509.ParseDERCRL(der)
+	l, err := x509.ParseDERCRL(der)
 	if err != nil {
 		return errors.New("holds no complete revocation list in PEM or DER")
 	}
-	//lint:ignore SA1019 version 1
-	at := slices.IndexFunc(issuers, func(ca *x509.Certificate) bool { return ca.CheckCRLSignature(list) == nil })
+	at := slices.IndexFunc(issuers, func(ca *x509.Certificate) bool { return hasSigned(ca, l) })
 	if at < 0 {
-		return fmt.Errorf("has a revocation list from %q that no CA in client_ca has signed; add that CA to client_ca",
-			list.TBSCertList.Issuer)
+		s.UnknownIssuer = strconv.Quote(l.TBSCertList.Issuer.String())
+		for _, entry := range l.TBSCertList.RevokedCertificates {
+			serial := entry.SerialNumber.Text(16)
+			s.orphans[serial] = append(s.orphans[serial], l)
+		}
+		return nil
 	}
-	for _, entry := range list.TBSCertList.RevokedCertificates {
-		s[certificateID{string(issuers[at].RawSubject), entry.SerialNumber.Text(16)}] = true
+	issuer := string(issuers[at].RawSubject)
+	s.signers[issuer] = true
+	for _, entry := range l.TBSCertList.RevokedCertificates {
+		s.revoked[certificateID{issuer, entry.SerialNumber.Text(16)}] = true
 	}
 	return nil
+}
+
+func hasSigned(ca *x509.Certificate, l *crl) bool {
+	//lint:ignore SA1019 version 1
+	return ca.CheckCRLSignature(l) == nil
+}
+
+// HasSignersOf reports whether s has a list from each CA that has signed one of the other lists.
+func (s *CRLs) HasSignersOf(other *CRLs) bool {
+	for issuer := range other.signers {
+		if !s.signers[issuer] {
+			return false
+		}
+	}
+	return true
 }
 
 // IssuedAt returns when the first revocation list of a file was issued, or zero if the file has none.
@@ -82,8 +115,20 @@ func blocks(text []byte, kind string) (all [][]byte) {
 }
 
 // Revokes reports whether any certificate in a peer's verified chains has been revoked.
-func (s CRLs) Revokes(chains [][]*x509.Certificate) bool {
-	return len(s) > 0 && slices.ContainsFunc(slices.Concat(chains...), func(c *x509.Certificate) bool {
-		return s[certificateID{string(c.RawIssuer), c.SerialNumber.Text(16)}]
-	})
+func (s *CRLs) Revokes(chains [][]*x509.Certificate) bool {
+	if s == nil {
+		return false
+	}
+	for _, chain := range chains {
+		for i, c := range chain {
+			serial, issuer := c.SerialNumber.Text(16), chain[min(i+1, len(chain)-1)]
+			if s.revoked[certificateID{string(c.RawIssuer), serial}] {
+				return true
+			}
+			if slices.ContainsFunc(s.orphans[serial], func(l *crl) bool { return hasSigned(issuer, l) }) {
+				return true
+			}
+		}
+	}
+	return false
 }

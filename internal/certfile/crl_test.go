@@ -5,6 +5,7 @@ import (
 	"math/big"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
@@ -26,7 +27,22 @@ func TestAnExpiredListOfVersion1RevokesItsCertificatesOnly(t *testing.T) {
 			t.Errorf("got %v, %v", s, err)
 		}
 	}
-	if _, err := ParseCRLs(list, certtest.New("clients").PEM()); err == nil {
+	if s, err := ParseCRLs(list, certtest.New("clients").PEM()); err != nil || s.UnknownIssuer == "" {
 		t.Error("the list is accepted for another CA of the same name")
+	}
+}
+
+func TestAListStillRevokesAfterItsIntermediateCAHasLeftTheFile(t *testing.T) {
+	root := certtest.New("root")
+	staff, namesake := root.Intermediate("staff"), root.Intermediate("staff")
+	bob := staff.Issue(time.Hour, "bob")
+	s, err := ParseCRLs(staff.Revoke(bob), root.PEM())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for issuer, want := range map[*certtest.Authority]bool{staff: true, namesake: false} {
+		if got := s.Revokes([][]*x509.Certificate{{bob.TLS().Leaf, issuer.Certificate, root.Certificate}}); got != want {
+			t.Errorf("revoked: %v, want %v", got, want)
+		}
 	}
 }

@@ -85,6 +85,7 @@ type Config struct {
 	Services []*Service `yaml:"services" by:"Name"`
 
 	files   []fileGroup                  // the files that the document names, for ReadFiles
+	uses    map[string]fileUse           // the files that grant access
 	pieces  map[textDigest]*checkedPiece // checked pools and certificates, which a later parse can reuse
 	keyFile fileName                     // cluster.key_file, for CheckKeyFile
 	noted   *noted                       // nil unless Options.Notes is set

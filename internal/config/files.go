@@ -20,6 +20,9 @@ import (
 // uses these certificates if it sets `tls` without `ca`. No real file can have this name.
 const SystemCAs = "\x00system-cas"
 
+// IsPseudoFile reports whether a name in the map of a configuration's files is made up by lbd, as SystemCAs is.
+func IsPseudoFile(name string) bool { return strings.HasPrefix(name, "\x00") }
+
 // maxFiles bounds the total size of all files of a configuration, in bytes. The bound leaves room for 100 000 RSA
 // certificates with their chains and keys.
 const maxFiles = 640 << 20
@@ -38,8 +41,9 @@ func BuildTime(text []byte, files map[string][]byte) time.Duration {
 // fileGroup is a set of files that are used and checked together, such as a certificate and its key.
 type fileGroup struct {
 	files []fileName
-	local bool // the files belong to the node, so a cluster does not share them
-	list  bool // the file is a list of networks
+	local bool    // the files belong to the node, so a cluster does not share them
+	list  bool    // the file is a list of networks
+	use   fileUse // zero stands for useLastGood; with another use, the group has one file
 	// check validates the contents. It returns the index of the faulty file with a code and a message, or an empty code
 	// if all are valid.
 	check func(contents [][]byte) (at int, code, message string)
@@ -80,40 +84,24 @@ func (v *validator) files() []fileGroup {
 			f := &l.TLS.Certificates[i]
 			all = v.pieceFiles(all, f, func() []fileGroup { return v.certificateFiles(f) })
 		}
-		ca, list := v.fileAt(l.TLS.ClientCA, &l.TLS.ClientCA), v.fileAt(l.TLS.ClientCRL, &l.TLS.ClientCRL)
-		if ca.name != "" {
-			all = append(all, fileGroup{files: []fileName{ca}, check: checkCAs})
-		}
-		if ca.name != "" && list.name != "" {
-			all = append(all, fileGroup{files: []fileName{list, ca}, check: checkCRL})
-		}
+		all = append(all, v.clientFiles(l.TLS)...)
 	}
 	if ca := &v.config.ACME.CA; *ca != "" {
 		all = append(all, fileGroup{files: []fileName{v.fileAt(*ca, ca)}, local: true, check: checkCAs})
 	}
-	lists := map[string]bool{}
-	addLists := func(files []fileName) {
-		for _, f := range files {
-			if !lists[f.name] {
-				all, lists[f.name] = append(all, fileGroup{files: []fileName{f}, list: true, check: checkNetworks}), true
-			}
-		}
-	}
-	for _, l := range v.config.Listeners {
-		addLists(listFilesOf(l.Filters))
-	}
-	for _, r := range v.config.Routes {
-		addLists(r.listFiles())
-	}
+	all = append(all, v.config.conditionLists()...)
+	judged := map[string]bool{} // many routes may have the same filter
 	for f := range v.config.allFilters {
-		if len(f.files) > 0 {
-			all = append(all, fileGroup{files: f.files, judge: f.judgeFiles})
+		if len(f.files) > 0 && !judged[f.Settings()] {
+			judged[f.Settings()] = true
+			all = append(all, fileGroup{files: f.files, use: f.fileUse, judge: f.judgeFiles})
 		}
 	}
 	all = append(all, v.config.responseFiles()...)
 	for _, p := range v.config.Pools {
 		all = v.pieceFiles(all, p, func() []fileGroup { return v.poolFiles(p) })
 	}
+	v.config.uses = grantingUses(all)
 	return all
 }
 
@@ -186,7 +174,7 @@ func (c *Config) Lists() []string {
 // NamesFilesLike reports whether two configurations name the same files, in the same groups.
 func (c *Config) NamesFilesLike(other *Config) bool {
 	return slices.EqualFunc(c.files, other.files, func(a, b fileGroup) bool {
-		return slices.EqualFunc(a.files, b.files, func(x, y fileName) bool { return x.name == y.name })
+		return a.use == b.use && slices.EqualFunc(a.files, b.files, func(x, y fileName) bool { return x.name == y.name })
 	})
 }
 
@@ -196,7 +184,11 @@ func (f FilterSpec) judgeFiles(o FileOptions, contents map[string][]byte) error 
 	if check == nil {
 		return nil
 	}
-	err := check(f.Node.WithFiles(contents))
+	used := &uses{contents: contents}
+	err := check(f.Node.through(used))
+	if err == nil && used.skipped != nil {
+		return f.files[0].invalid("is not valid: %v", used.skipped)
+	}
 	var many Errors
 	if err == nil || errors.As(err, &many) && many.placed() {
 		return err
@@ -278,17 +270,6 @@ func checkListing(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// checkCRL checks the revocation lists in contents[0] against the CAs in contents[1].
-func checkCRL(contents [][]byte) (at int, code, message string) {
-	if err := wholePEM(contents[0]); err != nil && bytes.Contains(contents[0], []byte("-----BEGIN ")) {
-		return 0, CodeFileContent, fmt.Sprintf("holds no complete revocation list: %v", err)
-	}
-	if _, err := certfile.ParseCRLs(contents[0], contents[1]); err != nil {
-		return 0, CodeFileContent, err.Error()
-	}
-	return 0, "", ""
-}
-
 // wholePEM returns an error if a PEM block is damaged or cut short, for example because the file is still being
 // written. PEM parsers silently skip such a block, so without this check a chain could lose its intermediate CA.
 func wholePEM(text []byte) error {
@@ -334,6 +315,9 @@ type FileOptions struct {
 	Read func(name string) ([]byte, error)
 	// Known holds contents that passed the checks before, such as those in use. Unchanged files are not checked again.
 	Known map[string][]byte
+	// Starting makes a missing file that only grants access count as empty, even if it is not in Known. Otherwise such
+	// a file is left out, because its name is new and probably mistyped.
+	Starting bool
 	// Refused lists files whose new contents must be treated as invalid. It maps each file name to the reason.
 	Refused map[string]string
 	// Filters is used to check the files that are named in filter settings. Pass the same map as Options.Filters.
@@ -344,7 +328,8 @@ type FileOptions struct {
 // with their positions.
 //
 // The returned contents are consistent even after an error. A bad file falls back to its old content in o.Known, or is
-// left out if it has none. Related files fall back together, such as a certificate and its key.
+// left out if it has none. Related files fall back together, such as a certificate and its key. A file that grants
+// access does not fall back; see Present.
 func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 	r := fileReader{opts: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{}}
 	good := make([]*fileGroup, 0, len(c.files))
@@ -352,7 +337,12 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 		for _, f := range c.files[i].files {
 			r.read(f.name)
 		}
-		good = append(append(good, &c.files[i]), r.readDirectory(c.files[i].files[0])...)
+		if c.files[i].use != usePresent {
+			good = append(append(good, &c.files[i]), r.readDirectory(c.files[i].files[0])...)
+		}
+	}
+	for name := range c.uses {
+		r.notePresent(name)
 	}
 	// Groups can share files. When one group reverts a file to its known content, another group that passed with the
 	// new content must be checked again.
@@ -374,6 +364,14 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 				suspects = append(suspects, g)
 			}
 		}
+	}
+	for i := range c.files {
+		if c.files[i].use == usePresent {
+			r.checkPresent(&c.files[i])
+		}
+	}
+	for name, use := range c.uses {
+		r.mergePresent(name, use)
 	}
 	return r.contents, r.errs.sorted()
 }
@@ -486,10 +484,12 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 		ok = ok && contents[i] != nil // nil if the file was reverted and had no known content
 		same = same && had && bytes.Equal(contents[i], known)
 	}
-	switch {
-	case !ok || same:
-		return ok
-	case g.judge != nil:
+	return ok && (same || r.check(g, contents))
+}
+
+// check reports whether the contents of a group are valid, and records any errors.
+func (r *fileReader) check(g *fileGroup, contents [][]byte) bool {
+	if g.judge != nil {
 		err := g.judge(r.opts, r.contents)
 		var many Errors
 		errors.As(err, &many)

@@ -151,7 +151,7 @@ func FileTitle(name string) string {
 	case ACMEFile:
 		return "the answers to ACME challenges"
 	}
-	return name
+	return strings.TrimPrefix(name, presentPrefix)
 }
 
 // ACMECertificates returns the certificates that lbd obtains by ACME, in the order of the

@@ -181,6 +181,7 @@ type FilterSpec struct {
 	place    Node           // the position of the name
 	checked  bool           // set once the filter's settings have been validated, which fills in the fields below
 	files    []fileName     // files that the settings name
+	fileUse  fileUse        // which content of these files applies
 	pools    []string       // pools that the settings name
 	role     Role           // the roles that the filter declares
 	reserved ReservedFields // request headers that the filter reserves

@@ -50,6 +50,8 @@ func (f *FilterSpec) Destinations() []string {
 type uses struct {
 	path     string // the filter's key path, "filters.NAME", for looking up error hints
 	files    []fileName
+	fileUse  fileUse
+	skipped  error // see Node.Skips
 	pools    []Node
 	fields   []fieldUse
 	role     Role

@@ -99,31 +99,22 @@ func (c *Conditions) Paths() []string {
 }
 
 // MatchesByFile reports whether a condition of the route or of its filters names a file.
-func (r *Route) MatchesByFile() bool { return len(r.listFiles()) > 0 }
-
-// listFiles returns the files that the conditions of a route and of its filters name.
-func (r *Route) listFiles() []fileName { return append(r.Match.listFiles(), listFilesOf(r.Filters)...) }
-
-func listFilesOf(filters []FilterSpec) (all []fileName) {
-	for i := range filters {
-		for m := range filters[i].matches {
-			all = append(all, m.listFiles()...)
+func (r *Route) MatchesByFile() bool {
+	for i := range r.Filters {
+		for m := range r.Filters[i].matches {
+			if m.namesFile() {
+				return true
+			}
 		}
 	}
-	return all
+	return r.Match.namesFile()
 }
 
-func (m *Match) listFiles() (all []fileName) {
-	networks := m.Client
-	for i := range m.Not {
-		networks = slices.Concat(networks, m.Not[i].Client)
+func (m *Match) namesFile() bool {
+	names := func(c Conditions) bool {
+		return slices.ContainsFunc(c.Client, func(n Network) bool { return n.named != nil })
 	}
-	for _, n := range networks {
-		if n.named != nil {
-			all = append(all, *n.named)
-		}
-	}
-	return all
+	return names(m.Conditions) || slices.ContainsFunc(m.Not, names)
 }
 
 func (v *validator) conditions(m *Conditions) {

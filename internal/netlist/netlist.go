@@ -23,25 +23,36 @@ type List []netip.Prefix
 
 // Parse reads a list in the forms in which block lists are published. Each line begins with a network or an address, and
 // further columns are ignored. "#" and ";" begin a comment. 192.0.2.7/24 means 192.0.2.0/24.
-func Parse(text []byte) (List, error) {
+//
+// The error names the first bad line. Even then, the list has the networks of all other lines.
+func Parse(text []byte) (_ List, firstErr error) {
 	var all List
 	for number, line := range entries(text) {
-		first, rest := cutColumn(line)
-		p, err := parseNetwork(first)
-		if p.Addr().Is4In6() {
-			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+		p, problem := parseLine(line)
+		if problem == "" {
+			all = append(all, p)
+		} else if firstErr == nil {
+			// The error does not quote the line, because the configured path might point at a secret, such as a key file.
+			firstErr = fmt.Errorf("line %d %s", number, problem)
 		}
-		// The error does not quote the line, because the configured path might point at a secret, such as a key file.
-		if err != nil || !p.IsValid() {
-			return nil, fmt.Errorf("line %d is not an address or a network such as 10.0.0.0/8", number)
-		}
-		// Reject a range, or an address with a netmask. Using only the first column would cover too few addresses.
-		if beginsWithAddress(rest) {
-			return nil, fmt.Errorf("line %d has two addresses; write one network on each line, such as 10.0.0.0/8", number)
-		}
-		all = append(all, p.Masked())
 	}
-	return Of(all), nil
+	return Of(all), firstErr
+}
+
+func parseLine(line string) (_ netip.Prefix, problem string) {
+	first, rest := cutColumn(line)
+	p, err := parseNetwork(first)
+	if p.Addr().Is4In6() {
+		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+	}
+	if err != nil || !p.IsValid() {
+		return p, "is not an address or a network such as 10.0.0.0/8"
+	}
+	// Reject a range, or an address with a netmask. Using only the first column would cover too few addresses.
+	if beginsWithAddress(rest) {
+		return p, "has two addresses; write one network on each line, such as 10.0.0.0/8"
+	}
+	return p.Masked(), ""
 }
 
 // EmptyMark is the comment by which a list says that it is empty on purpose.
@@ -50,17 +61,18 @@ const EmptyMark = "# empty"
 // WasEmptied reports whether a list that had entries is now empty, and lacks EmptyMark. A failed download can cause
 // that.
 func WasEmptied(before, now []byte) bool {
-	return !bytes.Equal(before, now) && IsBlank(now) && hasEntries(before)
+	return !bytes.Equal(before, now) && IsBlank(now) && !IsEmpty(before)
 }
 
 // IsBlank reports whether a list has neither entries nor EmptyMark.
-func IsBlank(text []byte) bool { return !hasEntries(text) && !bytes.Contains(text, []byte(EmptyMark)) }
+func IsBlank(text []byte) bool { return IsEmpty(text) && !bytes.Contains(text, []byte(EmptyMark)) }
 
-func hasEntries(text []byte) bool {
+// IsEmpty reports whether a text has only comments and blank lines.
+func IsEmpty(text []byte) bool {
 	for range entries(text) {
-		return true
+		return false
 	}
-	return false
+	return true
 }
 
 // entries yields the number and the text of each line, skipping blank lines and comment lines.
@@ -139,7 +151,7 @@ type Files struct {
 	parsed   map[string]List
 }
 
-// List returns the networks of a file.
+// List returns the networks of a file. It skips bad lines, which the reader of the file has already reported.
 func (f *Files) List(name string) (List, error) {
 	if l, ok := f.parsed[name]; ok {
 		return l, nil
@@ -148,10 +160,7 @@ func (f *Files) List(name string) (List, error) {
 	if !ok {
 		return nil, fmt.Errorf("file %s was not read", name)
 	}
-	l, err := Parse(text)
-	if err != nil {
-		return nil, fmt.Errorf("file %s: %w", name, err)
-	}
+	l, _ := Parse(text)
 	if f.parsed == nil {
 		f.parsed = map[string]List{}
 	}

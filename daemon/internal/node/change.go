@@ -52,6 +52,7 @@ type edit struct {
 func (lc *Lifecycle) boot(ctx context.Context) error {
 	first := lc.current()
 	lastGood := first.withContents(running{}, lc.lastGoodFiles())
+	lastGood.isSaved = true
 	if lc.state.forced {
 		first = lc.readFiles(first, lastGood, nil)
 	} else {
@@ -264,6 +265,8 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 	}
 	if e.entire {
 		done.NotInForce = then.notInForce()
+	} else if then.shared != now.shared {
+		done.Notes = skippedParts(then.badFiles)
 	}
 	if !e.follows && !e.decided {
 		if err := lc.review(now, then, e, &done); err != nil {

@@ -2,11 +2,13 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/hex"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -53,6 +55,7 @@ func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 // have changed since the configuration `last` are read.
 func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) running {
 	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
+	patience := time.Now().Add(stableAfter)
 	fresh := map[string][]byte{}
 	r.stamps, r.filesRead = make(map[string]stamp, len(last.stamps)), true
 	forbidden := map[string]bool{}
@@ -61,8 +64,8 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 			forbidden[name] = true
 		}
 	}
-	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Refused: refused,
-		Filters: lc.origin.Filters, Read: func(name string) ([]byte, error) {
+	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Refused: refused, Starting: last.isSaved,
+		Filters: lc.origin.Filters, Read: func(name string) (text []byte, err error) {
 			switch f, shared := r.sharedFile(name); {
 			case shared && len(f.Content) > maxFile && !certfile.IsName(name):
 				return nil, fmt.Errorf("the file has more than %d bytes", maxFile)
@@ -85,7 +88,11 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 					return last.contents[name], nil
 				}
 			}
-			text, err := read(name)
+			if r.listed.Grants(name) {
+				text, err = readRewritten(PathOf(r.file, name), len(last.contents[config.Present(last.contents, name)]), patience)
+			} else {
+				text, err = read(name)
+			}
 			fresh[name] = text
 			return text, err
 		}})
@@ -100,9 +107,32 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 	return lc.withContents(r, last, contents)
 }
 
+// readRewritten reads a file that grants access, and that had the given size before. Such a file has no fallback, so
+// reading it while an editor rewrites it would lock users out. If the file has just shrunk or gone, readRewritten
+// therefore waits until it is stable. At the deadline, it returns the longest content that it has seen.
+func readRewritten(path string, size int, deadline time.Time) (longest []byte, _ error) {
+	for {
+		text, err := datadir.ReadBounded(path, maxFile)
+		changed := cmp.Or(stampOf(path), stampOf(filepath.Dir(path))).changed
+		if len(text) >= size || time.Since(time.Unix(changed.Unix())).Abs() >= stableAfter {
+			return text, err
+		}
+		if len(text) >= len(longest) {
+			longest = text
+		}
+		if time.Now().After(deadline) {
+			if longest != nil {
+				err = nil
+			}
+			return longest, err
+		}
+		time.Sleep(stableAfter / 100)
+	}
+}
+
 // canDoWithout reports whether an edit may proceed although some of r's files are bad. A bad file on this node's disk
 // is tolerated if its previous content is still available. For example, a failed download of a block list must not
-// prevent an edit of a route. A bad file that the client sent with the edit is never tolerated.
+// prevent an edit of a route. A file that the client sent with the edit must be in force.
 func (r running) canDoWithout(last running) bool {
 	if !r.listed.HasFiles(r.contents) {
 		return false
@@ -162,7 +192,7 @@ func (r running) withContents(last running, contents map[string][]byte) running 
 	r.filesDigest = hex.EncodeToString(sum[:])
 	_, lists := r.listed.Protect.Blocks()
 	r.blocked, _ = last.blocked.Of(lists, contents) // ReadFiles has already reported missing or invalid lists
-	r.onDisk = r.filesOnDisk()
+	r.onDisk, r.blankGrants = r.filesOnDisk(), r.blankGrantingFiles()
 	r.parts = r.ownParts(last)
 	r.certs = certificates(r.listed, r.contents, r.known, len(last.certs))
 	r.uncertified = r.uncertifiedHosts()

@@ -129,13 +129,14 @@ func (lc *Lifecycle) runFiles(ctx context.Context) {
 		if now := lc.current().shared; now != shared {
 			shared, late = now, true
 		}
-		if w.due(lc.namedPaths()) || late {
+		due := w.due(lc.namedPaths())
+		pause = max(filesEvery, checkShare*time.Since(began))
+		if due || late {
 			again = time.Time{}
 			if err := lc.reloadFiles(ctx); err != nil {
 				again = began.Add(filesRetryDelay)
 			}
 		}
-		pause = max(filesEvery, checkShare*time.Since(began))
 	}
 }
 
@@ -166,7 +167,9 @@ func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 		lc.host.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: detail})
 	}
 	lc.host.doUnlessStopped(func() { lc.noteFiles(then.badFiles) })
-	if refused {
+	// A failed read, as for lack of descriptors, may succeed later without a change of the file.
+	errs, _ := errors.AsType[config.Errors](then.badFiles)
+	if refused || slices.ContainsFunc(errs, func(e *config.Error) bool { return e.Code == config.CodeFileRead }) {
 		return then.badFiles
 	}
 	return nil
@@ -201,6 +204,8 @@ func (lc *Lifecycle) noteFiles(err error) {
 // maxFileTroubles limits how many file errors the status lists.
 const maxFileTroubles = 10
 
+const skippedText = "lbd admits clients only by what is valid now"
+
 func fileTroubles(err error) []string {
 	var many config.Errors
 	switch {
@@ -219,7 +224,11 @@ func fileTroubles(err error) []string {
 			// Use the redacted message, because a filter's error may quote a file that contains passwords.
 			text = e.Public()
 		}
-		lines = append(lines, text+"; lbd keeps using the previous content")
+		if e.Skipped {
+			lines = append(lines, text+"; "+skippedText)
+		} else {
+			lines = append(lines, text+"; lbd keeps using the previous content")
+		}
 	}
 	return lines
 }
@@ -248,7 +257,8 @@ func someFiles(names []string) string {
 	for i, name := range names {
 		titles[i] = config.FileTitle(name)
 	}
-	return words.SomeOf(titles)
+	slices.Sort(titles)
+	return words.SomeOf(slices.Compact(titles))
 }
 
 // namedPaths returns the paths of the files that the running configuration names.

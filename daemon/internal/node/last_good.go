@@ -60,7 +60,7 @@ func (lc *Lifecycle) runSaveFiles(ctx context.Context) {
 func (lc *Lifecycle) saveFiles(r running) error {
 	files, total := map[string]api.File{}, 0
 	for name, content := range r.contents {
-		if _, shared := r.sharedFile(name); !shared && !config.IsObtained(name) && name != config.SystemCAs {
+		if _, shared := r.sharedFile(name); !shared && !config.IsPseudoFile(name) && !r.listed.OnlyGrants(name) {
 			files[name] = api.File{Content: content}
 			total += len(name) + len(content)
 		}

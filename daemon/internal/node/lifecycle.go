@@ -147,6 +147,9 @@ func (lc *Lifecycle) report(s *Snapshot, settled bool) {
 	for _, line := range lc.badFiles {
 		add("files", line, "fix the file; lbd reads it again when it changes")
 	}
+	if names := s.running.blankGrants; len(names) > 0 {
+		add("files", "nobody is admitted by "+someFiles(names)+", for lack of content", "fill the file, or "+emptyHint)
+	}
 	if lc.saveErr != nil {
 		add("data_dir", "the running configuration cannot be saved: "+lc.saveErr.Error(), datadir.WriteHint)
 	}

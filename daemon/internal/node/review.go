@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -21,7 +22,7 @@ import (
 
 const (
 	forceHint = "add --force if that is intended"
-	emptyHint = "write `" + netlist.EmptyMark + "` into a list that is empty on purpose"
+	emptyHint = "write `" + netlist.EmptyMark + "` into a file that is empty on purpose"
 )
 
 // Notes returns the notes about a parsed configuration, given the contents of its files.
@@ -54,7 +55,7 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 	harm := lc.emptiedPools(now, then, e)
 	if !e.onlyBackends {
 		at := lc.now()
-		done.Notes = append(lc.origin.notes(then, at), lostImpliedHosts(now, then, at)...)
+		done.Notes = slices.Concat(done.Notes, lc.origin.notes(then, at), lostImpliedHosts(now, then, at))
 		fatal := slices.DeleteFunc(slices.Clone(done.Notes), func(n *config.Error) bool { return !n.Fatal })
 		if len(fatal) > 0 {
 			fatal = without(fatal, lc.origin.notes(now, at))
@@ -128,8 +129,28 @@ func harmfulFiles(now, then running, at time.Time) map[string]string {
 
 func (r running) blankLists() (all config.Errors) {
 	for _, name := range r.listed.Lists() {
-		if content := r.contents[name]; content != nil && netlist.IsBlank(content) {
+		if content := r.contents[name]; content != nil && netlist.IsBlank(content) && !r.listed.OnlyGrants(name) {
 			all = append(all, fileNote(name, emptyHint, "the list is empty"))
+		}
+	}
+	for _, name := range r.blankGrants {
+		all = append(all, fileNote(name, emptyHint, "the file is empty, so it admits nobody"))
+	}
+	return all
+}
+
+func (r running) blankGrantingFiles() []string {
+	return slices.DeleteFunc(r.listed.GrantingFiles(), func(name string) bool {
+		return !r.listed.OnlyGrants(name) || r.contents[name] == nil || !netlist.IsBlank(r.contents[name])
+	})
+}
+
+// skippedParts returns a note for each error after which ReadFiles has used a file all the same.
+func skippedParts(badFiles error) (all config.Errors) {
+	errs, _ := errors.AsType[config.Errors](badFiles)
+	for _, e := range errs {
+		if e.Skipped {
+			all = append(all, fileNote("", skippedText, e.Message))
 		}
 	}
 	return all
@@ -148,7 +169,7 @@ func emptiedLists(now, then running) (all config.Errors) {
 		if now.contents[name] == nil {
 			previous = removed
 		}
-		if content != nil &&
+		if content != nil && !then.listed.OnlyGrants(name) &&
 			slices.ContainsFunc(previous, func(old string) bool { return netlist.WasEmptied(now.contents[old], content) }) {
 			all = append(all, config.FatalNote(name, emptyHint, "the list has become empty"))
 		}

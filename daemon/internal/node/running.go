@@ -29,6 +29,8 @@ type running struct {
 	certs       []api.Certificate            // certificates in the files
 	uncertified []routedHost                 // hosts that have a route but no certificate
 	badFiles    error                        // why some files keep their previous contents; set together with filesRead
+	blankGrants []string                     // files that grant access, but are empty
+	isSaved     bool                         // the contents are those from before this process started
 	since       time.Time
 	trial       *api.Trial // nil unless a confirmation is pending
 }

@@ -110,6 +110,9 @@ func (s source) sharedFile(name string) (api.File, bool) {
 func (r running) shareable() map[string]api.File {
 	all, total := map[string]api.File{}, 0
 	for name := range r.listed.SharedFiles(r.contents) {
+		if config.Present(r.contents, name) != name {
+			continue // as a shared file, the last good content would grant access again
+		}
 		if _, seen := all[name]; !seen && r.contents[name] != nil {
 			all[name] = api.File{Content: r.contents[name]}
 			total += len(name) + len(r.contents[name])

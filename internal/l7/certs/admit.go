@@ -103,11 +103,11 @@ func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
 	// Use VerifyConnection because, unlike VerifyPeerCertificate, it also runs for resumed sessions.
 	s.config.VerifyConnection = func(state tls.ConnectionState) error { return s.Admits(tlsconn.SecurityOf(state)) }
 	s.config.WrapSession, s.config.UnwrapSession = s.wrapSession, s.unwrapSession
-	s.clientFiles = r.Digest(c.ClientCA, c.ClientCRL)
-	s.config.ClientCAs, err = r.pool(c.ClientCA)
-	if err != nil || c.ClientCRL == "" {
-		return err
+	cas := config.Present(r.Files, c.ClientCA)
+	s.clientFiles = r.Digest(cas, c.ClientCRL)
+	s.config.ClientCAs = r.parsePool(cas)
+	if c.ClientCRL != "" {
+		s.revoked, err = r.revoked(c.ClientCRL, cas)
 	}
-	s.revoked, err = r.revoked(c.ClientCRL, c.ClientCA)
 	return err
 }

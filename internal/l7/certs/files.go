@@ -17,7 +17,7 @@ import (
 type secrets struct {
 	pairs map[pairID]*namedPair
 	pools map[[32]byte]*x509.CertPool
-	lists map[[32]byte]certfile.CRLs
+	lists map[[32]byte]*certfile.CRLs
 }
 
 // pairID is a fast hash of a certificate and its key, valid only within this process. Every reload hashes all
@@ -74,7 +74,7 @@ type Files struct {
 func (st *Store) NewFiles(files map[string][]byte) *Files {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	current := secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}, map[[32]byte]certfile.CRLs{}}
+	current := secrets{make(map[pairID]*namedPair, len(st.secrets.pairs)), map[[32]byte]*x509.CertPool{}, map[[32]byte]*certfile.CRLs{}}
 	return &Files{files, map[string][32]byte{}, st.secrets, current}
 }
 
@@ -109,8 +109,20 @@ func (r *Files) pair(f config.CertificateFiles) (*namedPair, error) {
 	return found, nil
 }
 
-// pool returns the CA certificates of a file.
+// pool returns the CA certificates of a file, which must have some.
 func (r *Files) pool(name string) (*x509.CertPool, error) {
+	found := r.parsePool(name)
+	if found.Equal(x509.NewCertPool()) {
+		if name == config.SystemCAs {
+			name = "of the system"
+		}
+		return nil, fmt.Errorf("CA file %s holds no certificate", name)
+	}
+	return found, nil
+}
+
+// parsePool returns the valid certificates of a file. The result is never nil, which would stand for the system's CAs.
+func (r *Files) parsePool(name string) *x509.CertPool {
 	id := r.Digest(name)
 	found := r.current.pools[id]
 	if found == nil {
@@ -118,20 +130,15 @@ func (r *Files) pool(name string) (*x509.CertPool, error) {
 	}
 	if found == nil {
 		found = x509.NewCertPool()
-		if !found.AppendCertsFromPEM(r.Files[name]) {
-			if name == config.SystemCAs {
-				name = "of the system"
-			}
-			return nil, fmt.Errorf("CA file %s holds no certificate", name)
-		}
+		found.AppendCertsFromPEM(r.Files[name])
 	}
 	r.current.pools[id] = found
-	return found, nil
+	return found
 }
 
 // revoked parses the revocation lists in the named file, and returns the revoked certificates. cas names the file with
 // the CAs that must have signed the lists.
-func (r *Files) revoked(name, cas string) (found certfile.CRLs, err error) {
+func (r *Files) revoked(name, cas string) (found *certfile.CRLs, err error) {
 	id := r.Digest(name, cas)
 	found = r.current.lists[id]
 	if found == nil {
@@ -153,6 +160,9 @@ func (r *Files) Digest(names ...string) [32]byte {
 		digest, known := r.digests[name]
 		if !known {
 			digest = sha256.Sum256(r.Files[name])
+			if present := config.Present(r.Files, name); present != name {
+				digest = sha256.Sum256(append(digest[:], r.Files[present]...))
+			}
 			r.digests[name] = digest
 		}
 		h.Write(digest[:])

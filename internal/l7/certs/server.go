@@ -114,11 +114,11 @@ type Server struct {
 	ticketConfig *tls.Config
 	domain       [32]byte // identifies the client CA; session tickets are valid only for the same CA
 	Names        certificateNames
-	clientFiles  [32]byte      // digest of client_ca and client_crl
-	revoked      certfile.CRLs // revoked client certificates
-	challenges   *Challenges   // answers to ACME challenges; nil if no certificate comes from ACME
-	listener     string        // name of the listener
-	onDemand     bool          // certificates are obtained for unknown domains
+	clientFiles  [32]byte       // digest of client_ca and client_crl
+	revoked      *certfile.CRLs // revoked client certificates
+	challenges   *Challenges    // answers to ACME challenges; nil if no certificate comes from ACME
+	listener     string         // name of the listener
+	onDemand     bool           // certificates are obtained for unknown domains
 
 	sources []func(*tls.ClientHelloInfo) (*tls.Certificate, error) // see AskFirst
 }
@@ -168,7 +168,7 @@ func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 			return nil, err
 		}
 	}
-	s.domain = sha256.Sum256(r.Files[c.ClientCA])
+	s.domain = sha256.Sum256(r.Files[config.Present(r.Files, c.ClientCA)])
 	s.ticketConfig = st.tickets.configFor(s.domain)
 	return s, nil
 }

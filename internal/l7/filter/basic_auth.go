@@ -1,10 +1,11 @@
 package filter
 
 import (
-	"bytes"
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -56,9 +57,7 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 			return l7.Filter{}, n.Key("users").Errorf("user %q: %v", name, err)
 		}
 	}
-	if err := a.addFile(c.File); err != nil {
-		return l7.Filter{}, n.Key("file").Errorf("%v", err)
-	}
+	n.Skips(a.addFile(n.Granting(c.File)))
 	f := stock.Extend(l7.Filter{
 		Name: "basic_auth", AddsNoRights: true, Authorizes: true, Blocking: true, Inline: a.needsNoHash, Request: a.request,
 	}, stock.Extras{ChecksAuthorization: true})
@@ -124,30 +123,33 @@ func (a *authenticator) add(name, hash string) error {
 	return nil
 }
 
-// addFile adds the users of a file. Lines that begin with # are comments.
-func (a *authenticator) addFile(f config.File) error {
-	if !f.Read {
-		return nil
-	}
-	for number, line := range bytes.Split(f.Content, []byte("\n")) {
-		text := strings.TrimSpace(string(line))
+// addFile adds the users of a file. Lines that begin with # are comments. It skips bad lines, and returns the error of
+// the first. A user who is named on a bad line is locked, since that line may be meant to replace another.
+func (a *authenticator) addFile(content []byte) (firstErr error) {
+	var locked []string
+	for number, line := range strings.Split(string(content), "\n") {
+		text := strings.TrimSpace(line)
 		if text == "" || text[0] == '#' {
 			continue
 		}
+		err := errNoColon
 		name, hash, ok := strings.Cut(text, ":")
-		if !ok {
-			return fmt.Errorf("%s:%d: not name:hash", f.Name, number+1)
+		if ok {
+			hash, _, _ = strings.Cut(hash, ":") // a comment may follow
+			err = a.add(name, hash)
 		}
-		hash, _, _ = strings.Cut(hash, ":") // a comment may follow
-		if err := a.add(name, hash); err != nil {
-			return fmt.Errorf("%s:%d: user %q: %w", f.Name, number+1, name, err)
+		if err != nil {
+			locked = append(locked, name)
+			firstErr = cmp.Or(firstErr, fmt.Errorf("line %d: %w", number+1, err))
 		}
 	}
-	if len(a.hashes) == 0 {
-		return fmt.Errorf("%s lists no user", f.Name)
+	for _, name := range locked {
+		delete(a.hashes, name)
 	}
-	return nil
+	return firstErr
 }
+
+var errNoColon = errors.New("not name:hash")
 
 // needsNoHash parses the credentials and reports whether they can be accepted or rejected without computing a password
 // hash.
@@ -163,6 +165,9 @@ const maxCredentials = 1 << 10
 // parse decodes an Authorization field (RFC 7617).
 func (a *authenticator) parse(c *credentials, field string) {
 	*c = credentials{}
+	if len(a.hashes) == 0 {
+		return // nobody is admitted, so no hash needs to be computed
+	}
 	scheme, encoded, _ := strings.Cut(field, " ")
 	encoded = strings.TrimSpace(encoded)
 	if !strings.EqualFold(scheme, "basic") || len(encoded) > maxCredentials {

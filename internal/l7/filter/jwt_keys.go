@@ -68,14 +68,14 @@ func newIssuerKeys(n config.Node, c *jwtSettings) (*issuerKeys, error) {
 		return nil, n.Key("keys").Errorf("keys is a URL, so pool must name the pool that serves %s", k.url.Host)
 	case k.url == nil && k.pool != "":
 		return nil, n.Key("pool").Errorf("keys is a file, so no pool is needed")
-	case !c.Keys.File.Read:
+	case k.url != nil:
 		return k, nil
 	}
-	set, err := parseKeySet(c.Keys.File.Content)
-	if err != nil {
-		return nil, n.Key("keys").Errorf("%s: %v", c.Keys.File.Name, err)
+	set, err := parseKeySet(n.Granting(c.Keys.File))
+	if err == nil {
+		k.set.Store(set)
 	}
-	k.set.Store(set)
+	n.Skips(err)
 	return k, nil
 }
 

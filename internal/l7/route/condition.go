@@ -53,7 +53,9 @@ var errUnclearCondition = errors.New("backends read this request in different wa
 
 func (c *Condition) holds(k *lookup) bool {
 	matches := func(m listenerMatcher) bool { return m.isOn(k.session.Request.Listener) && m.matches(k) }
-	return (c.when == nil || slices.ContainsFunc(c.when, matches)) && !slices.ContainsFunc(c.unless, matches)
+	return c.onSafeSide(k, func() bool {
+		return (c.when == nil || slices.ContainsFunc(c.when, matches)) && !slices.ContainsFunc(c.unless, matches)
+	})
 }
 
 // AppliesToConnection reports whether a filter's Connect phase runs. The phase runs if the filter could apply to any
@@ -61,11 +63,13 @@ func (c *Condition) holds(k *lookup) bool {
 func (c *Condition) AppliesToConnection(listener string, client netip.AddrPort) bool {
 	k := &lookup{session: &l7.Session{Request: &l7.Request{Client: client}}}
 	may := func(m listenerMatcher) bool {
-		fitsConnection := m.isOn(listener) && m.matchClient(k.session)
+		fitsConnection := m.isOn(listener) && m.matchClient(k)
 		return fitsConnection && (m.config.NeedsRequest() || m.matches(k))
 	}
 	must := func(m listenerMatcher) bool { return !m.config.NeedsRequest() && may(m) }
-	return (c.when == nil || slices.ContainsFunc(c.when, may)) && !slices.ContainsFunc(c.unless, must)
+	return c.onSafeSide(k, func() bool {
+		return (c.when == nil || slices.ContainsFunc(c.when, may)) && !slices.ContainsFunc(c.unless, must)
+	})
 }
 
 func (m *listenerMatcher) isOn(listener string) bool {

@@ -2,7 +2,6 @@ package route
 
 import (
 	"fmt"
-	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -80,10 +79,11 @@ type rareConditions struct {
 	hostPatterns []*patterns.Matcher // alternatives to hosts
 	serverName   *matcher            // its hosts are compared with the TLS server name; may be nil
 
-	methods []string
-	clients []netlist.List
-	values  []valueMatch
-	not     []matcher // the request must match none of these
+	methods  []string
+	clients  []netlist.List
+	lastGood []netlist.List // the last good contents of those files in clients that are bad now
+	values   []valueMatch
+	not      []matcher // the request must match none of these
 }
 
 var noConditions rareConditions
@@ -97,7 +97,7 @@ func newMatcher(m *config.Conditions, not []config.Conditions, position int, fil
 		if err != nil {
 			return out, err
 		}
-		out.clients, err = newClients(m.Client, files)
+		out.clients, out.lastGood, err = newClients(m.Client, files)
 		if err != nil {
 			return out, err
 		}
@@ -170,26 +170,6 @@ func newPaths(texts []string, position int) (paths []pathMatch, err error) {
 	return paths, nil
 }
 
-// newClients returns one list for each file of networks, and one more for the networks written in the configuration.
-func newClients(networks []config.Network, files *netlist.Files) (lists []netlist.List, err error) {
-	var listed []netip.Prefix
-	for _, n := range networks {
-		if n.File == "" {
-			listed = append(listed, n.Prefix)
-			continue
-		}
-		l, err := files.List(n.File)
-		if err != nil {
-			return nil, err
-		}
-		lists = append(lists, l)
-	}
-	if listed != nil {
-		lists = append(lists, netlist.Of(listed))
-	}
-	return lists, nil
-}
-
 // canonicalHost converts a configured host to the form of h1.Authority.Name, and strips the "*" from a wildcard.
 func canonicalHost(h string) string {
 	if strings.HasSuffix(h, ".*") {
@@ -208,7 +188,7 @@ func canonicalHost(h string) string {
 // matchOthers reports whether a request meets the conditions besides host and path.
 func (m *matcher) matchOthers(k *lookup) bool {
 	return m.matchMethod(k.session.Request.Method) &&
-		m.matchClient(k.session) &&
+		m.matchClient(k) &&
 		m.matchServerName(k.session.Request) &&
 		m.unmetValue(k) == nil &&
 		!m.excludes(k)
@@ -235,15 +215,6 @@ func (m *matcher) matches(k *lookup) bool {
 func (m *matcher) matchesAll() bool {
 	return m.not == nil && m.serverName == nil && len(m.hosts)+len(m.hostPatterns)+len(m.paths)+len(m.methods)+
 		len(m.clients)+len(m.values) == 0
-}
-
-// matchClient reports whether one of the networks contains the client's address.
-func (m *matcher) matchClient(s *l7.Session) bool {
-	if len(m.clients) == 0 {
-		return true
-	}
-	client := s.Client()
-	return slices.ContainsFunc(m.clients, func(l netlist.List) bool { return l.Contains(client) })
 }
 
 func (m *matcher) matchHost(host string) bool {
@@ -300,7 +271,7 @@ func (r *Rule) Mismatch(s *l7.Session, host h1.Authority) string {
 		return "path"
 	case !m.matchMethod(req.Method):
 		return "method"
-	case !m.matchClient(k.session):
+	case !m.matchClient(k):
 		return "client"
 	case m.unmetValue(k) != nil:
 		return m.unmetValue(k).String()

@@ -26,6 +26,9 @@ type lookup struct {
 	// unknownMethod is set for the reading in which a backend treats a method such as "get" as unknown, rather than as
 	// GET.
 	unknownMethod bool
+
+	wasListed    bool // a bad list lacks the client, but its last good content has it; set by matchClient
+	usesLastGood bool // such a client counts as listed
 }
 
 // Host says which configured host a request has matched, such as *.example.com for a request to www.example.com. The
@@ -168,22 +171,27 @@ func (r *Rule) covers(other *Rule) bool {
 	if r.respondsItself() || other.respondsItself() {
 		return false
 	}
+	return r.hasFiltersOf(other, config.AddsNoRights)
+}
+
+// hasFiltersOf reports whether r has all of other's filters, and further ones only with one of the given roles.
+func (r *Rule) hasFiltersOf(other *Rule, further config.Role) bool {
 	for _, f := range other.appliedFilters {
 		if !slices.Contains(r.appliedFilters, f) {
 			return false
 		}
 	}
 	for _, f := range r.appliedFilters {
-		if !f.role.Has(config.AddsNoRights) && !slices.Contains(other.appliedFilters, f) {
+		if !f.role.Has(further) && !slices.Contains(other.appliedFilters, f) {
 			return false
 		}
 	}
 	return true
 }
 
-// firstRule returns the first route that matches, skipping any that would redirect the request to the request's own
+// firstUsable returns the first route that matches, skipping any that would redirect the request to the request's own
 // URL.
-func (x *Table) firstRule(k *lookup) *Rule {
+func (x *Table) firstUsable(k *lookup) *Rule {
 	for i := x.firstMatch(k, 0); i < len(x.Routes); i = x.firstMatch(k, i+1) {
 		if route := x.Routes[i]; !route.redirectsToItself(k) {
 			return route

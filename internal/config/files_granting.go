@@ -1,0 +1,222 @@
+package config
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/netlist"
+)
+
+// A file that goes bad normally keeps its last good content. That would keep access which an operator has withdrawn, so
+// a file that grants access is always used as it is now. Its bad parts are skipped, and a missing file counts as empty.
+//
+// One file can have both uses. For example, ca.pem may verify clients and backends. While such a file is bad, its name
+// holds the last good content, and a second entry holds the present one. See Present.
+
+// fileUse says which content of a file applies while the file is bad.
+type fileUse uint8
+
+const (
+	useLastGood fileUse = 1 << iota // certificates, pages, block lists
+	usePresent                      // passwords, keys for tokens, client CAs, permitted networks
+	// useBoth is for a list in a condition that may shut its clients out. Package route tries both contents, and takes
+	// the safe side.
+	useBoth = useLastGood | usePresent
+)
+
+// presentPrefix begins the name of the entry with a bad file's present content. No real file can have such a name.
+const presentPrefix = "\x00present "
+
+// Present returns the key under which a result of ReadFiles has the present content of a file. That is the name itself,
+// unless the name holds the last good content. Whatever grants access must use the present content.
+func Present(contents map[string][]byte, name string) string {
+	if _, differs := contents[presentPrefix+name]; differs {
+		return presentPrefix + name
+	}
+	return name
+}
+
+// Grants reports whether the configuration may admit clients by the named file.
+func (c *Config) Grants(name string) bool { return c.uses[name]&usePresent != 0 }
+
+// OnlyGrants reports whether the named file grants access and has no other use, so that it has no last good content.
+func (c *Config) OnlyGrants(name string) bool { return c.uses[name] == usePresent }
+
+// GrantingFiles returns the names for which Grants is true, sorted.
+func (c *Config) GrantingFiles() []string { return keys(c.uses) }
+
+// grantingUses returns all uses of each file that grants access.
+func grantingUses(groups []fileGroup) map[string]fileUse {
+	all := map[string]fileUse{}
+	for _, g := range groups {
+		if g.use&usePresent != 0 {
+			all[g.files[0].name] = usePresent
+		}
+	}
+	for _, g := range groups {
+		for _, f := range g.files {
+			if g.use != usePresent && all[f.name] != 0 {
+				all[f.name] = useBoth
+			}
+		}
+	}
+	return all
+}
+
+// Granting declares that the filter admits clients by f, which must be its only file, and returns the file's present
+// content. The filter must accept any content, admit nobody by the bad parts, and pass the first of them to Skips.
+func (n Node) Granting(f File) []byte {
+	if n.doc == nil || n.doc.uses == nil {
+		return f.Content
+	}
+	u := n.doc.uses
+	u.fileUse = usePresent
+	return u.contents[Present(u.contents, f.Name)]
+}
+
+// Skips reports a bad part of the filter's file. The text is public, so it must not quote the file. err may be nil.
+func (n Node) Skips(err error) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.skipped = err
+	}
+}
+
+// IsClosed reports whether the route serves no content: it responds with an error or a redirect.
+func (r *Route) IsClosed() bool {
+	return r.Redirect != nil || r.Respond != nil && r.Respond.Status >= 300
+}
+
+// conditionLists returns the files that conditions name. A list only grants if a client gains nothing by leaving it.
+func (c *Config) conditionLists() (all []fileGroup) {
+	uses := map[string]fileUse{}
+	add := func(networks []Network, onlyGrants bool) {
+		use := useBoth
+		if onlyGrants {
+			use = usePresent
+		}
+		for _, n := range networks {
+			if n.named == nil {
+				continue
+			}
+			if uses[n.File] == 0 {
+				all = append(all, fileGroup{files: []fileName{*n.named}, list: true, check: checkNetworks})
+			}
+			uses[n.File] |= use
+		}
+	}
+	addMatch := func(m *Match, matchGrants, exclusionGrants bool) {
+		add(m.Client, matchGrants)
+		for i := range m.Not {
+			add(m.Not[i].Client, exclusionGrants)
+		}
+	}
+	restricts := func(f FilterSpec) bool { return f.role.Has(Authorizes | AddsNoRights) }
+	for _, r := range c.Routes {
+		addMatch(&r.Match, !r.IsClosed() && !slices.ContainsFunc(r.Filters, restricts), r.IsClosed())
+	}
+	for f := range c.allFilters {
+		for i := range f.When {
+			addMatch(&f.When[i], false, restricts(*f))
+		}
+		for i := range f.Unless {
+			addMatch(&f.Unless[i], restricts(*f), false)
+		}
+	}
+	for i := range all {
+		all[i].use = uses[all[i].files[0].name]
+	}
+	return all
+}
+
+// clientFiles returns the files by which a listener verifies its clients.
+func (v *validator) clientFiles(t *ServerTLS) []fileGroup {
+	if t.ClientCA == "" {
+		return nil
+	}
+	ca := v.fileAt(t.ClientCA, &t.ClientCA)
+	all := []fileGroup{{files: []fileName{ca}, use: usePresent, check: checkCAs}}
+	if t.ClientCRL == "" {
+		return all
+	}
+	lists := revocationFiles{v.fileAt(t.ClientCRL, &t.ClientCRL), ca}
+	return append(all,
+		fileGroup{files: []fileName{lists.crl}, judge: lists.judgeLists},
+		fileGroup{files: []fileName{ca}, use: usePresent, judge: lists.judgeSigners})
+}
+
+// revocationFiles are client_crl and client_ca. They do not fall back together, or a CA could not be removed before its
+// list.
+type revocationFiles struct{ crl, ca fileName }
+
+// judgeLists rejects damaged lists, and a foreign list that has taken the place of one in use.
+func (f revocationFiles) judgeLists(o FileOptions, contents map[string][]byte) error {
+	text, cas := contents[f.crl.name], contents[Present(contents, f.ca.name)]
+	if err := wholePEM(text); err != nil && bytes.Contains(text, []byte("-----BEGIN ")) {
+		return f.crl.invalid("holds no complete revocation list: %v", err)
+	}
+	lists, err := certfile.ParseCRLs(text, cas)
+	if err != nil {
+		return f.crl.invalid("%v", err)
+	}
+	if before, err := certfile.ParseCRLs(o.Known[f.crl.name], cas); err == nil && !lists.HasSignersOf(before) {
+		return f.judgeSigners(o, contents)
+	}
+	return nil
+}
+
+// judgeSigners reports a list that none of the CAs has signed.
+func (f revocationFiles) judgeSigners(_ FileOptions, contents map[string][]byte) error {
+	lists, err := certfile.ParseCRLs(contents[f.crl.name], contents[Present(contents, f.ca.name)])
+	if err != nil || lists.UnknownIssuer == "" {
+		return nil
+	}
+	return f.crl.invalid("has a revocation list from %s that no CA in client_ca has signed; remove the list, or add that CA to client_ca",
+		lists.UnknownIssuer)
+}
+
+// invalid returns an error about the content of the file.
+func (f fileName) invalid(format string, args ...any) error {
+	e := f.at
+	e.Code, e.Message = CodeFileContent, f.title()+" "+fmt.Sprintf(format, args...)
+	return Errors{&e}
+}
+
+// notePresent adds an entry for the present content of a file, before the file can fall back.
+func (r *fileReader) notePresent(name string) {
+	switch err := r.failed[name]; {
+	case err == nil:
+		r.contents[presentPrefix+name] = r.contents[name]
+	case errors.Is(err, ErrSkipped):
+	case r.opts.Known[name] != nil || r.opts.Starting:
+		r.contents[presentPrefix+name] = []byte{}
+	}
+}
+
+// checkPresent records the errors of a group that never falls back. It checks even an unchanged file, because that may
+// have been in use with its errors.
+func (r *fileReader) checkPresent(g *fileGroup) {
+	f, first := g.files[0], len(r.errs)
+	content := r.contents[presentPrefix+f.name]
+	if err := r.failed[f.name]; err != nil && !errors.Is(err, ErrSkipped) {
+		r.report(f, CodeFileRead, "cannot read %s: %s", f.title(), plainCause(err))
+	} else if !netlist.IsEmpty(content) {
+		r.check(g, [][]byte{content})
+	}
+	for _, e := range r.errs[first:] {
+		e.Skipped = true
+	}
+}
+
+// mergePresent removes the entry that notePresent has added, unless the file has fallen back.
+func (r *fileReader) mergePresent(name string, use fileUse) {
+	present := r.contents[presentPrefix+name]
+	if use == usePresent && present != nil {
+		r.contents[name] = present
+	}
+	if r.contents[name] == nil || bytes.Equal(present, r.contents[name]) {
+		delete(r.contents, presentPrefix+name)
+	}
+}
