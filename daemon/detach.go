@@ -21,7 +21,7 @@ func newDetach() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		config, err := parse(*file, text)
+		config, err := originOf(*file).ParseText(text)
 		if err != nil {
 			return err
 		}

@@ -72,7 +72,7 @@ code is 3.`,
 func adminSocket(file string) (socket string, rejected error) {
 	_, text, rejected := originOf(file).Parse()
 	for _, settings := range [][]byte{text, config.Settings(text), nil} { // nil selects the defaults
-		if c, err := parse(file, settings); err == nil {
+		if c, err := originOf(file).ParseText(settings); err == nil {
 			return c.Admin.Socket, rejected
 		}
 	}

@@ -110,6 +110,6 @@ func (d *daemon) directoriesChange() bool {
 	if err != nil {
 		return false
 	}
-	c, err := parse(d.file, text)
+	c, err := originOf(d.file).ParseText(text)
 	return err == nil && (c.Node.RunDir != d.config.Node.RunDir || c.Fastpath.Pins != d.config.Fastpath.Pins)
 }

@@ -76,7 +76,7 @@ func newPreflight() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		config, err := parse(*file, text)
+		config, err := originOf(*file).ParseText(text)
 		if err != nil {
 			return err
 		}

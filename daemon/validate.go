@@ -126,7 +126,7 @@ func checkFolders(c *config.Config, file string, skipMissing bool) (missing []st
 		}
 	}
 	if errs != nil {
-		return nil, errs
+		return nil, c.Conceal(errs)
 	}
 	return missing, nil
 }

@@ -119,7 +119,7 @@ type span struct{ start, end int }
 
 // newEdit begins an edit in the file that has the pool.
 func newEdit(text []byte, pool string) (e *edit, err error) {
-	files := parts("", text)
+	files := parts("", withMarks(text))
 	for i := range files {
 		e, err = newFileEdit(files, i, pool)
 		if !errors.Is(err, ErrNoPool) {
@@ -380,5 +380,5 @@ func (e *edit) finish(want []Backend) ([]byte, error) {
 		e.text = bytes.ReplaceAll(e.text, []byte("\n"), []byte("\r\n"))
 	}
 	e.files[e.file].text = e.text
-	return joinParts(e.files), nil
+	return withoutMarks(joinParts(e.files)), nil
 }

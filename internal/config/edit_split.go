@@ -46,7 +46,7 @@ func Join(settings, objects []byte) []byte {
 
 // sections returns the parts of a document whose top-level keys are wanted.
 func sections(text []byte, want func(key string) bool) []byte {
-	doc, err := outline("", text, omitAll)
+	doc, err := outline("", withMarks(text), omitAll)
 	if err != nil || doc.root == nil {
 		return nil
 	}
@@ -55,7 +55,7 @@ func sections(text []byte, want func(key string) bool) []byte {
 		return nil
 	}
 	if root.IsFlowStyle {
-		return flowSections(root, want)
+		return withoutMarks(flowSections(root, want))
 	}
 	lines := bytes.SplitAfter(text, []byte("\n"))
 	var out []byte

@@ -373,7 +373,7 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 	for name, use := range c.uses {
 		r.mergePresent(name, use)
 	}
-	return r.contents, r.errs.sorted()
+	return r.contents, c.Conceal(r.errs).sorted()
 }
 
 // CheckKeyFile reads cluster.key_file, if one is configured, and validates its content with parse(). ReadFiles omits
@@ -390,11 +390,11 @@ func (c *Config) CheckKeyFile(read func(name string) ([]byte, error), parse func
 	}
 	if err != nil {
 		e.Code, e.Message = CodeFileRead, fmt.Sprintf("cannot read %s: %s", c.keyFile.name, plainCause(err))
-		return Errors{&e}
+		return c.Conceal(Errors{&e})
 	}
 	if err := parse(text); err != nil {
 		e.Code, e.Message = CodeFileContent, fmt.Sprintf("%s holds no valid keys: %v", c.keyFile.name, err)
-		return Errors{&e}
+		return c.Conceal(Errors{&e})
 	}
 	return nil
 }

@@ -17,6 +17,9 @@ type Options struct {
 	// Filters maps each filter's name to a function that checks its settings. A filter that is not in the map is an
 	// error. If the map is nil, filters are not checked.
 	Filters map[string]func(Node) error
+	// Lookup returns the value of a variable, as os.LookupEnv does; see Expand. If it is nil, ${NAME} is plain text.
+	// Errors do not show the values. Notes may, until they have passed Config.Conceal.
+	Lookup func(name string) (string, bool)
 	// Host determines some defaults. If it is nil, the host and user of this process apply.
 	Host *Host
 	// Notes receives warnings about valid settings that are probably mistakes, such as a route that no request can
@@ -47,7 +50,9 @@ func settingsBeside(objects []byte) func(key string) bool {
 // Parse reads a document, sets the defaults and validates the result. The error is an Errors
 // with all problems. Parse is safe for concurrent use.
 func Parse(data []byte, o Options) (*Config, error) {
-	return parseBy(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) })
+	x := newSubstitution(o.Lookup)
+	data = x.expand(o.File, data)
+	return x.finish(parseBy(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) }))
 }
 
 // ParseWith builds a configuration from two documents. The first supplies the node's settings, and the second supplies
@@ -57,8 +62,10 @@ func Parse(data []byte, o Options) (*Config, error) {
 // applies if the second document has none.
 func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	applies := settingsBeside(objects)
-	return parseBy(o, func(p *parse) {
-		p.read(p.config, parts(o.File, settings)[0], func(key string) section {
+	x := newSubstitution(o.Lookup)
+	settings, objects = x.expand(o.File, parts(o.File, settings)[0].text), x.expand(o.Objects, objects)
+	return x.finish(parseBy(o, func(p *parse) {
+		p.read(p.config, part{o.File, settings}, func(key string) section {
 			if applies(key) {
 				return readIt
 			}
@@ -70,7 +77,7 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 			}
 			return readIt
 		})
-	})
+	}))
 }
 
 // parseBy builds a configuration, using the callback to decode the documents. For speed, the first attempt parses the

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/goccy/go-yaml/ast"
 )
@@ -19,15 +20,24 @@ import (
 // If some variables are not set, Expand returns an Errors with their positions. It still returns valid text, so that
 // the caller can read the other settings.
 func Expand(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
-	var errs Errors
+	x := newSubstitution(lookup)
+	text = x.expand(file, text)
+	return text, x.errs.sorted()
+}
+
+// expand does the work of Expand, and records what it has replaced.
+func (x *substitution) expand(file string, text []byte) []byte {
+	if x == nil {
+		return text
+	}
 	files := parts(file, text)
 	for i, f := range files {
 		if !bytes.Contains(f.text, []byte("${")) {
 			continue
 		}
-		e := newExpander(f.file, f.text, lookup, outlineVariables)
+		e := newExpander(f.file, f.text, x.lookup, outlineVariables)
 		if e != nil && !e.visitRoutes() {
-			e = newExpander(f.file, f.text, lookup, open)
+			e = newExpander(f.file, f.text, x.lookup, open)
 		}
 		if e == nil {
 			continue // Parse reports the problem
@@ -35,26 +45,46 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 		ast.Walk(e, e.doc.root)
 		// Go backwards, so that a replacement does not shift the columns of the values that are still to be replaced.
 		for _, n := range slices.Backward(e.values) {
-			e.replace(n)
+			before := x.lookups
+			if v, ok := e.replace(n); ok {
+				v.isSecret = x.lookups > before
+				x.add(e, n.GetToken().Position.Line, v)
+			}
 		}
-		files[i].text, errs = []byte(unmark.Replace(strings.Join(e.lines, "\n"))), append(errs, e.errs...)
+		files[i].text, x.errs = []byte(unmark.Replace(strings.Join(e.lines, "\n"))), append(x.errs, e.errs...)
 	}
-	return joinParts(files), errs.sorted()
+	return joinParts(files)
 }
 
 // newExpander parses a text with variables. It returns nil if the text is empty or not YAML.
 func newExpander(file string, text []byte, lookup func(string) (string, bool), open func(string, []byte) (*document, *Error)) *expander {
-	// Inside [] and {}, the parser would read a variable's braces, and any punctuation in the variable's default, as
-	// YAML syntax. So each of these characters is replaced with a one-character mark, which keeps the columns intact.
-	marked := bracedName.ReplaceAllStringFunc(string(text), mark.Replace)
-	doc, problem := open(file, []byte(marked))
+	marked := withMarks(text)
+	doc, problem := open(file, marked)
 	if problem != nil || doc.root == nil {
 		return nil
 	}
 	for i, line := range doc.lines {
 		doc.lines[i] = unmark.Replace(line)
 	}
-	return &expander{doc: doc, lines: strings.Split(marked, "\n"), lookup: lookup}
+	return &expander{doc: doc, lines: strings.Split(string(marked), "\n"), lookup: lookup}
+}
+
+// withMarks makes a text with variables valid YAML. Inside [] and {}, the parser would read a variable's braces, and any
+// punctuation in the variable's default, as syntax. So each of these characters is replaced with a one-character mark,
+// which keeps the columns intact.
+func withMarks(text []byte) []byte {
+	if !bytes.Contains(text, []byte("${")) {
+		return text
+	}
+	return []byte(bracedName.ReplaceAllStringFunc(string(text), mark.Replace))
+}
+
+// withoutMarks is the inverse of withMarks.
+func withoutMarks(text []byte) []byte {
+	if !bytes.Contains(text, []byte(openMark)) {
+		return text
+	}
+	return []byte(unmark.Replace(string(text)))
 }
 
 // The marks replace the punctuation in variables. They are Unicode private-use characters.
@@ -116,7 +146,7 @@ func (e *expander) Visit(n ast.Node) ast.Visitor {
 }
 
 // replace rewrites a node's value in its line, with the variables substituted.
-func (e *expander) replace(n *ast.StringNode) {
+func (e *expander) replace(n *ast.StringNode) (_ expandedValue, ok bool) {
 	at := n.GetToken().Position
 	line := []rune(e.lines[at.Line-1])
 	before, rest := string(line[:at.Column-1]), string(line[at.Column-1:])
@@ -126,7 +156,7 @@ func (e *expander) replace(n *ast.StringNode) {
 	}
 	if source == "" || !strings.HasPrefix(rest, source) {
 		e.report(n, "write it on one line", "a value with a variable has several lines")
-		return
+		return expandedValue{}, false
 	}
 	value := e.value(n, n.Value)
 	if quoted(n) || !plainText.MatchString(value) {
@@ -134,6 +164,7 @@ func (e *expander) replace(n *ast.StringNode) {
 		value = string(text)
 	}
 	e.lines[at.Line-1] = before + value + rest[len(source):]
+	return expandedValue{column: at.Column, written: utf8.RuneCountInString(source), expanded: utf8.RuneCountInString(value)}, true
 }
 
 var (

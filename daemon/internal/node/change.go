@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -156,13 +157,23 @@ func (lc *Lifecycle) apply(ctx context.Context, r running, persist func() error)
 		Built: func(worker string, pid int, took time.Duration, err error) {
 			mu.Lock()
 			defer mu.Unlock()
-			built = append(built, buildResult(worker, pid, took, err))
+			built = append(built, buildResult(worker, pid, took, r.conceal(err)))
 		},
 	})
 	mu.Lock()
 	defer mu.Unlock()
 	slices.SortFunc(built, func(a, b api.BuildResult) int { return strings.Compare(a.Worker, b.Worker) })
-	return built, err
+	return built, r.conceal(err)
+}
+
+// conceal hides the values of variables in the errors of workers, which know only the expanded text.
+func (r running) conceal(err error) error {
+	if errs, ok := errors.AsType[config.Errors](err); ok {
+		if concealed := r.listed.Conceal(errs); concealed.Error() != errs.Error() {
+			return concealed
+		}
+	}
+	return err
 }
 
 func buildResult(worker string, pid int, took time.Duration, err error) api.BuildResult {

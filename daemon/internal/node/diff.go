@@ -28,9 +28,10 @@ func (lc *Lifecycle) differences(old, then running) []api.Difference {
 			loads[name] = stats.BackendLoad{Active: loads[name].Active + loads[id].Active}
 		}
 	}
+	conceal := func(text string) string { return then.listed.ConcealText(old.listed.ConcealText(text)) }
 	all := make([]api.Difference, len(changes))
 	for i, c := range changes {
-		all[i] = api.Difference{Path: c.Path, Text: c.String(), Breaks: breaks(c, loads)}
+		all[i] = api.Difference{Path: conceal(c.Path), Text: conceal(c.String()), Breaks: breaks(c, loads)}
 	}
 	return all
 }

@@ -2,12 +2,9 @@ package node
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
@@ -45,23 +42,6 @@ func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, err
 		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", err, unchanged(now.name()))}
 	}
 	return text, nil
-}
-
-// withOtherErrors lets the operator see all mistakes in a file at once. If Origin.Read failed only because of unset
-// variables, withOtherErrors parses the text anyway and adds the parser's errors. It adds none for the lines that
-// contain those variables.
-func withOtherErrors(unread error, text []byte, o config.Options) error {
-	var all, more config.Errors
-	if !errors.As(unread, &all) || slices.ContainsFunc(all, func(e *config.Error) bool { return e.Code != config.CodeVariable }) {
-		return unread
-	}
-	byLine := func(a, b *config.Error) int { return cmp.Or(strings.Compare(a.File, b.File), a.Line-b.Line) }
-	if _, err := config.Parse(text, o); errors.As(err, &more) {
-		more = slices.DeleteFunc(more, func(e *config.Error) bool {
-			return slices.ContainsFunc(all, func(known *config.Error) bool { return byLine(known, e) == 0 })
-		})
-	}
-	return config.Errors(slices.SortedStableFunc(slices.Values(slices.Concat(all, more)), byLine))
 }
 
 // NotBlank rejects an empty file. An empty file is rarely intended, and usually means that a write has failed.
@@ -116,10 +96,8 @@ func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, e
 		ChangeOptions: api.ChangeOptions{DryRun: true, Force: true}, next: func(now running) (source, error) {
 			next := now.source
 			if now.owner == datadir.OwnedFile {
-				var err error
-				next.file = d.Name
-				next.settings, err = config.Expand(d.Name, d.Text, os.LookupEnv)
-				return next, err
+				next.file, next.settings = d.Name, d.Text
+				return next, nil
 			}
 			objects, whole, err := lc.splitOwnFile(d)
 			if whole.text != nil {

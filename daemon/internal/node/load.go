@@ -59,14 +59,14 @@ func Load(o Origin) (_ *State, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &State{origin: o, source: source{owner: datadir.OwnedFile, file: o.File}}
+	s := &State{origin: o, source: o.sourceWith(nil)}
 	s.config, s.source.settings, s.rejected = o.Parse()
 	s.rejectBlank()
 	var dir string
 	if s.rejected == nil {
 		dir = s.config.Node.DataDir
 	} else {
-		dir = config.DataDirOf(s.source.settings)
+		dir = config.DataDirOf(s.source.expand(s.source.settings))
 		// The file is invalid, and there is no saved generation to fall back on. Return before opening dir, which came
 		// from the invalid file and so may be the wrong directory.
 		if len(datadir.Dir{Path: dir}.List()) == 0 {
@@ -174,8 +174,7 @@ func (s *State) choose() error {
 		}
 		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedShared, []byte(last.Objects), sourceOf(last).revision
 		s.source.shared = s.shared
-		// The shared configuration supplies the objects, so included files no longer matter. Environment variables in
-		// the settings must still be expanded.
+		// The shared configuration supplies the objects, so included files no longer matter.
 		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedShared)
 		s.rejectBlank()
 		if s.rejected == nil {

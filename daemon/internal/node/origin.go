@@ -28,14 +28,7 @@ type Origin struct {
 	Probe func(c *config.Config, files map[string][]byte) (config.Errors, error)
 }
 
-// Read returns the text with included files inserted and environment variables expanded. The workers receive this
-// expanded text, because their own environment may be different.
-//
-// If a variable or an included file is faulty, Read returns config.Errors. It returns the text even then, so that the
-// caller can use the unaffected settings.
-func (o Origin) Read() ([]byte, error) { return o.readFor(datadir.OwnedFile) }
-
-// ReadMain is like Read, but neither includes files nor expands variables.
+// ReadMain returns the text of the configuration file as it is written.
 func (o Origin) ReadMain() ([]byte, error) {
 	if o.Compiled != nil {
 		return o.Compiled, nil
@@ -43,27 +36,36 @@ func (o Origin) ReadMain() ([]byte, error) {
 	return datadir.ReadBounded(o.File, maxDocument)
 }
 
-// readFor is like Read, but ignores unreadable included files if the shared configuration owns the objects.
+// readFor returns the text with included files inserted. If an included file is faulty, it returns config.Errors and the
+// main file's text, unless the shared configuration owns the objects.
 func (o Origin) readFor(owner datadir.Owner) ([]byte, error) {
 	text, err := o.ReadMain()
 	if err != nil || o.Compiled != nil {
 		return text, err
 	}
-	text, missing := config.Include(o.File, text, os.LookupEnv)
-	text, err = config.Expand(o.File, text, os.LookupEnv)
-	if missing != nil && owner == datadir.OwnedFile {
-		return text, missing
+	text, err = config.Include(o.File, text, os.LookupEnv)
+	if owner == datadir.OwnedShared {
+		return text, nil
 	}
 	return text, err
 }
 
+// sourceWith returns the source in which the file has the given text, and owns the objects.
+func (o Origin) sourceWith(text []byte) source {
+	return source{owner: datadir.OwnedFile, file: o.File, settings: text, compiled: o.Compiled != nil}
+}
+
+// ParseText checks the text of the file, or a part of it, with the variables of this process.
+func (o Origin) ParseText(text []byte) (*config.Config, error) {
+	return o.sourceWith(text).parse(o.Filters, nil)
+}
+
 // Parse reads and checks the text. Even after an error, it returns as much of the text as could be read.
 func (o Origin) Parse() (c *config.Config, text []byte, err error) {
-	text, err = o.Read()
-	if err != nil {
-		return nil, text, withOtherErrors(err, text, config.Options{File: o.File, Filters: o.Filters})
+	text, err = o.readFor(datadir.OwnedFile)
+	if err == nil {
+		c, err = o.ParseText(text)
 	}
-	c, err = source{owner: datadir.OwnedFile, file: o.File, settings: text}.parse(o.Filters, nil)
 	return c, text, err
 }
 

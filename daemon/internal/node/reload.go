@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
@@ -83,7 +82,7 @@ func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all
 	if !r.fileHasObjects && !r.fileProtects {
 		return nil, nil
 	}
-	inFile, err := config.Parse(r.settings, config.Options{File: r.file, Filters: filters, Previous: r.listed})
+	inFile, err := config.Parse(r.settings, config.Options{File: r.file, Filters: filters, Lookup: os.LookupEnv, Previous: r.listed})
 	if err != nil {
 		return nil, err
 	}
@@ -214,15 +213,15 @@ func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole wholeFi
 		return d, wholeFile{}, nil
 	}
 	now := lc.current()
-	whole.text, err = config.Expand(d.Name, d.Text, os.LookupEnv)
+	whole.text = d.Text
 	onDisk, _ := lc.origin.readFor(datadir.OwnedShared) // the next reload will report any error
-	settings := config.Settings(whole.text)
-	if !slices.ContainsFunc([][]byte{now.settings, onDisk}, func(own []byte) bool { return bytes.Equal(config.Settings(own), settings) }) {
+	settings := now.expand(config.Settings(whole.text))
+	matches := func(own []byte) bool { return bytes.Equal(now.expand(config.Settings(own)), settings) }
+	if !matches(now.settings) && !matches(onDisk) {
 		return d, wholeFile{}, nil
 	}
-	if err == nil { // parse the whole file, so that errors carry its line numbers
-		whole.config, err = source{owner: datadir.OwnedFile, file: d.Name, settings: whole.text}.parse(lc.origin.Filters, now.listed)
-	}
+	// Parse the whole file, so that errors carry its line numbers.
+	whole.config, err = source{owner: datadir.OwnedFile, file: d.Name, settings: whole.text}.parse(lc.origin.Filters, now.listed)
 	if err != nil {
 		return d, wholeFile{}, &Error{Kind: Rejected, Text: refusal(err, now.name()), Err: err}
 	}

@@ -47,7 +47,7 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 			r.listed.NoteAt(r.listed.Routes[h.route], "no certificate has the name "+h.name+
 				", so HTTPS clients reject it", uncertifiedHint))
 	}
-	return all
+	return r.listed.Conceal(all)
 }
 
 // review adds notes to the result of an operator's edit. It rejects a harmful edit unless --force is set.

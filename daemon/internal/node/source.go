@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
+	"os"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
@@ -24,7 +25,11 @@ const sharedConfigName = "the shared configuration"
 
 // source is the text of a configuration. The settings always come from the configuration file. The objects (listeners,
 // routes, pools and services) come either from that file or from the shared configuration.
+//
+// The texts keep their variables, also when they are saved or shared. They are expanded with this process's environment
+// at each use, so an old text cannot bring an old secret back.
 type source struct {
+	compiled bool // the text comes from Origin.Compiled, so it has no variables
 	owner    datadir.Owner
 	file     string         // path of the configuration file
 	settings []byte         // the file's complete text
@@ -62,7 +67,7 @@ func (s source) summarize() summary {
 	if s.owner == datadir.OwnedShared {
 		objects = bytes.TrimSpace(s.objects)
 	}
-	sum := sha256.Sum256(objects)
+	sum := sha256.Sum256(s.expand(objects))
 	text, unmasked := config.MaskCheckSecrets(s.file, s.document())
 	protect := bytes.TrimSpace(config.Protect(s.settings))
 	return summary{workerText: text, unmasked: unmasked, objectsDigest: hex.EncodeToString(sum[:8]),
@@ -77,17 +82,28 @@ func (s source) objectsText() []byte {
 	return s.settings
 }
 
-// document returns the complete text for the workers.
+// document returns the complete text for the workers. It is expanded, because their environment may be different.
 func (s source) document() []byte {
 	if s.owner == datadir.OwnedFile {
-		return s.settings
+		return s.expand(s.settings)
 	}
-	return config.Join(s.settings, s.objects)
+	return config.Join(s.expand(s.settings), s.expand(s.objects))
+}
+
+// expand replaces the variables in a text. It ignores errors, which parse reports.
+func (s source) expand(text []byte) []byte {
+	if !s.compiled {
+		text, _ = config.Expand(s.file, text, os.LookupEnv)
+	}
+	return text
 }
 
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
 	o := config.Options{
 		File: s.file, Objects: cmp.Or(s.edited, sharedConfigName), Filters: filters, Previous: previous, Notes: new(config.Errors),
+	}
+	if !s.compiled {
+		o.Lookup = os.LookupEnv
 	}
 	if s.owner == datadir.OwnedShared {
 		return config.ParseWith(s.settings, s.objects, o)

@@ -73,10 +73,7 @@ func (p *checkedHost) readConfig(file string, asked bool) Finding {
 		return bad("config", err.Error(), "lbctl doctor -c FILE")
 	}
 	if text, err = config.Include(file, text, os.LookupEnv); err == nil {
-		text, err = config.Expand(file, text, os.LookupEnv)
-	}
-	if err == nil {
-		p.config, err = config.Parse(text, config.Options{File: file})
+		p.config, err = config.Parse(text, config.Options{File: file, Lookup: os.LookupEnv})
 	}
 	if err != nil {
 		first, _, _ := strings.Cut(err.Error(), "\n")
