@@ -194,11 +194,7 @@ func startWith(state *node.State, file, binary string, previous *handover, signa
 	if next == nil {
 		d.endSessions()
 		if d.triesAgain {
-			message := "lbd cannot start with the file, and tries the configuration that ran last"
-			if state.Rejected() != nil {
-				message = "lbd cannot start with the configuration that ran last, and tries the file although a reload has rejected it"
-			}
-			d.log.Error(message, "err", api.Public(err))
+			d.log.Error("lbd cannot start with the file, and tries the configuration that ran last", "err", api.Public(err))
 			return failedWithFile{err}
 		}
 		return err

@@ -9,8 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
-
-	"github.com/cirque-lb/lb/internal/api"
 )
 
 // During `systemctl restart`, the old lbd gets the same signal as during `systemctl stop`. Only systemd's job list
@@ -58,8 +56,8 @@ func ownUnit() string {
 // prepareRestart reports whether the workers should keep running after this supervisor exits. They should if systemd is
 // restarting lbd and the next supervisor can adopt them.
 //
-// In that case prepareRestart also reloads the configuration file and replaces the workers. If that fails, the old
-// workers keep serving, and the next supervisor reports the error.
+// In that case prepareRestart also tells the next supervisor to replace the workers. Only that process gets the new
+// environment from systemd, so only it can read the configuration as the operator means it.
 func (d *daemon) prepareRestart(ctx context.Context) bool {
 	if !isSystemdRestart(ctx) {
 		return false
@@ -76,28 +74,13 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 		return false
 	}
 	if err == nil {
-		err = d.renewWorkers(ctx)
+		err = os.WriteFile(d.renewalFile(), nil, 0o600)
 	}
 	if err != nil {
 		d.log.Error("restart: taking over the workers of the previous lbd", "err", err)
 	}
 	d.log.Info("the workers continue and wait for the next supervisor")
 	return true
-}
-
-// renewWorkers replaces the workers during `systemctl restart`. This supervisor cannot do that if the workers use a
-// Program.Config or inherit the environment. Only the next supervisor has the new Program.Config, and gets the new
-// environment from systemd. In those cases renewWorkers just writes a marker file, which tells the next supervisor to
-// replace the workers.
-func (d *daemon) renewWorkers(ctx context.Context) error {
-	if compiled != nil || !thisProgram.ClearEnv {
-		return os.WriteFile(d.renewalFile(), nil, 0o600)
-	}
-	options := api.ChangeOptions{By: "systemctl restart"}
-	if err := d.node.Config().ReloadBeforeRestart(ctx, options); err != nil {
-		return err
-	}
-	return d.node.Upgrade(ctx, "", options)
 }
 
 // renewalFile returns the path of a marker file that tells the next supervisor to replace the workers.

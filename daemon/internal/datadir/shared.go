@@ -68,20 +68,3 @@ func (s Dir) WriteLastGood(data []byte) error {
 	}
 	return syncDir(s.Path)
 }
-
-func (s Dir) refused() string { return filepath.Join(s.Path, "rejected-reload") }
-
-// ReadRefused returns the data that WriteRefused saved. The caller verifies it.
-func (s Dir) ReadRefused() ([]byte, error) { return ReadBounded(s.refused(), 1<<20) }
-
-// WriteRefused records which version of the configuration file a reload rejected, and why. If data is nil, it removes
-// the record.
-func (s Dir) WriteRefused(data []byte) error {
-	if data == nil {
-		return os.RemoveAll(s.refused())
-	}
-	if err := putSynced(s.refused(), data); err != nil {
-		return fmt.Errorf("write %s: %w", s.refused(), err)
-	}
-	return syncDir(s.Path)
-}

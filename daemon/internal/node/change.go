@@ -92,7 +92,7 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 		return err
 	}
 	lc.reportApplied(first)
-	lc.reload = Reload{Time: lc.now(), OK: lc.state.rejected == nil}
+	lc.reload = Reload{Time: lc.now(), OK: lc.state.rejected == nil, harm: lc.reviewStart(lastGood, first)}
 	if lc.state.rejected != nil {
 		lc.reload = lc.failedReload(lc.state.rejected)
 		lc.log.Error("the file has errors, so lbd uses the last generation that ran", "file", first.file,

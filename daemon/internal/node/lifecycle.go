@@ -118,6 +118,7 @@ func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
 // Lifecycle.wait blocks until they have exited.
 func (lc *Lifecycle) start(ctx context.Context) {
 	lc.group.Go(func() { lc.runFiles(ctx) })
+	lc.group.Go(func() { lc.runEdits(ctx) })
 	lc.group.Go(func() { lc.runSaveFiles(ctx) })
 	if lc.replica != nil {
 		lc.group.Go(func() { lc.replica.Run(ctx) })

@@ -36,15 +36,11 @@ type State struct {
 	seed      [16]byte
 	// reverted is the generation that Load restored because a change was not confirmed in time, or nil.
 	reverted   *Generation
-	reloadedBy string // the user whose reload started this process, if any
-	forced     bool   // the reload that started this process used --force
-	rejected   error  // why the file was rejected; the node then runs State.current instead
-	// refused holds the file's text if lbd skipped a valid file because an earlier reload had rejected it. FallBack can
-	// still try this text.
-	refused  []byte
-	isRetry  bool     // the start has already failed once
-	warnings []string // problems found in data_dir
-	lockErr  error    // why data_dir could not be locked; nothing can be saved while this error is set
+	reloadedBy string   // the user whose reload started this process, if any
+	forced     bool     // the reload that started this process used --force
+	rejected   error    // why the file was rejected; the node then runs State.current instead
+	warnings   []string // problems found in data_dir
+	lockErr    error    // why data_dir could not be locked; nothing can be saved while this error is set
 }
 
 // Config returns the first configuration. The caller uses this configuration to open the supervisor, the datapath and
@@ -187,7 +183,7 @@ func (s *State) choose() error {
 	if s.rejected == nil || !s.hasRun() {
 		return s.rejected
 	}
-	return s.useLast(s.rejected)
+	return s.FallBack(s.rejected)
 }
 
 // rejectBlank rejects an empty file. Without this check, a failed write to the file would make lbd start as an empty
@@ -198,23 +194,15 @@ func (s *State) rejectBlank() {
 	}
 }
 
-// checkEdit checks a configuration file that has changed since the last generation. It rejects the file in two cases:
-//   - An earlier reload has rejected the same edit.
-//   - The file looks truncated: it has no listeners and no services. A cluster member may have such a file, though,
-//     because it can get these objects from the shared configuration.
+// checkEdit rejects an edited file that looks truncated: it has no listeners and no services. A cluster member may have
+// such a file, though, because it can get these objects from the shared configuration.
 func (s *State) checkEdit() error {
-	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
-	if refused == nil && (!LooksTruncated(s.config) || s.config.Cluster != nil) {
+	if !LooksTruncated(s.config) || s.config.Cluster != nil {
 		return nil
 	}
-	last, err := s.currentSource().parse(s.origin.Filters, nil)
-	if err != nil {
-		// The last generation does not parse, so accept the file: there is nothing to fall back on.
-		return nil
-	}
-	if refused != nil {
-		s.refused = s.source.settings
-		return refused
+	last := s.Replaced()
+	if last == nil {
+		return nil // there is nothing to fall back on
 	}
 	return running{source: s.source, listed: s.config}.checkComplete(running{listed: last, generation: s.current.Generation})
 }
@@ -228,28 +216,11 @@ func (s *State) isEdited() bool {
 }
 
 // CanFallBack reports whether there is another configuration text for FallBack to try.
-func (s *State) CanFallBack() bool { return !s.isRetry && (s.isEdited() || s.refused != nil) }
+func (s *State) CanFallBack() bool { return s.isEdited() }
 
-// FallBack selects another configuration text after the start has failed with the given error. There are two cases:
-//   - Usually lbd has tried the file. FallBack then selects the text that ran last.
-//   - If an earlier reload rejected the file, lbd has tried the text that ran last. FallBack then selects the file
-//     after all, because that is better than not starting.
-func (s *State) FallBack(why error) (err error) {
-	s.isRetry = true
-	if s.refused == nil {
-		return s.useLast(why)
-	}
-	s.source.settings, s.rejected = s.refused, nil
-	s.config, err = s.source.parse(s.origin.Filters, nil)
-	if err != nil {
-		return errors.Join(why, err)
-	}
-	return nil
-}
-
-// useLast rejects the configuration file's present text with the given error. It selects the text that the file had in
+// FallBack rejects the configuration file's present text with the given error. It selects the text that the file had in
 // the last generation instead.
-func (s *State) useLast(why error) (err error) {
+func (s *State) FallBack(why error) (err error) {
 	s.source.settings, s.rejected = []byte(s.current.Settings), why
 	s.config, err = s.source.parse(s.origin.Filters, nil)
 	if err != nil {

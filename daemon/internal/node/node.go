@@ -158,10 +158,12 @@ type Node struct {
 
 // Reload is the result of the last attempt to read the file.
 type Reload struct {
-	Time time.Time
-	OK   bool
-	Text string // the error message
-	fix  string // advice for the operator; empty if the error is in the file's text
+	Time  time.Time
+	OK    bool
+	Text  string // the error message
+	fix   string // advice for the operator; empty if the error is in the file's text
+	harm  string // why a reload would have rejected the text with which lbd has started
+	isDue bool   // the file has been edited since
 }
 
 // datapathState tracks whether the loop must call Datapath.Apply again.

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -29,21 +31,6 @@ func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.Chang
 		next.settings, err = lc.readSettings(now, datadir.OwnedFile)
 		return next, err
 	}})
-}
-
-// ReloadBeforeRestart applies the parts of the file that need no new supervisor. It follows the same rules as the
-// coming restart: it does not review the file for harm, but it does refuse an edit that an earlier reload rejected.
-func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
-	_, err := lc.changeHere(ctx,
-		edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
-			next = now.source
-			next.settings, err = lc.readSettings(now, now.owner)
-			if err != nil {
-				return next, err
-			}
-			return next, checkRefused(lc.dataDir, now.settings, next.settings)
-		}})
-	return err
 }
 
 // checkEntire returns an error if a part of the file would have no effect, even in new processes.
@@ -158,7 +145,7 @@ func (s *State) Revoke(back Generation, why error) error {
 	if err != nil {
 		return errors.Join(why, err)
 	}
-	s.source.settings, s.rejected, s.refused = []byte(r.Settings), why, nil
+	s.source.settings, s.rejected = []byte(r.Settings), why
 	s.config, err = s.source.parse(s.origin.Filters, nil)
 	return err
 }
@@ -175,6 +162,12 @@ func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 		return []api.Problem{{Subject: "config",
 			Text: fmt.Sprintf("%s has errors, so generation %s stays in use: %s", file, now.name(), firstLine(r.Text)),
 			Do:   "correct the file (`lbd validate -c " + file + "` shows the lines), then run `lbctl config reload`"}}
+	case r.harm != "":
+		return []api.Problem{{Subject: "config", Text: "lbd has started with a change that a reload would reject: " + r.harm,
+			Do: "correct " + file + " unless that is intended; then run `lbctl config reload`"}}
+	case r.isDue:
+		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("%s has been edited, but generation %s is still in use", file, now.name()),
+			Do: "run `lbctl config reload`"}}
 	case !settled:
 		return nil
 	}
@@ -186,6 +179,41 @@ func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 			Do:   "run `lbctl config reload`"}}
 	}
 	return nil
+}
+
+// editsEvery is the shortest interval at which lbd compares its file with the text that runs.
+const editsEvery = 5 * time.Second
+
+// runEdits notices an edit of the configuration file that nobody reloads. Two checks in a row must find it, so that a
+// deploy has time for its reload.
+func (lc *Lifecycle) runEdits(ctx context.Context) {
+	var differed Generation // the generation from which the file differed at the last check
+	for pause := editsEvery; ; {
+		select {
+		case <-pace.After(pause):
+		case <-ctx.Done():
+			return
+		}
+		began, s := time.Now(), lc.host.Snapshot()
+		now, isDue := s.running, false
+		if text, err := lc.origin.readFor(now.owner); err != nil || !now.runsFile(text) {
+			isDue, differed = differed == now.generation, now.generation
+		} else {
+			differed = Generation{}
+		}
+		pause = max(editsEvery, checkShare*time.Since(began))
+		if isDue != s.Reload.isDue {
+			lc.host.doUnlessStopped(func() { lc.reload.isDue = isDue && lc.current().generation == now.generation })
+		}
+	}
+}
+
+// runsFile reports whether s has the parts of a file's text that apply to it.
+func (s source) runsFile(text []byte) bool {
+	if bytes.Equal(text, s.settings) {
+		return true
+	}
+	return s.owner == datadir.OwnedShared && bytes.Equal(config.Settings(text), config.Settings(s.settings))
 }
 
 // failedReload returns the Reload that describes err.

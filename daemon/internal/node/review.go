@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -71,9 +72,6 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 	if e.Force {
 		harm = nil
 	}
-	if e.action == reloadAction && !e.DryRun {
-		lc.saveVerdict(now, then, harm)
-	}
 	if len(harm) == 0 {
 		return nil
 	}
@@ -86,6 +84,22 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 		}
 	}
 	return fail(Rejected, harm[0].Hint+"; or "+hint, "the change is rejected: %s. %s", harm.Public(), unchanged(now.name()))
+}
+
+// reviewStart returns the harm in an edit that takes effect by a start, or "". A start only warns, because the text that
+// ran last may have a route that the operator has removed. before has the files that were in use.
+func (lc *Lifecycle) reviewStart(before, first running) string {
+	if !lc.state.isEdited() || lc.state.reloadedBy != "" {
+		return ""
+	}
+	before.listed = lc.state.Replaced()
+	if before.listed == nil {
+		return ""
+	}
+	before.config = before.listed
+	var done api.ChangeResult
+	_ = lc.review(before.withContents(before, before.contents), first, edit{}, &done) // done.Fatal has the reasons
+	return strings.Join(done.Fatal, "; ")
 }
 
 // heldBackFiles returns the files on disk whose new contents only a forced reload would apply.
