@@ -104,11 +104,12 @@ func (d *daemon) open() error {
 		return err
 	}
 	restarted := os.Remove(d.renewalFile()) == nil
+	// The old workers must not serve a configuration that may still be revoked.
+	bringsConfig := d.handover.revocable() && (compiled != nil || d.handover.Reload != nil)
 	workers, err := supervisor.Open(context.Background(), supervisor.Options{
 		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(),
 		Parse: parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
-		Flags: ownFlags, Launch: workerLaunch(), Compiled: compiled != nil, ReplaceAdopted: restarted ||
-			compiled != nil && d.handover.revocable(),
+		Flags: ownFlags, Launch: workerLaunch(), Compiled: compiled != nil, ReplaceAdopted: restarted || bringsConfig,
 	})
 	if err != nil {
 		return err

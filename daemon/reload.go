@@ -143,22 +143,6 @@ func (h *handover) continueReload(state *node.State) error {
 	return nil
 }
 
-// completeReload replaces the workers, but only if this supervisor was started as part of a reload.
-func (d *daemon) completeReload(ctx context.Context) error {
-	if !d.handover.revocable() || d.handover.Reload == nil {
-		return nil
-	}
-	program, err := runningProgram()
-	if err != nil {
-		return err
-	}
-	defer program.Close()
-	if err := d.node.Upgrade(ctx, byDescriptor(program), api.ChangeOptions{By: d.handover.Reload.By}); err != nil {
-		return errors.New(api.Public(err))
-	}
-	return nil
-}
-
 func (h *handover) reloadError() error {
 	if h.Failure == "" {
 		return nil

@@ -299,9 +299,7 @@ func (d *daemon) awaitServing(ctx context.Context) {
 	limit := serveTimeout + d.handover.Extra
 	select {
 	case <-d.node.Serving():
-		if err = d.completeReload(ctx); err == nil {
-			d.reportHandover()
-		}
+		d.reportHandover()
 	case <-time.After(limit):
 		err = fmt.Errorf("it was not ready within %v", limit)
 	case <-ctx.Done():

@@ -137,14 +137,13 @@ func (lc *Lifecycle) tick() bool {
 	return lc.tickCertificates()
 }
 
-// report adds the configuration's problems and notes to a new snapshot. Pass settled as false if the workers have yet
-// to be started or replaced. Called by the node's loop.
-func (lc *Lifecycle) report(s *Snapshot, settled bool) {
+// report adds the configuration's problems and notes to a new snapshot. Called by the node's loop.
+func (lc *Lifecycle) report(s *Snapshot) {
 	add := func(subject, text, do string) {
 		s.Problems = append(s.Problems, api.Problem{Subject: subject, Text: text, Do: do})
 	}
 	s.Reload = lc.reload
-	s.Problems = append(s.Problems, lc.reloadProblems(s.running, settled)...)
+	s.Problems = append(s.Problems, lc.reloadProblems(s.running, s.Serving)...)
 	for _, line := range lc.badFiles {
 		add("files", line, "fix the file; lbd reads it again when it changes")
 	}

@@ -127,7 +127,6 @@ type Node struct {
 	running        running
 	overrides      datadir.Overrides
 	banned         banView
-	awaitsWorkers  bool // this supervisor was started by a reload, and has not replaced the workers yet
 	nodeDrain      nodeDrain
 	listenerDrains map[string]*listenerDrain
 	backendDrains  map[lb.BackendID]*drain
@@ -213,7 +212,7 @@ func New(o Options) (*Node, error) {
 		overrides:       o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true},
 		loadWarnings:   o.State.warnings,
 		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
-		disk: diskState{err: o.State.lockErr}, awaitsWorkers: o.State.reloadedBy != "",
+		disk: diskState{err: o.State.lockErr},
 	}
 	if t := o.State.trial; t != nil { // move the deadline to this process's monotonic clock
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))

@@ -234,7 +234,7 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 	if err := change(context.WithoutCancel(ctx)); err != nil {
 		return err
 	}
-	return afterEffect(n.do(func() { n.datapath.force, n.awaitsWorkers = true, false }))
+	return afterEffect(n.do(func() { n.datapath.force = true }))
 }
 
 // AnnounceUpgrade takes the place of Upgrade for a compiled configuration. AnnounceUpgrade only records the event,

@@ -135,8 +135,7 @@ func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error 
 // SavedGeneration returns the generation to pass to State.Revoke in order to restore the running settings.
 func (lc *Lifecycle) SavedGeneration() Generation { return lc.current().generation }
 
-// ReloadedBy records that this supervisor was started to complete a reload, and which user asked for that reload. The
-// caller must then replace the workers.
+// ReloadedBy records that this supervisor was started to complete a reload, and which user asked for that reload.
 func (s *State) ReloadedBy(user string, force bool) { s.reloadedBy, s.forced = user, force }
 
 // Revoke falls back on the settings of a saved generation, after new processes have failed with the file's settings.
@@ -151,7 +150,7 @@ func (s *State) Revoke(back Generation, why error) error {
 }
 
 // reloadProblems returns a problem if the configuration file is not fully in force.
-func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
+func (lc *Lifecycle) reloadProblems(now running, serving bool) []api.Problem {
 	file := now.file
 	switch r := lc.reload; {
 	case !r.OK && r.fix != "":
@@ -168,7 +167,7 @@ func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 	case r.isDue:
 		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("%s has been edited, but generation %s is still in use", file, now.name()),
 			Do: "run `lbctl config reload`"}}
-	case !settled:
+	case !serving:
 		return nil
 	}
 	if keys := lc.upgradeKeys(now.listed); keys != nil {

@@ -109,7 +109,7 @@ func (n *Node) publish(d plan.Desired) {
 		s.Sources = n.opts.Discovery.Sources()
 	}
 	s.Notes = n.notes(d, s)
-	n.config.report(s, s.Serving && !n.awaitsWorkers)
+	n.config.report(s)
 	s.Problems = slices.Concat(s.Problems, n.ownProblems(), workerProblems(s), reachProblems(d.Reach),
 		clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
 	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c),

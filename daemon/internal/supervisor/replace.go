@@ -40,7 +40,7 @@ func (sv *Supervisor) mustReplace(u *Update) bool {
 // configuration.
 func (sv *Supervisor) newOwnSet(c *config.Config) (*workerSet, error) {
 	binary := sv.options.Binary
-	if sv.options.Compiled {
+	if sv.options.Compiled || sv.options.ReplaceAdopted {
 		binary = "/proc/self/exe" // use the running binary, since the file on disk may have been replaced
 	}
 	set, err := sv.newSet(binary, c.Workers, c)
