@@ -18,8 +18,9 @@
 // file names are resolved against the working directory, except that a Folder needs an absolute path. ${NAME} is not
 // expanded.
 //
-// Take care with computed conditions: a nil Match.Host or Match.Client means no condition, and so matches every
-// request.
+// Lists of permitted clients are pointers too: write Client: &networks. If the list that your program has loaded is
+// nil or empty, that is an error, and does not admit everybody. Take care with other computed conditions: a nil
+// Match.Host means no condition, and so matches every request.
 //
 // This package is stable. Releases may add fields, so name them in struct literals.
 package config
@@ -51,8 +52,11 @@ func (c Conditional) FilterName() string { return c.Filter.FilterName() }
 
 // Values is a condition on a header, a query parameter or a cookie. The condition is met if any element matches. An
 // element is an exact value, or "~" followed by a regular expression (RE2). So Values{"~"} matches any value. An empty
-// Values requires the header, parameter or cookie to be absent.
+// Values or an empty element is an error.
 type Values []string
+
+// Absent, as the only element of Values, requires the header, parameter or cookie to be absent.
+const Absent = "\x00absent"
 
 // CheckFunc is a health check. It gets a backend's address, such as "10.0.0.1:80", and returns nil if the backend is
 // healthy. lbctl shows the text of a returned error, even to users with read-only access.

@@ -61,9 +61,9 @@ type Config struct {
 // Access is the stock filter `access`.
 // Allow or reject requests by the client's network. On a `tcp` or `tls` listener, rejected connections are reset.
 type Access struct {
-	// Networks whose requests are allowed. If this list is not empty, clients that are in neither `allow` nor `deny`
+	// Networks whose requests are allowed. If this key is set, clients that are in neither `allow` nor `deny`
 	// get a 403.
-	Allow []string `key:"allow"`
+	Allow *[]string `key:"allow"`
 	// Networks whose requests get a 403. If a client is in both `allow` and `deny`, the longest matching prefix
 	// decides.
 	Deny []string `key:"deny"`
@@ -1131,13 +1131,13 @@ type ProxyProtocol struct {
 	From []string `key:"from"`
 }
 
-// Match is a set of conditions that must all hold. An empty field matches all requests.
+// Match is a set of conditions that must all hold. An omitted field matches all requests.
 type Match struct {
 	// The request must arrive at one of these listeners.
 	Listener []string `key:"listener"`
 	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
 	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
-	Client []Network `key:"client"`
+	Client *[]Network `key:"client"`
 	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.
@@ -1585,7 +1585,7 @@ type CertificateFiles struct {
 type Conditions struct {
 	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
 	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
-	Client []Network `key:"client"`
+	Client *[]Network `key:"client"`
 	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.

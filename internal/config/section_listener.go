@@ -152,13 +152,13 @@ type ServerTLS struct {
 	Certificates []CertificateFiles `yaml:"certificates" range:"1..100000"`
 	// PEM file with CAs for client certificates. Clients must present a certificate that one of
 	// them signed.
-	ClientCA string `yaml:"client_ca"`
+	ClientCA string `yaml:"client_ca" restricts:"true"`
 	// Whether clients must present a certificate. With `optional`, clients without one are served too, but a
 	// certificate that is presented must still be valid.
 	ClientAuth string `yaml:"client_auth" default:"required" one:"required|optional"`
 	// File with the revocation lists of the CAs in `client_ca`, in PEM or DER. When it changes, lbd closes the
 	// connections that use revoked certificates.
-	ClientCRL string `yaml:"client_crl"`
+	ClientCRL string `yaml:"client_crl" restricts:"true"`
 	// Reject handshakes whose server name (SNI) matches no certificate. A client without SNI is then accepted only if
 	// one of the certificates names the listener's IP address.
 	StrictSNI bool `yaml:"strict_sni"`

@@ -120,10 +120,10 @@ func picks(f FilterSpec) bool { return f.role.Has(Picks) }
 // they are for a filter from another build.
 func mayPick(f FilterSpec) bool { return picks(f) || !f.checked }
 
-// Match is a set of conditions that must all hold. An empty field matches all requests.
+// Match is a set of conditions that must all hold. An omitted field matches all requests.
 type Match struct {
 	// The request must arrive at one of these listeners.
-	Listener []string `yaml:"listener"`
+	Listener []string `yaml:"listener" restricts:"true"`
 	Conditions
 	// Conditions that exclude requests from the match. A request is excluded if it meets all the conditions in at least
 	// one entry of the list.
@@ -134,27 +134,27 @@ type Match struct {
 type Conditions struct {
 	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
 	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
-	Client []Network `yaml:"client" range:"0..1000"`
+	Client []Network `yaml:"client" range:"1..1000" restricts:"true"`
 	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.
-	Host []string `yaml:"host"`
+	Host []string `yaml:"host" restricts:"true"`
 	// The client must have sent one of these server names in the TLS handshake. They are written as in `host`. A
 	// connection without a server name never matches.
-	SNI []string `yaml:"sni"`
+	SNI []string `yaml:"sni" restricts:"true"`
 	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
 	// is a regular expression (RE2). If you list several paths, one match is enough.
-	Path []string `yaml:"path"`
+	Path []string `yaml:"path" restricts:"true"`
 	// The request must use one of these methods.
-	Method []string `yaml:"method"`
+	Method []string `yaml:"method" restricts:"true"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
 	// alternatives, `true` (present) or `false` (absent).
-	Header map[string]Values `yaml:"header"`
+	Header map[string]Values `yaml:"header" restricts:"true"`
 	// Query parameters that the request must match, by name. Write their values in the same way as in `header`. lbd
 	// decodes the request's percent escapes before it compares.
-	Query map[string]Values `yaml:"query"`
+	Query map[string]Values `yaml:"query" restricts:"true"`
 	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
-	Cookie map[string]Values `yaml:"cookie"`
+	Cookie map[string]Values `yaml:"cookie" restricts:"true"`
 }
 
 // Values lists exact values and, with a leading "~", patterns. One entry must match. If the list is empty, the header,
@@ -166,7 +166,7 @@ type Network struct {
 	// Network, such as `10.0.0.0/8`.
 	Prefix netip.Prefix `yaml:"network" short:"true"`
 	// File with a network or an address on each line; `#` begins a comment. lbd reads it again when it changes.
-	File string `yaml:"file"`
+	File string `yaml:"file" restricts:"true"`
 
 	named *fileName // File and its position in the document
 }

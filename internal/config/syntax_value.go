@@ -20,6 +20,8 @@ func valueProblem(value string) (problem, hint string) {
 	pattern, isPattern := strings.CutPrefix(value, "~")
 	literal := "; the text itself is '~^" + regexp.QuoteMeta(value) + "$'"
 	switch {
+	case value == "":
+		return "is empty, so it would match every client that sends the bare name", "write '~^$' if that is intended"
 	case isPattern && strings.HasPrefix(pattern, "*"):
 		return "does not compile", "write ~(?i)" + strings.TrimSpace(pattern[1:])
 	case isPattern:

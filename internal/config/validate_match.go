@@ -130,9 +130,6 @@ func (v *validator) conditions(m *Conditions) {
 	for i := range m.Path {
 		v.matchPath(&m.Path[i])
 	}
-	if v.has(&m.Path) && len(m.Path) == 0 {
-		v.errorf(&m.Path, CodeMatch, "leave path out to match all", "path is an empty list")
-	}
 	v.networks(m.Client)
 	v.values(&m.Header, "header", v.matchHeader)
 	v.values(&m.Query, "query parameter", v.matchQuery)
@@ -164,7 +161,7 @@ func (l *Values) decodeNode(d *decoder, n ast.Node) {
 	if b, ok := n.(*ast.BoolNode); !ok {
 		d.value(n, reflect.ValueOf((*[]string)(l)).Elem(), field{key: "a value"})
 		if len(*l) == 0 && !d.failed[n] {
-			d.errorf(n, CodeEmpty, "write false for a name that must be absent", "this list has no value")
+			d.errorf(n, CodeEmpty, "write false (in Go, config.Absent) for a name that must be absent", "this list has no value")
 		}
 	} else if b.Value {
 		*l = Values{anyValue}

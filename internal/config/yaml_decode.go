@@ -18,6 +18,7 @@ import (
 //	one:"a|b"          the values that text may have
 //	words:"auto=0"     a word that stands for a value
 //	need:"true"        the key must be there
+//	restricts:"true"   the key shuts some requests out, so neither its value nor an element may be empty
 //	short:"true"       a scalar in the struct's place sets this field alone
 //	by:"Name"          (lists of structs) a mapping whose keys go to that field, in order
 type decoder struct {
@@ -87,6 +88,11 @@ func (d *decoder) value(n ast.Node, v reflect.Value, f field) {
 	}
 	if isNull(n) {
 		d.errorf(n, CodeEmpty, "give it a value or remove the key", "%s has no value", f.title())
+		return
+	}
+	if f.restricts && isEmptyValue(n) {
+		d.errorf(n, CodeEmpty, "give it a value; to admit nobody, close the route; to admit everybody, remove the key",
+			"%s is empty, so it would restrict nothing", f.title())
 		return
 	}
 	if read := scalarReader(v.Type()); read != nil {
@@ -381,6 +387,18 @@ func scalarText(n ast.Node) (string, bool) {
 func isNull(n ast.Node) bool {
 	_, ok := n.(*ast.NullNode)
 	return ok
+}
+
+// isEmptyValue reports whether a node is an empty list, mapping or text.
+func isEmptyValue(n ast.Node) bool {
+	switch n := n.(type) {
+	case *ast.SequenceNode:
+		return len(n.Values) == 0
+	case *ast.MappingNode:
+		return len(n.Values) == 0
+	}
+	text, ok := scalarText(n)
+	return ok && text == ""
 }
 
 // kindOf names the kind of a node in messages.

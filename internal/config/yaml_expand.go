@@ -17,7 +17,7 @@ import (
 // "$${". A variable cannot change the document's structure or line numbers, whatever it contains. Comments and block
 // scalars (| and >) stay unchanged.
 //
-// If some variables are not set, Expand returns an Errors with their positions. It still returns valid text, so that
+// If some variables are not set or empty, Expand returns an Errors with their positions. It still returns valid text, so that
 // the caller can read the other settings.
 func Expand(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
 	x := newSubstitution(lookup)
@@ -205,6 +205,10 @@ func (e *expander) variable(n ast.Node, text string) string {
 			hint = hintForValue("variable", text, hint)
 		}
 		e.report(n, hint, "variable %s is not set", name[1])
+		return text
+	}
+	if value == "" { // an empty secret would let everybody in
+		e.report(n, "give it a value, or write ${"+name[1]+":-} if it may be empty", "variable %s is empty", name[1])
 		return text
 	}
 	return value

@@ -20,6 +20,7 @@ type field struct {
 	by        string
 	low, high string
 	preset    string
+	restricts bool
 }
 
 // title is the name of the field in messages.
@@ -68,7 +69,7 @@ func shapeOf(t reflect.Type) *shape {
 			continue
 		}
 		f := field{key: key, name: sf.Name, index: sf.Index, by: sf.Tag.Get("by"), preset: sf.Tag.Get("default")}
-		f.inner = sf.Type
+		f.inner, f.restricts = sf.Type, sf.Tag.Get("restricts") != ""
 		if f.inner.Kind() == reflect.Pointer {
 			f.inner = f.inner.Elem()
 		}

@@ -50,6 +50,9 @@ var publicNames = map[string]string{
 	"edits": "RequestEdits", "Listener.Binds": "Bind",
 }
 
+// permittedClients are the lists that are pointers, so that a nil slice which a program has loaded is not an omitted key.
+var permittedClients = []string{"Conditions.Client", "Access.Allow"}
+
 // ownFields replaces the declaration of a field, or adds fields to the end of a type.
 var ownFields = map[string]string{
 	"Config.Include": "",
@@ -203,7 +206,7 @@ func (g *generator) writeField(path string, f *ast.Field, tag reflect.StructTag)
 	switch {
 	case tag.Get("by") != "":
 		typ = "map[string]" + strings.TrimPrefix(typ, "[]")
-	case needsPointer(typ, tag):
+	case needsPointer(typ, tag), slices.Contains(permittedClients, path):
 		typ = "*" + typ
 	case types.ExprString(f.Type) == "Factor":
 		tags += ` unit:"x"`

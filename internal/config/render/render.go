@@ -125,11 +125,7 @@ func (w *writer) quote(place, text string) string {
 
 // fields writes the fields of a struct that are set, and reports whether there are any.
 func (w *writer) fields(indent, place string, v reflect.Value) (some bool) {
-	isCondition := v.Type() == reflect.TypeFor[public.Match]() || v.Type() == reflect.TypeFor[public.Conditions]()
 	for f, value := range v.Fields() {
-		if isCondition && value.Kind() == reflect.Slice && !value.IsNil() && value.Len() == 0 {
-			w.errorf(place+"."+f.Name, "an empty list would match every request; write nil if that is intended, or leave the route out")
-		}
 		if key := f.Tag.Get("key"); key != "" && (!value.IsZero() || f.Tag.Get("zero") == "keep") {
 			w.line(indent, place+"."+f.Name, key+":")
 			w.value(indent+"  ", place+"."+f.Name, value, f.Tag.Get("unit"))
@@ -198,7 +194,10 @@ func (w *writer) scalar(place string, v any, unit string) (string, bool) {
 		if slices.Contains(v, "~") {
 			return "true", true
 		}
-		return "false", len(v) == 0
+		if len(v) > 1 && slices.Contains(v, public.Absent) {
+			w.errorf(place, "Absent must be the only element; use a second route or condition for the others")
+		}
+		return "false", slices.Contains(v, public.Absent)
 	case public.CheckFunc:
 		w.Checks[w.pool] = v
 		return w.quote(place, w.pool), true

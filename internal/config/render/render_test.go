@@ -34,7 +34,7 @@ func site(routes ...public.Route) public.Config {
 
 func TestValuesMeanTheSameAsAFile(t *testing.T) {
 	c := site(public.Route{
-		Match: public.Match{Header: map[string]public.Values{"a": {}, "b": {"~"}, "c": {"true"}}}, Split: map[string]int{"a": 0, "b": 1},
+		Match: public.Match{Header: map[string]public.Values{"a": {public.Absent}, "b": {"~"}, "c": {"true"}}}, Split: map[string]int{"a": 0, "b": 1},
 	})
 	c.Log.Redact, c.Workers.Locality, c.Limits.Head = []string{}, new(false), 32<<10
 	c.Pools = map[string]public.Pool{
@@ -207,7 +207,7 @@ func TestTheTextOfAFilterDependsOnlyOnItsOwnRoute(t *testing.T) {
 }
 
 func TestAnEmptyAllowListIsAnError(t *testing.T) {
-	_, err := parse(site(public.Route{Match: public.Match{Client: []public.Network{}}, Handler: http.NotFoundHandler()}))
+	_, err := parse(site(public.Route{Match: public.Match{Client: new([]public.Network)}, Handler: http.NotFoundHandler()}))
 	if !strings.Contains(fmt.Sprint(err), "Config.Routes[0].Match.Client") {
 		t.Errorf("got %v", err)
 	}

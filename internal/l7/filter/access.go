@@ -12,9 +12,9 @@ import (
 
 // Allow or reject requests by the client's network. On a `tcp` or `tls` listener, rejected connections are reset.
 type accessSettings struct {
-	// Networks whose requests are allowed. If this list is not empty, clients that are in neither `allow` nor `deny`
+	// Networks whose requests are allowed. If this key is set, clients that are in neither `allow` nor `deny`
 	// get a 403.
-	Allow []netip.Prefix `yaml:"allow" range:"0..10000"`
+	Allow []netip.Prefix `yaml:"allow" range:"1..10000" restricts:"true"`
 	// Networks whose requests get a 403. If a client is in both `allow` and `deny`, the longest matching prefix
 	// decides.
 	Deny []netip.Prefix `yaml:"deny" range:"0..10000"`
