@@ -31,6 +31,8 @@ type Draft struct {
 // certfile.
 type File struct {
 	Content []byte `json:"content"`
+	// ByPut is set in the shared configuration if `lbctl config put` wrote the file last.
+	ByPut bool `json:"-"`
 }
 
 // MaxSharedBytes limits the total size of the files in a shared configuration.

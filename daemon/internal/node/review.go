@@ -22,8 +22,9 @@ import (
 // in the result (notes), and what works now but would break (harm). See docs/decisions/0105.
 
 const (
-	forceHint = "add --force if that is intended"
-	emptyHint = "write `" + netlist.EmptyMark + "` into a file that is empty on purpose"
+	staleCopyHint = "update or remove this copy, or send it with `lbctl config put`"
+	forceHint     = "add --force if that is intended"
+	emptyHint     = "write `" + netlist.EmptyMark + "` into a file that is empty on purpose"
 )
 
 // Notes returns the notes about a parsed configuration, given the contents of its files.
@@ -63,8 +64,13 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 		}
 		harm = slices.Concat(fatal, lostHosts(now, then, at), emptiedLists(now, then), lostRoutes(now.listed, then.listed), harm)
 	}
+	kind := Rejected
 	if e.action == applyAction || e.action == diffAction {
-		harm = append(harm, undoneRenewals(now, then)...)
+		conflicts := undonePuts(now, then)
+		if conflicts != nil {
+			kind = Conflict
+		}
+		harm = slices.Concat(conflicts, harm, undoneRenewals(now, then))
 	}
 	for _, h := range harm[:min(len(harm), maxFileTroubles)] {
 		done.Fatal = append(done.Fatal, h.Public())
@@ -83,7 +89,7 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 			hint += ", which also applies the rejected content of " + someFiles(names)
 		}
 	}
-	return fail(Rejected, harm[0].Hint+"; or "+hint, "the change is rejected: %s. %s", harm.Public(), unchanged(now.name()))
+	return fail(kind, harm[0].Hint+"; or "+hint, "the change is rejected: %s. %s", harm.Public(), unchanged(now.name()))
 }
 
 // reviewStart returns the harm in an edit that takes effect by a start, or "". A start only warns, because the text that
@@ -191,6 +197,17 @@ func emptiedLists(now, then running) (all config.Errors) {
 	return all
 }
 
+// undonePuts returns a fatal note for each file that `lbctl config put` wrote last, and that the edit would change. For
+// example, a deploy's copy of a password file may still have a user whom put has removed.
+func undonePuts(now, then running) (all config.Errors) {
+	for _, name := range slices.Sorted(maps.Keys(then.shared.Files())) {
+		if f := now.shared.Files()[name]; f.ByPut && !bytes.Equal(f.Content, then.contents[name]) {
+			all = append(all, config.FatalNote(name, staleCopyHint, "it conflicts with the content that `lbctl config put` wrote"))
+		}
+	}
+	return all
+}
+
 // undoneRenewals returns a fatal note for each certificate or revocation list that the edit would replace with an older
 // version. For example, a deploy may send its stale copy of a certificate that has since been renewed. The dates inside
 // the files decide which version is older.
@@ -201,7 +218,7 @@ func undoneRenewals(now, then running) (all config.Errors) {
 	for _, name := range slices.Sorted(maps.Keys(then.shared.Files())) {
 		if supersedes(now.contents[name], then.contents[name]) {
 			all = append(all,
-				config.FatalNote(name, "update or remove this copy, or send it with `lbctl config put`", "it is older than the one in use"))
+				config.FatalNote(name, staleCopyHint, "it is older than the one in use"))
 		}
 	}
 	return all

@@ -31,6 +31,10 @@ func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a 
 	if len(names) == 0 {
 		return api.ChangeResult{}, fail(Invalid, "", "the request has no files")
 	}
+	files = maps.Clone(files)
+	for name, f := range files {
+		files[name] = api.File{Content: f.Content, ByPut: true}
+	}
 	return lc.change(ctx,
 		edit{action: "put " + words.SomeOf(names), command: commandWith("put", files), ChangeOptions: a, confirmable: true,
 			next: func(now running) (source, error) {
@@ -132,8 +136,8 @@ func (r *running) sealFiles() error {
 	}
 	files := map[string]api.File{}
 	for name := range r.listed.SharedFiles(r.contents) {
-		if _, ok := r.sharedFile(name); ok {
-			files[name] = api.File{Content: r.contents[name]}
+		if f, ok := r.sharedFile(name); ok {
+			files[name] = api.File{Content: r.contents[name], ByPut: f.ByPut}
 		}
 	}
 	r.sent = nil
