@@ -371,7 +371,7 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 		}
 	}
 	for name, use := range c.uses {
-		r.mergePresent(name, use)
+		mergePresent(r.contents, name, use)
 	}
 	return r.contents, c.Conceal(r.errs).sorted()
 }

@@ -48,6 +48,14 @@ func (c *Config) OnlyGrants(name string) bool { return c.uses[name] == usePresen
 // GrantingFiles returns the names for which Grants is true, sorted.
 func (c *Config) GrantingFiles() []string { return keys(c.uses) }
 
+// Withhold changes a result of ReadFiles as if every file that grants access had been emptied.
+func (c *Config) Withhold(contents map[string][]byte) {
+	for name, use := range c.uses {
+		contents[presentPrefix+name] = []byte{}
+		mergePresent(contents, name, use)
+	}
+}
+
 // grantingUses returns all uses of each file that grants access.
 func grantingUses(groups []fileGroup) map[string]fileUse {
 	all := map[string]fileUse{}
@@ -211,12 +219,12 @@ func (r *fileReader) checkPresent(g *fileGroup) {
 }
 
 // mergePresent removes the entry that notePresent has added, unless the file has fallen back.
-func (r *fileReader) mergePresent(name string, use fileUse) {
-	present := r.contents[presentPrefix+name]
+func mergePresent(contents map[string][]byte, name string, use fileUse) {
+	present := contents[presentPrefix+name]
 	if use == usePresent && present != nil {
-		r.contents[name] = present
+		contents[name] = present
 	}
-	if r.contents[name] == nil || bytes.Equal(present, r.contents[name]) {
-		delete(r.contents, presentPrefix+name)
+	if contents[name] == nil || bytes.Equal(present, contents[name]) {
+		delete(contents, presentPrefix+name)
 	}
 }

@@ -68,3 +68,18 @@ func (s Dir) WriteLastGood(data []byte) error {
 	}
 	return syncDir(s.Path)
 }
+
+func (s Dir) outdated() string { return filepath.Join(s.Path, "outdated") }
+
+// MarkOutdated records that the node runs a newer configuration than the current generation. The mark is an empty file,
+// so it fits on a full disk.
+func (s Dir) MarkOutdated() error { return os.WriteFile(s.outdated(), nil, 0o600) }
+
+// IsOutdated reports whether MarkOutdated was called after the last ClearOutdated.
+func (s Dir) IsOutdated() bool {
+	_, err := os.Stat(s.outdated())
+	return err == nil
+}
+
+// ClearOutdated undoes MarkOutdated.
+func (s Dir) ClearOutdated() error { return os.RemoveAll(s.outdated()) }

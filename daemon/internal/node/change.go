@@ -85,7 +85,7 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 			return nil
 		}
 		// A read-only disk is reported, but does not prevent the start.
-		lc.saveErr = lc.dataDir.Commit(r, first.trial)
+		lc.saveErr = lc.saveOrPostpone(r, first)
 		return nil
 	})
 	if err != nil {
@@ -300,10 +300,15 @@ func (lc *Lifecycle) finish(ctx context.Context, then running, e edit, done api.
 	lc.log.Info("configuration changed", "generation", then.name(), "action", e.action, "by", e.By, "differences", len(done.Changes))
 	// The replica must learn of the change. It notices a commit by itself, because it watches the store. For any other
 	// change, wake it.
-	if committed := e.follows || e.commit != nil && then.trial == nil; lc.replica != nil && !committed {
+	if lc.replica != nil && !e.isCommitted(then) {
 		lc.replica.Wake()
 	}
 	return done, nil
+}
+
+// isCommitted reports whether the store has the result of the edit by the time that the workers switch to it.
+func (e edit) isCommitted(then running) bool {
+	return e.follows || e.commit != nil && then.trial == nil
 }
 
 // differs returns the error for a mustMatch edit that would change what the node serves.
@@ -358,7 +363,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	// Reuse file contents from the configuration that this node really runs. The argument `now` is unsuitable, because
 	// it may be a newer revision whose files this node has not read yet.
 	last := lc.current()
-	sameSet := then.shared == last.shared && len(then.sent) == 0
+	sameSet := then.shared == last.shared && len(then.sent) == 0 && !last.superseded
 	// A reload reads the files again. So does a diff against the configuration file, because it previews a reload.
 	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile
 	switch {
@@ -387,7 +392,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 // if the generation is unchanged.
 func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.BuildResult, error) {
 	now := lc.current()
-	var unsaved error
+	var unsaved, postponed error
 	release := func() {}
 	defer lc.host.Wake() // retry any steering update that the lock below has held up
 	defer func() { release() }()
@@ -397,8 +402,13 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 				return err
 			}
 		}
-		if then.generation != now.generation {
-			unsaved = lc.dataDir.Commit(lc.record(then, e), then.trial)
+		switch {
+		case then.generation == now.generation:
+		case e.isCommitted(then):
+			// The revision is safe in the store, and it may withdraw access, so a full disk must not keep it from this node.
+			postponed = lc.saveOrPostpone(lc.record(then, e), then)
+		default:
+			unsaved = lc.save(lc.record(then, e), then)
 		}
 		if unsaved != nil {
 			return unsaved
@@ -430,7 +440,7 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		if then.generation == now.generation {
 			return
 		}
-		lc.saveErr = nil
+		lc.saveErr = postponed
 		if then.filesRead {
 			lc.noteFiles(then.badFiles)
 		}

@@ -103,6 +103,9 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 			delete(r.stamps, name)
 		}
 	}
+	if r.superseded {
+		r.listed.Withhold(contents)
+	}
 	r.badFiles = err
 	return lc.withContents(r, last, contents)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/pace"
 )
 
 // When a file such as a certificate becomes invalid, a running node keeps using the last good content. That must also
@@ -40,18 +41,28 @@ func (lc *Lifecycle) lastGoodFiles() map[string][]byte {
 	return all
 }
 
-// runSaveFiles updates the copy in the background after each change, so that changes never wait for the disk.
+// runSaveFiles updates the copy in the background after each change, so that changes never wait for the disk. It also
+// repeats the saves that have failed, because an old copy may lack a revocation.
 func (lc *Lifecycle) runSaveFiles(ctx context.Context) {
-	for {
+	failed := false
+	for isDue := true; ; {
 		ended := ctx.Err() != nil
-		if err := lc.saveFiles(lc.current()); err != nil {
-			lc.log.Warn("the next start cannot fall back on the certificates and lists in use", "err", err)
+		if isDue || ended {
+			err := lc.saveFiles(lc.current())
+			if err != nil && !failed {
+				lc.log.Warn("the next start cannot fall back on the certificates and lists in use", "err", err)
+			}
+			failed = err != nil
 		}
 		if ended {
 			return
 		}
 		select {
 		case <-lc.filesChanged:
+			isDue = true
+		case <-pace.After(filesRetryDelay):
+			isDue = failed
+			lc.retrySave(ctx)
 		case <-ctx.Done():
 		}
 	}

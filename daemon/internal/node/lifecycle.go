@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -48,6 +49,7 @@ type Lifecycle struct {
 	group       sync.WaitGroup
 	dryRuns     dryRuns
 	fileReloads fileReloads
+	unsaved     atomic.Pointer[datadir.Record] // the running generation, while data_dir lacks it
 
 	filesChanged chan struct{}       // wakes runSaveFiles
 	savedFiles   map[string]api.File // the files saved in data_dir; after boot, owned by runSaveFiles
@@ -64,7 +66,7 @@ type Lifecycle struct {
 	discovery             discoveryState
 	diskCopies            diskCopies // may also be read while holding the `changes` semaphore
 	badFiles              []string   // says which files are not in force, and why
-	saveErr               error      // why the first generation could not be saved
+	saveErr               error      // why the running generation could not be saved
 	certificatesCheckedAt time.Time
 }
 
@@ -148,7 +150,7 @@ func (lc *Lifecycle) report(s *Snapshot) {
 		add("files", line, "fix the file; lbd reads it again when it changes")
 	}
 	if names := s.running.blankGrants; len(names) > 0 {
-		add("files", "nobody is admitted by "+someFiles(names)+", for lack of content", "fill the file, or "+emptyHint)
+		add("files", "an empty file admits nobody: "+someFiles(names), "fill the file, or "+emptyHint)
 	}
 	if lc.saveErr != nil {
 		add("data_dir", "the running configuration cannot be saved: "+lc.saveErr.Error(), datadir.WriteHint)

@@ -169,7 +169,7 @@ func (s *State) choose() error {
 				"set another Config.Node.DataDir", s.dir.Path)
 		}
 		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedShared, []byte(last.Objects), sourceOf(last).revision
-		s.source.shared = s.shared
+		s.source.shared, s.source.superseded = s.shared, s.dir.IsOutdated()
 		// The shared configuration supplies the objects, so included files no longer matter.
 		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedShared)
 		s.rejectBlank()

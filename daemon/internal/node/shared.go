@@ -193,7 +193,7 @@ func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 	if files == nil {
 		s = s.withSent(nil)
 	} else {
-		s.shared = files
+		s.shared, s.superseded = files, false
 	}
 	s.owner, s.objects, s.revision, s.edited = datadir.OwnedShared, d.Text, d.Revision, "shared configuration "+d.Generation.String()
 	return s

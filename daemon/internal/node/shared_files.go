@@ -91,6 +91,7 @@ func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
 // left out.
 func (s source) withSent(files map[string]api.File) source {
 	s.sent = map[string]api.File{}
+	s.superseded = s.superseded && files == nil // the operator has taken over
 	for name, f := range files {
 		if old, had := s.shared.Files()[name]; !had || !bytes.Equal(old.Content, f.Content) {
 			s.sent[name] = f

@@ -40,6 +40,9 @@ type source struct {
 	// the node take its objects from its own configuration file again.
 	released uint64
 	shared   *sharedfiles.Set // the shared configuration's files
+	// superseded is set if the node has run a later revision, but could not save it. That revision may have withdrawn
+	// access, so the files of this one admit nobody.
+	superseded bool
 
 	// An edit sets the following fields, and preview consumes them.
 	sent map[string]api.File // replacements for files in shared; nil leaves the set unchanged
