@@ -30,11 +30,11 @@ If the file has errors, or any part of it cannot take effect, lbd keeps its runn
 configuration, and the exit code is 3. systemctl reload lbd runs this command, and
 therefore fails in that case.
 
-There is one exception. If the file of a certificate, list or page has become
+There is one exception. If the file of a certificate, block list or page has become
 unreadable or invalid, lbd keeps the content that it loaded earlier, and applies all
 other changes. The command then names the file, and fails with exit code 1. If lbd
 has no previous content for a bad file, it rejects the whole reload, and the exit
-code is 3.`,
+code is 3. A file that grants access always applies, without its bad lines.`,
 	}
 	file := configFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {

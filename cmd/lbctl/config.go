@@ -260,8 +260,9 @@ func (c *ctl) configReload() *cobra.Command {
 		`Reload the configuration file, and wait until it has taken effect. If a changed key
 needs new processes, lbd replaces itself and the workers, as in an upgrade. If any part
 of the file cannot take effect, the command fails and changes nothing. If a certificate
-or list has become invalid, lbd keeps its previous content and applies the other
-changes, and the exit code is 8.`, "preparing the configuration in the workers",
+or block list has become invalid, lbd keeps its previous content. In a file that grants
+access, it skips the bad lines. In both cases it applies the other changes, and the
+exit code is 8.`, "preparing the configuration in the workers",
 		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
