@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
-	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -45,29 +44,36 @@ func TestANodeStartsWithItsLastConfigurationWhateverIsWrongWithTheFile(t *testin
 	}
 }
 
-func TestANodeStartsWithARejectedFileIfItsLastConfigurationCannotStart(t *testing.T) {
+func TestANodeStartsWithARejectedFileAndReportsIt(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
 	lbd := s.start()
-	last := fmt.Sprint("127.0.0.1:", s.port)
-	s.port = porttest.Free(t)
-	s.configure("")
 	s.replaceInFile("  - pool: app", "  - redirect: { path: /loop }")
 	if err := s.order("POST", "/v1/config/reload", ""); err == nil || !strings.Contains(err.Error(), "rejected") {
 		t.Fatalf("got %v, want the reload rejected", err)
 	}
 	lbd.Process.Signal(syscall.SIGTERM)
 	s.until("lbd has ended", func() bool { return lbd.Process.Signal(syscall.Signal(0)) != nil })
-	busy, err := net.Listen("tcp", last)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer busy.Close()
 	s.start()
 	if got := s.generation(); got != "2@test" {
 		t.Errorf("generation %s runs, want that of the file", got)
 	}
+	if !s.hasProblem("a reload would reject") {
+		t.Errorf("the problems are %q", s.problemTexts())
+	}
+}
+
+func TestAReloadWhoseNewWorkersFailHasServedNoRequest(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t)
+	s.start()
+	load := s.load(2)
+	s.configure("  - respond: { status: 500 }")
+	s.replaceInFile("workers: {", "workers: { user: no-such-user,")
+	s.ctl(3, "config", "reload")
+	load.endUnfailed(t)
 }
 
 func TestAMissingDirectoryOfTheAccessLogFailsAnEditButNoStart(t *testing.T) {

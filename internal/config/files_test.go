@@ -176,6 +176,10 @@ func TestWhatIsWrongStaysAsItWas(t *testing.T) {
 			if (err != nil) != (len(test.stay) > 0) {
 				t.Errorf("error %v", err)
 			}
+			if present := Present(got, "ca.pem"); !slices.Equal(got[present], now["ca.pem"]) {
+				t.Error("clients are verified by CAs that the file no longer has")
+			}
+			delete(got, presentPrefix+"ca.pem")
 			var stay []string
 			for _, name := range slices.Sorted(maps.Keys(got)) {
 				if slices.Equal(got[name], old[name]) {

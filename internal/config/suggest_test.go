@@ -76,7 +76,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"match", `query: { since: "*" }`, `write true for any value; the text itself is '~^\*$'`},
 		{"match", `header: { a: "b*" }`, `write '~^b.*$'; the text itself is '~^b\*$'`},
 		{"match", `header: { "x-b3-*": true }`, "write the whole name"},
-		{"match", `cookie: { a: [] }`, "write false for a name that must be absent"},
+		{"match", `cookie: { a: [] }`, "write false (in Go, config.Absent) for a name that must be absent"},
 		{"match", "client: office.lst", "write { file: office.lst } for a file of networks; names are not looked up"},
 		{"match", "query: a=b", `write query: { a: "b" }`},
 		{"route", "pool: [app, canary]", "write split: { POOL: 90, OTHER: 10 } for several pools"},

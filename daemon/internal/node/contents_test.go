@@ -1,10 +1,13 @@
 package node
 
 import (
+	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -50,5 +53,27 @@ func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 	}
 	if err := settle(); err == nil || r.certs[0].Names[0] != "renewed.example" {
 		t.Errorf("beside a broken file: got %v and the error %v", r.certs[0].Names, err)
+	}
+}
+
+func TestAFileThatGrantsAccessIsNotReadWhileAnEditorRewritesIt(t *testing.T) {
+	for name, begin := range map[string]func(string) error{
+		"truncated": func(path string) error { return os.Truncate(path, 0) }, "moved away": os.Remove,
+	} {
+		for _, written := range []string{"alice carol", "alice", ""} {
+			path := filepath.Join(t.TempDir(), "users")
+			if err := errors.Join(os.WriteFile(path, []byte("alice bob"), 0o600), begin(path)); err != nil {
+				t.Fatal(err)
+			}
+			changed := cmp.Or(stampOf(path), stampOf(filepath.Dir(path))).changed
+			began := time.Unix(changed.Unix())
+			synctest.Test(t, func(t *testing.T) {
+				time.Sleep(time.Until(began))
+				time.AfterFunc(time.Second+time.Millisecond, func() { os.WriteFile(path, []byte(written), 0o600) })
+				if got, err := readRewritten(path, len("alice bob"), began.Add(stableAfter)); err != nil || string(got) != written {
+					t.Errorf("%s: got %q, %v; want %q", name, got, err, written)
+				}
+			})
+		}
 	}
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// The model has two rules. The list in force is the last good one that a command has sent. A rollback swaps the last two texts.
+// The model has three rules. The block list in force is the last good one that a command has sent. An apply does not change
+// what a put wrote. A rollback swaps the last two texts.
 func TestFilesAreInForceOrTheCommandFails(t *testing.T) {
 	t.Parallel()
 	objects := func(version int) string {
-		return fmt.Sprintf("listeners: { web: { bind: \":80\" } }\nroutes: [{ name: v%d, match: { client: { file: a.lst } }, respond: { status: 200 } }]\n", version)
+		return fmt.Sprintf("listeners: { web: { bind: \":80\" } }\nroutes: [{ name: v%d, match: { client: { file: a.lst } }, respond: { status: 403 } }]\n", version)
 	}
 	contents := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "<html>", ""}
 	dir, seed := t.TempDir(), rand.Uint64()
@@ -31,6 +32,7 @@ func TestFilesAreInForceOrTheCommandFails(t *testing.T) {
 			!run("adopt", "") || !run("apply", objects(1)) {
 			t.Fatal("the node does not start")
 		}
+		byPut := false
 		random := rand.New(rand.NewPCG(seed, 0))
 		for step := range testenv.Amount(300, 60) {
 			onDisk := contents[random.IntN(len(contents))]
@@ -41,11 +43,13 @@ func TestFilesAreInForceOrTheCommandFails(t *testing.T) {
 			}
 			sends := strings.Contains(line, "files")
 			ok := run(line, objects(step+2))
-			if ok != (!sends || strings.HasPrefix(onDisk, "10.")) {
+			isPut := strings.HasPrefix(line, "put")
+			conflicts := byPut && !isPut && onDisk != list
+			if ok != (!sends || strings.HasPrefix(onDisk, "10.") && !conflicts) {
 				t.Fatalf("seed %d, step %d: %s with %q succeeds: %v", seed, step, line, onDisk, ok)
 			}
-			if ok && sends {
-				list = onDisk
+			if ok && sends && onDisk != list {
+				list, byPut = onDisk, isPut
 			}
 			if ok && strings.HasPrefix(line, "apply") {
 				text, previous = step+2, text

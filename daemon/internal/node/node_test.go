@@ -113,8 +113,6 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.halt()
 	case "reload":
 		return l.applied(l.node.Config().Reload(ctx, options))
-	case "reload-before-restart":
-		return failure(l.node.Config().ReloadBeforeRestart(ctx, options))
 	case "apply":
 		return l.applied(l.node.Config().Apply(ctx, api.Draft{Text: []byte(body), Name: "new.yaml", Files: l.files(args)}, options))
 	case "put":

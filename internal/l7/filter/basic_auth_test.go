@@ -111,17 +111,15 @@ func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 		{`{ users: { alice: "$2y$20$1234567890123456789012uvwxyzuvwxyzuvwxyzuvwxyzuvwxyzuv" } }`, `has cost 20; the maximum is 14`},
 	})
 	for _, c := range []struct{ content, want string }{
-		{"", "users lists no user"},
-		{"alice", "users:1: not name:hash"},
-		{"# x\nalice:secret", `users:2: user "alice": the hash is not bcrypt`},
-		{"a:" + hash + "\na:" + hash, `users:2: user "a": the name is listed twice`},
+		{"alice", "users is not valid: line 1: not name:hash"},
+		{"# x\nalice:secret", `line 2: the hash is not bcrypt`},
+		{"a:" + hash + "\na:" + hash, `line 2: the name is listed twice`},
 	} {
 		n := node(t, "{ file: users }")
 		if _, err := basicAuth(n); err != nil {
 			t.Errorf("the check needs the file: %v", err)
 		}
-		if _, err := basicAuth(n.WithFiles(map[string][]byte{"users": []byte(c.content)})); err == nil ||
-			!strings.Contains(err.Error(), c.want) {
+		if err := fileError(t, "basic_auth: { file: users }", c.content); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q: got %v, want %q", c.content, err, c.want)
 		}
 	}

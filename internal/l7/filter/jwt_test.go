@@ -428,15 +428,14 @@ func TestJWTReadsKeysFromAFile(t *testing.T) {
 	weak.N = weak.N[:100]
 	small, _ := json.Marshal(map[string][]webKey{"keys": {weak}})
 	for content, want := range map[string]string{
-		"": "keys.json: this is not a JSON Web Key Set", `{}`: "has no usable key: it is empty",
+		"x": "keys.json is not valid: this is not a JSON Web Key Set", `{}`: "has no usable key: it is empty",
 		string(small): `key "": it has 600 bits; lbd accepts 2048 to 8192`,
 		`{"keys":[{"kty":"RSA","kid":"a","use":"enc"}]}`:                         `key "a": it is not for signatures`,
 		`{"keys":[{"kty":"EC","crv":"P-256","x":"AA","y":"AA"}]}`:                "a coordinate has 1 bytes instead of 32",
 		strings.Replace(string(publish(key)), `"alg":""`, `"alg":"HS256"`, 1):    `algorithm "HS256" does not fit its type`,
 		strings.Replace(string(publish(key)), `"use":"sig"`, `"use":"sig" x`, 1): "this is not a JSON Web Key Set",
 	} {
-		if _, err := verifyJWT(node(t, text("keys.json")).WithFiles(map[string][]byte{"keys.json": []byte(content)})); err == nil ||
-			!strings.Contains(err.Error(), want) {
+		if err := fileError(t, "jwt: "+text("keys.json"), content); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", content, err, want)
 		}
 	}

@@ -1,5 +1,5 @@
 routes:
-  - match: { header: { "x-canary: 1": "", host: shop.example, Connection: close, upgrade: websocket, x-a: " 1" } }
+  - match: { header: { "x-canary: 1": on, host: shop.example, Connection: close, upgrade: websocket, x-a: " 1" } }
     pool: app
   - match: { method: [any, "GET,POST", "GET, POST, PUT"] }
     pool: app
