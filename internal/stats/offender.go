@@ -21,6 +21,13 @@ type BanReport struct {
 // SampleSize is the number of buckets in a sample of the active clients.
 const SampleSize = 256
 
+// SiteSamples is the most clients of one IPv6 /48 that a sample holds.
+const SiteSamples = 8
+
+// ServedRank is the highest bit of a rank. It is set if the site has served the client, so clients that get only errors
+// cannot push the site's users out of the sample.
+const ServedRank = 1 << 31
+
 // A SampledClient is a candidate for the random sample of active clients (BanReport.Active). A hash of the client's
 // address, called its rank, assigns the client to a bucket. Each bucket keeps only the client with the highest rank. So
 // a client does not improve its chance by sending more requests, or by reaching more workers.

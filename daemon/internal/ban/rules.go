@@ -14,13 +14,18 @@ import (
 )
 
 // A rule assumes that a client with many errors is abusive. But after a bad deploy, ordinary users get many errors too.
-// So if a large share of the active clients exceed a rule, the rule lifts its recent bans and stops banning for a
-// while.
+// So if a large share of the users exceed a rule, the rule lifts its recent bans and stops banning for a while. A user
+// is a client that the site has served.
 const (
 	stopTime = sampleMinutes * time.Minute
-	// minCrowd is how many clients must trigger a rule before the rule can be suspended. Without this minimum, a single
-	// scanner could suspend the rule at night, when it may be the only active client.
-	minCrowd = 5
+	// minCrowd is how many users must trigger a rule before it stops. A guesser becomes a user by loading one page, so a
+	// few must not suffice. It exceeds stats.SiteSamples, so that one IPv6 /48 is no crowd either.
+	minCrowd = 10
+	// minMajority replaces minCrowd on a small site, if most of its users trigger the rule.
+	minMajority = 5
+	// minStrangers replaces minCrowd if the site serves almost nobody. Then all clients count, because a site that is
+	// broken from its start has no users.
+	minStrangers = 20
 	// The share of clients that trigger a rule is measured over recentMinutes as well as over the longer sampleMinutes.
 	// The short window reveals a new fault sooner: on a site where visitors come and go, the long window is still full
 	// of clients that left before the fault began.
@@ -108,11 +113,11 @@ func (c *Controller) Judge(report stats.BanReport, isExempt func(netip.Prefix) b
 				offenders[o.Rule] = append(offenders[o.Rule], network)
 			}
 		}
-		samples := [][]netip.Prefix{c.rules.active.clients(minute, recentMinutes), c.rules.active.clients(minute, sampleMinutes)}
+		recent, all := c.rules.active.clients(minute, recentMinutes), c.rules.active.clients(minute, sampleMinutes)
 		for _, configured := range settings.Ban {
 			r := c.rules.byName[configured.Name]
-			r.remember(offenders[r.Name], samples, now)
-			if share := c.shareHit(r, samples, now); share > float64(r.MaxBanned) && !r.DryRun {
+			r.remember(offenders[r.Name], slices.Concat(recent, all), now)
+			if share := c.shareHit(r, recent, all, now); share > float64(r.MaxBanned) && !r.DryRun {
 				c.stop(r, share, now)
 			}
 			if r.stoppedUntil <= now {
@@ -133,35 +138,67 @@ func (c *Controller) Judge(report stats.BanReport, isExempt func(netip.Prefix) b
 
 // remember records which sampled clients have just triggered the rule. It forgets earlier offenders after stopTime, or
 // when they are no longer in any sample.
-func (r *rule) remember(offenders []netip.Prefix, samples [][]netip.Prefix, now int64) {
+func (r *rule) remember(offenders []netip.Prefix, sampled []sampledClient, now int64) {
 	kept := map[netip.Prefix]int64{}
-	for _, clients := range samples {
-		for _, network := range clients {
-			if slices.Contains(offenders, network) {
-				kept[network] = now
-			} else if at := r.offenders[network]; now-at < stopTime.Milliseconds() {
-				kept[network] = at
-			}
+	for _, c := range sampled {
+		if slices.Contains(offenders, c.network) {
+			kept[c.network] = now
+		} else if at := r.offenders[c.network]; now-at < stopTime.Milliseconds() {
+			kept[c.network] = at
 		}
 	}
 	r.offenders = kept
 }
 
-// shareHit returns the fraction of clients that have triggered rule r, on this node or another. It computes the
-// fraction for each sample of clients, and returns the largest. Samples with fewer than minCrowd offenders are skipped.
-func (c *Controller) shareHit(r *rule, samples [][]netip.Prefix, now int64) (share float64) {
-	for _, clients := range samples {
-		hit := 0
-		for _, network := range clients {
-			if e := c.table[key{network, automatic}]; r.offenders[network] != 0 || e.Until > now && e.By == r.Name {
-				hit++
-			}
-		}
-		if hit >= minCrowd {
-			share = max(share, float64(hit)/float64(len(clients)))
+// shareHit returns the largest fraction of a sample that has triggered rule r, or 0 if those clients are too few to
+// show a fault of the site.
+func (c *Controller) shareHit(r *rule, recent, all []sampledClient, now int64) (share float64) {
+	strangers := minStrangers
+	if r.stoppedUntil > now {
+		strangers = minMajority // during a long fault, the sample forgets who was a user
+	}
+	for _, sampled := range [][]sampledClient{recent, all} {
+		users, clients := c.countHits(r, sampled, now)
+		share = max(share, users.share(minCrowd))
+		if users.spared < minMajority {
+			share = max(share, clients.share(strangers))
 		}
 	}
+	if users, _ := c.countHits(r, all, now); users.hit > users.spared {
+		share = max(share, users.share(minMajority))
+	}
 	return share
+}
+
+// countHits counts who has triggered rule r, on this node or another: among a sample's users, and among all its clients.
+func (c *Controller) countHits(r *rule, sampled []sampledClient, now int64) (users, clients hits) {
+	for _, client := range sampled {
+		e := c.table[key{client.network, automatic}]
+		isHit := r.offenders[client.network] != 0 || e.Until > now && e.By == r.Name
+		clients.add(isHit)
+		if client.isUser() {
+			users.add(isHit)
+		}
+	}
+	return users, clients
+}
+
+type hits struct{ hit, spared int }
+
+func (h *hits) add(isHit bool) {
+	if isHit {
+		h.hit++
+	} else {
+		h.spared++
+	}
+}
+
+// share returns the fraction that was hit, or 0 if fewer than `least` were.
+func (h *hits) share(least int) float64 {
+	if h.hit < least {
+		return 0
+	}
+	return float64(h.hit) / float64(h.hit+h.spared)
 }
 
 // stop suspends a rule, so that it bans no more clients. If the rule is already stopped, it stays stopped for longer.

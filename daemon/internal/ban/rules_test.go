@@ -22,7 +22,9 @@ func oneRule() *config.ProtectSettings {
 func (n *node) visit(client netip.Prefix, offends bool) {
 	hash := sha256.Sum256(client.Addr().AsSlice())
 	r := stats.BanReport{Active: []stats.SampledClient{{Address: client.Addr(), Rank: binary.BigEndian.Uint32(hash[:])}}}
+	r.Active[0].Rank |= stats.ServedRank
 	if offends {
+		r.Active[0].Rank &^= stats.ServedRank
 		r.Offenders = []stats.Offender{{Address: client.Addr(), Rule: "logins"}}
 	}
 	n.Judge(r, func(netip.Prefix) bool { return false })
@@ -143,5 +145,40 @@ func TestARuleBansScannersButStopsAtACrowd(t *testing.T) {
 	unbounded.Ban[0].MaxBanned = 1
 	if runBadDeploy(t, 0, unbounded) == nil {
 		t.Error("the test does not notice a rule that never stops")
+	}
+}
+
+func TestARuleStopsForUsersButNotForGuessers(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		spared, hit       int
+		wereServed, stops bool
+	}{
+		"guessers at night":                    {0, 7, false, false},
+		"guessers on a small site":             {12, 7, false, false},
+		"guessers that load a page first":      {12, 7, true, false},
+		"a botnet":                             {12, 300, false, false},
+		"a bad deploy on a small site":         {1, 6, true, true},
+		"a bad deploy for a third of all":      {30, 15, true, true},
+		"a site that has never served anybody": {0, 30, false, true},
+	} {
+		n := newCluster(t, 1, defaultShares).nodes[0]
+		n.SetRules(oneRule())
+		for i := range c.spared {
+			n.visit(network(i), false)
+		}
+		for i := range c.hit {
+			if c.wereServed {
+				n.visit(network(c.spared+i), false)
+			}
+			n.visit(network(c.spared+i), true)
+		}
+		want := c.hit
+		if c.stops {
+			want = 0
+		}
+		if got := n.enforced(); got != want {
+			t.Errorf("%s: %d clients are banned, want %d", name, got, want)
+		}
 	}
 }

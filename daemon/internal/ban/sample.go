@@ -21,6 +21,9 @@ type sampledClient struct {
 	rank    uint32 // 0 if the bucket is empty
 }
 
+// isUser reports whether the site has served the client.
+func (c sampledClient) isUser() bool { return c.rank&stats.ServedRank != 0 }
+
 func (s sample) add(minute int64, c stats.SampledClient, network netip.Prefix) {
 	if s[minute] == nil {
 		maps.DeleteFunc(s, func(m int64, _ *buckets) bool { return m <= minute-sampleMinutes || m > minute })
@@ -33,7 +36,7 @@ func (s sample) add(minute int64, c stats.SampledClient, network netip.Prefix) {
 
 // clients returns a sample of the clients that were active in the last n minutes, counting the given minute as the
 // latest.
-func (s sample) clients(minute, n int64) (all []netip.Prefix) {
+func (s sample) clients(minute, n int64) (all []sampledClient) {
 	var merged buckets
 	for m, of := range s {
 		if m <= minute-n {
@@ -47,7 +50,7 @@ func (s sample) clients(minute, n int64) (all []netip.Prefix) {
 	}
 	for _, c := range merged {
 		if c.rank > 0 {
-			all = append(all, c.network)
+			all = append(all, c)
 		}
 	}
 	return all

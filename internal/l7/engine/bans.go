@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/netlist"
@@ -153,7 +154,10 @@ func (en *Engine) banRules(c *config.Config) (all []banRule) {
 // active clients; see Bans.ranks.
 func (t *Thread) applyBanRules(x *Exchange) {
 	bans, source := &t.Engine.Bans, x.View.ClientNetwork(x.client)
-	candidate := stats.SampledClient{Address: source, Rank: uint32(t.Engine.ClientCounts.KeyOfAddress(source))}
+	candidate := stats.SampledClient{Address: source, Rank: t.Engine.sampleRank(source) &^ stats.ServedRank}
+	if x.wasServed() {
+		candidate.Rank |= stats.ServedRank
+	}
 	if bans.outranks(candidate) && x.canBeBanned() {
 		bans.sample(candidate)
 	}
@@ -165,6 +169,25 @@ func (t *Thread) applyBanRules(x *Exchange) {
 			bans.report(stats.Offender{Address: source, Rule: r.Name})
 		}
 	}
+}
+
+// sampleRank hashes a client for the sample. All clients of an IPv6 /48 compete for the same stats.SiteSamples buckets,
+// so that the owner of many networks does not look like a crowd.
+func (en *Engine) sampleRank(client netip.Addr) uint32 {
+	own := uint32(en.ClientCounts.KeyOfAddress(client))
+	if !client.Is6() {
+		return own
+	}
+	const tieBreak = 0xff * stats.SampleSize // the bits just above those that select the bucket
+	group := fairshare.Site(client).As16()
+	group[6] = byte((own >> 16) % stats.SiteSamples)
+	return uint32(en.ClientCounts.KeyOfAddress(netip.AddrFrom16(group)))&^tieBreak | own&tieBreak
+}
+
+// wasServed reports whether the client got a response that is no error, and that no ban rule counts.
+func (x *Exchange) wasServed() bool {
+	isCounted := func(r banRule) bool { return r.Statuses.Contains(x.status) }
+	return 0 < x.status && x.status < 400 && !slices.ContainsFunc(x.View.banRules, isCounted)
 }
 
 // canBeBanned reports whether the client has an address, is not a trusted proxy and is not banned yet. The supervisor
