@@ -14,7 +14,7 @@ import (
 type Counter struct {
 	mu          sync.Mutex
 	total       int
-	networks    map[netip.Addr]int
+	networks    map[netip.Addr]int // keyed by Site
 	connections map[Client]int
 }
 
@@ -34,7 +34,7 @@ func (n *Counter) Acquire(c Client, limit int) bool {
 	free := 2*limit - n.total
 	switch {
 	case n.total < limit:
-	case n.networks[c.Network]*reserveShare < free:
+	case n.networks[Site(c.Network)]*reserveShare < free:
 	case n.connections[c] == 0 && len(n.connections) < limit && free > limit/2:
 	default:
 		return false
@@ -55,7 +55,7 @@ func (n *Counter) add(c Client) {
 		n.networks, n.connections = map[netip.Addr]int{}, map[Client]int{}
 	}
 	n.total++
-	n.networks[c.Network]++
+	n.networks[Site(c.Network)]++
 	n.connections[c]++
 }
 
@@ -64,7 +64,7 @@ func (n *Counter) Release(c Client) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.total--
-	decrement(n.networks, c.Network)
+	decrement(n.networks, Site(c.Network))
 	decrement(n.connections, c)
 }
 

@@ -87,7 +87,7 @@ func (g *Gate) TryAcquire() bool {
 func (g *Gate) IsCongested(c Client) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.isStanding && g.waiting.Networks()+g.waiting.LenOf(c.Network) > max(g.served, g.lastServed)
+	return g.isStanding && g.waiting.ahead(c.Network) > max(g.served, g.lastServed)
 }
 
 // Release passes a slot to the next waiter.

@@ -7,13 +7,13 @@ import (
 
 // Queue is a queue in which clients take turns. It rotates among networks, and within each network among connections.
 // Each connection's entries keep their order. A client gets only one entry per turn, so it cannot hold up the others by
-// queueing many.
+// queueing many. IPv6 networks are nested: the /48s take turns, within each its /56s, and within each of those its /64s.
 //
 // The zero value is an empty queue. It must not be copied, and is not safe for concurrent use. All methods but Add take
 // constant time.
 type Queue[T any] struct {
 	root        node[T]
-	networks    map[netip.Addr]*node[T]
+	networks    map[netip.Prefix]*node[T]
 	connections map[Client]*node[T]
 	free        []*node[T]
 }
@@ -28,10 +28,12 @@ type Entry[T any] struct {
 type node[T any] struct {
 	parent, first, next, prev *node[T]
 
-	entries int           // number of entries in the subtree
-	since   time.Duration // when this node moved to the back of its parent's ring
-	client  Client
-	entry   *Entry[T]
+	entries  int           // number of entries in the subtree
+	since    time.Duration // when this node moved to the back of its parent's ring
+	children int
+	prefix   netip.Prefix // a network's key in Queue.networks
+	client   Client
+	entry    *Entry[T]
 }
 
 // maxFree bounds the nodes that a queue keeps for reuse.
@@ -41,16 +43,21 @@ const maxFree = 256
 // that the Turn method can return it.
 func (q *Queue[T]) Push(e *Entry[T], c Client, now time.Duration) {
 	if q.networks == nil {
-		q.networks, q.connections = map[netip.Addr]*node[T]{}, map[Client]*node[T]{}
+		q.networks, q.connections = map[netip.Prefix]*node[T]{}, map[Client]*node[T]{}
 	}
 	connection := q.connections[c]
 	if connection == nil {
-		network := q.networks[c.Network]
-		if network == nil {
-			network = q.newNode(&q.root, c, now)
-			q.networks[c.Network] = network
+		parent := &q.root
+		for _, bits := range levels(c.Network) {
+			prefix := netip.PrefixFrom(c.Network, bits).Masked()
+			network := q.networks[prefix]
+			if network == nil {
+				network = q.newNode(parent, c, now)
+				network.prefix, q.networks[prefix] = prefix, network
+			}
+			parent = network
 		}
-		connection = q.newNode(network, c, now)
+		connection = q.newNode(parent, c, now)
 		q.connections[c] = connection
 	}
 	e.node = node[T]{client: c, entry: e}
@@ -58,6 +65,16 @@ func (q *Queue[T]) Push(e *Entry[T], c Client, now time.Duration) {
 	for n := &e.node; n != nil; n = n.parent {
 		n.entries++
 	}
+}
+
+var levelsIPv4, levelsIPv6 = []int{32}, []int{siteBits, homeBits, 64}
+
+// levels returns the prefix lengths of the nested networks that contain a client, from the outside in.
+func levels(network netip.Addr) []int {
+	if network.Is6() {
+		return levelsIPv6
+	}
+	return levelsIPv4
 }
 
 // PushFront is like Push, for a queue that serves the newest entries first. It puts e ahead of the other entries from
@@ -69,9 +86,16 @@ func (q *Queue[T]) PushFront(e *Entry[T], c Client, now time.Duration) {
 	connection := e.node.parent
 	e.node.moveToFront(now)
 	connection.moveToFront(now)
-	if network := connection.parent; network.entries <= few {
+	for network := connection.parent; network != &q.root && network.entries <= few; network = network.parent {
 		network.moveToFront(now)
 	}
+}
+
+// MoveBehindOwn moves e, which must be in a queue, behind the other entries of its connection.
+func (e *Entry[T]) MoveBehindOwn() {
+	connection := e.node.parent
+	e.node.unlink()
+	connection.append(&e.node, e.node.since)
 }
 
 func (n *node[T]) moveToFront(now time.Duration) {
@@ -90,12 +114,11 @@ func (q *Queue[T]) Add(value T, c Client, limit int) (added, dropped *Entry[T]) 
 	if q.Len() <= limit {
 		return added, nil
 	}
-	own := added.node.parent
-	network := own.parent.largestSibling()
-	if network != own.parent {
-		own = network.first.prev
+	n := &q.root
+	for n.first.entry == nil {
+		n = n.childAbove(&added.node).largestSibling()
 	}
-	dropped = own.largestSibling().first.prev.entry
+	dropped = n.first.prev.entry
 	q.Remove(dropped)
 	return added, dropped
 }
@@ -105,7 +128,11 @@ func (q *Queue[T]) First() *Entry[T] {
 	if q.Len() == 0 {
 		return nil
 	}
-	return q.root.first.first.first.entry
+	n := &q.root
+	for n.entry == nil {
+		n = n.first
+	}
+	return n.entry
 }
 
 // Pop removes and returns the first entry, and moves its client to the back of the round. It returns nil if the queue
@@ -125,7 +152,7 @@ func (q *Queue[T]) Pop(now time.Duration) *Entry[T] {
 // Turn returns the times at which the first entry's network and connection began to wait for their turn. A caller with
 // several queues compares them by these times. The queue must not be empty.
 func (q *Queue[T]) Turn() (network, connection time.Duration) {
-	return q.root.first.since, q.root.first.first.since
+	return q.root.first.since, q.First().node.parent.since
 }
 
 // Remove removes an entry, unless it has left the queue already.
@@ -143,25 +170,33 @@ func (q *Queue[T]) Remove(e *Entry[T]) {
 		delete(q.connections, connection.client)
 		q.recycle(connection)
 	}
-	if network.entries == 0 {
-		delete(q.networks, network.client.Network)
+	for network != &q.root && network.entries == 0 {
+		parent := network.parent
+		delete(q.networks, network.prefix)
 		q.recycle(network)
+		network = parent
 	}
 }
 
 // Len returns the number of entries.
 func (q *Queue[T]) Len() int { return q.root.entries }
 
-// LenOf returns the number of entries that a network has.
-func (q *Queue[T]) LenOf(network netip.Addr) int {
-	if n := q.networks[network]; n != nil {
-		return n.entries
+// ahead estimates how many entries precede a new entry of a client network: its own, and one for each network with
+// which it takes turns.
+func (q *Queue[T]) ahead(network netip.Addr) (count int) {
+	n := &q.root
+	for _, bits := range levels(network) {
+		count += n.children
+		n = q.networks[netip.PrefixFrom(network, bits).Masked()]
+		if n == nil {
+			return count
+		}
 	}
-	return 0
+	return count + n.entries
 }
 
-// Networks returns the number of networks with entries.
-func (q *Queue[T]) Networks() int { return len(q.networks) }
+// Networks returns the number of IPv4 addresses and IPv6 /48s with entries.
+func (q *Queue[T]) Networks() int { return q.root.children }
 
 // Client returns the client that added the entry.
 func (e *Entry[T]) Client() Client { return e.node.client }
@@ -187,6 +222,7 @@ func (q *Queue[T]) recycle(n *node[T]) {
 
 func (n *node[T]) append(child *node[T], now time.Duration) {
 	child.parent, child.since = n, now
+	n.children++
 	if n.first == nil {
 		n.first, child.next, child.prev = child, child, child
 		return
@@ -196,6 +232,7 @@ func (n *node[T]) append(child *node[T], now time.Duration) {
 }
 
 func (n *node[T]) unlink() {
+	n.parent.children--
 	n.prev.next, n.next.prev = n.next, n.prev
 	switch {
 	case n.next == n:
@@ -204,6 +241,16 @@ func (n *node[T]) unlink() {
 		n.parent.first = n.next
 	}
 	n.parent, n.next, n.prev = nil, nil, nil
+}
+
+// childAbove returns the child of n whose subtree contains leaf, or else the last child.
+func (n *node[T]) childAbove(leaf *node[T]) *node[T] {
+	for child := leaf; child != nil; child = child.parent {
+		if child.parent == n {
+			return child
+		}
+	}
+	return n.first.prev
 }
 
 // largestSibling returns whichever of n and its siblings has the most entries. n wins a tie.

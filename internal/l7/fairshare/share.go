@@ -37,3 +37,16 @@ func Network(a netip.Addr) netip.Addr {
 	}
 	return a
 }
+
+// Providers give one customer an IPv6 /56 or /48 (RFC 6177), which holds up to 65 536 of the networks that count as
+// clients.
+const siteBits, homeBits = 48, 56
+
+// Site returns the most that one customer usually owns: an IPv4 address, or the /48 network of an IPv6 address.
+func Site(a netip.Addr) netip.Addr {
+	a = a.Unmap()
+	if a.Is6() {
+		return netip.PrefixFrom(a, siteBits).Masked().Addr()
+	}
+	return a
+}

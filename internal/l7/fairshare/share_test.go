@@ -147,3 +147,15 @@ func TestACounterHasAReserveForClientsWithFewUses(t *testing.T) {
 		t.Errorf("%d uses remain: %v, %v", n.Load(), n.networks, n.connections)
 	}
 }
+
+func TestAConnectionCanKeepItsOrderWhileTheNewestGoFirst(t *testing.T) {
+	var q Queue[string]
+	for _, name := range strings.Fields("a1x b1x b1y b1z") {
+		e := &Entry[string]{Value: name}
+		q.PushFront(e, client(int(name[0]), int(name[1])), 0)
+		e.MoveBehindOwn()
+	}
+	if got, want := drain(&q), "b1x a1x b1y b1z"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

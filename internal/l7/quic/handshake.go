@@ -190,7 +190,7 @@ func (s *Socket) Handshakes() int {
 	return s.handshakes.total
 }
 
-// handshakeCounts counts unfinished handshakes. All unproven addresses count as one client.
+// handshakeCounts counts unfinished handshakes. All unproven addresses count as one client, and so does an IPv6 /48.
 type handshakeCounts struct {
 	mu       sync.Mutex
 	total    int
@@ -199,6 +199,7 @@ type handshakeCounts struct {
 
 // add counts a handshake if the limits permit it.
 func (c *handshakeCounts) add(client netip.Addr) bool {
+	client = fairshare.Site(client)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.total >= maxHandshakes || c.total >= busyHandshakes && c.byClient[client] >= clientHandshakes {
@@ -213,6 +214,7 @@ func (c *handshakeCounts) add(client netip.Addr) bool {
 }
 
 func (c *handshakeCounts) remove(client netip.Addr) {
+	client = fairshare.Site(client)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.total--

@@ -111,3 +111,14 @@ func TestResetsAreShortAndValidForOneAddress(t *testing.T) {
 		t.Error("the token does not depend on exactly the ID and the address")
 	}
 }
+
+func TestTheOwnerOfManyIPv6NetworksLeavesHandshakesForOthers(t *testing.T) {
+	t.Parallel()
+	var c handshakeCounts
+	for n := range maxHandshakes {
+		c.add(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0, 1, byte(n >> 8), byte(n)}))
+	}
+	if !c.add(netip.MustParseAddr("2001:db8:2::")) {
+		t.Error("another client was rejected")
+	}
+}
