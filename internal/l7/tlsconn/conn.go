@@ -161,6 +161,10 @@ func (c *Conn) handshakeDone(err error) {
 	if c.state == tlsClosed {
 		return
 	}
+	if errors.Is(err, ErrTooManyHandshakes) {
+		// Close without the alert. undici, got and Java's HttpClient give up at an alert, but try again after a close.
+		c.Wire.output = nil
+	}
 	c.Wire.flush()
 	c.Wire.open, c.Wire.cancel = true, nil
 	done := c.onHandshake
