@@ -127,7 +127,7 @@ func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) 
 		return nil, tlsconn.ErrTooManyHandshakes
 	}
 	c := l.Secure.ConfigForQUIC()
-	limitSignatures(c, a.thread.H3.Signing)
+	limitSignatures(c, a.thread.H3.Signing, &a.thread.H3.remote)
 	return c, nil
 }
 

@@ -13,11 +13,11 @@ import (
 
 // limitSignatures changes c so that a handshake must get one of the given slots before it computes a signature.
 // Otherwise hundreds of handshakes could compete with the event loops for the CPU. Package quic limits how many
-// handshakes can be waiting.
+// handshakes can be waiting. A handshake with a remote key takes no slot, and is counted in remote instead.
 //
 // TCP handshakes have a separate queue, Engine.Handshakes. If QUIC shared it, forged packets could fill it and lock out
 // TCP clients.
-func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
+func limitSignatures(c *tls.Config, slots *fairshare.Gate, remote *fairshare.Counter) {
 	find := c.GetCertificate
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		found, err := find(hello)
@@ -26,7 +26,7 @@ func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
 		}
 		limited := *found
 		if signer, ok := found.PrivateKey.(crypto.Signer); ok {
-			limited.PrivateKey = limitedSigner{signer, slots, ownerOf(hello), hello.Context()}
+			limited.PrivateKey = limitedSigner{signer, slots, remote, ownerOf(hello), hello.Context()}
 		}
 		return &limited, nil
 	}
@@ -39,11 +39,19 @@ func ownerOf(hello *tls.ClientHelloInfo) fairshare.Client {
 type limitedSigner struct {
 	crypto.Signer
 	slots     *fairshare.Gate
+	remote    *fairshare.Counter
 	owner     fairshare.Client
 	handshake context.Context
 }
 
 func (s limitedSigner) Sign(random io.Reader, digest []byte, o crypto.SignerOpts) ([]byte, error) {
+	if tlsconn.IsRemote(s.Signer) {
+		if !s.remote.Acquire(s.owner, tlsconn.MaxRemoteSignatures) {
+			return nil, tlsconn.ErrTooManyHandshakes
+		}
+		defer s.remote.Release(s.owner)
+		return s.Signer.Sign(random, digest, o)
+	}
 	if err := tlsconn.AwaitSlot(s.handshake, s.slots, s.owner); err != nil {
 		return nil, err
 	}

@@ -17,7 +17,8 @@ type threadH3 struct {
 	Timeouts  TimeoutsH3
 	Listeners map[int]*listenerH3 // keyed by file descriptor
 	keys      idKeys
-	Signing   *fairshare.Gate // limits how many handshakes compute a signature at once
+	Signing   *fairshare.Gate   // limits how many handshakes compute a signature at once
+	remote    fairshare.Counter // counts the handshakes that wait for a remote key
 	encoder   *h3.Encoder
 	decoder   *h3.Decoder
 	limits    h1.Limits     // the limits with which decoder was built

@@ -3,6 +3,9 @@ package tlsconn
 import (
 	"context"
 	"crypto"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/rsa"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -26,12 +29,16 @@ type Gates struct {
 	Resumed *fairshare.Gate
 	// Begun is the gate for the later steps of admitted handshakes, and for handshakes with backends. It never rejects.
 	Begun *fairshare.Gate
+
+	remote fairshare.Counter // handshakes that wait for a remote key
 }
 
 const (
 	// MaxWaitingHandshakes is how many handshakes of new clients may wait at a gate. If one more arrives, the client
 	// with the most waiting handshakes has one of them rejected.
 	MaxWaitingHandshakes = 1024
+	// MaxRemoteSignatures is a soft limit on the handshakes that wait for a remote key; see fairshare.Counter.
+	MaxRemoteSignatures = 1024
 	// maxGateWait is how long a new client may wait at a gate.
 	maxGateWait = 3 * time.Second
 )
@@ -152,8 +159,28 @@ type limitedSigner struct {
 
 // SignMessage implements crypto.MessageSigner, which crypto/tls prefers to Sign.
 func (s limitedSigner) SignMessage(random io.Reader, message []byte, o crypto.SignerOpts) ([]byte, error) {
-	if err := s.wire.enter(s.wire.gates.Full); err != nil {
+	w := s.wire
+	if err := w.enter(w.gates.Full); err != nil {
 		return nil, err
 	}
+	if IsRemote(s.Signer) {
+		if !w.gates.remote.Acquire(w.Owner, MaxRemoteSignatures) {
+			w.rejected = ErrTooManyHandshakes
+			return nil, w.rejected
+		}
+		defer w.gates.remote.Release(w.Owner)
+		w.ReleaseSlot()
+		defer w.AcquireSlot()
+	}
 	return crypto.SignMessage(s.Signer, random, message, o)
+}
+
+// IsRemote reports whether a key may wait for another system, such as a key management service, when it signs. Such a
+// key must hold no slot meanwhile, or one service that hangs would stop the handshakes of all listeners.
+func IsRemote(key crypto.Signer) bool {
+	switch key.(type) {
+	case *rsa.PrivateKey, *ecdsa.PrivateKey, ed25519.PrivateKey:
+		return false
+	}
+	return true
 }
