@@ -55,8 +55,10 @@ type Ticket struct {
 	Pool    any // waiters with the same Pool share the limit that Backend.HasRoom checks
 	Client  fairshare.Client
 	Rank    Rank
-	MaxWait time.Duration // how long the waiter waits before it gives up
+	MaxWait time.Duration // how long the waiter waits before it gives up; 0 if a long wait is no sign of overload
 	Loop    *loop.Loop    // the waiter's event loop
+	// KeepsOrder means that the waiter never overtakes others of its connection, even while the newest go first.
+	KeepsOrder bool
 }
 
 // QueueEntry is a waiter's position in a queue. The caller provides the entry's memory, so that waiting allocates
@@ -91,6 +93,9 @@ func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	}
 	if p.Since < q.newestUntil {
 		p.subqueue.waiting.PushFront(&p.position, t.Client, p.Since)
+		if t.KeepsOrder {
+			p.position.MoveBehindOwn()
+		}
 	} else {
 		p.subqueue.waiting.Push(&p.position, t.Client, p.Since)
 	}

@@ -128,7 +128,8 @@ type Exchange struct {
 	Serial uint64 `recycle:"keep"`
 	// recordID identifies the request's record in the flight recorder, or is 0 if it has none.
 	recordID    uint64
-	activeIndex int // position of this exchange in Thread.Active
+	activeIndex int    // position of this exchange in Thread.Active
+	arrival     uint64 // numbers the thread's requests in the order of their arrival
 	// View holds the configuration and the health of the backends. The configuration stays the same for the whole
 	// request, but useState may switch to newer health information.
 	View  *View
@@ -148,6 +149,7 @@ type Exchange struct {
 	Owner      *ConnectionOwner
 	QueueEntry QueueEntry // in use while the attempt waits for a full backend
 	admission  admissionState
+	writeQueue *writeQueue   // nil unless the request is a write that a restart has delayed
 	queueTime  time.Duration // total time that earlier attempts spent in queues
 
 	Timeout config.RouteTimeout // the route's and the listener's timeouts, combined
@@ -173,8 +175,9 @@ type Exchange struct {
 	RequestComplete bool // the last byte of the request has arrived
 	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
 	buffer          retryBuffer
-	body            *heldBody // nil unless a filter has waited for the body
-	maxBody         int64     // the smallest Filter.MaxBody so far; 0 means no limit
+	body            *heldBody  // nil unless a filter has waited for the body
+	readAhead       *readAhead // nil unless a large body has arrived while the request was queued
+	maxBody         int64      // the smallest Filter.MaxBody so far; 0 means no limit
 	trailers        l7.Header
 	UpstreamRequest l7.Request // the head that is sent to the backend
 	forwardedText   []byte     // storage for the Forwarded and X-Forwarded-For values in UpstreamRequest

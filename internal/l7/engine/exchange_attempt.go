@@ -238,6 +238,7 @@ func (x *Exchange) enqueue(b *Backend) {
 	// A phase that runs off the loop may read Session.Backend. In that case the queue must not switch to another
 	// backend.
 	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree && !x.chain.blockingIn)
+	x.beginReadAhead()
 }
 
 // TryBackend implements waiter.
@@ -297,6 +298,9 @@ func (x *Exchange) sendRequest() {
 	}
 	x.requestSentAt = x.Thread.Loop.Now()
 	x.requestHeadSent = true
+	if x.writeQueue != nil {
+		x.writeQueue.noteSent()
+	}
 	bodyless := x.RequestComplete && len(x.buffer.data) == 0 && len(x.trailers) == 0
 	x.Upstream.SendHead(&x.UpstreamRequest, bodyless)
 	x.waitForResponse()
@@ -372,9 +376,7 @@ func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e 
 		x.buffer.drop(x.Thread.Loop)
 	}
 	if !x.requestHeadSent {
-		if len(x.buffer.data) >= HighWater {
-			x.pauseRequestBody()
-		}
+		x.limitUnsentBody()
 		return
 	}
 	x.sendUpstream(p)

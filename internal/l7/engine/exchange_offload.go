@@ -285,7 +285,7 @@ func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 	if x.responsePaused && x.Downstream.Buffered() <= HighWater {
 		x.ClientWritable()
 	}
-	if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && len(x.buffer.data) < HighWater) {
+	if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && x.mayBufferMore()) {
 		x.resumeRequestBody()
 	}
 }

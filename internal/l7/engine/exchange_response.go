@@ -16,6 +16,7 @@ import (
 // sendResponseHead runs after the Response phases and sends the head. It also sends the body of a generated response,
 // whereas a backend's body is sent by UpstreamBody.
 func (x *Exchange) sendResponseHead() {
+	x.leaveWriteQueue()
 	res := x.Session.Response
 	if x.tunnel && (x.generated || res.Status != 101) {
 		x.cancelTunnel(res)

@@ -172,7 +172,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 }
 
 func (x *Exchange) queueTimedOut() {
-	if x.QueueEntry.awaitsRestart() {
+	if x.QueueEntry.cause() == forBackend {
 		x.endAdmissionWait("timeout") // make one last attempt, so that the client gets the real connection error
 		return
 	}

@@ -25,6 +25,8 @@ func (t *Thread) NewExchange(d Downstream) *Exchange {
 
 // recycle returns an exchange and its parts to their free lists.
 func (t *Thread) recycle(x *Exchange) {
+	x.leaveWriteQueue()
+	x.releaseReadAhead()
 	if t.Spoils() {
 		x.spoil()
 	}

@@ -223,7 +223,7 @@ func (s *simulation) startEngines(t *testing.T) {
 		en.state.SessionKey = []byte("the same in all processes")
 		thread := en.Threads[0]
 		thread.random.Seed(s.seed, uint64(i))
-		thread.simulatedConnect = s.connect
+		thread.simulatedConnect, thread.simulatedProbe = s.connect, s.probeOutage
 		s.threads = append(s.threads, thread)
 	}
 }
@@ -622,6 +622,12 @@ func (s *simulation) connect(x *Exchange, b *Backend, newConnection bool) (Upstr
 		})
 	}
 	return a, false, nil
+}
+
+func (s *simulation) probeOutage(b *Backend) {
+	if s.servers[b.Address].currentFault() != refuses {
+		s.after(roundTrip, b.Endpoint.Reachability.Connected)
+	}
 }
 
 // after calls do later, unless the attempt has ended by then.

@@ -38,6 +38,8 @@ type Thread struct {
 	Dials          map[Dial]struct{}                      // proxied TCP connections
 	prewarming     []*ClientH1                            // prewarmed connections that are being opened
 	bound          map[*ConnectionOwner][]boundConnection // the backend connections bound to each client connection
+	writeQueues    map[writeQueueKey]*writeQueue
+	arrivals       uint64 // counts the requests
 	admissions     admissionTimer
 	sweeper        loop.Timer
 	sweepNext      int      // index of the next endpoint to sweep
@@ -66,6 +68,7 @@ type Thread struct {
 	// simulatedConnect replaces connect in the tests' simulation, which has no sockets. Outside the simulation the
 	// field is nil.
 	simulatedConnect func(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error)
+	simulatedProbe   func(*Backend) // likewise replaces an outageProbe
 }
 
 func newThread(p *Engine, index int) (*Thread, error) {
@@ -74,7 +77,7 @@ func newThread(p *Engine, index int) (*Thread, error) {
 		return nil, err
 	}
 	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
-		EmptyWait: emptyWait, bound: map[*ConnectionOwner][]boundConnection{}}
+		EmptyWait: emptyWait, bound: map[*ConnectionOwner][]boundConnection{}, writeQueues: map[writeQueueKey]*writeQueue{}}
 	t.random.Seed(rand.Uint64(), rand.Uint64())
 	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil
@@ -221,7 +224,8 @@ func (res *responseState) Reset() {
 
 // addActive and removeActive maintain the list of exchanges in progress.
 func (t *Thread) addActive(x *Exchange) {
-	x.activeIndex = len(t.Active)
+	t.arrivals++
+	x.activeIndex, x.arrival = len(t.Active), t.arrivals
 	t.Active = append(t.Active, x)
 }
 

@@ -58,6 +58,9 @@ func (x *Exchange) admit(p *Pool) bool {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return false
 	}
+	if x.awaitEarlierWrites() {
+		return false
+	}
 	if x.Route != nil {
 		a.class = connpool.ClassOf(x.Route.index, x.Session.Request.Target)
 	}
@@ -74,7 +77,7 @@ func (x *Exchange) admit(p *Pool) bool {
 		return true
 	}
 	if left := p.Config.Connections.Wait - x.queueTime; left > 0 {
-		x.awaitAdmission(p, left, false)
+		x.awaitAdmission(p, left, forRoom)
 	} else {
 		x.Fail(errorOverloaded(p))
 	}
@@ -193,37 +196,51 @@ func (x *Exchange) rankAt(p *Pool) connpool.Rank {
 	return a.rank
 }
 
+// waitCause says what a queued request is waiting for.
+type waitCause uint8
+
+const (
+	forRoom         waitCause = iota // room below a limit
+	forBackend                       // the end of an outage
+	forEarlierWrite                  // its turn in a writeQueue
+)
+
 // awaitAdmission puts the request into p's queue. longest is the maximum time that the request waits there.
-func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, forRestart bool) {
+func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCause) {
 	t, a := x.Thread, &x.admission
 	x.Session.Attempt-- // the attempt will start again, so do not count it twice
 	x.setBackend(nil)
 	x.setTimer(waitQueue, longest)
-	a.hasWaited, a.forRestart = true, forRestart
-	room := poolRoom{pool: p, thread: t, forRestart: forRestart}
-	if !forRestart {
-		room.rank = a.rank
+	a.hasWaited, a.forRestart = true, cause != forRoom
+	room := poolRoom{pool: p, thread: t, cause: cause}
+	var maxWait time.Duration
+	if cause == forRoom {
+		room.rank, maxWait = a.rank, p.Config.Connections.Wait
 		p.byRank[a.rank].Add(1)
 	}
 	x.QueueEntry = QueueEntry{Queue: &p.waiting, waiter: x, pool: p, thread: t, position: t.queuePositions.Get()}
-	p.waiting.Add(x.QueueEntry.position, connpool.Ticket{Waiter: (*admissionWaiter)(x), Backend: room, Pool: forRestart, Rank: room.rank,
-		MaxWait: p.Config.Connections.Wait, Client: stock.Of(&x.Session).ShareOwner(), Loop: t.Loop})
+	p.waiting.Add(x.QueueEntry.position, connpool.Ticket{Waiter: (*admissionWaiter)(x), Backend: room, Pool: cause, Rank: room.rank,
+		MaxWait: maxWait, Client: stock.Of(&x.Session).ShareOwner(), Loop: t.Loop, KeepsOrder: x.keepsOrder()})
 	t.admissions.watch(t, p.poolState)
 	p.waiting.WakeNext(t.Loop)
+	x.beginReadAhead()
 }
 
 // poolRoom implements connpool.Backend for a request that waits for room in a whole pool.
 type poolRoom struct {
-	pool       *Pool
-	thread     *Thread
-	rank       connpool.Rank
-	forRestart bool
+	pool   *Pool
+	thread *Thread
+	rank   connpool.Rank
+	cause  waitCause
 }
 
 func (r poolRoom) HasRoom() bool {
 	now := r.thread.Loop.Clock() // use Clock rather than Now, because any thread may call HasRoom
-	if r.forRestart {
-		return r.pool.outage.isTryDue(now)
+	switch r.cause {
+	case forBackend:
+		return r.pool.outage.isTryDue(now) && r.thread.Engine.View.Load().endsOutage(r.pool)
+	case forEarlierWrite:
+		return false // writeQueue.advance ends the wait
 	}
 	return r.pool.limit.HasRoom(r.rank, now)
 }
@@ -243,8 +260,7 @@ func (w *admissionWaiter) TryConnect() bool {
 			return false
 		}
 	case !t.Engine.View.Load().endsOutage(p):
-		// Record this connection attempt, so that the other waiters hold back instead of all trying at once.
-		p.outage.noteTry(t.Loop.Clock())
+		return false
 	}
 	x.endAdmissionWait(OutcomeServed)
 	return true
@@ -284,6 +300,7 @@ func (a *admissionTimer) watch(t *Thread, p *poolState) {
 func (a *admissionTimer) Expired(*loop.Timer) {
 	a.pools = slices.DeleteFunc(a.pools, func(p *poolState) bool { return p.waiting.Count.Load() == 0 })
 	for _, p := range a.pools {
+		a.thread.probeOutage(p.current.Load())
 		p.waiting.Wake(a.thread.Loop)
 	}
 	if len(a.pools) > 0 {

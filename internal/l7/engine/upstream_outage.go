@@ -18,14 +18,16 @@ import (
 type outage struct {
 	// since is when the outage began, in Unix nanoseconds. Outside an outage, it is neverServed or isServing. All
 	// workers of a node share the value, so that even a worker that has had no request knows that the pool was serving.
-	since   *atomic.Uint64
-	lastTry atomic.Int64 // the loop time at which a waiter last tried to connect
+	since     *atomic.Uint64
+	lastTry   atomic.Int64  // the loop time at which a request last found no backend
+	lastProbe atomic.Int64  // the loop time of the last probe
+	probes    atomic.Uint64 // counts the probes
 }
 
 const neverServed, isServing = 0, 1
 
-// tryEvery is how often each process lets one waiting request try to connect. Every failure restarts the interval, so
-// waiters cannot keep a loop busy.
+// tryEvery is how often each process probes a pool for which requests wait. The waiters also stay for this long after
+// any request has found no backend, so that they cannot keep a loop busy.
 const tryEvery = 100 * time.Millisecond
 
 // begin records that the pool has no backend, and returns how much longer requests may wait. The wait is measured from
@@ -138,8 +140,7 @@ func (x *Exchange) hasLostPool(p *Pool) bool {
 // must fail instead.
 func (x *Exchange) surviveOutage() bool {
 	p, t := x.Pool(), x.Thread
-	x.releasePermit()
-	x.admission.pool = nil // the request needs a new permit
+	x.returnPermit()
 	left := x.outageLeft(p)
 	if next := x.View.ByName[p.Config.Fallback]; next != nil && x.View.Candidates(x.View.serving(next)) > 0 {
 		t.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))
@@ -156,14 +157,28 @@ func (x *Exchange) surviveOutage() bool {
 	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror {
 		return false
 	}
-	if !x.admission.forRestart {
-		t.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Name, "outcome", "outage")
-	}
 	p.outage.noteTry(t.Loop.Clock())
+	if x.isMultiplexedWrite() {
+		x.joinWriteQueue(p)
+	}
+	x.hold(p, left, forBackend)
+	return true
+}
+
+// returnPermit is like releasePermit, but the request's next attempt needs a new permit.
+func (x *Exchange) returnPermit() {
+	x.releasePermit()
+	x.admission.pool = nil
+}
+
+// hold lets the request wait because of an outage of p. Afterwards it selects among all backends of p again.
+func (x *Exchange) hold(p *Pool, longest time.Duration, cause waitCause) {
+	if !x.admission.forRestart {
+		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Name, "outcome", "outage")
+	}
 	x.history.tried, x.history.fellBackFrom = x.history.tried[:0], nil
 	x.SetPool(p)
-	x.awaitAdmission(p, left, true)
-	return true
+	x.awaitAdmission(p, longest, cause)
 }
 
 // outageLeft notes that p has no backend, and returns how much longer the request may wait for one.

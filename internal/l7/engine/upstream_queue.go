@@ -98,7 +98,7 @@ func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Bac
 	q, ticket := &b.Endpoint.Queue, connpool.Ticket{Waiter: p, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop}
 	ticket.MaxWait = b.Pool.Config.Connections.Wait
 	if x, isRequest := w.(*Exchange); isRequest {
-		ticket.Rank = x.rankAt(b.Pool)
+		ticket.Rank, ticket.KeepsOrder = x.rankAt(b.Pool), x.keepsOrder()
 	}
 	if isFree {
 		q, ticket.Backend, ticket.Pool = &b.Pool.queue, (*anyBackend)(b.Pool), b.Pool
@@ -149,9 +149,11 @@ func (t *Thread) awaitPermits(b *Backend) {
 
 func (p *QueueEntry) isInPoolQueue() bool { return p.Queue != nil && p.Queue == &p.pool.queue }
 
-func (p *QueueEntry) awaitsRestart() bool {
+func (p *QueueEntry) awaitsRestart() bool { return p.cause() != forRoom }
+
+func (p *QueueEntry) cause() waitCause {
 	room, _ := p.position.Backend.(poolRoom)
-	return room.forRestart
+	return room.cause
 }
 
 // TryConnect implements connpool.Waiter.
@@ -232,7 +234,7 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	case !p.awaitsRestart():
 		p.pool.byRank[p.position.Rank].Add(-1)
 	}
-	// Count this wait in the metrics. Skip waits for a backend restart, which surviveOutage has already counted.
+	// Count this wait in the metrics. Skip waits for a backend restart, which Exchange.hold has already counted.
 	if !p.awaitsRestart() {
 		p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
 		if outcome != OutcomeServed && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {

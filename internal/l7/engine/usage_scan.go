@@ -194,9 +194,9 @@ func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 
 // HeldRequestBytes returns how many bytes of the request body are buffered on their way to the backend. If a filter has
 // asked for the body to be buffered (Filter.ReadBody), the result is capped at pausedBytes. The usage scan limits the
-// memory of such bodies separately.
+// memory of such bodies separately. The same cap applies to a body that was read ahead, whose memory is reserved.
 func (x *Exchange) HeldRequestBytes() int {
-	if x.body != nil {
+	if x.body != nil || x.readAhead != nil {
 		return min(x.unsentBytes(), pausedBytes)
 	}
 	return x.unsentBytes()

@@ -39,7 +39,7 @@ type Watcher struct {
 	Limit  atomic.Int64
 	Shares atomic.Pointer[Shares] // nil unless Level is Exceeded
 
-	windows windows
+	windows, bodies reservations
 
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
 	gcCycles      uint64           // garbage collections so far

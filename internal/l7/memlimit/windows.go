@@ -15,7 +15,7 @@ const (
 	maxWindows = 1000 << 20
 )
 
-type windows struct {
+type reservations struct {
 	mu        sync.Mutex // guards the fields below
 	total     int64
 	byNetwork map[netip.Addr]int64
@@ -24,7 +24,18 @@ type windows struct {
 // ReserveWindow resizes a client network's reservation. The parameter "have" is its current size in bytes, and "want"
 // is the desired size. It returns the new size, which is smaller than desired if memory is short.
 func (m *Watcher) ReserveWindow(network netip.Addr, have, want int64) int64 {
-	w, all := &m.windows, min(m.Limit.Load()/windowsShare, maxWindows)
+	return m.windows.resize(network, have, want, min(m.Limit.Load()/windowsShare, maxWindows))
+}
+
+// bodiesShare limits the bodies of waiting requests to an eighth of the memory limit.
+const bodiesShare = 8
+
+// ReserveBody is like ReserveWindow, for the body of a request that waits for a backend.
+func (m *Watcher) ReserveBody(network netip.Addr, have, want int64) int64 {
+	return m.bodies.resize(network, have, want, m.Limit.Load()/bodiesShare)
+}
+
+func (w *reservations) resize(network netip.Addr, have, want, all int64) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byNetwork == nil {

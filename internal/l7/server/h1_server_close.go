@@ -108,12 +108,13 @@ func (s *ServerH1) Ended(err error) {
 }
 
 // handleFIN reacts to the client's FIN. The client may have pipelined requests before the FIN. Normally, handleFIN does
-// nothing until those have all been read. With "half_close: abort", they are dropped instead.
+// nothing until those have all been read. With "half_close: abort", or behind a queued request, they are dropped instead.
 func (s *ServerH1) handleFIN() {
 	if !s.finReceived || s.consuming || s.state == serverClosed {
 		return
 	}
-	if s.pipeline != nil && (s.state != serverResponse || s.servesHalfClosed()) {
+	isQueued := s.Req != nil && s.Req.exchange != nil && s.Req.exchange.QueueEntry.Queue != nil
+	if s.pipeline != nil && !isQueued && (s.state != serverResponse || s.servesHalfClosed()) {
 		return
 	}
 	switch {
@@ -122,7 +123,7 @@ func (s *ServerH1) handleFIN() {
 	case s.state == serverTunnel:
 		s.finReceived = false
 		s.Req.exchange.RequestBody(nil, true)
-	case s.state == serverBody || s.Req.exchange.QueueEntry.Queue != nil || !s.servesHalfClosed():
+	case s.state == serverBody || isQueued || !s.servesHalfClosed():
 		s.truncated = true // abandon this request, but still flush earlier responses before closing
 		s.Req.exchange.ClientGone(io.EOF)
 	default:
