@@ -133,9 +133,7 @@ func sameLayout(t *testing.T, c *btf.Struct, g reflect.Type) {
 
 func TestTheProgramsLoad(t *testing.T) {
 	testenv.SkipIfShort(t)
-	if os.Geteuid() != 0 {
-		t.Skip("loading programs needs root")
-	}
+	testenv.Need(t, testenv.BPF)
 	spec, err := Spec()
 	if err != nil {
 		t.Fatal(err)
@@ -164,9 +162,7 @@ func TestTheProgramsLoad(t *testing.T) {
 }
 
 func TestTheProgramsAtTracepointsLoad(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("loading programs needs root")
-	}
+	testenv.Need(t, testenv.BPF)
 	spec, err := DriverDropsSpec(1)
 	if err != nil {
 		t.Fatal(err)

@@ -35,9 +35,7 @@ const (
 
 func newLAN(t *testing.T) *lan {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root, to make network namespaces")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
 	testenv.NeedPrograms(t, "ethtool")
 	l := &lan{&vipRack{t: t, hub: newNamespace(t)}, map[string]string{}}
 	// Without an address of its own, the bridge has that of a port, and changes it when the port leaves.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // nameserver is a DNS server on loopback that can be away.
@@ -185,6 +186,7 @@ func (s *site) problems() string {
 // restart. No request of a pool with backends fails.
 func TestBackendsAreDiscoveredUnderTraffic(t *testing.T) {
 	t.Parallel()
+	testenv.Need(t, testenv.IPv6)
 	z := newNameserver(t)
 	b := newFamily(t, "127.0.0.1", "127.0.0.2", "127.0.0.3", "::1")
 	s := newSite(t)

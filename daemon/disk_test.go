@@ -73,9 +73,7 @@ type disk struct {
 // afterwards.
 func newDisk(t *testing.T, s *site) *disk {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root, to mount a file system")
-	}
+	testenv.Need(t, testenv.Mounts)
 	testenv.NeedPrograms(t, "nsenter", "mount", "umount")
 	data := filepath.Join(s.dir, "data")
 	if err := os.Mkdir(data, 0o700); err != nil {
@@ -87,7 +85,7 @@ func newDisk(t *testing.T, s *site) *disk {
 	in, err := shell.StdinPipe()
 	out, err2 := shell.StdoutPipe()
 	if err := errors.Join(err, err2, shell.Start()); err != nil {
-		t.Skipf("a mount namespace: %v", err)
+		t.Fatalf("a mount namespace: %v", err)
 	}
 	t.Cleanup(func() { in.Close(); shell.Wait() })
 	d := &disk{t, in, bufio.NewReader(out)}
@@ -132,7 +130,7 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 		}, false},
 		{"not ours", "permission denied", func(t *testing.T, s *site) (func(), func()) {
 			data := filepath.Join(s.dir, "data")
-			if os.Getuid() == 0 { // modes do not restrict root
+			if testenv.Has(testenv.OtherUsers) { // modes do not restrict root
 				s.belongsTo(65534)
 			}
 			chmod := func(mode os.FileMode) func() {

@@ -35,9 +35,7 @@ const rackVIP = "192.0.2.10:7000"
 
 func newVIPRack(t *testing.T, hosts int) *vipRack {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root, to make network namespaces")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
 	testenv.NeedPrograms(t, "ethtool")
 	r := &vipRack{t: t, hub: newNamespace(t)}
 	r.hub.do("ip link set lo up && ip link add br0 type bridge && ip addr add 10.77.0.254/24 dev br0 && ip link set br0 up && ethtool -K br0 tx off >/dev/null && echo 1 >/proc/sys/net/ipv4/fib_multipath_hash_policy")

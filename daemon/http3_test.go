@@ -186,11 +186,11 @@ func withAndWithoutBPF(t *testing.T, test func(*testing.T, *site)) {
 	for name, forwards := range map[string]bool{"steered": false, "forwarded": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if !forwards && os.Geteuid() != 0 {
-				t.Skip("needs root")
+			if !forwards {
+				testenv.Need(t, testenv.BPF)
 			}
 			s := newSite(t)
-			if forwards && os.Geteuid() == 0 {
+			if forwards && testenv.Has(testenv.BPF) {
 				testenv.NeedPrograms(t, "setpriv")
 				s.enter = []string{"setpriv", "--bounding-set=-bpf,-sys_admin", "--inh-caps=-bpf,-sys_admin"}
 			}

@@ -259,7 +259,7 @@ func (s programSite) keepLoading() (stop func()) {
 func TestAProgramKeepsItsEnvironmentAndSharesItsVariables(t *testing.T) {
 	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.OtherUsers) {
 		s.uid = 4711
 		if err := os.Chown(s.dir, 4711, 4711); err != nil {
 			t.Fatal(err)

@@ -40,6 +40,7 @@ type namespace struct {
 
 func newNamespace(t *testing.T) *namespace {
 	t.Helper()
+	testenv.Need(t, testenv.Network)
 	testenv.NeedPrograms(t, "ip", "nsenter")
 	shell := exec.Command("sh")
 	shell.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET}
@@ -47,7 +48,7 @@ func newNamespace(t *testing.T) *namespace {
 	in, err := shell.StdinPipe()
 	out, err2 := shell.StdoutPipe()
 	if err := errors.Join(err, err2, shell.Start()); err != nil {
-		t.Skipf("a network namespace: %v", err)
+		t.Fatalf("a network namespace: %v", err)
 	}
 	t.Cleanup(func() { in.Close(); shell.Wait() })
 	return &namespace{t, shell.Process.Pid, in, bufio.NewReader(out)}
@@ -127,9 +128,7 @@ type host struct {
 
 func newRack(t *testing.T, hosts int, random *rand.Rand) (*rack, cluster.Key) {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root, to make network namespaces")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
 	r := &rack{t: t, random: random, hub: newNamespace(t), cuts: map[[2]int]bool{}, answered: make([]atomic.Bool, 4)}
 	r.hub.do("ip link set lo up && ip link add br0 type bridge && ip addr add 10.77.0.254/24 dev br0 && ip link set br0 up")
 	for i := range r.answered {

@@ -111,7 +111,7 @@ func TestAReloadWhoseNewProcessesFailChangesNothing(t *testing.T) {
 	defer s.load(2).endUnfailed(t)
 	workers := s.pids()
 	changes := [][3]string{{"\nlog:", "\nadmin: { http: \"" + s.pool[0] + "\" }\nlog:", "admin.http"}}
-	if os.Getuid() == 0 {
+	if testenv.Has(testenv.OtherUsers) {
 		changes = append(changes, [3]string{"threads: 2", "threads: 2, user: no-such-user", "no-such-user"})
 	}
 	for _, c := range changes {

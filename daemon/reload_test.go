@@ -22,12 +22,10 @@ type footprint struct{ files, threads, pages int }
 
 func (s *site) footprint(pid int) (u footprint) {
 	s.t.Helper()
+	testenv.Need(s.t, testenv.OtherProcesses)
 	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
 	threads, more := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
 	memory, most := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
-	if errors.Is(err, os.ErrPermission) {
-		s.t.Skip("needs root, to read the descriptors of workers")
-	}
 	if err := errors.Join(err, more, most); err != nil {
 		s.t.Fatal(err)
 	}

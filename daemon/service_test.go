@@ -68,9 +68,7 @@ func newField(t *testing.T) *field {
 }
 
 func newFieldWithoutBackends(t *testing.T) *field {
-	if os.Geteuid() != 0 {
-		t.Skip("making network namespaces needs root")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
 	testenv.NeedPrograms(t, "nsenter")
 	f := &field{
 		site: newSite(t), sockets: map[string][]net.PacketConn{}, net: l4test.New(fmt.Sprintf("svc%d-%d", os.Getpid(), fields.Add(1))),

@@ -229,9 +229,7 @@ func (s *site) systemdJob(kind string) {
 // cacheMemory identifies the memory of the HTTP cache that a worker uses.
 func cacheMemory(t *testing.T, pid int) uint64 {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root, to read the descriptors of workers")
-	}
+	testenv.Need(t, testenv.OtherProcesses)
 	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 	for _, file := range files {
 		var st unix.Stat_t

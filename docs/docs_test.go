@@ -304,9 +304,7 @@ func runWorld(t *testing.T, script string) (passed, failures []string) {
 // needs skips a test on a machine that has no world for it.
 func needs(t *testing.T, programs ...string) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("namespaces and a copy of the root need root")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
 	testenv.NeedPrograms(t, programs...)
 	testenv.NeedPrograms(t, "bash", "chroot", "ethtool", "ip", "mount", "nsenter", "pgrep", "setsid", "sysctl", "unshare")
 }

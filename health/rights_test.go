@@ -10,13 +10,12 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/privilege"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The documentation of gunicorn gives its socket the group www-data and the mode 0660.
 func TestAUnixSocketIsCheckedWithTheRightsOfTheWorkers(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Need(t, testenv.OtherUsers)
 	const group = 65003
 	dir, err := os.MkdirTemp("/tmp", "lbd-")
 	if err != nil {

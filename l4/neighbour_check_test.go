@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"os/exec"
 	"slices"
 	"testing"
 	"time"
@@ -19,9 +18,8 @@ import (
 // host in the network that answers for them.
 func TestUnansweredVIPsAreFound(t *testing.T) {
 	t.Parallel()
-	if _, err := exec.LookPath("ip"); err != nil || os.Geteuid() != 0 {
-		t.Skip("making network namespaces needs root, and ip of iproute2")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
+	testenv.NeedPrograms(t, "ip")
 	check := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -63,9 +63,7 @@ func newSite(t *testing.T, nodes int) *site { return newSiteOf(t, nodes, 1600) }
 
 // newSiteOf returns a site whose nodes have this MTU.
 func newSiteOf(t *testing.T, nodes, mtu int) *site {
-	if os.Geteuid() != 0 {
-		t.Skip("making network namespaces needs root")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
 	s := &site{t: t, net: l4test.New(fmt.Sprintf("l4t%d-%d", os.Getpid(), sites.Add(1)))}
 	pins := filepath.Join(t.TempDir(), "bpf") // created before the Cleanup, so that it is removed after the unmount
 	t.Cleanup(func() { s.check(s.net.Close()) })

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"testing"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The verdicts of XDP.
@@ -85,9 +85,7 @@ func rigOf(t testing.TB, k *kernel, self steering.Member) *rig {
 
 func needRoot(t testing.TB) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("loading programs needs root")
-	}
+	testenv.Need(t, testenv.BPF)
 }
 
 // apply writes the tables, and a valid next hop for each peer.

@@ -1,15 +1,15 @@
 package l4
 
 import (
-	"os"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/privilege"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestWithoutPrivilegesTheReasonIsThatTheFastPathNeedsRoot(t *testing.T) {
 	var user *privilege.User
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.OtherUsers) {
 		user = &privilege.User{UID: 65001, GID: 65001}
 	}
 	var why string

@@ -127,9 +127,7 @@ func TestSystemdMakesTheUsers(t *testing.T) {
 
 func TestSystemdMakesTheDirectories(t *testing.T) {
 	tmpfiles := program(t, "systemd-tmpfiles", "systemd")
-	if os.Geteuid() != 0 {
-		t.Skip("directories of root need root")
-	}
+	testenv.Need(t, testenv.OtherUsers)
 	root := t.TempDir()
 	if out, err := exec.Command(tmpfiles, "--root="+root, "--create", absolute(t, "lbd.tmpfiles")).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
@@ -143,6 +141,9 @@ func TestSystemdMakesTheDirectories(t *testing.T) {
 
 // A key that the kernel does not have is a mistake here, or one that was renamed.
 func TestTheKernelHasWhatSysctlSets(t *testing.T) {
+	if _, err := os.Stat("/proc/sys/net/core/netdev_budget"); err != nil {
+		t.Skip("needs the host's network namespace, because the others hide the global sysctls")
+	}
 	keys := 0
 	for line := range strings.Lines(read(t, "lbd.sysctl")) {
 		key, _, ok := strings.Cut(line, "=")

@@ -48,8 +48,8 @@ func TestRealDaemon(t *testing.T) {
 		Setup:         r.setup,
 		Condition: func(name string) (bool, error) {
 			switch name {
-			case "root":
-				return os.Getuid() == 0, nil
+			case "fastpath":
+				return testenv.Has(testenv.Network | testenv.BPF), nil
 			case "thorough":
 				return testenv.Thorough(), nil
 			}

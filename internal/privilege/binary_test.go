@@ -6,13 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The files below a directory in /tmp, which is sticky; each case changes one thing.
 func TestOnlyProgramsThatOthersCannotChangeAreExecuted(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("files of other users need root")
-	}
+	testenv.Need(t, testenv.OtherUsers)
 	const other = 4711
 	for _, c := range []struct {
 		name   string

@@ -39,9 +39,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Need(t, testenv.OtherUsers)
 	own, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -77,7 +75,7 @@ func TestAProcessNeverHasItsUserWhileItIsDumpable(t *testing.T) {
 }
 
 func TestOnlyRootCanBecomeAnotherUser(t *testing.T) {
-	if got := CanBecome(User{UID: 65001, GID: 65002}); got != (os.Geteuid() == 0) {
+	if got := CanBecome(User{UID: 65001, GID: 65002}); got != testenv.Has(testenv.OtherUsers) {
 		t.Errorf("as uid %d: %v", os.Geteuid(), got)
 	}
 }
@@ -99,9 +97,7 @@ func printCapabilities(args []string) error {
 }
 
 func TestAProcessLacksTheCapabilitiesOfItsFile(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Need(t, testenv.OtherUsers)
 	t.Parallel()
 	program := filepath.Join(testenv.Install(t), "program")
 	if err := testenv.CopyProgram("/proc/self/exe", program); err != nil {

@@ -46,6 +46,15 @@ func TestRareReasonsShareOneLine(t *testing.T) {
 	}
 }
 
+func TestMissingRightsShareOneLineWithTheirFix(t *testing.T) {
+	var out strings.Builder
+	skips{"needs rights: BPF, mounts": {"1", "2"}, "needs rights: BPF": {"3"}, "a": {"4"}}.printSummary(&out)
+	want := regexp.MustCompile(`^skipped:\n    3  needs rights \(BPF, mounts\): .*--privileged\n    1  a\n$`)
+	if !want.MatchString(out.String()) {
+		t.Errorf("got\n%s", &out)
+	}
+}
+
 func TestASkipThatIsNotListedFails(t *testing.T) {
 	out, err := goTest(t, "skips", "# needs pebble\n\nneeds root\n")
 	if err == nil || !strings.Contains(out, "NOT LISTED: needs pebble") || strings.Contains(out, "NOT LISTED: needs root") {

@@ -42,10 +42,11 @@ func (s skips) printSummary(out io.Writer) {
 	if len(s) == 0 {
 		return
 	}
+	fmt.Fprintln(out, "skipped:")
+	s = s.printRights(out)
 	reasons := slices.SortedFunc(maps.Keys(s), func(a, b string) int {
 		return cmp.Or(len(s[b])-len(s[a]), strings.Compare(a, b))
 	})
-	fmt.Fprintln(out, "skipped:")
 	others := 0
 	for i, reason := range reasons {
 		if i < maxReasons {
@@ -57,6 +58,27 @@ func (s skips) printSummary(out io.Writer) {
 	if others > 0 {
 		fmt.Fprintf(out, "%5d  for other reasons; `make test SKIPS=.ci/skips` lists what is missing\n", others)
 	}
+}
+
+// printRights writes one line for all tests that testenv.Need has skipped, because they share one fix. It returns the other skips.
+func (s skips) printRights(out io.Writer) (others skips) {
+	others = skips{}
+	var rights []string
+	count := 0
+	for reason, tests := range s {
+		if list, found := strings.CutPrefix(reason, "needs rights: "); found {
+			rights = append(rights, strings.Split(list, ", ")...)
+			count += len(tests)
+		} else {
+			others[reason] = tests
+		}
+	}
+	if count > 0 {
+		slices.Sort(rights)
+		fmt.Fprintf(out, "%5d  needs rights (%s): run `make test ARGS=-count=1` as root on a host, or in a container with --privileged\n",
+			count, strings.Join(slices.Compact(rights), ", "))
+	}
+	return others
 }
 
 // printRejected writes each reason that is not accepted, with one of its tests, and returns the number of such tests.

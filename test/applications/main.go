@@ -20,6 +20,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func main() {
@@ -60,8 +61,8 @@ func run(ctx context.Context, only, logs string) error {
 }
 
 func (s *site) run(ctx context.Context, events []event, logs string) (err error) {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces and XDP need root: sudo make e2e SUITE=applications")
+	if err := testenv.Check(testenv.Network | testenv.BPF); err != nil {
+		return err
 	}
 	s.tools, err = install(ctx)
 	if err != nil {

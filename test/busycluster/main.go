@@ -57,9 +57,6 @@ func main() {
 type totals struct{ faults, failed, failedInTwin int }
 
 func run(ctx context.Context) error {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces and XDP need root")
-	}
 	var sum totals
 	random := rand.New(rand.NewPCG(*seed, 0))
 	for mode := range strings.FieldsSeq(*announce) {

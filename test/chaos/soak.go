@@ -45,8 +45,8 @@ const (
 
 // runSoak reports whether only explained failures occurred, and no resource grew.
 func runSoak(lbd string, packages []string, length time.Duration, seed uint64, results string) (ok bool, err error) {
-	if len(packages) != 2 || os.Geteuid() != 0 {
-		return false, errors.New("the soak needs root and two packages: run make e2e SUITE=soak")
+	if len(packages) != 2 {
+		return false, errors.New("the soak needs two packages: run make e2e SUITE=soak")
 	}
 	if err := os.MkdirAll(results, 0o755); err != nil {
 		return false, err

@@ -6,7 +6,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -16,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var (
@@ -58,8 +58,8 @@ func main() {
 
 // isolate runs the program again with its own network and mounts.
 func isolate(ctx context.Context) (err error) {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces need root: sudo make e2e SUITE=databases")
+	if err := testenv.Check(testenv.Namespaces | testenv.Mounts); err != nil {
+		return err
 	}
 	for _, recipe := range recipes {
 		if strings.Contains(recipe.name, *only) && exec.Command("sh", "-c", recipe.needs).Run() != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
@@ -44,9 +43,6 @@ type node struct {
 // visit builds the network, with a router if it is named, and starts the origin. It removes both when
 // use has returned. After an error it keeps the logs.
 func visit(lbd, lbctl, router string, use func(*site) error) (err error) {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces and XDP need root")
-	}
 	s := &site{vip: vip, origin: origin}
 	s.LAN, err = lan.New("cirque-edge", lbd, lbctl)
 	defer func() {

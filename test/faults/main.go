@@ -81,9 +81,6 @@ var faults = []fault{
 }
 
 func run(ctx context.Context, lbd, lbctl, only string) error {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces and XDP need root")
-	}
 	var longest time.Duration
 	count := 0
 	for _, f := range faults {

@@ -386,9 +386,7 @@ func TestJudgeCells(t *testing.T) {
 // servers in lbd's place: traffic flows and spreads, and a shift of the
 // router's next hops resets connections. So the tour's zero means something.
 func TestTheWorldLosesConnectionsWithoutUs(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("namespaces need root, and time")
-	}
+	testenv.Need(t, testenv.Network)
 	testenv.NeedPrograms(t, "ip", "nsenter")
 	self, err := os.Executable()
 	if err != nil {

@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 type flags struct {
@@ -81,8 +82,8 @@ func run(ctx context.Context, args []string) error {
 	set.StringVar(&f.other, "other", "bin/lbd-other", "a daemon whose maps are another layout, for the consistency table")
 	set.StringVar(&f.logs, "logs", "", "keep the logs in this directory")
 	set.Parse(args)
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces and XDP need root: sudo make lab (without root: make run)")
+	if err := testenv.Check(lan.Rights); err != nil {
+		return fmt.Errorf("%w\n`make run` needs none of them", err)
 	}
 	if strings.Trim(f.steps, letters()) != "" {
 		return fmt.Errorf("-steps %s: there are the steps %s", f.steps, letters())

@@ -58,8 +58,6 @@ func run(ctx context.Context, o options) (err error) {
 		return err
 	case o.nodes < 2 || o.nodes > 9 || o.clients < 1:
 		return errors.New("use 2 to 9 nodes, and at least one client")
-	case os.Geteuid() != 0:
-		return errors.New("namespaces need root")
 	}
 	fmt.Printf("%d nodes, %d clients, seed %d\n", o.nodes, o.clients, o.seed)
 	s, err := newSite(o)

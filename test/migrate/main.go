@@ -15,6 +15,8 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var only = flag.String("only", "", "run the migrations with this text in their names")
@@ -59,8 +61,8 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces need root: sudo make e2e SUITE=migrate")
+	if err := testenv.Check(testenv.Network | testenv.BPF); err != nil {
+		return err
 	}
 	for _, program := range []string{"haproxy", "nginx", "keepalived", "nft", "conntrack", "arping"} {
 		if _, err := exec.LookPath(program); err != nil {

@@ -14,6 +14,8 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 var (
@@ -57,8 +59,8 @@ func main() {
 
 // isolate runs the program again with its own network and mounts, so that the files keep their ports and host names.
 func isolate(ctx context.Context) error {
-	if os.Geteuid() != 0 {
-		return errors.New("namespaces need root: sudo make e2e SUITE=sites")
+	if err := testenv.Check(testenv.Namespaces | testenv.Mounts); err != nil {
+		return err
 	}
 	for _, program := range []string{"haproxy", "nginx"} {
 		if _, err := exec.LookPath(program); err != nil {

@@ -14,9 +14,7 @@ import (
 // scriptLaunch returns the launch of a script that claims to change its user, and a function that
 // starts it and returns the uids with which it has run.
 func scriptLaunch(t *testing.T) (launch, func() (uids string, err error)) {
-	if account() == nil {
-		t.Skip("files of other users need root")
-	}
+	testenv.Need(t, testenv.OtherUsers)
 	t.Parallel()
 	dir := testenv.Install(t)
 	l := launch{program: filepath.Join(dir, binaryName), runDir: dir, dataDir: t.TempDir()}

@@ -192,8 +192,9 @@ func (h *host) state() (s saved) {
 
 func (h *host) mountSmallDisk() {
 	t := h.site.t
+	testenv.Need(t, testenv.Mounts)
 	if err := unix.Mount("tmpfs", h.dataDir(), "tmpfs", 0, fmt.Sprint("size=", 2*joinSpace)); err != nil {
-		t.Skip("needs root to mount a small disk:", err)
+		t.Fatal(err)
 	}
 	t.Cleanup(func() { must(t, unix.Unmount(h.dataDir(), unix.MNT_DETACH)) })
 }

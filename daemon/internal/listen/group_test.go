@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func loopback(t *testing.T, slots int) *Group {
@@ -91,6 +93,7 @@ func TestListeningSocketsHaveTheNecessaryOptions(t *testing.T) {
 }
 
 func TestTheUnspecifiedAddressIncludesIPv4AndIPv6(t *testing.T) {
+	testenv.Need(t, testenv.IPv6)
 	g, err := Open(netip.MustParseAddrPort("[::]:0"), 1, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A wire joins a client and a group by TUN devices, so that the test selects the receive queue of each packet. A veth
@@ -29,9 +30,7 @@ type wire struct {
 }
 
 func newWire(t *testing.T, slots int) *wire {
-	if os.Geteuid() != 0 {
-		t.Skip("network namespaces need root")
-	}
+	testenv.Need(t, testenv.Network|testenv.BPF)
 	if _, err := os.Stat("/dev/net/tun"); err != nil {
 		t.Skip("needs /dev/net/tun")
 	}

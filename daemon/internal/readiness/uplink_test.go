@@ -28,9 +28,7 @@ type site struct {
 }
 
 func newSite(t *testing.T) *site {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Need(t, testenv.Network)
 	testenv.NeedPrograms(t, "ip", "nsenter")
 	t.Parallel()
 	s, network := &site{t: t, now: time.Now()}, l4test.New(fmt.Sprint("uplink", os.Getpid(), "-", sites.Add(1)))

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/quicid"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 const node = 0x123456
@@ -18,9 +19,7 @@ var key = quicid.NewKey([]byte("a secret of the tests"))
 
 func open(t *testing.T, descriptors ...int) *Group {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("loading programs needs root")
-	}
+	testenv.Need(t, testenv.BPF)
 	g, err := Open(descriptors)
 	if err != nil {
 		t.Fatal(err)
@@ -71,6 +70,7 @@ func long(id []byte) []byte {
 
 // The hash of the Go package made these IDs, and the kernel's program reads them.
 func TestAPacketReachesTheSocketThatItsIDNames(t *testing.T) {
+	testenv.Need(t, testenv.IPv6)
 	t.Parallel()
 	for _, c := range []struct{ bind, client string }{
 		{"127.0.0.1:0", "127.0.0.1"}, {"[::1]:0", "::1"}, {"[::]:0", "127.0.0.1"}, {"[::]:0", "::1"},
@@ -184,9 +184,7 @@ func TestTheNextProcessContinuesAGroup(t *testing.T) {
 
 func TestOpenRejectsForeignDescriptors(t *testing.T) {
 	t.Parallel()
-	if os.Geteuid() != 0 {
-		t.Skip("loading programs needs root")
-	}
+	testenv.Need(t, testenv.BPF)
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		t.Fatal(err)

@@ -23,9 +23,7 @@ func cacheOf(t *testing.T, pid int) uint64 { return fileOf(t, pid, control.FDCac
 func limitsOf(t *testing.T, pid int) uint64 { return fileOf(t, pid, control.FDDisks) }
 
 func needRoot(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root, to read the descriptors of workers")
-	}
+	testenv.Need(t, testenv.OtherProcesses)
 }
 
 func fileOf(t *testing.T, pid, fd int) uint64 {

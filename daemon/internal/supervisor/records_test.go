@@ -43,9 +43,7 @@ func TestWorkersAreConfined(t *testing.T) {
 
 func TestWorkersNeverHaveTheUserOfTheStore(t *testing.T) {
 	t.Parallel()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Need(t, testenv.OtherUsers)
 	store := privilege.StoreUser()
 	workers, _, err := workerUser("", store)
 	if err != nil || workers.UID == store.UID || workers.GID == store.GID {

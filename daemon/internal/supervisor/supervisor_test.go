@@ -41,7 +41,7 @@ func TestEveryWorkerServesTheSocketsOfTheSupervisor(t *testing.T) {
 	for range 64 {
 		a := request(t, addr)
 		seen[a.PID]++
-		if os.Geteuid() == 0 && a.UID == 0 {
+		if testenv.Has(testenv.OtherUsers) && a.UID == 0 {
 			t.Fatal("a worker runs as root")
 		}
 	}

@@ -73,9 +73,7 @@ func inNamespaces(t *testing.T) bool {
 	if os.Getenv("BGP_TEST_DIR") != "" {
 		return true
 	}
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Need(t, testenv.Network)
 	testenv.NeedPrograms(t, "ip", "mount")
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "bgp") // FRR cannot enter t.TempDir

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func used(t *testing.T, dir string) uint64 {
@@ -21,8 +23,9 @@ func used(t *testing.T, dir string) uint64 {
 
 func TestPreallocateGivesAFullFileSystemItsSpaceBack(t *testing.T) {
 	dir := t.TempDir()
+	testenv.Need(t, testenv.Mounts)
 	if err := unix.Mount("test", dir, "tmpfs", 0, "size=300m"); err != nil {
-		t.Skipf("mount a small file system: %v", err)
+		t.Fatal(err)
 	}
 	t.Cleanup(func() { unix.Unmount(dir, 0) })
 	path := filepath.Join(dir, "cache")

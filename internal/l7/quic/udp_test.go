@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func must[T any](v T, err error) T {
@@ -21,9 +23,12 @@ func must[T any](v T, err error) T {
 
 func listenUDP(t *testing.T, addr string) *udpConn {
 	t.Helper()
+	if strings.HasPrefix(addr, "[") {
+		testenv.Need(t, testenv.IPv6)
+	}
 	plain, err := net.ListenPacket("udp", addr)
 	if err != nil {
-		t.Skipf("needs IPv6: %v", err)
+		t.Fatal(err)
 	}
 	defer plain.Close()
 	var c *udpConn

@@ -7,13 +7,14 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The test runs again in a mount namespace with an empty /run, as on a host that has just booted.
 func TestANamespaceIsRemovedAfterTheFirstIPNetnsAdd(t *testing.T) {
-	if _, err := exec.LookPath("ip"); err != nil || os.Geteuid() != 0 {
-		t.Skip("needs root and iproute2")
-	}
+	testenv.Need(t, testenv.Network)
+	testenv.NeedPrograms(t, "ip")
 	if os.Getenv("LBD_TEST_OWN_MOUNTS") == "" {
 		again := exec.Command(os.Args[0], "-test.run", t.Name())
 		again.Env = append(os.Environ(), "LBD_TEST_OWN_MOUNTS=1")

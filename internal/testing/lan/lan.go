@@ -22,7 +22,11 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/rig"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
+
+// Rights are what a LAN with nodes needs.
+const Rights = testenv.BPF | testenv.Namespaces | testenv.Mounts | testenv.Sysctls
 
 const mtu = 1600 // 1500 and the tunnel headers
 
@@ -49,6 +53,9 @@ type LAN struct {
 func New(prefix, lbd, lbctl string) (l *LAN, err error) {
 	l = &LAN{Network: l4test.New(fmt.Sprint(prefix, "-", os.Getpid())), key: cluster.NewKey()}
 	l.hosts, l.nodes = map[string]*l4test.Namespace{}, map[string]*rig.Node{}
+	if err := testenv.Check(Rights); err != nil {
+		return l, err
+	}
 	l.Dir, err = os.MkdirTemp("", prefix+"-")
 	if err != nil {
 		return l, err

@@ -4,6 +4,8 @@
 //   - A plain `go test` adds the slower variations, which call SkipIfShort.
 //   - LBD_TEST_THOROUGH=1 adds the long scenarios, which call NeedThorough, and makes the random tests longer.
 //
+// A test calls Need for the rights that a host may deny, and NeedPrograms for other software.
+//
 // Binary and Install share one build of lbd, lbctl and lbd-store. `make test` names its directory in LBD_TEST_BIN.
 package testenv
 
