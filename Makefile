@@ -91,6 +91,7 @@ fuzz: ## every fuzz target for 30 s (FUZZTIME)
 	    echo "$$pkg $$f"; $(GO) test $$pkg -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) || exit 1; \
 	  done; \
 	done
+	@echo "no fuzz target failed in $(FUZZTIME)"
 
 # The tests that compare a derived file with its source also write it.
 generate: ## all derived files; after a change in bpf/ it needs clang-19 and llvm-19
@@ -111,7 +112,7 @@ help: ## list the targets
 e2e: ## a suite that ends with a verdict: SUITE=name ARGS=flags; without SUITE, the list
 	@test/suite e2e "$(SUITE)" $(ARGS)
 
-release: ## as root: all suites of a release, in about 7 hours; it continues after an interruption; ARGS=-table only reports
+release: ## as root: test this commit for a release, in about 100 minutes; ARGS=names runs only these suites
 	@test/release $(ARGS)
 
 bench: ## a suite that ends with numbers: SUITE=name ARGS=flags; without SUITE, the list

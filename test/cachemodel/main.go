@@ -8,6 +8,7 @@ package main
 import (
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"runtime/debug"
 	"time"
@@ -20,7 +21,7 @@ var programs = flag.String("lbd", "", "directory with lbd and lbctl (default: bi
 func main() {
 	p := plan{scripts: scripts, scriptEvery: 2000, progress: 10 * time.Second}
 	flag.Int64Var(&p.operations, "operations", 1_000_000, "number of operations")
-	flag.Uint64Var(&p.seed, "seed", 1, "seed of the operations")
+	flag.Uint64Var(&p.seed, "seed", rand.Uint64N(1e6), "seed of the operations")
 	flag.IntVar(&p.nodes, "nodes", 1, "number of nodes; several share their cache")
 	flag.IntVar(&p.clients, "clients", 64, "number of concurrent operations")
 	flag.IntVar(&p.upgrades, "upgrades", 0, "number of upgrades, spread over the run")
@@ -36,6 +37,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "-operations, -nodes and -clients must be at least 1, -upgrades and -kills at least 0")
 		os.Exit(2)
 	}
+	fmt.Printf("seed %d\n", p.seed)
 	debug.SetGCPercent(400) // the clients share the cores with lbd
 	rig.EndOnInterrupt()
 	violations, err := p.execute(os.Stdout)

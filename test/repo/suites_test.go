@@ -1,8 +1,11 @@
 package repo
 
 import (
+	"errors"
 	"os"
+	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -22,9 +25,25 @@ func TestEachSuiteHasAnOccasion(t *testing.T) {
 			continue
 		}
 		for occasion := range strings.FieldsSeq(cells[5]) {
-			if _, err := os.Stat(occasion); err != nil && occasion != "ci" && occasion != "release" {
-				t.Errorf("suite %s: %q is neither ci, release nor a directory", strings.TrimSpace(cells[1]), occasion)
+			if _, err := os.Stat(occasion); err != nil && !slices.Contains([]string{"ci", "release", "weekly"}, occasion) {
+				t.Errorf("suite %s: %q is neither ci, release, weekly nor a directory", strings.TrimSpace(cells[1]), occasion)
 			}
 		}
+	}
+}
+
+func TestTheWeeklyWorkflowRunsTheWeeklySuites(t *testing.T) {
+	t.Parallel()
+	due, err := exec.Command("test/suite", "e2e", "due", "weekly").Output()
+	workflow, unread := os.ReadFile(".github/workflows/weekly.yml")
+	if err := errors.Join(err, unread); err != nil {
+		t.Fatal(err)
+	}
+	var scheduled []string
+	for _, match := range regexp.MustCompile(`\{ suite: ([\w-]+)`).FindAllSubmatch(workflow, -1) {
+		scheduled = append(scheduled, string(match[1]))
+	}
+	if want := strings.Fields(string(due)); !slices.Equal(scheduled, want) {
+		t.Errorf("the workflow runs %v, but test/suite lists %v", scheduled, want)
 	}
 }

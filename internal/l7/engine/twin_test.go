@@ -220,6 +220,7 @@ func (c comparison) String() string {
 
 func TestTheDefaultsDoNoMoreHarmThanAPlainProxy(t *testing.T) {
 	testenv.SkipIfShort(t)
+	t.Logf("the seeds begin at -first-draw %d", *firstDraw)
 	var worst comparison
 	var harmed, ownFailures, plainFailures int
 	var logSlowdowns float64

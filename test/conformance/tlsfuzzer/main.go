@@ -12,6 +12,7 @@ import (
 	"io"
 	"log"
 	"maps"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -54,6 +55,8 @@ var scripts = []string{
 
 type options struct{ lbd, against, folder, source, only string }
 
+var seed = flag.Uint64("seed", rand.Uint64N(1e6), "selects the cases of the scripts that run only a sample")
+
 func main() {
 	log.SetFlags(0)
 	var o options
@@ -67,6 +70,7 @@ func main() {
 	if *short {
 		scripts = scripts[:3]
 	}
+	fmt.Printf("seed %d\n", *seed)
 	rig.EndOnInterrupt()
 	if err := run(o); err != nil {
 		log.Fatalf("tlsfuzzer: %v", err)
@@ -195,8 +199,8 @@ pools: { app: { backends: ["{origin}"] } }
 	return &server{r, name, dir}, nil
 }
 
-// seeded runs a script so that it draws the same sample each time.
-const seeded = "import random, runpy, sys; random.seed(1); sys.argv.pop(0); runpy.run_module(sys.argv[0], run_name='__main__')"
+// seeded runs a script so that it draws the same sample for both servers.
+const seeded = "import random, runpy, sys; random.seed(%d); sys.argv.pop(0); runpy.run_module(sys.argv[0], run_name='__main__')"
 
 var caseResult = regexp.MustCompile(`(?ms)^([^\n]+) \.\.\.$.*?^(OK|Error while processing)$`)
 
@@ -207,7 +211,8 @@ func (s *server) run(script string, cases ...string) (results, error) {
 	words := strings.Fields(script)
 	host, port, _ := net.SplitHostPort(s.Addr)
 	module := "tlsfuzzer._apps.test_" + strings.ReplaceAll(words[0], "-", "_")
-	c := exec.CommandContext(ctx, "python3", slices.Concat([]string{"-c", seeded, module, "-h", host, "-p", port}, words[1:], cases)...)
+	program := fmt.Sprintf(seeded, *seed)
+	c := exec.CommandContext(ctx, "python3", slices.Concat([]string{"-c", program, module, "-h", host, "-p", port}, words[1:], cases)...)
 	c.Dir, c.Env = s.dir, append(os.Environ(), "PYTHONPATH=python", "PYTHONHASHSEED=1")
 	out, exit := c.CombinedOutput() // the exit status is 1 if a case fails
 	if !strings.Contains(string(out), "\nTOTAL: ") {
