@@ -3,14 +3,13 @@ package main
 import (
 	"context"
 	"errors"
-	"io"
+	"fmt"
 	"net/netip"
-	"os"
-	"sync"
-	"sync/atomic"
+	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/testing/l4test"
+	"github.com/cirque-lb/lb/internal/testing/flows"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 const (
@@ -38,74 +37,33 @@ type outcome struct {
 // suffer applies a fault while clients use the site, and sets its outcome.
 func (s *site) suffer(ctx context.Context, f fault) error {
 	began := time.Now()
-	var clients sync.WaitGroup
-	var opened, failed, moved atomic.Int32
-	running, stop := context.WithCancel(ctx)
-	defer stop()
+	long, short := flows.NewGroup(), flows.NewGroup()
+	defer long.Stop()
 	for i := range longFlows * len(targets) {
-		flow, err := s.open(targets[i%len(targets)])
-		if err != nil {
-			return err
-		}
-		clients.Go(func() {
-			if !survives(running, flow) {
-				moved.Add(1)
-			}
-		})
+		c := s.client(targets[i%len(targets)])
+		c.Done, c.Pause = nil, time.Second
+		c.Timeout, c.Repeat = patience, time.Second // lost packets only delay a flow, so they do not count
+		long.Keep(c)
 	}
-	clients.Go(func() {
-		for tick := time.Tick(connectEvery); running.Err() == nil; <-tick {
-			to := targets[opened.Add(1)%3]
-			clients.Go(func() {
-				if flow, err := s.open(to); err != nil {
-					failed.Add(1)
-				} else {
-					flow.Close()
-				}
-			})
-		}
-	})
+	if err := long.Await(ctx, 2*attemptTime, 1); err != nil {
+		return err
+	}
+	if lost := long.Lost(); len(lost) > 0 {
+		return fmt.Errorf("a flow failed before the fault, at %s", lost[0])
+	}
+	short.Arrive(connectEvery, s.client(targets[0]), s.client(targets[1]), s.client(targets[2]))
 	lasting, cancel := context.WithTimeout(ctx, f.length)
 	defer cancel()
 	err := f.apply(lasting, s)
-	sleep(ctx, aftermath)
-	stop()
-	clients.Wait()
-	s.outcome = outcome{opened: int(opened.Load()), failed: int(failed.Load()), moved: int(moved.Load())}
+	rig.Sleep(ctx, aftermath)
+	short.Stop()
+	arrivals := short.Take()
+	moved := slices.DeleteFunc(long.Lost(), func(l flows.Loss) bool { return l.Replies == 0 }) // those only tried to replace a lost flow
+	s.outcome = outcome{opened: arrivals.Attempts, failed: len(arrivals.Lost), moved: len(moved)}
 	return errors.Join(err, ctx.Err(), s.countEvents(began))
 }
 
-// open returns a flow that has had its first reply.
-func (s *site) open(t target) (*l4test.Echo, error) {
-	flow, err := s.client.DialEcho(t.network, netip.AddrPortFrom(netip.MustParseAddr(s.vip()), t.port), attemptTime)
-	if err != nil {
-		return nil, err
-	}
-	if err := flow.Exchange(1, attemptTime); err != nil {
-		flow.Close()
-		return nil, err
-	}
-	return flow, nil
-}
-
-// survives uses a flow once a second until ctx ends, and closes it. Lost packets only delay a flow, so they do not count.
-func survives(ctx context.Context, flow *l4test.Echo) bool {
-	defer flow.Close()
-	for ; ctx.Err() == nil; sleep(ctx, time.Second) {
-		if flow.LocalAddr().Network() == "udp" {
-			if errors.Is(flow.Exchange(0, time.Second), l4test.ErrMoved) {
-				return false
-			}
-			continue
-		}
-		flow.SetDeadline(time.Now().Add(time.Second))
-		_, err := io.WriteString(flow, "x")
-		if err == nil {
-			_, err = flow.Read(make([]byte, 64))
-		}
-		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-			return false
-		}
-	}
-	return true
+func (s *site) client(t target) flows.Client {
+	to := netip.AddrPortFrom(netip.MustParseAddr(s.vip()), t.port)
+	return flows.Client{From: s.Client, Network: t.network, To: to, ConnectTimeout: attemptTime, Timeout: attemptTime, Done: flows.Once}
 }

@@ -7,11 +7,12 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"sync"
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 const (
@@ -134,7 +135,7 @@ func hangDisks(ctx context.Context, s *site) error {
 // cutPower takes a node off the network after a delay, and restarts it at the end. That of the twin only gets its link back.
 func cutPower(name string, after time.Duration) action {
 	return func(ctx context.Context, s *site) error {
-		sleep(ctx, after)
+		rig.Sleep(ctx, after)
 		err := s.Hosts.SetLinks(s.Bridge, name, "down")
 		if s.isTwin {
 			<-ctx.Done()
@@ -149,19 +150,11 @@ func cutPower(name string, after time.Duration) action {
 
 // knock connects to the listener that has no other clients.
 func knock(ctx context.Context, s *site) error {
-	var attempts sync.WaitGroup
-	for ; ctx.Err() == nil; sleep(ctx, 2*connectEvery) {
-		attempts.Go(func() {
-			_ = s.client.Do(func() error { // some attempts are meant to fail
-				conn, err := net.DialTimeout("tcp", fmt.Sprint(s.vip(), ":", quietPort), attemptTime)
-				if err != nil {
-					return err
-				}
-				return conn.Close()
-			})
-		})
-	}
-	attempts.Wait()
+	flows.Every(ctx, 2*connectEvery, func(int) {
+		if f, err := s.client(target{"tcp", quietPort}).Dial(ctx); err == nil { // some attempts are meant to fail
+			f.Close()
+		}
+	})
 	return nil
 }
 
@@ -193,7 +186,7 @@ func fillPorts(percent int) action {
 		if s.mode != "arp" { // with ARP, one port receives everything
 			rate *= len(nodes)
 		}
-		err = errors.Join(err, s.client.Do(func() error { return flood(ctx, s.vip(), rate) }))
+		err = errors.Join(err, s.Client.Do(func() error { return flood(ctx, s.vip(), rate) }))
 		for _, name := range nodes {
 			err = errors.Join(err, lan.Command(s.Bridge, "tc", "qdisc del dev %s root", name))
 		}

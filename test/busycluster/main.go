@@ -57,6 +57,7 @@ func main() {
 type totals struct{ faults, failed, failedInTwin int }
 
 func run(ctx context.Context) error {
+	fmt.Printf("seed %d\n", *seed)
 	var sum totals
 	random := rand.New(rand.NewPCG(*seed, 0))
 	for mode := range strings.FieldsSeq(*announce) {
@@ -83,12 +84,7 @@ func compare(ctx context.Context, mode string, random *rand.Rand, sum *totals) (
 		other.Wait()
 		return errors.Join(own, err)
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, keptLogs), rig.CopyLogs(keptLogs, cluster.Dir))
-		}
-		err = errors.Join(err, both((*site).close))
-	}()
+	defer func() { err = errors.Join(cluster.finish(err), twin.finish(nil)) }()
 	if err := both(func(s *site) error { return s.build(ctx) }); err != nil {
 		return err
 	}
@@ -128,11 +124,4 @@ func judge(f fault, got, twin outcome) error {
 		return fmt.Errorf("%s: %d connections failed, and %d in the twin", f.name, got.failed, twin.failed)
 	}
 	return nil
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }

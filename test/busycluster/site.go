@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"net/netip"
 	"os"
@@ -18,14 +17,14 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/testing/l4test"
+	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 const (
-	lanVIP, routedVIP  = "10.88.0.50", "192.0.2.10"
-	gateway            = "10.88.0.254"
+	lanVIP, routedVIP  = lan.VIP, lan.RoutedVIP
+	gateway            = lan.Gateway
 	echoPort, sidePort = 82, 9000
 	quietPort          = 8080
 
@@ -66,11 +65,10 @@ var nodes = []string{"edge-1", "edge-2", "edge-3", "edge-4", "edge-5"}
 
 // site has the nodes and a backend on one switch, and a client behind a router.
 type site struct {
-	*lan.LAN
+	*lan.Site
 	mode   string // see the flag -announce
 	isTwin bool
 
-	client, router       *l4test.Namespace
 	supervisors, workers map[string]int // process IDs by node
 	cleanups             []func()
 	rejected             atomic.Int32 // percentage of the side pool's requests
@@ -85,18 +83,18 @@ func (s *site) vip() string {
 	return routedVIP
 }
 
-// build returns when the site serves. The caller closes it, also after an error.
+// build returns when the site serves. The caller finishes it, also after an error.
 func (s *site) build(ctx context.Context) (err error) {
 	prefix := "cirque-live"
 	if s.isTwin {
 		prefix = "cirque-twin"
 	}
 	s.supervisors, s.workers = map[string]int{}, map[string]int{}
-	s.LAN, err = lan.New(prefix, *lbd, *lbctl)
+	s.Site, err = lan.Build(lan.Plan{Name: prefix, LBD: *lbd, LBCtl: *lbctl, Logs: keptLogs, Nodes: len(nodes), Routed: true})
 	if err != nil {
 		return err
 	}
-	for _, add := range []func() error{s.addRouter, s.addBackend, s.addDisk, s.addNodes} {
+	for _, add := range []func() error{s.routeVIP, s.addBackend, s.addDisk, s.startNodes} {
 		if err := add(); err != nil {
 			return err
 		}
@@ -104,37 +102,19 @@ func (s *site) build(ctx context.Context) (err error) {
 	if err := rig.Until(ctx, patience, s.ready); err != nil {
 		return err
 	}
-	sleep(ctx, 12*time.Second) // the rows settle
+	rig.Sleep(ctx, 12*time.Second) // the rows settle
 	if s.isTwin {
 		return send(syscall.SIGSTOP, s.supervisors, nodes)
 	}
 	return nil
 }
 
-func (s *site) addRouter() (err error) {
-	s.router, err = s.Join("router", 254)
-	if err != nil {
-		return err
-	}
-	s.client, err = s.Network.Namespace("client")
-	if err != nil {
-		return err
-	}
-	end := func(in *l4test.Namespace, name, address string) l4test.End {
-		return l4test.End{In: in, Name: name, Address: []netip.Prefix{netip.MustParsePrefix(address)}}
-	}
-	err = errors.Join(s.router.Router(),
-		s.Network.Connect(end(s.router, "client", "10.91.0.254/24"), end(s.client, "eth0", "10.91.0.100/24"), 1500),
-		lan.Command(s.client, "ip", "route add default via 10.91.0.254"))
+func (s *site) routeVIP() (err error) {
 	switch {
-	case err != nil, s.mode == "arp":
-		return err
+	case s.mode == "arp":
+		return nil
 	case s.isTwin: // BIRD would react to the stopped supervisors, so the twin has static routes
-		var hops []netip.Addr
-		for i := range nodes {
-			hops = append(hops, netip.AddrFrom4([4]byte{10, 88, 0, byte(i + 1)}))
-		}
-		return s.router.Route(netip.MustParsePrefix(routedVIP+"/32"), hops...)
+		return s.Spread(netip.MustParseAddr(routedVIP), 1, 2, 3, 4, 5)
 	}
 	bfd, known := map[string]string{"bgp": "off", "bfd": "on"}[s.mode]
 	if !known {
@@ -144,12 +124,12 @@ func (s *site) addRouter() (err error) {
 	if err := os.WriteFile(path+".conf", fmt.Appendf(nil, birdConfig, bfd), 0o644); err != nil {
 		return err
 	}
-	_, err = rig.StartDaemon(s.router.Command("bird", "-f", "-c", path+".conf", "-s", path+".ctl"), path+".log")
+	_, err = rig.StartDaemon(s.Router.Command("bird", "-f", "-c", path+".conf", "-s", path+".ctl"), path+".log")
 	return err
 }
 
 func (s *site) addBackend() error {
-	host, err := s.Join("backend", 100)
+	host, err := s.AddBackend(100, s.vip())
 	if err != nil {
 		return err
 	}
@@ -163,16 +143,7 @@ func (s *site) addBackend() error {
 		}
 	})}
 	s.cleanups = append(s.cleanups, stop, func() { side.Close() })
-	return errors.Join(lan.Command(host, "ip", "route add default via "+gateway),
-		lan.Command(host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/agent --run-dir %s/agent",
-			s.vip(), s.Pins(), s.Dir),
-		host.Do(func() error {
-			l, err := net.Listen("tcp4", fmt.Sprint(":", sidePort))
-			if err == nil {
-				go side.Serve(l) // ends with Close
-			}
-			return err
-		}))
+	return flows.Serve(host, fmt.Sprint(":", sidePort), side)
 }
 
 func (s *site) disk() string { return filepath.Join(s.Dir, "disk") }
@@ -200,27 +171,15 @@ func onHost(program string, args ...string) error {
 }
 
 // configure writes the files of all nodes.
-func (s *site) configure() (err error) {
+func (s *site) configure() error {
 	announce := "l2: { interfaces: [eth0] }"
 	if s.mode != "arp" {
 		announce = fmt.Sprintf("bgp: { as: 65011, peers: [{ address: %s, as: 65000, bfd: %t }] }", gateway, s.mode == "bfd")
 	}
-	for i, name := range nodes {
-		err = errors.Join(err, s.Install(name, i+1, fmt.Sprintf(objects, s.vip(), announce, 1+s.edits)))
-	}
-	return err
+	return s.InstallAll(fmt.Sprintf(objects, s.vip(), announce, 1+s.edits))
 }
 
-func (s *site) addNodes() error {
-	for i, name := range nodes {
-		host, err := s.Join(name, i+1)
-		if err != nil {
-			return err
-		}
-		if err := lan.Command(host, "ip", "route add default via "+gateway); err != nil {
-			return err
-		}
-	}
+func (s *site) startNodes() error {
 	err := s.configure()
 	for _, name := range nodes {
 		err = errors.Join(err, s.start(name))
@@ -238,20 +197,23 @@ func (s *site) start(name string) error {
 
 // ready returns nil when all nodes serve in the view of each one and of the router. It notes their workers.
 func (s *site) ready() error {
+	if err := s.Ready(); err != nil {
+		return err
+	}
 	for _, name := range nodes {
 		now, err := s.Node(name).Status()
 		if err != nil {
 			return err
 		}
-		if !now.AllServe(len(nodes)) || len(now.ReadyPIDs()) != 1 {
-			return fmt.Errorf("%s has the nodes %+v and the problems %+v", name, now.Nodes, now.Problems)
+		if len(now.ReadyPIDs()) != 1 {
+			return fmt.Errorf("%s has the workers %+v", name, now.Workers)
 		}
 		if err := s.Node(name).HasOneEpoch(); err != nil {
 			return err
 		}
 		s.workers[name] = now.ReadyPIDs()[0]
 	}
-	route, err := s.router.Command("ip", "route", "show", routedVIP).Output()
+	route, err := s.Router.Command("ip", "route", "show", routedVIP).Output()
 	if s.mode != "arp" && strings.Count(string(route), "via") != len(nodes) {
 		return errors.Join(fmt.Errorf("the router has the route %q", route), err)
 	}
@@ -282,9 +244,12 @@ func (s *site) countEvents(since time.Time) error {
 	return nil
 }
 
-func (s *site) close() error {
+func (s *site) finish(result error) error {
+	if s.Site == nil {
+		return result
+	}
 	for _, stop := range s.cleanups {
 		stop()
 	}
-	return s.Close()
+	return s.Finish(result)
 }

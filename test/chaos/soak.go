@@ -62,7 +62,7 @@ func runSoak(lbd string, packages []string, length time.Duration, seed uint64, r
 	if err := s.start(lbd, packages[0], length/quarters); err != nil {
 		return false, err
 	}
-	s.load.host = s.visitor
+	s.load.host = s.Client
 	s.startClients()
 	defer s.load.end()
 	if err := s.load.await(); err != nil {
@@ -246,14 +246,7 @@ func (s *soak) deploy(b *backend) error {
 }
 
 func (s *soakSite) awaitNodes() error {
-	return rig.Until(context.Background(), soakStartTime, func() error {
-		for _, n := range s.nodes {
-			if status, err := n.Status(); err != nil || !status.AllServe(len(lan.Nodes)) || len(status.Services) == 0 {
-				return fmt.Errorf("%s has the nodes %+v: %v", n.Name, status.Nodes, err)
-			}
-		}
-		return nil
-	})
+	return rig.Until(context.Background(), soakStartTime, func() error { return s.Ready(lan.HasServices) })
 }
 
 // keepJournal writes the journal of lbd to a file.

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,19 +22,18 @@ import (
 )
 
 const (
-	vip           = "10.88.0.50"
-	visitor       = "10.9.0.2"
+	vip           = lan.VIP
+	visitor       = lan.RoutedClient
 	soakStartTime = 2 * time.Minute
 
 	portTCP, portNAT, portDSR = 7000, 7001, 7002 // ports on the VIP; backends echo on the last one
 	portCalm, portFaulty      = 8080, 8081       // ports on the backends
 )
 
-// soakSite is a LAN with three nodes, three backends, and a router that leads to the visitor and runs the CA.
+// soakSite is a LAN with three nodes, three backends, a CA, and a router that leads to the visitor.
 type soakSite struct {
-	*lan.LAN
+	*lan.Site
 	ca       *lan.CA
-	visitor  *l4test.Namespace
 	nodes    []*node // the last one answers ARP for the VIP while it lives
 	backends []*backend
 	quarter  time.Duration // a quarter of the soak's duration; also the lifetime of a certificate
@@ -50,11 +48,11 @@ type node struct {
 // start builds the site, and returns when it serves with a certificate of the CA. After an error, the caller closes it.
 func (s *soakSite) start(lbd, deb string, quarter time.Duration) (err error) {
 	s.quarter = quarter
-	s.LAN, err = lan.New("soak", lbd, filepath.Join(filepath.Dir(lbd), "lbctl"))
+	s.Site, err = lan.Build(lan.Plan{Name: "soak", LBD: lbd, Routed: true})
 	if err != nil {
 		return err
 	}
-	if err := s.addRouter(); err != nil {
+	if err := s.addCA(); err != nil {
 		return err
 	}
 	key := cluster.NewKey()
@@ -72,35 +70,15 @@ func (s *soakSite) start(lbd, deb string, quarter time.Duration) (err error) {
 	if err := errors.Join(s.configure(s.nodes[0]), s.awaitNodes()); err != nil {
 		return err
 	}
-	return errors.Join(until(s.putOwnerLast), until(func() error { return s.visitor.Do(s.verifyCertificate) }))
+	return errors.Join(until(s.putOwnerLast), until(func() error { return s.Client.Do(s.verifyCertificate) }))
 }
 
-func (s *soakSite) addRouter() error {
-	router, err := s.Join("router", 100)
-	if err != nil {
-		return err
-	}
-	s.visitor, err = s.Network.Namespace("visitor")
-	if err != nil {
-		return err
-	}
-	end := func(in *l4test.Namespace, name, address string) l4test.End {
-		return l4test.End{In: in, Name: name, Address: []netip.Prefix{netip.MustParsePrefix(address + "/24")}}
-	}
-	err = errors.Join(router.Router(), s.Network.Connect(end(router, "visitor", "10.9.0.1"), end(s.visitor, "eth0", visitor), 1500),
-		lan.Command(s.visitor, "ip", "route add default via 10.9.0.1"))
+func (s *soakSite) addCA() error {
+	host, err := s.AddHost("ca", 100)
 	if err == nil {
-		s.ca, err = lan.StartCA(context.Background(), router, s.Dir, vip, s.quarter)
+		s.ca, err = lan.StartCA(context.Background(), host, s.Dir, vip, s.quarter)
 	}
 	return err
-}
-
-func (s *soakSite) join(name string, host int) (*l4test.Namespace, error) {
-	ns, err := s.Join(name, host)
-	if err != nil {
-		return nil, err
-	}
-	return ns, lan.Command(ns, "ip", "route add default via "+lan.CAAddress)
 }
 
 // nodeSettings has the settings of the package's own file, and those without which there is no cluster.
@@ -112,9 +90,6 @@ announce: { l2: { interfaces: [eth0] } }
 `
 
 func (s *soakSite) addNode(name string, host int, deb string, key cluster.Key) error {
-	if _, err := s.join(name, host); err != nil {
-		return err
-	}
 	m, err := s.Machine(name)
 	if err != nil {
 		return err
@@ -183,11 +158,11 @@ func (s *soakSite) configure(on *node) error {
 }
 
 func (s *soakSite) putOwnerLast() error {
-	status, err := s.nodes[0].Status()
-	if err != nil || len(status.VIPs) != 1 || len(status.VIPs[0].Nodes) != 1 {
-		return fmt.Errorf("not one node answers ARP: %+v, %v", status.VIPs, err)
+	name, err := s.Owner()
+	if err != nil {
+		return err
 	}
-	owner := slices.IndexFunc(s.nodes, func(n *node) bool { return n.Name == status.VIPs[0].Nodes[0] })
+	owner := slices.IndexFunc(s.nodes, func(n *node) bool { return n.Name == name })
 	s.nodes[owner], s.nodes[2] = s.nodes[2], s.nodes[owner]
 	return nil
 }
@@ -225,8 +200,8 @@ func (s *soakSite) close(logs string) error {
 	if s.ca != nil {
 		s.ca.Close()
 	}
-	if s.LAN != nil {
-		errs = append(errs, s.LAN.Close())
+	if s.Site != nil {
+		errs = append(errs, s.Site.Close())
 	}
 	return errors.Join(errs...)
 }
@@ -250,16 +225,13 @@ const (
 var sicknesses = []string{failsHalf, isSlow, hangs, crashes}
 
 func (s *soakSite) addBackend(host int) (err error) {
-	b, name := &backend{address: fmt.Sprint("10.88.0.", host), weight: 1}, fmt.Sprint("backend-", host)
+	b := &backend{address: fmt.Sprint("10.88.0.", host), weight: 1}
 	s.backends = append(s.backends, b)
-	b.host, err = s.join(name, host)
+	b.host, err = s.AddBackend(host, vip)
 	if err != nil {
 		return err
 	}
-	return errors.Join(b.serveCalm(), b.serveFaulty(), b.serveEcho(), b.echoDatagrams(b.address),
-		lan.Command(b.host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/%s --run-dir %s/%[3]s",
-			vip, s.Pins(), name, s.Dir),
-		b.echoDatagrams(vip))
+	return errors.Join(b.serveCalm(), b.serveFaulty(), b.serveEcho(), b.echoDatagrams(b.address), b.echoDatagrams(vip))
 }
 
 // listen opens a port. Its connections send no keepalives, which would hide the timers of the nodes.

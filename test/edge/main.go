@@ -22,7 +22,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
-	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // Flags that apply to every site.
@@ -42,16 +41,18 @@ func main() {
 	other := flag.String("other", "bin/lbd-other", "with -nat: upgrade to this daemon, whose maps have another layout")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	plan := lan.Plan{Name: "cirque-edge", LBD: *lbd, LBCtl: *lbctl, Logs: *keptLogs, Hosts: hosts}
 	var err error
 	switch {
 	case *routers != "":
-		err = proveRouters(ctx, *lbd, *lbctl, strings.Fields(*routers))
+		err = proveRouters(ctx, plan, strings.Fields(*routers))
 	case *peers:
-		err = compare(ctx, *lbd, *lbctl)
+		err = compare(ctx, plan)
 	case *nat:
-		err = visit(*lbd, *lbctl, "", func(s *site) error { return (&natSite{site: s}).prove(ctx, *lbd, *other) })
+		plan.Routed, plan.IPv6 = true, true
+		err = visit(plan, func(s *site) error { return (&natSite{site: s}).prove(ctx, *lbd, *other) })
 	default:
-		err = visit(*lbd, *lbctl, "", func(s *site) error { return s.prove(ctx) })
+		err = visit(plan, func(s *site) error { return s.prove(ctx) })
 	}
 	stop()
 	if err != nil {
@@ -61,7 +62,7 @@ func main() {
 }
 
 func (s *site) prove(ctx context.Context) (err error) {
-	s.ca, err = lan.StartCA(ctx, s.client, s.Dir, vip, 90*24*time.Hour)
+	s.ca, err = lan.StartCA(ctx, s.Client, s.Dir, vip, 90*24*time.Hour)
 	defer s.ca.Close()
 	if err != nil {
 		return err
@@ -69,9 +70,9 @@ func (s *site) prove(ctx context.Context) (err error) {
 	if err := errors.Join(s.start(ctx), s.configure(ctx)); err != nil {
 		return err
 	}
-	clients := startLoad(s.client, s.vip, s.ca.Roots)
-	defer clients.close()
-	if err := rig.Until(ctx, startTime, clients.flows); err != nil {
+	clients := s.startLoad(names[0])
+	defer clients.Stop()
+	if err := clients.Await(ctx, startTime, 1); err != nil {
 		return err
 	}
 	var held, failed []string

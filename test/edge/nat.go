@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -19,17 +20,16 @@ var natVIPs = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.7:7"), netip.Mus
 
 const backendHost = 200
 
-// natSite has NAT services and no listeners. The client of the site is its ECMP router, and the
-// backends are three ports of a host that has neither an agent nor a route to the visitor.
+// natSite has NAT services and no listeners. Its router spreads flows by ECMP, and the
+// backends are three ports of a host that has neither an agent nor a route to the client.
 type natSite struct {
 	*site
-	visitor *l4test.Namespace
-	load    *natLoad
+	load *natLoad
 }
 
 // lanAddresses returns the IPv4 and the IPv6 address of a host on the bridge.
 func lanAddresses(host int) []netip.Addr {
-	return []netip.Addr{netip.MustParseAddr(fmt.Sprint("10.88.0.", host)), netip.MustParseAddr(fmt.Sprint("fd88::", host))}
+	return []netip.Addr{lan.Address(host), lan.Address6(host)}
 }
 
 var shortNATSteps = []string{"ECMP reorders the nodes", "a node drains, ECMP omits it", "the node returns", "a node dies"}
@@ -39,8 +39,8 @@ func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 	if err := s.begin(ctx, lbd); err != nil {
 		return err
 	}
-	s.load = startNATLoad(s.visitor)
-	defer s.load.close()
+	s.load = startNATLoad(s.Client)
+	defer s.load.Stop()
 	last := s.nodes[2]
 	steps := []natStep{
 		{"nothing changes", func() error { return s.show(ctx) }, nil},
@@ -50,7 +50,7 @@ func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 			return s.drain(last, func(e l4test.Echo) bool { return e.Server.String() == "10.88.0.200:7001" },
 				"backend", "drain", "v4/10.88.0.200:7001")
 		}, nil},
-		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(f lostFlow) bool { return f.Server.Port() == 7001 }},
+		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(f flows.Loss) bool { return f.Server.Port() == 7001 }},
 		{"a node drains, ECMP omits it", func() error {
 			return errors.Join(s.spread(1, 2), s.drain(last, atLastNode, "node", "drain"))
 		}, nil},
@@ -74,8 +74,8 @@ func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 
 // lostWithLastNode includes single datagrams of other nodes, because those of a moved row may visit
 // the dead node until its death is detected.
-func lostWithLastNode(f lostFlow) bool {
-	return atLastNode(f.Echo) || f.LocalAddr().Network() == "udp" && errors.Is(f.err, os.ErrDeadlineExceeded)
+func lostWithLastNode(f flows.Loss) bool {
+	return atLastNode(f.Echo) || f.LocalAddr().Network() == "udp" && errors.Is(f.Err, os.ErrDeadlineExceeded)
 }
 
 func atLastNode(e l4test.Echo) bool { return slices.Contains(lanAddresses(3), e.Source.Addr()) }
@@ -99,32 +99,16 @@ func (s *natSite) begin(ctx context.Context, lbd string) error {
 	return rig.Until(ctx, startTime, s.ready)
 }
 
-// connect adds IPv6, the visitor and the backends, which serve until the process ends.
+// connect adds the backends, which serve until the process ends.
 func (s *natSite) connect() error {
-	host, err := s.Join("backend", backendHost)
-	if err == nil {
-		s.visitor, err = s.Network.Namespace("visitor")
-	}
+	host, err := s.AddHost("backend", backendHost)
 	if err != nil {
 		return err
 	}
-	near := []netip.Prefix{netip.MustParsePrefix("198.51.100.1/24"), netip.MustParsePrefix("2001:db8:1::1/64")}
-	far := []netip.Prefix{netip.MustParsePrefix("198.51.100.2/24"), netip.MustParsePrefix("2001:db8:1::2/64")}
-	errs := []error{s.client.Router(),
-		s.Network.Connect(l4test.End{In: s.client, Name: "visitor", Address: near},
-			l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500)}
-	for number, ns := range map[int]*l4test.Namespace{
-		1: s.nodes[0].Namespace, 2: s.nodes[1].Namespace, 3: s.nodes[2].Namespace, 100: s.client, backendHost: host,
-	} {
-		errs = append(errs, lan.Command(ns, "ip", "address add fd88::%d/64 dev eth0 nodad", number))
-	}
-	for version, gateway := range lanAddresses(100) {
-		errs = append(errs, lan.Command(s.visitor, "ip", "route add default via %s", near[version].Addr()))
-		for _, n := range s.nodes {
-			errs = append(errs, lan.Command(n.Namespace, "ip", "route add default via %s", gateway))
-		}
+	errs := []error{lan.Command(host, "ip", "-4 route del default"), lan.Command(host, "ip", "-6 route del default")}
+	for _, address := range lanAddresses(backendHost) {
 		for port := range uint16(3) {
-			_, err := host.ServeEcho(netip.AddrPortFrom(lanAddresses(backendHost)[version], 7001+port))
+			_, err := host.ServeEcho(netip.AddrPortFrom(address, 7001+port))
 			errs = append(errs, err)
 		}
 	}
@@ -132,15 +116,8 @@ func (s *natSite) connect() error {
 }
 
 // spread routes the VIPs to these nodes.
-func (s *natSite) spread(nodes ...int) (err error) {
-	for version, vip := range natVIPs {
-		var hops []netip.Addr
-		for _, n := range nodes {
-			hops = append(hops, lanAddresses(n)[version])
-		}
-		err = errors.Join(err, s.client.Route(netip.PrefixFrom(vip.Addr(), vip.Addr().BitLen()), hops...))
-	}
-	return err
+func (s *natSite) spread(nodes ...int) error {
+	return errors.Join(s.Spread(natVIPs[0].Addr(), nodes...), s.Spread(natVIPs[1].Addr(), nodes...))
 }
 
 // apply configures the services with backends at these ports.
@@ -162,7 +139,7 @@ func (s *natSite) apply(ports ...uint16) error {
 
 // show prints the reports of lbctl about the services and about one flow.
 func (s *natSite) show(ctx context.Context) error {
-	e, err := s.visitor.DialEcho("udp", natVIPs[0], natTimeout)
+	e, err := s.Client.DialEcho("udp", natVIPs[0], natTimeout)
 	if err != nil {
 		return err
 	}

@@ -91,13 +91,13 @@ var stacks = []stack{
 }
 
 // compare runs the same events with each stack, and prints a table.
-func compare(ctx context.Context, lbd, lbctl string) error {
+func compare(ctx context.Context, plan lan.Plan) error {
 	fmt.Println("| lost connections, refused ones, longest time without a response | the active node dies | it drains | " +
 		"all nodes are upgraded |\n|---|---|---|---|")
 	var errs []error
 	for i := range stacks {
 		var results []string
-		err := visit(lbd, lbctl, "", func(s *site) (err error) { results, err = stacks[i].measure(ctx, s); return err })
+		err := visit(plan, func(s *site) (err error) { results, err = stacks[i].measure(ctx, s); return err })
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", stacks[i].name, err))
 		}
@@ -111,9 +111,9 @@ func (k *stack) measure(ctx context.Context, s *site) (results []string, err err
 	if err := k.begin(ctx, s); err != nil {
 		return nil, err
 	}
-	l := startLoad(s.client, s.vip, nil)
-	defer l.close()
-	if err := rig.Until(ctx, startTime, l.flows); err != nil {
+	l := s.startLoad("")
+	defer l.Stop()
+	if err := l.Await(ctx, startTime, 1); err != nil {
 		return nil, err
 	}
 	for _, event := range []func(context.Context, *site) (repair func() error, err error){k.kill, k.drainActive, k.upgradeAll} {
@@ -123,7 +123,8 @@ func (k *stack) measure(ctx context.Context, s *site) (results []string, err err
 			return results, err
 		}
 		time.Sleep(patience + time.Second) // lost connections time out
-		silent, lost := l.silence(), l.end()
+		report := l.Take()
+		silent, lost := report.Silence, l.byNode(report)
 		refused := lost[rejected]
 		delete(lost, rejected)
 		total := 0

@@ -28,12 +28,13 @@ type trial struct {
 }
 
 // proveRouters runs the steps with each router, with BFD and without it.
-func proveRouters(ctx context.Context, lbd, lbctl string, routers []string) error {
+func proveRouters(ctx context.Context, plan lan.Plan, routers []string) error {
+	plan.Routed = true
 	var errs []error
 	fmt.Println("| router | event | result |\n|---|---|---|")
 	for _, router := range routers {
 		for _, bfd := range []bool{true, false} {
-			if err := visit(lbd, lbctl, router, func(s *site) error { return s.proveRouter(ctx, router, bfd) }); err != nil {
+			if err := visit(plan, func(s *site) error { return s.proveRouter(ctx, router, bfd) }); err != nil {
 				errs = append(errs, fmt.Errorf("%s: %w", router, err))
 			}
 		}
@@ -48,6 +49,9 @@ func proveRouters(ctx context.Context, lbd, lbctl string, routers []string) erro
 // proveRouter runs the steps with one router, and prints a line for each.
 func (s *site) proveRouter(ctx context.Context, router string, bfd bool) (err error) {
 	s.bfd = bfd
+	if err := s.route(router); err != nil {
+		return err
+	}
 	if err := s.start(ctx); err != nil {
 		return err
 	}
@@ -56,15 +60,16 @@ func (s *site) proveRouter(ctx context.Context, router string, bfd bool) (err er
 		return err
 	}
 	defer packets.socket.Close()
-	t := &trial{s, startLoad(s.client, s.vip, nil), packets}
+	t := &trial{s, s.startLoad(""), packets}
 	defer func() {
-		t.load.close()
+		t.load.Stop()
+		t.end() // adds the last losses to the log
 		if err != nil {
 			err = errors.Join(err, os.WriteFile(filepath.Join(s.Dir, "lost.log"), t.log, 0o644))
 		}
 	}()
 	t.addArrivals() // before the VIP exists, so that connections begin while its configuration spreads
-	if err := errors.Join(s.serve(ctx), rig.Until(ctx, startTime, t.flows)); err != nil {
+	if err := errors.Join(s.serve(ctx), t.Await(ctx, startTime, 1)); err != nil {
 		return err
 	}
 	steps := []func(context.Context) (result string, err error){t.losePower, t.loseProcesses, t.drain, t.upgrade, t.crash}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,10 +17,9 @@ import (
 
 // Addresses of a site with a router. The VIP is in no network, so only routes lead to it.
 const (
-	routedVIP    = "192.0.2.10"
-	routedOrigin = "10.89.0.100:8080"
-	routerLAN    = "10.88.0.254"
-	routerClient = "10.89.0.254"
+	routedVIP    = lan.RoutedVIP
+	routedOrigin = lan.RoutedClient + ":8080"
+	routerLAN    = lan.Gateway
 )
 
 // router is the host between the client and the nodes. It gets the VIP from them by BGP.
@@ -88,30 +86,14 @@ router bgp 65000
 exit
 `
 
-// route puts a router between the client and the bridge.
-func (s *site) route(name string) (err error) {
+// route starts BIRD or FRR on the router.
+func (s *site) route(name string) error {
 	programs, known := routerPrograms[name]
 	if !known {
 		return fmt.Errorf("no router %q: use bird or frr", name)
 	}
-	r := &router{name: name, protocol: programs.protocol}
-	r.Namespace, err = s.Join("router", 254)
-	if err != nil {
-		return err
-	}
-	s.router, s.vip, s.origin = r, routedVIP, routedOrigin
-	s.client, err = s.Network.Namespace("client")
-	if err != nil {
-		return err
-	}
-	end := func(in *l4test.Namespace, name, address string) l4test.End {
-		return l4test.End{In: in, Name: name, Address: []netip.Prefix{netip.MustParsePrefix(address + "/24")}}
-	}
-	host, _, _ := strings.Cut(routedOrigin, ":")
-	if err := errors.Join(r.Router(), s.Network.Connect(end(r.Namespace, "client", routerClient), end(s.client, "eth0", host), 1500),
-		lan.Command(s.client, "ip", "route add default via "+routerClient)); err != nil {
-		return err
-	}
+	r := &router{Namespace: s.Router, name: name, protocol: programs.protocol}
+	s.router = r
 	dir := filepath.Join(s.Dir, name)
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err

@@ -4,16 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 const (
-	vip       = "10.88.0.50"
+	vip       = lan.VIP
 	origin    = "10.88.0.100:8080" // at the client
 	startTime = 90 * time.Second   // until the nodes serve, on a busy machine as well
 )
@@ -23,11 +25,10 @@ var names = []string{"shop.example", "www.shop.example"}
 
 // site is a bridge with three nodes and a client.
 type site struct {
-	*lan.LAN
+	*lan.Site
 	ca          *lan.CA
-	client      *l4test.Namespace
 	nodes       []*node
-	router      *router // nil: the client is on the bridge
+	router      *router // nil unless the nodes announce the VIP by BGP
 	bfd         bool    // between the router and the nodes
 	static      bool    // the VIPs have static routes, and the nodes do not announce them
 	vip, origin string  // the origin runs at the client
@@ -40,57 +41,24 @@ type node struct {
 	name string
 }
 
-// visit builds the network, with a router if it is named, and starts the origin. It removes both when
-// use has returned. After an error it keeps the logs.
-func visit(lbd, lbctl, router string, use func(*site) error) (err error) {
-	s := &site{vip: vip, origin: origin}
-	s.LAN, err = lan.New("cirque-edge", lbd, lbctl)
-	defer func() {
-		if err != nil {
-			err = errors.Join(fmt.Errorf("%w; the logs are in %s", err, *keptLogs), rig.CopyLogs(*keptLogs, s.Dir))
+// visit builds a site, starts the origin, and calls use.
+func visit(plan lan.Plan, use func(*site) error) error {
+	fmt.Printf("hosts: %s\n", plan.Hosts)
+	return lan.Visit(plan, func(built *lan.Site) error {
+		s := &site{Site: built, vip: vip, origin: origin}
+		if plan.Routed {
+			s.vip, s.origin = routedVIP, routedOrigin
 		}
-		err = errors.Join(err, s.Close())
-	}()
-	if err != nil {
-		return err
-	}
-	s.Hosts = hosts
-	fmt.Printf("hosts: %s\n", hosts)
-	if err := s.build(router); err != nil {
-		return err
-	}
-	backend, err := serveOrigin(s.client, s.origin)
-	if err != nil {
-		return err
-	}
-	defer backend.Close()
-	return use(s)
-}
-
-func (s *site) build(router string) (err error) {
-	if router == "" {
-		s.client, err = s.Join("client", 100)
-	} else {
-		err = s.route(router)
-	}
-	if err != nil {
-		return err
-	}
-	for i, name := range lan.Nodes {
-		n := &node{name: name}
-		n.Namespace, err = s.Join(n.name, i+1)
+		for _, name := range s.Names {
+			s.nodes = append(s.nodes, &node{s.Host(name), s.Node(name), name})
+		}
+		backend, err := flows.ServeOrigin(s.Client, s.origin)
 		if err != nil {
 			return err
 		}
-		if router != "" {
-			if err := lan.Command(n.Namespace, "ip", "route add default via "+routerLAN); err != nil {
-				return err
-			}
-		}
-		n.lbd = s.Node(name)
-		s.nodes = append(s.nodes, n)
-	}
-	return nil
+		defer backend.Close()
+		return use(s)
+	})
 }
 
 // start runs lbd on all nodes, and configures them by one command.
@@ -103,17 +71,7 @@ func (s *site) start(ctx context.Context) error {
 	if !s.static {
 		settings += "\nannounce: { " + announce + " }"
 	}
-	for i, n := range s.nodes {
-		if err := errors.Join(s.Install(n.name, i+1, settings), s.PowerOn(n.name)); err != nil {
-			return err
-		}
-	}
-	for _, n := range s.nodes {
-		if err := rig.Until(ctx, startTime, func() error { return n.lbd.Ctl("config", "adopt") }); err != nil {
-			return err
-		}
-	}
-	return nil
+	return s.StartShared(ctx, settings)
 }
 
 // configure describes the whole site by one command, and returns when all nodes serve it with a
@@ -153,28 +111,17 @@ func (s *site) ready() error {
 			return fmt.Errorf("the router sends the VIP to %v", hops)
 		}
 	}
-	for _, n := range s.nodes {
-		status, err := n.lbd.Status()
-		if err != nil {
-			return err
-		}
-		if !status.AllServe(len(s.nodes)) || s.router == nil && !s.static && (len(status.VIPs) != 1 || len(status.VIPs[0].Nodes) != 1) {
-			return fmt.Errorf("%s has the nodes %+v and the VIPs %+v", n.name, status.Nodes, status.VIPs)
-		}
+	if s.router != nil || s.static {
+		return s.Ready()
 	}
-	return nil
+	return s.Ready(lan.HasOneOwner)
 }
 
 // owner returns the node that answers ARP for the VIP.
 func (s *site) owner() (*node, error) {
-	status, err := s.nodes[0].lbd.Status()
+	name, err := s.Owner()
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range s.nodes {
-		if len(status.VIPs) == 1 && len(status.VIPs[0].Nodes) > 0 && status.VIPs[0].Nodes[0] == n.name {
-			return n, nil
-		}
-	}
-	return nil, errors.New("no node answers ARP for the VIP")
+	return s.nodes[slices.Index(s.Names, name)], nil
 }

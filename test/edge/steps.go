@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -81,10 +80,10 @@ func (s *site) stallOwner(ctx context.Context, earlier *load) error {
 		return err
 	}
 	time.Sleep(removalTime)
-	l := startLoad(s.client, s.vip, nil)
-	defer l.close()
-	err = errors.Join(rig.Until(ctx, startTime, l.flows),
-		lan.Command(s.client, "ip", "neigh replace %s lladdr %s dev eth0 nud reachable", s.vip, card.HardwareAddr))
+	l := s.startLoad("")
+	defer l.Stop()
+	err = errors.Join(l.Await(ctx, startTime, 1),
+		lan.Command(s.Client, "ip", "neigh replace %s lladdr %s dev eth0 nud reachable", s.vip, card.HardwareAddr))
 	time.Sleep(time.Second)
 	err = errors.Join(err, syscall.Kill(owner.lbd.Supervisor.Process.Pid, syscall.SIGCONT), rig.Until(ctx, startTime, s.ready))
 	time.Sleep(patience + time.Second) // a connection that hangs times out
@@ -133,17 +132,11 @@ func (s *site) renew(ctx context.Context, l *load) error {
 // get requests a page of a domain. It returns the node that served it, and the serial number of
 // the certificate.
 func (s *site) get(domain string) (node, serial string, err error) {
-	plain, err := dial(s.client, s.vip+":443")
+	f, err := s.client(domain).Try()
 	if err != nil {
 		return "", "", err
 	}
-	defer plain.Close()
-	plain.SetDeadline(time.Now().Add(patience))
-	c := tls.Client(plain, &tls.Config{RootCAs: s.ca.Roots, ServerName: domain})
-	if node, _, err = request(c, bufio.NewReader(c)); err != nil {
-		return "", "", err
-	}
-	return node, c.ConnectionState().PeerCertificates[0].SerialNumber.Text(16), nil
+	return nodeOf(f), f.Conn.(*tls.Conn).ConnectionState().PeerCertificates[0].SerialNumber.Text(16), nil
 }
 
 func (s *site) checkOrders(want int) error {
@@ -158,10 +151,10 @@ func (s *site) checkOrders(want int) error {
 func (s *site) silence(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	err := rig.Until(ctx, startTime, func() error {
-		if err := lan.Command(s.client, "ip", "neigh flush dev eth0"); err != nil {
+		if err := lan.Command(s.Client, "ip", "neigh flush dev eth0"); err != nil {
 			return err
 		}
-		return s.client.Do(func() error {
+		return s.Client.Do(func() error {
 			c, err := net.DialTimeout("tcp", s.vip+":80", 100*time.Millisecond) // the resolution of the result
 			if err == nil {
 				c.Close()

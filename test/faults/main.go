@@ -21,6 +21,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
@@ -56,7 +57,7 @@ func switched(onNode bool, program, cause, end string) func(*site, string, bool)
 	return func(s *site, node string, broken bool) error {
 		in, line := s.Bridge, end
 		if onNode {
-			in = s.nodes[node]
+			in = s.Host(node)
 		}
 		if broken {
 			line = cause
@@ -66,7 +67,8 @@ func switched(onNode bool, program, cause, end string) func(*site, string, bool)
 }
 
 var faults = []fault{
-	{"the tunnel's port is filtered", "does not reply to the heartbeats", filtered("private", "egress", "dport 6080 0xffff")},
+	{"the tunnel's port is filtered", "does not reply to the heartbeats",
+		filtered(lan.PrivatePort("NODE"), "egress", "dport 6080 0xffff")},
 	{"XDP cannot attach", "another XDP program", (*site).occupyXDP},
 	{"the public link fails", "eth0 has no link", switched(false, "ip", "link set NODE down", "link set NODE up")},
 	{"the public port drops all frames", "does not respond on eth0",
@@ -75,9 +77,9 @@ var faults = []fault{
 	{"the link to the backends fails", "no backend of the pool", switched(false, "ip", "link set NODE-back down", "link set NODE-back up")},
 	{"the backends' port drops all frames", "no backend of the pool",
 		switched(false, "ip", "link set NODE-back nomaster", "link set NODE-back master back")},
-	{"a firewall drops a checked port", "no backend of the pool app", filtered("back", "ingress", "dport 8080 0xffff")},
-	{"a firewall drops an unchecked port", "no backend of the pool unchecked", filtered("back", "ingress", "dport 8081 0xffff")},
-	{"the public port may not send from the VIP", "no handshake at", filtered("", "ingress", "src "+vip)},
+	{"a firewall drops a checked port", "no backend of the pool app", filtered("NODE-back", "ingress", "dport 8080 0xffff")},
+	{"a firewall drops an unchecked port", "no backend of the pool unchecked", filtered("NODE-back", "ingress", "dport 8081 0xffff")},
+	{"the public port may not send from the VIP", "no handshake at", filtered("NODE", "ingress", "src "+vip)},
 }
 
 func run(ctx context.Context, lbd, lbctl, only string) error {
@@ -107,15 +109,16 @@ func run(ctx context.Context, lbd, lbctl, only string) error {
 
 // try causes a fault and ends it, and returns for how long new connections failed.
 func (s *site) try(ctx context.Context, f fault) (time.Duration, error) {
-	node, err := s.owner()
+	node, err := s.Owner()
 	if err != nil {
 		return 0, err
 	}
 	if strings.Contains(f.name, "tunnel") { // the packets of clients reach the owner without one
 		node = lan.Nodes[(slices.Index(lan.Nodes, node)+1)%len(lan.Nodes)]
 	}
-	c := startClient(s.client)
-	defer c.close()
+	clients := flows.NewGroup()
+	defer clients.Stop()
+	clients.Arrive(connectEvery, s.client(listenerPort), s.client(natPort))
 	if err := f.set(s, node, true); err != nil {
 		return 0, err
 	}
@@ -124,16 +127,18 @@ func (s *site) try(ctx context.Context, f fault) (time.Duration, error) {
 		line, err = s.problem(node, f.reason)
 		return err
 	})
-	if err = errors.Join(err, c.awaitQuiet(ctx)); err != nil {
+	if err = errors.Join(err, awaitQuiet(ctx, clients)); err != nil {
 		return 0, err
 	}
-	failed, failing, _ := c.take()
-	fmt.Printf("%-36s %3d connections failed within %.1f s\n    %s\n", f.name, failed, failing.Seconds(), line)
-	if err := errors.Join(f.set(s, node, false), rig.Until(ctx, patience, s.ready), c.awaitQuiet(ctx)); err != nil {
+	lost := clients.Take().Lost
+	first, last := span(lost)
+	failing := last.Sub(first)
+	fmt.Printf("%-36s %3d connections failed within %.1f s\n    %s\n", f.name, len(lost), failing.Seconds(), line)
+	if err := errors.Join(f.set(s, node, false), rig.Until(ctx, patience, s.ready), awaitQuiet(ctx, clients)); err != nil {
 		return failing, err
 	}
-	if failed, _, cause := c.take(); failed > 0 {
-		return failing, fmt.Errorf("%d connections failed when %s returned, the first one %w", failed, node, cause)
+	if lost := clients.Lost(); len(lost) > 0 {
+		return failing, fmt.Errorf("%d connections failed when %s returned, the first one at %s", len(lost), node, lost[0])
 	}
 	return failing, nil
 }

@@ -117,7 +117,7 @@ func (l *lab) consistency(ctx context.Context, f flags) error {
 			r.failures = nil
 		}
 	}
-	pause(ctx, l.answerTime())
+	rig.Sleep(ctx, l.answerTime())
 	if err := l.blame(last); err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (l *lab) warmUp(ctx context.Context, connections int) error {
 	if err := l.load.do("/steady", o, nil); err != nil {
 		return err
 	}
-	pause(ctx, 3*beat+lookOn)
+	rig.Sleep(ctx, 3*beat+lookOn)
 	r, err := l.load.take()
 	if err == nil && (r.all().Failed > 0 || r.all().Live < connections*9/10) {
 		show(r, nil)
@@ -173,7 +173,7 @@ func (l *lab) suffer(ctx context.Context, e event, to *row) error {
 	}
 	began := time.Now()
 	out, err := e.run(l, ctx)
-	pause(ctx, lookOn)
+	rig.Sleep(ctx, lookOn)
 	r, err2 := l.load.take()
 	to.add(r, began, flows, out)
 	return errors.Join(err, err2, l.calm(ctx))
@@ -185,7 +185,7 @@ func (l *lab) calm(ctx context.Context) error {
 	if err := l.load.do("/renew", order{}, nil); err != nil {
 		return err
 	}
-	pause(ctx, 3*beat)
+	rig.Sleep(ctx, 3*beat)
 	return nil
 }
 

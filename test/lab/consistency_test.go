@@ -1,13 +1,15 @@
 package main
 
 import (
-	"bufio"
-	"io"
+	"fmt"
 	"net"
 	"net/netip"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/flows"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 )
 
 func TestARowCountsByWhoHadTheConnection(t *testing.T) {
@@ -66,7 +68,7 @@ func through(t *testing.T) *load {
 			if err != nil {
 				return
 			}
-			go echo(c, c.RemoteAddr().String())
+			go l4test.EchoStream(c, c.LocalAddr().String(), c.RemoteAddr().String())
 		}
 	}()
 	at := netip.MustParseAddrPort(l.Addr().String())
@@ -99,9 +101,9 @@ func (l *load) first() string {
 
 func TestATunnelThatAnswersWithOthersBytesFails(t *testing.T) {
 	ours, theirs := net.Pipe()
-	go func() { theirs.Read(make([]byte, 100)); io.WriteString(theirs, "10.0.0.1 0 beef\n") }()
+	go func() { theirs.Read(make([]byte, 100)); fmt.Fprintf(theirs, "%-100s8 others", "10.0.0.2:7 10.0.0.1:9") }()
 	l := newLoad(netip.AddrPort{})
-	f := &flow{Conn: pipeConn{ours}, in: bufio.NewReader(ours), kind: tunnel, opened: time.Now()}
+	f := &flow{Flow: &flows.Flow{Echo: l4test.Echo{Conn: pipeConn{ours}}}, kind: tunnel}
 	if l.chat(t.Context(), f) {
 		t.Error("it did not fail")
 	}

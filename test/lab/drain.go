@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // drainNode drains a node and returns it to service. Connections stay in TIME_WAIT on that
@@ -22,14 +24,14 @@ func (l *lab) drainNode(ctx context.Context) (r report, verdicts []verdict, err 
 	if err := l.node(m).Ctl("node", "drain"); err != nil {
 		return r, nil, err
 	}
-	pause(ctx, time.Second) // until keep-alive clients have received "Connection: close"
+	rig.Sleep(ctx, time.Second) // until keep-alive clients have received "Connection: close"
 	if r, err = l.load.take(); err != nil {
 		return r, nil, err
 	}
 	if err := l.load.do("/hold", order{Ports: resting, AtOnce: 16}, nil); err != nil {
 		return r, nil, err
 	}
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	drained, err := l.load.take()
 	r.add(drained)
 	after, err2 := l.streams()
@@ -53,7 +55,7 @@ func (l *lab) undrainNode(ctx context.Context, r *report, m machine, resting int
 	if err := l.load.do("/again", order{AtOnce: 64}, &flows); err != nil {
 		return nil, err
 	}
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	if err := l.load.do("/release", order{}, nil); err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ func (l *lab) config(m machine) []byte {
 	return l.nodeConfig(m, settings{
 		LongDrain: !l.echo,
 		Data:      l.path(m.Name, "data"), Run: l.path(m.Name, "run"), Key: l.path("cluster.key"), Socket: l.node(m).Socket(),
-		Interface: m.uplink(), Pins: l.pins + "/" + m.Name, Processes: l.processes(), Threads: fmt.Sprint(l.threads()), Echo: l.echo,
+		Interface: m.uplink(), Pins: l.Pins() + "/" + m.Name, Processes: l.processes(), Threads: fmt.Sprint(l.threads()), Echo: l.echo,
 		Certificate: l.certificate, NAT: l.nat,
 	})
 }
@@ -67,6 +67,6 @@ func (t *topology) nodeConfig(m machine, s settings) []byte {
 // node returns the lbd of a machine.
 func (l *lab) node(m machine) *rig.Node {
 	n := rig.NewNode(l.lbd, l.path(m.Name))
-	n.Host = l.hosts[m.Name]
+	n.Host = l.Host(m.Name)
 	return n
 }

@@ -39,7 +39,7 @@ func (l *lab) loseWorker(ctx context.Context) (o outcome, err error) {
 	if err := syscall.Kill(victim, syscall.SIGSTOP); err != nil {
 		return o, fmt.Errorf("stop worker: %w", err)
 	}
-	pause(ctx, 400*time.Millisecond) // until its accept queues have connections
+	rig.Sleep(ctx, 400*time.Millisecond) // until its accept queues have connections
 	web, err1 := landed(l.VIP, s.ReadyPIDs())
 	echo, err2 := landed(echoOf(l.VIP), s.ReadyPIDs())
 	err = errors.Join(err1, err2)
@@ -109,7 +109,7 @@ func (l *lab) drainAndBack(ctx context.Context) (o outcome, err error) {
 	if err := l.drain(m); err != nil {
 		return o, err
 	}
-	pause(ctx, 3*beat)
+	rig.Sleep(ctx, 3*beat)
 	return o, errors.Join(l.undrain(m), l.settled(ctx))
 }
 
@@ -119,7 +119,7 @@ func (l *lab) reshuffle(ctx context.Context) (o outcome, err error) {
 		if err := l.announce(shift); err != nil {
 			return o, err
 		}
-		pause(ctx, beat+beat/2) // until each tunnel has sent a message
+		rig.Sleep(ctx, beat+beat/2) // until each tunnel has sent a message
 	}
 	return o, nil
 }
@@ -154,7 +154,7 @@ func (l *lab) restart(ctx context.Context, nodes []machine) (o outcome, err erro
 			return o, err
 		}
 	}
-	pause(ctx, 2*beat)
+	rig.Sleep(ctx, 2*beat)
 	for _, m := range nodes {
 		err = errors.Join(err, l.startNode(m))
 	}
@@ -165,7 +165,7 @@ func (l *lab) restart(ctx context.Context, nodes []machine) (o outcome, err erro
 // has not started.
 func (l *lab) killDaemon(m machine) (err error) {
 	config := l.path(m.Name, "lbd.yaml")
-	for _, pid := range lan.Processes(l.hosts[m.Name]) {
+	for _, pid := range lan.Processes(l.Host(m.Name)) {
 		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if words := strings.Split(string(line), "\x00"); slices.Contains(words, "run") && slices.Contains(words, config) {
 			err = errors.Join(err, syscall.Kill(pid, syscall.SIGKILL))
@@ -204,7 +204,7 @@ func (l *lab) migrate(ctx context.Context) (o outcome, err error) {
 
 // layouts lists a node's directories of pins, one for each layout.
 func (l *lab) layouts(m machine) (names []string) {
-	dirs, _ := os.ReadDir(l.pins + "/" + m.Name)
+	dirs, _ := os.ReadDir(l.Pins() + "/" + m.Name)
 	for _, d := range dirs {
 		names = append(names, d.Name())
 	}
@@ -216,7 +216,7 @@ func (l *lab) drainTwo(ctx context.Context) (o outcome, err error) {
 	if err := errors.Join(l.drain(nodes[0]), l.drain(nodes[1])); err != nil {
 		return o, err
 	}
-	pause(ctx, 3*beat)
+	rig.Sleep(ctx, 3*beat)
 	return o, errors.Join(l.undrain(nodes[1]), l.undrain(nodes[0]), l.settled(ctx))
 }
 
@@ -228,7 +228,7 @@ func (l *lab) partition(ctx context.Context) (o outcome, err error) {
 	if err := l.cut("add", nodes[2], nodes[:2]); err != nil {
 		return o, err
 	}
-	pause(ctx, 20*time.Second)
+	rig.Sleep(ctx, 20*time.Second)
 	o.note = fmt.Sprintf("seen after %s", l.noticed(began, nodes[:2], nodes[2]))
 	return o, errors.Join(l.cut("delete", nodes[2], nodes[:2]), l.settled(ctx))
 }
@@ -261,7 +261,7 @@ func (l *lab) loseLink(ctx context.Context) (o outcome, err error) {
 func (l *lab) outlive(ctx context.Context, m machine, began time.Time) (o outcome, err error) {
 	o.died = nodeDied(m, time.Now())
 	err = l.until(ctx, calmTime, "its peers agree without it", func() error { return l.agreedWithout(m) })
-	pause(ctx, l.answerTime()+beat)
+	rig.Sleep(ctx, l.answerTime()+beat)
 	peers := slices.DeleteFunc(l.role("node"), func(p machine) bool { return p.Name == m.Name })
 	o.note = fmt.Sprintf("seen after %s", l.noticed(began, peers, m))
 	return o, err
@@ -294,7 +294,7 @@ func (l *lab) killInDrain(ctx context.Context) (o outcome, err error) {
 	if err := l.drain(nodes[0]); err != nil {
 		return o, err
 	}
-	pause(ctx, 300*time.Millisecond)
+	rig.Sleep(ctx, 300*time.Millisecond)
 	began := time.Now()
 	if err := l.cutPower(nodes[2]); err != nil {
 		return o, err

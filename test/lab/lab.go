@@ -48,7 +48,7 @@ func open(ctx context.Context, w *world, f flags) (*lab, error) {
 	if f.lifetime > 0 {
 		l.smoke, l.echo, l.nat = true, true, true
 	}
-	if err := certtest.SelfSigned(24*time.Hour, "lab.example").Write(w.dir, "site"); err != nil {
+	if err := certtest.SelfSigned(24*time.Hour, "lab.example").Write(w.Dir, "site"); err != nil {
 		return nil, err
 	}
 	if err := errors.Join(rig.Install(l.lbd, f.lbd), rig.Install(w.path("lbctl"), f.lbctl)); err != nil {
@@ -207,5 +207,5 @@ The lab stays up until Ctrl-C. From another shell, as root:
   %[3]s --addr %[4]s explain 'tcp %[5]s:40000 > %[2]s'
   ls %[6]s   # configurations and logs
 `, filepath.Join(netnsDir, l.namespace(l.byName("client"))), l.VIP, l.node(m).LBCtl, l.node(m).Socket(),
-		l.byName("client").address(), l.dir)
+		l.byName("client").address(), l.Dir)
 }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -56,7 +57,7 @@ func TestTopologyRefusesNonsense(t *testing.T) {
 
 func TestNodeConfigurationsAreValid(t *testing.T) {
 	top := lookUp(t)
-	l := &lab{world: &world{topology: top, dir: "/tmp/x", pins: "/sys/fs/bpf/x"}}
+	l := &lab{world: &world{topology: top, LAN: &lan.LAN{Dir: "/tmp/x"}}}
 	for _, m := range top.role("node") {
 		c, err := config.Parse(l.config(m), config.Options{File: m.Name + ".yaml"})
 		if err != nil {
@@ -386,7 +387,7 @@ func TestJudgeCells(t *testing.T) {
 // servers in lbd's place: traffic flows and spreads, and a shift of the
 // router's next hops resets connections. So the tour's zero means something.
 func TestTheWorldLosesConnectionsWithoutUs(t *testing.T) {
-	testenv.Need(t, testenv.Network)
+	testenv.Need(t, lan.Rights)
 	testenv.NeedPrograms(t, "ip", "nsenter")
 	self, err := os.Executable()
 	if err != nil {
@@ -397,7 +398,7 @@ func TestTheWorldLosesConnectionsWithoutUs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() {
-		if err := w.close(); err != nil {
+		if err := w.Close(); err != nil {
 			t.Error(err)
 		}
 		if left, _ := filepath.Glob(filepath.Join(netnsDir, w.prefix+"*")); len(left) > 0 {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // The lifetime test opens WebSockets and NAT flows at two nodes. Then four other nodes join, drain,
@@ -53,7 +54,7 @@ func (l *lab) lifetime(ctx context.Context, connections int, after time.Duration
 	if err := errors.Join(l.routeTo(serving), l.load.do("/steady", o, nil)); err != nil {
 		return err
 	}
-	pause(ctx, 3*beat+lookOn)
+	rig.Sleep(ctx, 3*beat+lookOn)
 	var total report
 	if err := l.takeInto(&total, "before"); err != nil {
 		return err
@@ -64,7 +65,7 @@ func (l *lab) lifetime(ctx context.Context, connections int, after time.Duration
 		if serving, err = l.take(ctx, t.verb, m, serving); err != nil {
 			return fmt.Errorf("%s %s: %w", t.verb, m.Name, err)
 		}
-		pause(ctx, t.pause)
+		rig.Sleep(ctx, t.pause)
 		if err := l.takeInto(&total, t.verb+" "+m.Name); err != nil {
 			return err
 		}
@@ -74,7 +75,7 @@ func (l *lab) lifetime(ctx context.Context, connections int, after time.Duration
 			}
 		}
 	}
-	pause(ctx, after)
+	rig.Sleep(ctx, after)
 	if err := errors.Join(ctx.Err(), l.takeInto(&total, after.String()+" later")); err != nil {
 		return err
 	}

@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/flows"
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -34,7 +36,6 @@ const (
 const (
 	patience    = 8 * time.Second // for a connection, a response, the next line of a stream
 	think       = 250 * time.Millisecond
-	shortAtOnce = 1024
 	maxFailures = 20_000 // with details; all are counted
 )
 
@@ -55,17 +56,13 @@ type load struct {
 
 // flow is one connection.
 type flow struct {
-	net.Conn // nil with HTTP/3
-	quic     *rig.QUICConn
-	id       string // a connection ID of the server, from the first response on
-	in       *bufio.Reader
-	kind     string
-	opened   time.Time
-	node     string // sender of the first response; "" before
+	*flows.Flow // its Conn is nil with HTTP/3
+	quic        *rig.QUICConn
+	id          string // a connection ID of the server, from the first response on
+	kind        string
+	node        string // sender of the first response; "" before
 
-	nonce   string    // the next response must contain it; "": any response is right
-	answers int       // number of responses
-	asked   time.Time // time of the last request
+	nonce string // the next response must contain it; "": any response is right
 }
 
 // report counts outcomes since the previous report.
@@ -175,19 +172,17 @@ func (l *load) count(kind string, t tally) {
 // dial connects from the given port, or from any port if that is 0. It returns nil after a
 // failure.
 func (l *load) dial(ctx context.Context, kind string, port int, to netip.AddrPort) *flow {
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(l.connect.Load()))
-	defer cancel()
-	f := &flow{kind: kind, opened: time.Now()}
-	var local net.Addr = &net.TCPAddr{Port: port}
+	c := flows.Client{To: to, ConnectTimeout: time.Duration(l.connect.Load()),
+		Bind: func() netip.AddrPort { return netip.AddrPortFrom(netip.Addr{}, uint16(port)) }}
 	if kind == natUDP {
-		local = &net.UDPAddr{Port: port}
+		c.Network, c.Repeat = "udp", beat
 	}
-	conn, err := (&net.Dialer{LocalAddr: local}).DialContext(ctx, local.Network(), to.String())
+	dialed, err := c.Dial(ctx)
+	f := &flow{Flow: dialed, kind: kind}
 	if err != nil {
 		l.fail(f, "connect", err)
 		return nil
 	}
-	f.Conn, f.in = conn, bufio.NewReader(conn)
 	l.opened(f)
 	return f
 }
@@ -224,28 +219,26 @@ func (l *load) open(ctx context.Context, kind string, port int, path string, las
 // ask sends a request and reads the head of its response. After a failure it closes the flow
 // and returns nil.
 func (l *load) ask(f *flow, path string, last bool) *http.Response {
-	f.asked = time.Now()
-	f.SetDeadline(f.asked.Add(time.Duration(l.answer.Load())))
-	head := "GET " + path + " HTTP/1.1\r\nHost: lab.example\r\n"
-	if last {
-		head += "Connection: close\r\n"
-	}
-	if _, err := io.WriteString(f, head+"\r\n"); err != nil {
-		l.fail(f, "request", err)
-		return nil
-	}
-	res, err := http.ReadResponse(f.in, nil)
-	if err == nil && res.StatusCode != http.StatusOK {
-		err = fmt.Errorf("status %d", res.StatusCode)
-	}
+	f.Client.Host, f.Client.Timeout = "lab.example", time.Duration(l.answer.Load())
+	res, err := f.Get(path, last)
 	if err != nil {
-		l.fail(f, "response", err)
+		l.fail(f, stageOf(err), err)
 		return nil
 	}
-	f.answers++
 	l.count(f.kind, tally{Requests: 1})
 	l.landed(f, cmp.Or(res.Header.Get("X-Node"), res.Header.Get("X-Origin")))
 	return res
+}
+
+// stageOf returns the stage at which an exchange has failed.
+func stageOf(err error) string {
+	if errors.Is(err, l4test.ErrDiffers) || errors.Is(err, l4test.ErrMoved) {
+		return "wrong"
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "write" {
+		return "request"
+	}
+	return "response"
 }
 
 func (l *load) landed(f *flow, node string) {
@@ -257,7 +250,7 @@ func (l *load) landed(f *flow, node string) {
 			f.id = f.quic.Socket.ID()
 		}
 		l.tally.Nodes[node]++
-		l.tally.Kinds[f.kind] = l.tally.Kinds[f.kind].plus(tally{Slowest: ms(time.Since(f.opened).Milliseconds())})
+		l.tally.Kinds[f.kind] = l.tally.Kinds[f.kind].plus(tally{Slowest: ms(time.Since(f.Opened).Milliseconds())})
 	}
 }
 
@@ -284,8 +277,8 @@ func (f *flow) whoami() string {
 
 func (l *load) fail(f *flow, stage string, err error) {
 	failed := failure{
-		Kind: f.kind, Stage: stage, Node: f.node, Opened: f.opened, At: time.Now(), Error: err.Error(),
-		Answers: f.answers, Asked: f.asked, Port: f.port(), ID: f.id,
+		Kind: f.kind, Stage: stage, Node: f.node, Opened: f.Opened, At: time.Now(), Error: err.Error(),
+		Answers: f.Replies, Asked: f.Asked, Port: f.port(), ID: f.id,
 		Reset: errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
 			errors.Is(err, syscall.ECONNREFUSED) || rig.IsReset(err),
 	}
@@ -317,23 +310,7 @@ func (l *load) end(f *flow, t tally) {
 
 // runShort opens a fixed number of connections per second.
 func (l *load) runShort(ctx context.Context, perSecond int) {
-	var flows sync.WaitGroup
-	defer flows.Wait()
-	room := make(chan struct{}, shortAtOnce)
-	beat := time.NewTicker(time.Second / time.Duration(perSecond))
-	defer beat.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-beat.C:
-		}
-		room <- struct{}{} // limits the connections without a response
-		flows.Go(func() {
-			l.one(context.WithoutCancel(ctx))
-			<-room
-		})
-	}
+	flows.Every(ctx, time.Second/time.Duration(perSecond), func(int) { l.one(context.WithoutCancel(ctx)) })
 }
 
 func (l *load) one(ctx context.Context) {
@@ -364,7 +341,7 @@ func (l *load) runKeep(ctx context.Context) {
 			}
 		}
 		if f == nil {
-			pause(ctx, think) // a refusal must not cause a flood of connections
+			rig.Sleep(ctx, think) // a refusal must not cause a flood of connections
 		}
 	}
 }
@@ -372,14 +349,13 @@ func (l *load) runKeep(ctx context.Context) {
 // idle waits for the think time. If the proxy closes meanwhile, it closes the flow and returns
 // false.
 func (l *load) idle(f *flow) bool {
-	f.SetReadDeadline(time.Now().Add(think/2 + rand.N(think)))
-	switch _, err := f.in.Peek(1); {
-	case isTimeout(err):
+	switch err := f.Idle(think/2 + rand.N(think)); {
+	case err == nil:
 		return true
 	case errors.Is(err, io.EOF):
 		l.end(f, tally{Moved: 1})
 	default:
-		l.fail(f, "idle", cmp.Or(err, errors.New("an answer to nothing")))
+		l.fail(f, "idle", err)
 	}
 	return false
 }
@@ -391,7 +367,7 @@ func (l *load) runStream(ctx context.Context) {
 		if f != nil {
 			l.follow(ctx, f, res)
 		} else {
-			pause(ctx, think)
+			rig.Sleep(ctx, think)
 		}
 	}
 }
@@ -436,7 +412,7 @@ func (l *load) rest(ctx context.Context, ports []int) []liveFlow {
 		if f == nil || !l.finish(f, res) {
 			continue
 		}
-		f.in.Peek(1) // until the proxy has closed
+		f.Idle(f.Client.Timeout) // until the proxy has closed
 		list = append(list, liveFlow{short, port, f.node, ""})
 		l.end(f, tally{Ended: 1})
 	}
@@ -446,12 +422,12 @@ func (l *load) rest(ctx context.Context, ports []int) []liveFlow {
 // again sends one more request on every held connection.
 func (l *load) again(atOnce int) {
 	l.mu.Lock()
-	flows := l.held
+	all := l.held
 	l.held = nil
 	l.mu.Unlock()
 	var askers sync.WaitGroup
 	room := make(chan struct{}, max(atOnce, 1))
-	for _, f := range flows {
+	for _, f := range all {
 		room <- struct{}{}
 		askers.Go(func() {
 			defer func() { <-room }()
@@ -474,10 +450,10 @@ func (l *load) again(atOnce int) {
 // release closes the held connections.
 func (l *load) release() {
 	l.mu.Lock()
-	flows := l.held
+	all := l.held
 	l.held = nil
 	l.mu.Unlock()
-	for _, f := range flows {
+	for _, f := range all {
 		l.end(f, tally{Ended: 1})
 	}
 }
@@ -491,16 +467,4 @@ func (l *load) flows() []liveFlow {
 		list = append(list, liveFlow{f.kind, f.port(), f.node, f.id})
 	}
 	return list
-}
-
-func isTimeout(err error) bool {
-	var timed net.Error
-	return errors.As(err, &timed) && timed.Timeout()
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }

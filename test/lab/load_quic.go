@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -29,8 +30,8 @@ func quicOf(vip netip.AddrPort) netip.AddrPort { return netip.AddrPortFrom(vip.A
 // client has no connection IDs.
 func (l *load) runQUIC(ctx context.Context, client int, o order) {
 	rebinds := l.rebinds.Load() // a change between two connections applies to the second one
-	for pause(ctx, rand.N(think)); ctx.Err() == nil; pause(ctx, rand.N(think)) {
-		f, life := &flow{kind: http3, opened: time.Now()}, l.life.Load()
+	for rig.Sleep(ctx, rand.N(think)); ctx.Err() == nil; rig.Sleep(ctx, rand.N(think)) {
+		f, life := &flow{kind: http3, Flow: &flows.Flow{Opened: time.Now()}}, l.life.Load()
 		var err error
 		f.quic, err = rig.DialQUIC(ctx, quicOf(l.target), time.Duration(l.connect.Load()), client%2 == 0)
 		if err != nil {
@@ -57,7 +58,7 @@ func (l *load) useQUIC(ctx context.Context, f *flow, life int64, rebinds *int64,
 		go func() { downloaded <- l.download(ctx, f) }() // ends with the connection
 	}
 	every := cmp.Or(o.Every.duration(), think)
-	for last := false; !last && ctx.Err() == nil; pause(ctx, every/2+rand.N(every)) {
+	for last := false; !last && ctx.Err() == nil; rig.Sleep(ctx, every/2+rand.N(every)) {
 		last = l.life.Load() != life // one more request shows whether the connection has survived
 		if err == nil {
 			err = l.upload(ctx, f)
@@ -70,7 +71,7 @@ func (l *load) useQUIC(ctx context.Context, f *flow, life int64, rebinds *int64,
 		if err != nil && !(download && errors.Is(err, rig.ErrGoAway)) {
 			return err
 		}
-		if now := l.rebinds.Load(); now != *rebinds && f.answers > 0 {
+		if now := l.rebinds.Load(); now != *rebinds && f.Replies > 0 {
 			*rebinds = now
 			if err := f.quic.Socket.Move(); err != nil {
 				return err
@@ -85,7 +86,7 @@ func (l *load) useQUIC(ctx context.Context, f *flow, life int64, rebinds *int64,
 func (l *load) upload(ctx context.Context, f *flow) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(l.answer.Load()))
 	defer cancel()
-	f.asked = time.Now()
+	f.Asked = time.Now()
 	res, err := f.request(ctx, http.MethodPost, f.whoami(), strings.NewReader(strings.Repeat("x", uploadSize)))
 	if err != nil {
 		return err
@@ -98,7 +99,7 @@ func (l *load) upload(ctx context.Context, f *flow) error {
 	if res.StatusCode != http.StatusOK || !strings.Contains(string(body), f.nonce) {
 		return fmt.Errorf("the response to %s is %s: %.100q", f.nonce, res.Status, body)
 	}
-	f.answers++
+	f.Replies++
 	l.count(f.kind, tally{Requests: 1})
 	l.landed(f, cmp.Or(res.Header.Get("X-Node"), res.Header.Get("X-Origin")))
 	return nil
@@ -136,7 +137,7 @@ func (f *flow) request(ctx context.Context, method, path string, body io.Reader)
 
 // runRebinds changes the ports of all HTTP/3 clients at an interval.
 func (l *load) runRebinds(ctx context.Context, every time.Duration) {
-	for ; ctx.Err() == nil; pause(ctx, every) {
+	for ; ctx.Err() == nil; rig.Sleep(ctx, every) {
 		l.rebinds.Add(1)
 	}
 }

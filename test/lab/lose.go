@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // loseNode takes a node's link down and kills all its processes, as a power cut does, and
@@ -31,7 +32,7 @@ func (l *lab) loseNode(ctx context.Context) (r report, verdicts []verdict, err e
 	died := time.Now()
 	gone := l.until(ctx, settleTime, "its peers agree without it", func() error { return l.agreedWithout(m) })
 	took := time.Since(began)
-	pause(ctx, patience+2*time.Second) // until the timeouts of its clients have expired
+	rig.Sleep(ctx, patience+2*time.Second) // until the timeouts of its clients have expired
 	if r, err = l.load.take(); err != nil {
 		return r, nil, err
 	}
@@ -44,7 +45,7 @@ func (l *lab) loseNode(ctx context.Context) (r report, verdicts []verdict, err e
 	if err := l.announce(0); err != nil {
 		return r, verdicts, err
 	}
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	again, err := l.load.take()
 	r.add(again)
 	return r, append(verdicts,
@@ -78,7 +79,7 @@ func (l *lab) cutPower(m machine) error {
 		return fmt.Errorf("%s does not run", m.Name)
 	}
 	err := l.setLinks(m, "down")
-	lan.KillProcesses(l.hosts[m.Name])
+	lan.KillProcesses(l.Host(m.Name))
 	<-l.running[m.Name].Ended
 	delete(l.running, m.Name)
 	return err
@@ -90,7 +91,7 @@ func (l *lab) restorePower(m machine) error {
 	return errors.Join(
 		l.announce(0, m.Name),
 		os.RemoveAll(l.path(m.Name, "run")),
-		os.RemoveAll(l.pins+"/"+m.Name),
+		os.RemoveAll(l.Pins()+"/"+m.Name),
 		l.setLinks(m, "up"),
 		l.startNode(m),
 	)

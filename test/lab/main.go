@@ -15,7 +15,6 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -93,12 +92,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if f.down {
-		left, _ := filepath.Glob(filepath.Join(os.TempDir(), f.prefix+"-*"))
-		err := demolish(f.prefix, "/sys/fs/bpf/"+f.prefix)
-		for _, dir := range left {
-			err = errors.Join(err, os.RemoveAll(dir))
-		}
-		return err
+		return demolish(f.prefix)
 	}
 	if f.quic != "" {
 		return quicTable(ctx, f, t)
@@ -152,11 +146,11 @@ func visit(ctx context.Context, f flags, t *topology, use func(*lab) error) (err
 		return err
 	}
 	if err := w.build(); err != nil {
-		return errors.Join(err, w.close())
+		return errors.Join(err, w.Close())
 	}
-	defer func() { err = errors.Join(err, w.close()) }()
+	defer func() { err = errors.Join(err, w.Close()) }()
 	if f.logs != "" {
-		defer func() { err = errors.Join(err, rig.CopyLogs(f.logs, w.dir)) }()
+		defer func() { err = errors.Join(err, rig.CopyLogs(f.logs, w.Dir)) }()
 	}
 	l, err := open(ctx, w, f)
 	if err != nil {

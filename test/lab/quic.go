@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // The QUIC table lists the HTTP/3 connections that each kind of change costs lbd, nginx and
@@ -132,7 +133,7 @@ func (l *lab) quicColumn(ctx context.Context, rows []quicEvent) (column []quicCe
 			return nil, fmt.Errorf("before %s: %w", e.name, err)
 		}
 		out, err := e.run(l, ctx)
-		pause(ctx, quicTimeout+quicStep) // until stalled downloads have failed
+		rig.Sleep(ctx, quicTimeout+quicStep) // until stalled downloads have failed
 		err = errors.Join(err, l.renewQUIC(ctx))
 		r, err2 := l.load.take()
 		if err := errors.Join(err, err2); err != nil {
@@ -160,7 +161,7 @@ func (l *lab) prepareQUIC(ctx context.Context, e quicEvent) error {
 	if l.proxy == "lbd" { // the others get no verdict
 		err = errors.Join(err, l.awaitQUICClients(ctx))
 	}
-	pause(ctx, quicStep) // until the clients have probed for larger packets
+	rig.Sleep(ctx, quicStep) // until the clients have probed for larger packets
 	r, err2 := l.load.take()
 	if l.proxy == "lbd" && len(r.Failures) > 0 {
 		err = errors.Join(err, errors.New(r.Failures[0].String()))
@@ -209,7 +210,7 @@ func (l *lab) awaitEnd(ctx context.Context, ids []string) error {
 func (l *lab) changePorts(ctx context.Context) (o outcome, err error) {
 	for range 3 {
 		err = errors.Join(err, l.load.do("/rebind", order{}, nil))
-		pause(ctx, quicTimeout+time.Second) // until lost connections are replaced
+		rig.Sleep(ctx, quicTimeout+time.Second) // until lost connections are replaced
 	}
 	return o, err
 }
@@ -217,7 +218,7 @@ func (l *lab) changePorts(ctx context.Context) (o outcome, err error) {
 func (l *lab) upgradeEach(ctx context.Context) (o outcome, err error) {
 	for _, m := range l.role("node") {
 		err = errors.Join(err, l.proxies.upgrade(m))
-		pause(ctx, quicStep)
+		rig.Sleep(ctx, quicStep)
 	}
 	return o, err
 }
@@ -228,7 +229,7 @@ func (l *lab) shiftRoutes(context.Context) (outcome, error) { return outcome{}, 
 func (l *lab) takeOut(ctx context.Context) (outcome, error) {
 	m := l.role("node")[1]
 	err := l.proxies.drain(m)
-	pause(ctx, time.Second)
+	rig.Sleep(ctx, time.Second)
 	return outcome{}, errors.Join(err, l.announce(0, m.Name))
 }
 
@@ -236,7 +237,7 @@ func (l *lab) takeOut(ctx context.Context) (outcome, error) {
 func (l *lab) changeEverything(ctx context.Context) (o outcome, err error) {
 	for i, m := range l.role("node") {
 		err = errors.Join(err, l.proxies.upgrade(m), l.load.do("/rebind", order{}, nil), l.announce(i))
-		pause(ctx, quicStep)
+		rig.Sleep(ctx, quicStep)
 	}
 	o, err2 := l.takeOut(ctx)
 	return o, errors.Join(err, err2)

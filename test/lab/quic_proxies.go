@@ -72,10 +72,10 @@ func (l *lab) startPeers(ctx context.Context) error {
 // restore starts all programs again, so that no row inherits the effects of a reload.
 func (p peers) restore(ctx context.Context) (err error) {
 	for _, m := range p.role("node") {
-		lan.KillProcesses(p.hosts[m.Name])
+		lan.KillProcesses(p.Host(m.Name))
 		err = errors.Join(err, p.startCommand(m, m.Name, p.program.Command(p.path(m.Name), p.path(m.Name, "config"))))
 		err = errors.Join(err, p.until(ctx, startTime, m.Name+" listens", func() error {
-			return p.hosts[m.Name].Do(func() error {
+			return p.Host(m.Name).Do(func() error {
 				c, err := net.Dial("tcp", quicOf(p.VIP).String())
 				if err != nil {
 					return err

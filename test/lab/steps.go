@@ -117,7 +117,7 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 	if err := syscall.Kill(victim.PID, syscall.SIGSTOP); err != nil {
 		return r, nil, fmt.Errorf("stop worker %s: %w", victim.Name, err)
 	}
-	pause(ctx, 400*time.Millisecond) // less than the heartbeat's timeout of 1 s
+	rig.Sleep(ctx, 400*time.Millisecond) // less than the heartbeat's timeout of 1 s
 	on, err := landed(l.VIP, s.ReadyPIDs())
 	on.quic = ids
 	killed := time.Now()
@@ -126,7 +126,7 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 	}
 	back := l.awaitWorkers(ctx, settleTime, m, victim.PID)
 	took := time.Since(killed)
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	if err := l.awaitEnd(ctx, ids); err != nil {
 		return r, nil, err
 	}
@@ -176,7 +176,7 @@ func (l *lab) killSupervisor(ctx context.Context) (r report, verdicts []verdict,
 	if err := l.kill(m.Name); err != nil {
 		return r, nil, err
 	}
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	r, err = l.load.take()
 	if err != nil {
 		return r, nil, err
@@ -186,7 +186,7 @@ func (l *lab) killSupervisor(ctx context.Context) (r report, verdicts []verdict,
 		return r, nil, err
 	}
 	back := l.until(ctx, settleTime, "the nodes agree", l.agreed)
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	again, err := l.load.take()
 	r.add(again)
 	after, statusErr := l.node(m).Status()
@@ -224,7 +224,7 @@ func (l *lab) reroute(ctx context.Context) (r report, verdicts []verdict, err er
 	if err := l.load.do("/again", order{AtOnce: 64}, &flows); err != nil {
 		return r, nil, err
 	}
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	if err := errors.Join(l.announce(0), l.load.do("/again", order{AtOnce: 64}, &flows)); err != nil {
 		return r, nil, err
 	}
@@ -310,7 +310,7 @@ func (l *lab) upgradeTo(ctx context.Context, m machine, binary string, broken bo
 		v = check(errors.Join(said, settled) == nil && fresh, "new workers %v for %v%s",
 			after, before.ReadyPIDs(), because(errors.Join(said, settled)))
 	}
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	r, err = l.load.take()
 	return r, v, err
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // step is one step of the tour. It returns the counts of its duration and the verdicts. An
@@ -107,7 +109,7 @@ func (l *lab) setOut(ctx context.Context) error {
 	if err := l.load.do("/steady", o, nil); err != nil {
 		return err
 	}
-	pause(ctx, l.window())
+	rig.Sleep(ctx, l.window())
 	r, err := l.load.take()
 	if err == nil && r.all().Failed > 0 {
 		show(r, nil)

@@ -7,13 +7,12 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"net/netip"
 	"strconv"
-	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -28,81 +27,47 @@ const (
 // echoOf returns the address of a machine's echo service.
 func echoOf(a netip.AddrPort) netip.AddrPort { return netip.AddrPortFrom(a.Addr(), a.Port()+1) }
 
-// serveEcho returns each line, after the address of its sender.
+// serveEcho runs the echo service until ctx ends.
 func serveEcho(ctx context.Context, name, address string) error {
 	at, err := netip.ParseAddrPort(address)
 	if err != nil {
 		return fmt.Errorf("echo as %s: %w", name, err)
 	}
-	listener, err := net.Listen("tcp", echoOf(at).String())
+	var here *l4test.Namespace // the process already runs on its machine
+	stop, err := here.ServeEcho(echoOf(at))
 	if err != nil {
 		return fmt.Errorf("echo as %s: %w", name, err)
 	}
-	context.AfterFunc(ctx, func() { listener.Close() })
-	go rig.Accept(listener, func(c net.Conn) { go echo(c, c.RemoteAddr().String()) })
-	datagrams, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(echoOf(at)))
-	if err != nil {
-		return fmt.Errorf("echo as %s: %w", name, err)
-	}
-	context.AfterFunc(ctx, func() { datagrams.Close() })
-	datagrams.SetReadBuffer(4 << 20)
-	go echoDatagrams(datagrams)
+	context.AfterFunc(ctx, stop)
 	return nil
-}
-
-func echo(c net.Conn, sender string) {
-	defer c.Close()
-	from, _, _ := net.SplitHostPort(sender)
-	in := bufio.NewReaderSize(c, 256)
-	for {
-		line, err := in.ReadSlice('\n')
-		if err != nil {
-			return
-		}
-		if _, err := fmt.Fprintf(c, "%s %s", from, line); err != nil {
-			return
-		}
-	}
 }
 
 // runTunnel keeps a connection through the TCP proxy, and opens another one after a failure or
 // at the start of a new generation.
 func (l *load) runTunnel(ctx context.Context) {
-	pause(ctx, rand.N(2*beat))
+	rig.Sleep(ctx, rand.N(2*beat))
 	for ctx.Err() == nil {
 		if f := l.dial(ctx, tunnel, 0, echoOf(l.target)); f == nil || !l.chat(ctx, f) {
-			pause(ctx, think)
+			rig.Sleep(ctx, think)
 		}
 	}
 }
 
-// chat sends a line per beat and verifies that it returns. It returns false after a failure.
+// chat sends a message per beat and verifies that it returns. It returns false after a failure.
 func (l *load) chat(ctx context.Context, f *flow) bool {
 	life := l.life.Load()
 	for ctx.Err() == nil && l.life.Load() == life {
-		line := fmt.Sprintf("%d %x\n", f.answers, rand.Uint64())
-		f.asked = time.Now()
-		f.SetDeadline(f.asked.Add(time.Duration(l.answer.Load())))
-		if _, err := io.WriteString(f, line); err != nil {
-			l.fail(f, "request", err)
-			return false
-		}
-		got, err := f.in.ReadString('\n')
+		f.Client.Timeout, f.Repeated = time.Duration(l.answer.Load()), 0
+		err := f.Exchange()
+		l.count(f.kind, tally{Repeated: f.Repeated})
 		if err != nil {
-			l.fail(f, "response", err)
+			l.fail(f, stageOf(err), err)
 			return false
 		}
-		from, text, _ := strings.Cut(got, " ")
-		if text != line || f.node != "" && from != f.node {
-			l.fail(f, "wrong", fmt.Errorf("%q came back through %s for %q", text, from, line))
-			return false
-		}
-		f.answers++
 		l.count(f.kind, tally{Requests: 1})
-		l.landed(f, from)
-		f.SetReadDeadline(time.Now().Add(beat/2 + rand.N(beat)))
-		if b, err := f.in.Peek(1); !isTimeout(err) {
-			l.fail(f, "idle", fmt.Errorf("%q came unasked, %w", b, err))
+		l.landed(f, f.Source.Addr().String())
+		if err := f.Idle(beat/2 + rand.N(beat)); err != nil {
+			l.fail(f, "idle", err)
 			return false
 		}
 	}
@@ -128,11 +93,11 @@ func tickSlowly(w http.ResponseWriter, r *http.Request, name string) {
 
 // runSlow reads one slow response after another, each on a connection of its own.
 func (l *load) runSlow(ctx context.Context) {
-	pause(ctx, rand.N(slowLines*time.Second))
+	rig.Sleep(ctx, rand.N(slowLines*time.Second))
 	for ctx.Err() == nil {
 		f, res := l.open(ctx, slow, 0, "/slow", true)
 		if f == nil || !l.readSlow(f, res.Body) {
-			pause(ctx, think)
+			rig.Sleep(ctx, think)
 		}
 	}
 }

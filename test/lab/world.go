@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
@@ -22,34 +21,26 @@ import (
 // world is a topology made of namespaces, with the processes in them.
 //
 // Invariant: everything that it makes has its prefix, or is in its directory or namespaces, so
-// that close, or a later run, can remove all of it.
+// that Close, or a later run, can remove all of it.
 type world struct {
 	*topology
-	prefix string
-	dir    string // configurations, logs, sockets
-	pins   string // on bpffs
-
-	network *l4test.Network
-	hosts   map[string]*l4test.Namespace // by the name of the machine
-	running map[string]*rig.Daemon       // by name
+	*lan.LAN
+	prefix  string
+	running map[string]*rig.Daemon // by name
 }
 
 func newWorld(t *topology, prefix string) (*world, error) {
-	dir, err := os.MkdirTemp("", prefix+"-")
+	network, err := lan.Empty(prefix)
 	if err != nil {
-		return nil, fmt.Errorf("make directory of the lab: %w", err)
+		return nil, errors.Join(err, network.Close())
 	}
-	if err := os.Chmod(dir, 0o755); err != nil { // workers drop privileges
-		return nil, fmt.Errorf("open directory of the lab to workers: %w", err)
-	}
-	return &world{topology: t, prefix: prefix, dir: dir, pins: "/sys/fs/bpf/" + prefix,
-		network: l4test.New(prefix), hosts: map[string]*l4test.Namespace{}, running: map[string]*rig.Daemon{}}, nil
+	return &world{topology: t, LAN: network, prefix: prefix, running: map[string]*rig.Daemon{}}, nil
 }
 
 func (w *world) namespace(m machine) string { return w.prefix + "-" + m.Name }
 
 func (w *world) path(elements ...string) string {
-	return filepath.Join(append([]string{w.dir}, elements...)...)
+	return filepath.Join(append([]string{w.Dir}, elements...)...)
 }
 
 // build makes the namespaces, links and routes, and sets the kernel's parameters.
@@ -91,13 +82,13 @@ func (w *world) makeLinks() error {
 		if m.Role == "node" {
 			mtu, kind = w.MTU, w.kind
 		}
-		own := l4test.End{In: w.hosts[m.Name], Name: m.uplink(), Address: m.cidr(m.address())}
-		router := l4test.End{In: w.hosts[w.router().Name], Name: m.downlink(), Address: m.cidr(m.gateway())}
-		if err := errors.Join(kind.Connect(w.network, router, own, mtu), w.ip(m, "route add default via %s", m.gateway())); err != nil {
+		own := l4test.End{In: w.Host(m.Name), Name: m.uplink(), Address: m.cidr(m.address())}
+		router := l4test.End{In: w.Host(w.router().Name), Name: m.downlink(), Address: m.cidr(m.gateway())}
+		if err := w.Uplink(kind, router, own, mtu); err != nil {
 			return err
 		}
 		if kind == lan.TwoNetworks {
-			if err := lan.ConnectPrivate(w.network, router, own.In, w.clusterAddress(m), mtu); err != nil {
+			if err := lan.ConnectPrivate(w.Network, router, own.In, w.clusterAddress(m), mtu); err != nil {
 				return err
 			}
 		}
@@ -107,7 +98,7 @@ func (w *world) makeLinks() error {
 
 // setLinks sets all links of a node "up" or "down".
 func (w *world) setLinks(m machine, state string) error {
-	return w.kind.SetLinks(w.hosts[w.router().Name], m.downlink(), state)
+	return w.kind.SetLinks(w.Host(w.router().Name), m.downlink(), state)
 }
 
 // sysctls are the parameters of the kernel by role. They omit IPv6, so that the lab runs without it.
@@ -124,7 +115,7 @@ var sysctls = map[string]map[string]string{
 func (w *world) setMachines() (err error) {
 	for _, m := range w.Machines {
 		for name, value := range sysctls[m.Role] {
-			err = errors.Join(err, w.hosts[m.Name].Sysctl(name, value))
+			err = errors.Join(err, w.Host(m.Name).Sysctl(name, value))
 		}
 	}
 	return err
@@ -148,7 +139,7 @@ func (w *world) start(m machine, name string, argv ...string) error {
 
 func (w *world) startCommand(m machine, name string, cmd *exec.Cmd) error {
 	var p *rig.Daemon
-	if err := w.hosts[m.Name].Do(func() (err error) { p, err = rig.StartDaemon(cmd, w.path(name+".log")); return err }); err != nil {
+	if err := w.Host(m.Name).Do(func() (err error) { p, err = rig.StartDaemon(cmd, w.path(name+".log")); return err }); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
 	w.running[name] = p
@@ -165,31 +156,22 @@ func (w *world) kill(name string) error {
 	return p.End(syscall.SIGKILL, settleTime)
 }
 
-// close removes everything: first the processes, including those that lbd left behind.
-func (w *world) close() error {
-	for _, ns := range w.hosts {
-		lan.KillProcesses(ns)
-	}
-	err := errors.Join(w.network.Close(), os.RemoveAll(w.pins))
-	for _, p := range w.running {
-		select {
-		case <-p.Ended:
-		case <-time.After(5 * time.Second): // the process hangs in the kernel
-		}
-	}
-	return errors.Join(err, os.RemoveAll(w.dir))
-}
-
-// demolish removes the remains of another run: the namespaces whose names begin with the prefix, their processes, and the
-// pins.
-func demolish(prefix, pins string) error {
+// demolish removes the remains of another run: the namespaces whose names begin with the prefix, their processes, the
+// pins and the files.
+func demolish(prefix string) error {
 	var errs []error
 	names, _ := filepath.Glob(filepath.Join(netnsDir, prefix+"-*"))
 	for _, path := range names {
 		lan.KillProcesses(&l4test.Namespace{Name: filepath.Base(path)})
 		errs = append(errs, netns.DeleteNamed(filepath.Base(path)))
 	}
-	return errors.Join(append(errs, os.RemoveAll(pins))...)
+	for _, parent := range []string{"/sys/fs/bpf", os.TempDir()} {
+		dirs, _ := filepath.Glob(filepath.Join(parent, prefix+"-*"))
+		for _, dir := range dirs {
+			errs = append(errs, os.RemoveAll(dir))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // byName finds a machine.
@@ -202,13 +184,12 @@ const netnsDir = "/run/netns"
 
 // ip runs iproute2 on a machine, with the arguments of a format string.
 func (w *world) ip(m machine, line string, a ...any) error {
-	return lan.Command(w.hosts[m.Name], "ip", line, a...)
+	return lan.Command(w.Host(m.Name), "ip", line, a...)
 }
 
-func (w *world) makeNamespaces() (err error) {
+func (w *world) makeNamespaces() error {
 	for _, m := range w.Machines {
-		w.hosts[m.Name], err = w.network.Namespace(m.Name)
-		if err != nil {
+		if _, err := w.NewHost(m.Name); err != nil {
 			return err
 		}
 	}

@@ -72,7 +72,7 @@ func (s *site) deploy(ctx context.Context) error {
 	if err := n.Ctl("backend", "drain", "--force", id); err != nil {
 		return err
 	}
-	pause(ctx, time.Second)
+	rig.Sleep(ctx, time.Second)
 	return n.Ctl("backend", "undrain", id)
 }
 
@@ -94,17 +94,17 @@ func (s *site) maintain(ctx context.Context, node int) error {
 	if err := errors.Join(s.route(node), n.Ctl("node", "drain")); err != nil {
 		return err
 	}
-	pause(ctx, 3*time.Second)
+	rig.Sleep(ctx, 3*time.Second)
 	return errors.Join(n.Ctl("node", "undrain"), s.awaitNodes(ctx), s.route(-1))
 }
 
 // reboot takes the power from a node, which so loses its maps.
 func (s *site) reboot(ctx context.Context, node int) error {
 	name := lan.Nodes[node]
-	defer s.flows.excuse(off{hostAddress(node + 1)})()
+	defer s.flows.excuse(off{lan.Address(node + 1)})()
 	n := s.Node(name)
 	// a killed process keeps its lock for a moment
-	detach := func() error { return lan.Command(s.nodes[node], s.Binary(), "detach -c %s", n.File) }
+	detach := func() error { return lan.Command(s.Host(name), s.Binary(), "detach -c %s", n.File) }
 	return errors.Join(s.route(node), s.PowerOff(name), rig.Until(ctx, startTime, detach),
 		os.RemoveAll(filepath.Join(n.Dir, "run")), s.PowerOn(name), s.awaitNodes(ctx), s.route(-1))
 }
@@ -121,6 +121,6 @@ func (s *site) crash(ctx context.Context, node int) error {
 		}
 		return nil
 	})
-	pause(ctx, time.Second)
+	rig.Sleep(ctx, time.Second)
 	return errors.Join(ended, n.Start(), s.awaitNodes(ctx))
 }

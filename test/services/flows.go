@@ -4,15 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 )
 
@@ -21,18 +19,19 @@ const (
 	patience    = 60 * time.Second
 )
 
-var errMoved = errors.New("it moved")
+// verdicts runs the clients, and judges each flow that ends against its will.
+type verdicts struct {
+	counts map[string]*counts // by service
+	lost   int
 
-// flows runs the clients, and judges each flow that ends against its will.
-type flows struct {
-	mu      sync.Mutex // guards the fields below
-	event   string
+	mu      sync.Mutex // guards excuses, which timers end
 	excuses []*excuse
-	counts  map[string]*counts // by service
-	heard   []time.Time        // when each client's last successful exchange began
 }
 
-type counts struct{ opened, excused, byPaths, lost int }
+type counts struct {
+	clients                        *flows.Group
+	opened, excused, byPaths, lost int
+}
 
 // The causes for which a flow may end.
 type (
@@ -49,16 +48,8 @@ type excuse struct {
 	begins, ends time.Time // ends is zero while the cause lasts
 }
 
-// A flow is a connection or UDP session.
-type flow struct {
-	service
-	backend, source netip.Addr // as the backend sees them
-	heard           time.Time  // when the last successful exchange began
-	requests        byte       // numbers the requests, and wraps around
-}
-
 // excuse permits the losses of a cause until end is called.
-func (f *flows) excuse(cause any) (end func()) {
+func (f *verdicts) excuse(cause any) (end func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	e := &excuse{cause: cause, begins: time.Now()}
@@ -70,149 +61,83 @@ func (f *flows) excuse(cause any) (end func()) {
 	}
 }
 
-// applied reports whether a cause existed at any time since the last exchange of a flow.
-func (f *flows) applied(cause any, one flow) bool {
-	return slices.ContainsFunc(f.excuses, func(e *excuse) bool { return e.cause == cause && (e.ends.IsZero() || e.ends.After(one.heard)) })
-}
-
-func (f *flows) judge(one flow, err error) {
+// applied reports whether a cause existed at any time between the last exchange of a flow and its loss.
+func (f *verdicts) applied(cause any, l flows.Loss) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c, udp := f.counts[one.name], one.network == "udp"
-	switch {
-	case f.applied(removed{one.backend}, one), f.applied(off{one.source}, one), udp && f.applied(sick{one.backend}, one):
-		c.excused++
-	case udp && one.keys != "forward: nat" && errors.Is(err, errMoved) && f.applied(paths, one):
-		c.byPaths++
-	default:
-		c.lost++
-		if c.lost <= 10 {
-			fmt.Printf("%s, in %s: lost a flow of %s from %s to %s, last heard at %s: %v\n",
-				time.Now().Format(time.TimeOnly), f.event, one.name, one.source, one.backend, one.heard.Format(time.TimeOnly), err)
-		}
-	}
+	return slices.ContainsFunc(f.excuses, func(e *excuse) bool {
+		hadEnded := !e.ends.IsZero() && !e.ends.After(l.Heard)
+		return e.cause == cause && e.begins.Before(l.At) && !hadEnded
+	})
 }
 
-func (f *flows) start(ctx context.Context, from *l4test.Namespace) {
-	f.counts, f.heard = map[string]*counts{}, make([]time.Time, len(services)*clientsEach)
+// judge counts the flows that have ended since its last call.
+func (f *verdicts) judge(event string) {
 	for _, s := range services {
-		f.counts[s.name] = new(counts)
-	}
-	for client := range f.heard {
-		go func() {
-			for pause(ctx, rand.N(2*time.Second)); ctx.Err() == nil; pause(ctx, 100*time.Millisecond) {
-				one := flow{service: services[client/clientsEach]}
-				if err := f.run(ctx, from, client, &one); err != nil && one.backend.IsValid() && ctx.Err() == nil {
-					f.judge(one, err)
+		c, udp := f.counts[s.name], s.network == "udp"
+		followsPaths := udp && s.keys != "forward: nat"
+		report := c.clients.Take()
+		c.opened += report.Opened
+		for _, l := range report.Lost {
+			switch backend := l.Server.Addr(); {
+			case l.Replies == 0: // it was never established
+			case f.applied(removed{backend}, l), f.applied(off{l.Source.Addr()}, l), udp && f.applied(sick{backend}, l):
+				c.excused++
+			case followsPaths && errors.Is(l.Err, l4test.ErrMoved) && f.applied(paths, l):
+				c.byPaths++
+			default:
+				c.lost++
+				f.lost++
+				if c.lost <= 10 {
+					fmt.Printf("in %s, %s lost a flow at %s\n", event, s.name, l)
 				}
 			}
-		}()
+		}
 	}
 }
 
-// run uses one flow every 1 to 2 s, until it fails or its client closes it.
-func (f *flows) run(ctx context.Context, from *l4test.Namespace, client int, one *flow) error {
-	c, err := dial(from, one.service)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	for ctx.Err() == nil {
-		began, isNew := time.Now(), !one.backend.IsValid()
-		if err := exchange(c, one); err != nil {
-			return err
-		}
-		one.heard = began
-		f.mu.Lock()
-		f.heard[client] = began
-		if isNew {
-			f.counts[one.name].opened++
-		}
-		f.mu.Unlock()
-		if client%3 != 0 && rand.IntN(20) == 0 {
-			break
-		}
-		pause(ctx, time.Second+rand.N(time.Second))
-	}
-	return nil
-}
-
-func dial(from *l4test.Namespace, s service) (c net.Conn, err error) {
-	d := net.Dialer{Timeout: 5 * time.Second, KeepAlive: -1}
-	source := net.IP{198, 51, 100, byte(2 + rand.IntN(250))}
-	if s.network == "udp" {
-		d.LocalAddr = &net.UDPAddr{IP: source}
-	} else if s.at.Addr().Is4() {
-		d.LocalAddr = &net.TCPAddr{IP: source}
-	}
-	err = from.Do(func() (err error) {
-		c, err = d.Dial(s.network, s.at.String())
-		return err
-	})
-	return c, err
-}
-
-// exchange sends a request, and compares the addresses in the reply with the earlier ones. It repeats a datagram every second,
-// so it skips the replies to earlier requests: they would show a move only after its cause has ended.
-func exchange(c net.Conn, one *flow) (err error) {
-	timeout, reply := patience, make([]byte, 33)
-	if one.network == "udp" {
-		timeout = time.Second
-	}
-	one.requests++
-	for range patience / timeout {
-		c.SetDeadline(time.Now().Add(timeout))
-		for _, err = c.Write([]byte{one.requests}); err == nil; {
-			if _, err = io.ReadFull(c, reply); err == nil && reply[32] == one.requests {
-				break
+func (f *verdicts) start(from *l4test.Namespace) {
+	f.counts = map[string]*counts{}
+	for _, s := range services {
+		clients := flows.NewGroup()
+		f.counts[s.name] = &counts{clients: clients}
+		for i := range clientsEach {
+			c := flows.Client{From: from, Network: s.network, To: s.at, NoKeepAlive: true,
+				ConnectTimeout: 5 * time.Second, Timeout: patience, Repeat: time.Second,
+				Delay: rand.N(2 * time.Second), Pause: time.Second, Jitter: time.Second,
+				Done: func(*flows.Flow) bool { return i%3 != 0 && rand.IntN(20) == 0 }}
+			if s.at.Addr().Is4() {
+				c.Bind = randomSource
 			}
+			clients.Keep(c)
 		}
-		if !errors.Is(err, os.ErrDeadlineExceeded) {
-			break
-		}
-	}
-	if err != nil {
-		return err
-	}
-	backend, source := netip.AddrFrom16([16]byte(reply)).Unmap(), netip.AddrFrom16([16]byte(reply[16:32])).Unmap()
-	if one.backend.IsValid() && (backend != one.backend || source != one.source) {
-		return fmt.Errorf("%w to %s, from %s", errMoved, backend, source)
-	}
-	one.backend, one.source = backend, source
-	return nil
-}
-
-func (f *flows) begin(event string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.event = event
-}
-
-// exchangedSince returns a check that every client has had a reply since a time, so that no stalled flow escapes its verdict.
-func (f *flows) exchangedSince(since time.Time) func() error {
-	return func() error {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		if client := slices.IndexFunc(f.heard, since.After); client >= 0 {
-			return fmt.Errorf("a client of %s gets no replies", services[client/clientsEach].name)
-		}
-		return nil
 	}
 }
 
-func (f *flows) lost() (sum int) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// randomSource gives the clients many addresses, so that affinity spreads them.
+func randomSource() netip.AddrPort {
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 51, 100, byte(2 + rand.IntN(250))}), 0)
+}
+
+// awaitReplies ensures that no stalled flow escapes its verdict. The first reply may already be under way, so it waits for two.
+func (f *verdicts) awaitReplies(ctx context.Context) error {
+	var all sync.WaitGroup
+	errs := make([]error, len(services))
+	for i, s := range services {
+		all.Go(func() { errs[i] = f.counts[s.name].clients.Await(ctx, 2*patience, 2) })
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}
+
+func (f *verdicts) stop() {
 	for _, c := range f.counts {
-		sum += c.lost
+		c.clients.Stop()
 	}
-	return sum
 }
 
 // print prints the table of results, and returns the number of all flows.
-func (f *flows) print() (opened int) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+func (f *verdicts) print() (opened int) {
 	const columns = "%-14s %7v %22v %15v %5v\n"
 	fmt.Printf(columns, "service", "opened", "backend or node gone", "moved by paths", "lost")
 	for _, s := range services {

@@ -17,10 +17,10 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -34,14 +34,11 @@ func main() {
 	fmt.Printf("seed %d\n", *seed)
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	s, err := newSite(*lbd, rand.New(rand.NewPCG(*seed, 0)))
-	if err == nil {
-		err = s.prove(ctx, *events, *quiet)
-	}
+	err := lan.Visit(lan.Plan{Name: "services", LBD: *lbd, Logs: *logs, Routed: true, IPv6: true}, func(built *lan.Site) error {
+		s := &site{Site: built, Rand: rand.New(rand.NewPCG(*seed, 0))}
+		return s.prove(ctx, *events, *quiet)
+	})
 	if err != nil {
-		err = errors.Join(err, s.keepLogs(*logs))
-	}
-	if err := errors.Join(err, s.Close()); err != nil {
 		fmt.Fprintln(os.Stderr, "services:", err)
 		os.Exit(1)
 	}
@@ -51,50 +48,33 @@ func (s *site) prove(ctx context.Context, events int, quiet time.Duration) error
 	if err := s.start(ctx); err != nil {
 		return err
 	}
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	s.flows.start(ctx, s.visitor)
-	pause(ctx, 5*time.Second)
+	s.flows.start(s.Client)
+	defer s.flows.stop()
+	rig.Sleep(ctx, 5*time.Second)
 	counts := map[string]int{}
 	for i := 1; i <= events && ctx.Err() == nil; i++ {
 		e := s.randomEvent()
 		counts[e.name]++
-		s.flows.begin(fmt.Sprintf("event %d (%s)", i, e.name))
 		if err := e.do(ctx); err != nil {
 			return fmt.Errorf("event %d (%s): %w", i, e.name, err)
 		}
-		pause(ctx, time.Duration(s.IntN(1500))*time.Millisecond)
+		rig.Sleep(ctx, time.Duration(s.IntN(1500))*time.Millisecond)
+		s.flows.judge(fmt.Sprintf("event %d (%s)", i, e.name))
 		if i%50 == 0 {
-			fmt.Printf("%d events, %d flows lost\n", i, s.flows.lost())
+			fmt.Printf("%d events, %d flows lost\n", i, s.flows.lost)
 		}
 	}
 	fmt.Println("events:", counts)
-	s.flows.begin("the quiet time")
-	pause(ctx, quiet)
-	if err := errors.Join(ctx.Err(), rig.Until(ctx, 2*patience, s.flows.exchangedSince(time.Now()))); err != nil {
+	rig.Sleep(ctx, quiet)
+	err := errors.Join(ctx.Err(), s.flows.awaitReplies(ctx))
+	s.flows.judge("the quiet time")
+	if err != nil {
 		return err
 	}
 	opened := s.flows.print()
-	if lost := s.flows.lost(); lost > 0 {
+	if lost := s.flows.lost; lost > 0 {
 		return fmt.Errorf("%d of %d flows lost", lost, opened)
 	}
 	fmt.Printf("held: 0 of %d flows lost in %d events and %v of quiet\n", opened, events, quiet)
 	return nil
-}
-
-func (s *site) keepLogs(dir string) error {
-	files, _ := filepath.Glob(filepath.Join(s.Dir, "*.log"))
-	errs := []error{os.MkdirAll(dir, 0o755)}
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		errs = append(errs, err, os.WriteFile(filepath.Join(dir, filepath.Base(file)), text, 0o644))
-	}
-	return errors.Join(errs...)
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }

@@ -103,8 +103,11 @@ func inThread(f func() error) error {
 }
 
 // Do runs f in the namespace. Goroutines that f starts are not in it; sockets
-// that f opens are.
+// that f opens are. A nil namespace stands for the one that this process runs in.
 func (ns *Namespace) Do(f func() error) error {
+	if ns == nil {
+		return f()
+	}
 	return inThread(func() error {
 		if err := netns.Set(ns.fd); err != nil {
 			return fmt.Errorf("enter namespace %s: %w", ns.Name, err)

@@ -94,14 +94,16 @@ func PrivatePort(public string) string { return public + "-p" }
 // ConnectPrivate adds the card eth1 to a node, and joins it to PrivateBridge, beside the
 // public port. It creates the bridge for the first node.
 func ConnectPrivate(n *l4test.Network, public l4test.End, node *l4test.Namespace, address netip.Addr, mtu int) error {
-	if Command(public.In, "ip", "link show %s", PrivateBridge) != nil {
-		if err := Command(public.In, "ip", "link add %s up type bridge", PrivateBridge); err != nil {
+	return plug(n, PrivateBridge, l4test.End{In: public.In, Name: PrivatePort(public.Name)}, end(node, "eth1", address.String()), mtu)
+}
+
+func plug(n *l4test.Network, bridge string, port, card l4test.End, mtu int) error {
+	if Command(port.In, "ip", "link show %s", bridge) != nil {
+		if err := Command(port.In, "ip", "link add %s up type bridge", bridge); err != nil {
 			return err
 		}
 	}
-	port := l4test.End{In: public.In, Name: PrivatePort(public.Name)}
-	err := n.Connect(port, l4test.End{In: node, Name: "eth1", Address: []netip.Prefix{netip.PrefixFrom(address, 24)}}, mtu)
-	return errors.Join(err, Command(public.In, "ip", "link set %s master %s", port.Name, PrivateBridge))
+	return errors.Join(n.Connect(port, card, mtu), Command(port.In, "ip", "link set %s master %s", port.Name, bridge))
 }
 
 // SetLinks sets the far ends of all links of a node "up" or "down".

@@ -1,7 +1,7 @@
 // Package lan gives suites a network in which ARP, XDP and the loss of a host are real, which loopback cannot offer.
 //
-// The hosts are network namespaces on one bridge, 10.88.0.0/24, so it needs root. A suite calls New, then Join, Install and
-// PowerOn for each of the Nodes, which have the addresses 1 to 3. It operates them through Node, and ends with Close.
+// The hosts are network namespaces on one bridge, 10.88.0.0/24, so it needs root. A suite describes its Site in a Plan,
+// calls Visit, adds its backends, and calls Start. It operates the nodes through Node, and gets its clients from package flows.
 package lan
 
 import (
@@ -42,6 +42,10 @@ type LAN struct {
 	Bridge  *l4test.Namespace // its ports have the names of the hosts
 	Dir     string            // has the binaries, and a directory and a log for each node
 	Hosts   Hosts             // the kind of hosts that the Nodes run on; set it before Join
+	Names   []string          // the nodes; Nodes by default
+
+	// DefaultFastPath makes Install leave the choice of interfaces to lbd, and lets lbd start although XDP cannot attach.
+	DefaultFastPath bool
 
 	hosts map[string]*l4test.Namespace
 	nodes map[string]*rig.Node
@@ -51,16 +55,11 @@ type LAN struct {
 // New builds the bridge. The names of all namespaces begin with prefix. After an error, the caller
 // closes the part that exists.
 func New(prefix, lbd, lbctl string) (l *LAN, err error) {
-	l = &LAN{Network: l4test.New(fmt.Sprint(prefix, "-", os.Getpid())), key: cluster.NewKey()}
-	l.hosts, l.nodes = map[string]*l4test.Namespace{}, map[string]*rig.Node{}
-	if err := testenv.Check(Rights); err != nil {
-		return l, err
-	}
-	l.Dir, err = os.MkdirTemp("", prefix+"-")
+	l, err = Empty(fmt.Sprint(prefix, "-", os.Getpid()))
 	if err != nil {
 		return l, err
 	}
-	err = errors.Join(os.Chmod(l.Dir, 0o755), rig.Install(l.Binary(), lbd), rig.Install(filepath.Join(l.Dir, "lbctl"), lbctl),
+	err = errors.Join(rig.Install(l.Binary(), lbd), rig.Install(filepath.Join(l.Dir, "lbctl"), lbctl),
 		rig.Install(l.Binary()+"-store", filepath.Join(filepath.Dir(lbd), "lbd-store")))
 	if err != nil {
 		return l, err
@@ -72,6 +71,44 @@ func New(prefix, lbd, lbctl string) (l *LAN, err error) {
 	return l, Command(l.Bridge, "ip", "link add br0 up type bridge")
 }
 
+// Empty is New without the bridge and the binaries, for a network that consists only of routed links. See NewHost and Uplink.
+func Empty(prefix string) (l *LAN, err error) {
+	l = &LAN{Network: l4test.New(prefix), Names: Nodes, key: cluster.NewKey()}
+	l.hosts, l.nodes = map[string]*l4test.Namespace{}, map[string]*rig.Node{}
+	if err := testenv.Check(Rights); err != nil {
+		return l, err
+	}
+	l.Dir, err = os.MkdirTemp("", prefix+"-")
+	if err != nil {
+		return l, err
+	}
+	return l, os.Chmod(l.Dir, 0o755) // workers drop their privileges
+}
+
+// NewHost creates a host without links.
+func (l *LAN) NewHost(name string) (*l4test.Namespace, error) {
+	ns, err := l.Network.Namespace(name)
+	if err != nil {
+		return nil, err
+	}
+	n := rig.NewNode(l.Binary(), filepath.Join(l.Dir, name))
+	n.Host, n.Timeout = ns, commandTime
+	l.hosts[name], l.nodes[name] = ns, n
+	return ns, nil
+}
+
+// Host returns the namespace of a host.
+func (l *LAN) Host(name string) *l4test.Namespace { return l.hosts[name] }
+
+// Uplink gives a host its own link to a router, and default routes over that link.
+func (l *LAN) Uplink(kind Hosts, router, host l4test.End, mtu int) error {
+	err := kind.Connect(l.Network, router, host, mtu)
+	for _, gateway := range router.Address {
+		err = errors.Join(err, Command(host.In, "ip", "route add default via %s", gateway.Addr()))
+	}
+	return err
+}
+
 // Binary returns the path of the copy of lbd, which workers without privileges can read.
 func (l *LAN) Binary() string { return filepath.Join(l.Dir, "lbd") }
 
@@ -81,16 +118,12 @@ func (l *LAN) Pins() string { return filepath.Join("/sys/fs/bpf", filepath.Base(
 // Join connects a new host to the bridge. Connect turns on GRO at the port, without which the
 // port drops the frames that XDP sends.
 func (l *LAN) Join(name string, address int) (*l4test.Namespace, error) {
-	ns, err := l.Network.Namespace(name)
+	ns, err := l.NewHost(name)
 	if err != nil {
 		return nil, err
 	}
-	n := rig.NewNode(l.Binary(), filepath.Join(l.Dir, name))
-	n.Host, n.Timeout = ns, commandTime
-	l.hosts[name], l.nodes[name] = ns, n
-	own := netip.MustParsePrefix(fmt.Sprintf("10.88.0.%d/24", address))
 	port := l4test.End{In: l.Bridge, Name: name}
-	err = l.kindOf(name).Connect(l.Network, port, l4test.End{In: ns, Name: "eth0", Address: []netip.Prefix{own}}, mtu)
+	err = l.kindOf(name).Connect(l.Network, port, end(ns, "eth0", Address(address).String()), mtu)
 	if err == nil && l.kindOf(name) == TwoNetworks {
 		err = ConnectPrivate(l.Network, port, ns, l.clusterAddress(address), mtu)
 	}
@@ -101,7 +134,7 @@ func (l *LAN) Join(name string, address int) (*l4test.Namespace, error) {
 }
 
 func (l *LAN) kindOf(host string) Hosts {
-	if slices.Contains(Nodes, host) {
+	if slices.Contains(l.Names, host) {
 		return l.Hosts
 	}
 	return Plain
@@ -112,19 +145,27 @@ func (l *LAN) clusterAddress(node int) netip.Addr {
 	if l.Hosts == TwoNetworks {
 		return netip.AddrFrom4([4]byte{10, 89, 0, byte(node)})
 	}
-	return netip.AddrFrom4([4]byte{10, 88, 0, byte(node)})
+	return Address(node)
 }
 
 // Install writes the settings of a node, with more sections such as announce.
 func (l *LAN) Install(node string, address int, more string) error {
 	dir := filepath.Join(l.Dir, node)
+	fastPath := "required: true, interfaces: [eth0], "
+	if l.DefaultFastPath {
+		fastPath = ""
+	}
+	var seeds []string
+	for i := range min(3, len(l.Names)) {
+		seeds = append(seeds, fmt.Sprintf(`"%s:7946"`, l.clusterAddress(i+1)))
+	}
 	text := fmt.Sprintf(`
 node: { name: %[1]s, data_dir: %[2]s/data, run_dir: %[2]s/run }
 workers: { processes: 1, threads: 1 }
-fastpath: { required: true, interfaces: [eth0], pins: %[3]s/%[1]s }
-cluster: { bind: "%[4]s:7946", join: ["%[6]s:7946", "%[7]s:7946", "%[8]s:7946"], key_file: %[2]s/key }
+fastpath: { %[7]spins: %[3]s/%[1]s }
+cluster: { bind: "%[4]s:7946", join: [%[6]s], key_file: %[2]s/key }
 %[5]s
-`, node, dir, l.Pins(), l.clusterAddress(address), more, l.clusterAddress(1), l.clusterAddress(2), l.clusterAddress(3))
+`, node, dir, l.Pins(), l.clusterAddress(address), more, strings.Join(seeds, ", "), fastPath)
 	return errors.Join(l.Node(node).Configure(text), os.WriteFile(filepath.Join(dir, "key"), []byte(l.key.String()+"\n"), 0o600))
 }
 
@@ -141,9 +182,9 @@ func (l *LAN) PowerOn(node string) error {
 
 // CtlAll runs lbctl on all nodes at the same time.
 func (l *LAN) CtlAll(args ...string) error {
-	errs := make([]error, len(Nodes))
+	errs := make([]error, len(l.Names))
 	var all sync.WaitGroup
-	for i, n := range Nodes {
+	for i, n := range l.Names {
 		all.Go(func() { errs[i] = l.Node(n).Ctl(args...) })
 	}
 	all.Wait()
@@ -153,7 +194,7 @@ func (l *LAN) CtlAll(args ...string) error {
 // Apply configures the whole cluster by one command.
 func (l *LAN) Apply(objects string) error {
 	file := filepath.Join(l.Dir, "site.yaml")
-	return errors.Join(os.WriteFile(file, []byte(objects), 0o644), l.Node(Nodes[0]).Ctl("config", "apply", "-f", file))
+	return errors.Join(os.WriteFile(file, []byte(objects), 0o644), l.Node(l.Names[0]).Ctl("config", "apply", "-f", file))
 }
 
 // PowerOff cuts the link of a host, and ends all its processes.

@@ -124,3 +124,12 @@ func Until(ctx context.Context, limit time.Duration, check func() error) (err er
 	}
 	return nil
 }
+
+// Sleep waits for d or until ctx ends, and reports whether ctx is still live.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
