@@ -117,6 +117,7 @@ func runProbes(t *testing.T, tests []probeTest) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			target := testTarget(test.address)
+			target.Check.Timeout = time.Minute // a case that expects a timeout sets its own
 			if test.change != nil {
 				test.change(&target)
 			}
