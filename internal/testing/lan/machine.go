@@ -74,7 +74,7 @@ func (m *Machine) Shell(line string, a ...any) ([]byte, error) {
 	defer cancel()
 	line = fmt.Sprintf(line, a...)
 	c := exec.CommandContext(ctx, "nsenter", "-t", fmt.Sprint(m.pid.Load()), "-a", "sh", "-ec", line)
-	c.Env, c.WaitDelay = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND=noninteractive"}, time.Second
+	c.Env, c.WaitDelay = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND=noninteractive"}, time.Minute
 	out, err := c.CombinedOutput()
 	if err != nil {
 		return out, fmt.Errorf("%s on %s: %w: %s", line, m.Name, err, out)
