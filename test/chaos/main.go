@@ -56,7 +56,7 @@ type event struct {
 var logTo = flag.String("log", "", "a file for the output of the proxy, and for all failures")
 
 func main() {
-	small := flag.Bool("quick", false, "about a minute instead of the whole load")
+	small := flag.Bool("quick", false, "about a minute instead of the whole load; with -soak, each event once and no verdict on growth")
 	seed := flag.Uint64("seed", uint64(time.Now().UnixNano()), "repeats an order of events")
 	lbd := flag.String("lbd", "bin/lbd", "the program")
 	peer := flag.String("peer", "lbd", "lbd, nginx or haproxy")
@@ -87,7 +87,7 @@ func main() {
 	var ok bool
 	var err error
 	if *soak {
-		ok, err = runSoak(*lbd, flag.Args(), *duration, *seed, *results)
+		ok, err = runSoak(*lbd, flag.Args(), *duration, *small, *seed, *results)
 	} else {
 		ok, err = with(*peer, *lbd, func(s subject) (bool, error) {
 			if lbd, is := s.(*site); is && *rush {

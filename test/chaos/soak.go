@@ -43,8 +43,9 @@ const (
 	mostLostDatagrams = 2 * 2 * datagramClients // two of each client
 )
 
-// runSoak reports whether only explained failures occurred, and no resource grew.
-func runSoak(lbd string, packages []string, length time.Duration, seed uint64, results string) (ok bool, err error) {
+// runSoak reports whether only explained failures occurred, and no resource grew. A quick soak has the events of only one
+// quarter, so it cannot judge growth: memory varies by 20 % from one minute to the next.
+func runSoak(lbd string, packages []string, length time.Duration, isQuick bool, seed uint64, results string) (ok bool, err error) {
 	if len(packages) != 2 {
 		return false, errors.New("the soak needs two packages: run make e2e SUITE=soak")
 	}
@@ -59,7 +60,11 @@ func runSoak(lbd string, packages []string, length time.Duration, seed uint64, r
 	end := sync.OnceValue(func() error { return s.close(results) })
 	rig.EndOnInterrupt(s.load.end, func() { end() }) // the clients must stop before their namespace is removed
 	defer func() { err = errors.Join(err, end()) }()
-	if err := s.start(lbd, packages[0], length/quarters); err != nil {
+	rounds := quarters
+	if isQuick {
+		rounds = 1
+	}
+	if err := s.start(lbd, packages[0], length/time.Duration(rounds)); err != nil {
 		return false, err
 	}
 	s.load.host = s.Client
@@ -71,30 +76,35 @@ func runSoak(lbd string, packages []string, length time.Duration, seed uint64, r
 
 	began := time.Now()
 	stopSampling := s.sample(began, length/240)
-	err = s.follow(began, length)
+	err = s.follow(began, length, rounds)
 	samples := stopSampling()
 	s.load.end()
 	ok = s.load.report(os.Stdout, time.Since(began))
 	orders := s.ca.Orders()
 	fmt.Printf("the CA got %d orders\n", orders)
-	if orders < quarters || orders > 2*quarters+1 {
-		err = errors.Join(err, fmt.Errorf("the CA got %d orders in %d lifetimes of the certificate", orders, quarters))
+	if orders < rounds || orders > 2*rounds+1 {
+		err = errors.Join(err, fmt.Errorf("the CA got %d orders in %d lifetimes of the certificate", orders, rounds))
 	}
-	if err = errors.Join(err, samples.plot(results), samples.compare(os.Stdout, length/quarters)); err != nil || !ok {
+	growth := "growth not judged"
+	if !isQuick {
+		growth = "no growth"
+		err = errors.Join(err, samples.compare(os.Stdout, s.quarter))
+	}
+	if err = errors.Join(err, samples.plot(results)); err != nil || !ok {
 		return false, errors.Join(err, fmt.Errorf("the soak failed; the logs are in %s", results))
 	}
-	fmt.Printf("held: %d exchanges in %v, no wrong byte, no failure that the schedule does not explain, no growth\n",
-		s.load.sum().sent, length)
+	fmt.Printf("held: %d exchanges in %v, no wrong byte, no failure that the schedule does not explain, %s\n",
+		s.load.sum().sent, length, growth)
 	return true, nil
 }
 
 // follow runs the events of each quarter in a random order, at even intervals.
-func (s *soak) follow(began time.Time, length time.Duration) error {
-	for quarter := range quarters {
+func (s *soak) follow(began time.Time, length time.Duration, rounds int) error {
+	for quarter := range rounds {
 		events := s.events()
 		s.random.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
 		for i, e := range events {
-			time.Sleep(time.Until(began.Add(length * time.Duration(quarter*len(events)+i) / time.Duration(quarters*len(events)))))
+			time.Sleep(time.Until(began.Add(length * time.Duration(quarter*len(events)+i) / time.Duration(rounds*len(events)))))
 			at := time.Now()
 			if err := errors.Join(s.verifyNoRestart(), e.do(), s.awaitNodes()); err != nil {
 				return fmt.Errorf("%s: %w", e.what, err)

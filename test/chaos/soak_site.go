@@ -36,7 +36,7 @@ type soakSite struct {
 	ca       *lan.CA
 	nodes    []*node // the last one answers ARP for the VIP while it lives
 	backends []*backend
-	quarter  time.Duration // a quarter of the soak's duration; also the lifetime of a certificate
+	quarter  time.Duration // the time for one round of all events; also the lifetime of a certificate
 	changes  int
 }
 
