@@ -170,10 +170,10 @@ func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (
 
 // lastFetch returns the fetchRecord for a response that has just arrived.
 //
-// It uses time.Now, because the loop's cached time lags slightly. With the cached time, the response could seem older
+// It reads the clock, because the loop's cached time lags slightly. With the cached time, the response could seem older
 // than a request that is already waiting for it on another thread. Reader.waitedForIt would then wrongly return false.
 func (f *fetch) lastFetch() fetchRecord {
-	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
+	return fetchRecord{received: f.thread.Loop.WallClock().UnixNano(), backend: f.backend}
 }
 
 // confirm handles a 304, which makes the old object fresh again.

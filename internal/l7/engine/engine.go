@@ -34,6 +34,7 @@ type Options struct {
 	Limits  *os.File
 	Span    func([]byte)
 	Spoil   bool
+	Clock   func() time.Time
 }
 
 // Engine owns a worker's threads, configuration and backend connections. Its methods may be called concurrently.
@@ -118,7 +119,7 @@ func New(o Options) (*Engine, error) {
 
 	recorders := telemetry.NewRecorders(o.Flight, o.Threads)
 	for i := range o.Threads {
-		t, err := newThread(p, i)
+		t, err := newThread(p, i, o.Clock)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("make thread %d: %w", i, err), p.CloseLoops())
 		}

@@ -71,11 +71,12 @@ type Thread struct {
 	simulatedProbe   func(*Backend) // likewise replaces an outageProbe
 }
 
-func newThread(p *Engine, index int) (*Thread, error) {
+func newThread(p *Engine, index int, clock func() time.Time) (*Thread, error) {
 	l, err := loop.New()
 	if err != nil {
 		return nil, err
 	}
+	l.UseClock(clock)
 	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
 		EmptyWait: emptyWait, bound: map[*ConnectionOwner][]boundConnection{}, writeQueues: map[writeQueueKey]*writeQueue{}}
 	t.random.Seed(rand.Uint64(), rand.Uint64())

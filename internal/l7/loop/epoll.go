@@ -69,7 +69,7 @@ func (l *Loop) wait() (int, error) {
 		}
 		sleep = l.sleep
 	}
-	now := time.Since(l.start)
+	now := l.Clock()
 	l.countSlowTurn(now)
 	l.slept = true
 	timeout := min(l.wheel.next(now), maxSleep)

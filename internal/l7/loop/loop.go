@@ -53,6 +53,8 @@ type Loop struct {
 	input  []byte // the buffer for all reads
 	pipe   pipe   // the pipe for all splices
 
+	testClock func() time.Time // nil outside tests; see UseClock
+
 	start     time.Time
 	now       time.Duration // when this turn began, measured from start
 	wall      time.Time     // wall-clock time at wallAt
@@ -141,15 +143,27 @@ func New() (*Loop, error) {
 	l := &Loop{epoll: epoll, wake: wake, start: epoch, stallTimeout: stallTimeout, input: make([]byte, MaxIO)}
 	l.memoryPressure.loop, l.memoryPressure.readKernel = l, kernelPressure()
 	l.wheel.init()
-	l.readWall()
-	l.now, l.lastEvent = l.wallAt, l.wallAt
-	l.wheel.lastTick = int64(l.now / Tick)
-	l.lastTurn.Store(int64(l.now))
+	l.startClock()
 	if _, _, err := l.register(wake, unix.EPOLLIN, (*waker)(l)); err != nil {
 		l.Close()
 		return nil, err
 	}
 	return l, nil
+}
+
+// startClock takes the first reading of the clock.
+func (l *Loop) startClock() {
+	l.readWall()
+	l.now, l.lastEvent = l.wallAt, l.wallAt
+	l.wheel.lastTick = int64(l.now / Tick)
+	l.lastTurn.Store(int64(l.now))
+}
+
+// UseClock makes the loop call now in place of time.Now, so that a test decides when timers expire. Call it before Run
+// and before setting a timer. After moving the clock, wake the loop with Post. If now is nil, the loop uses real time.
+func (l *Loop) UseClock(now func() time.Time) {
+	l.testClock = now
+	l.startClock()
 }
 
 // Close closes a loop that is not running, along with all its connections and listeners. Their users are not called.
@@ -222,7 +236,7 @@ func (l *Loop) Simulate(now time.Duration) {
 
 // tick reads the clock once per turn.
 func (l *Loop) tick() {
-	now := time.Since(l.start)
+	now := l.Clock()
 	l.countSlowTurn(now)
 	l.now = now
 	l.lastTurn.Store(int64(l.now))
@@ -239,7 +253,7 @@ func (l *Loop) tick() {
 // readWall reads the wall clock again. The wall clock can drift from the monotonic clock: it may be set at any time,
 // and it advances while a virtual machine is suspended.
 func (l *Loop) readWall() {
-	l.wall = time.Now()
+	l.wall = l.WallClock()
 	l.wallAt = l.wall.Sub(l.start)
 }
 
@@ -309,7 +323,20 @@ func (l *Loop) Now() time.Duration { return l.now }
 func (l *Loop) Time() time.Time { return l.At(l.now) }
 
 // Clock returns the current loop time. Unlike Now, it reads the clock.
-func (l *Loop) Clock() time.Duration { return time.Since(l.start) }
+func (l *Loop) Clock() time.Duration {
+	if l.testClock != nil {
+		return l.testClock().Sub(l.start)
+	}
+	return time.Since(l.start)
+}
+
+// WallClock returns the current wall-clock time. Unlike Time, it reads the clock. Any thread may call it.
+func (l *Loop) WallClock() time.Time {
+	if l.testClock != nil {
+		return l.testClock()
+	}
+	return time.Now()
+}
 
 // At converts a result of Now to a wall-clock time.
 func (l *Loop) At(d time.Duration) time.Time { return l.wall.Add(d - l.wallAt) }

@@ -70,7 +70,7 @@ func TestABanAppliesToTheClientThatATrustedProxyReports(t *testing.T) {
 	proxy.getWith("/", "X-Forwarded-For: 203.0.113.9\r\n").want(t, "403", "403 Forbidden: source_blocked\n")
 	proxy.getWith("/", "X-Forwarded-For: 203.0.113.7\r\n").want(t, "200", "ok")
 	proxy.getWith("/", "X-Forwarded-For: 203.0.113.9, 198.51.100.1\r\n").want(t, "200", "ok")
-	l.waitForLoop()
+	l.finishTurn()
 	want := stats.ClientLoad{Network: netip.MustParsePrefix("203.0.113.0/24"), Requests: 2, Errors: 1}
 	if got := l.proxy.Clients().Networks[0]; got.Network != want.Network || got.Requests != want.Requests || got.Errors != want.Errors {
 		t.Errorf("the heaviest network is %+v, want %+v", got, want)
@@ -106,6 +106,7 @@ func TestABanEndsTheTunnelsOfAClientBehindATrustedProxy(t *testing.T) {
 func TestABanEndsATunnelThatWasMovingToAnotherWorker(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	document := "trusted: [127.0.0.0/8]\n" + routed("", startEchoServer(t))
 	old, next := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	from := func(client string) *handoverClient {
@@ -148,7 +149,7 @@ func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 		for _, c := range clients {
 			proxy.getWith("/", "X-Forwarded-For: "+c+"\r\n").want(t, "401", "")
 		}
-		l.waitForLoop()
+		l.finishTurn()
 		return l.proxy.BanReport().Offenders
 	}
 	if got := fail("2001:db8::1", "2001:db8::2", "2001:db8:0:1::1", "127.0.0.9", "127.0.0.9", "127.0.0.9"); got != nil {
@@ -224,7 +225,7 @@ pools: { app: { backends: [%q] } }
 			if got := l.dial().getWith("/", fields).status; !strings.Contains(got, c.status) {
 				t.Fatalf("got %s, want %s", got, c.status)
 			}
-			l.waitForLoop()
+			l.finishTurn()
 			if got := l.proxy.BanReport().Offenders; (got != nil) != c.counts {
 				t.Errorf("the offenders are %v", got)
 			}
@@ -234,11 +235,12 @@ pools: { app: { backends: [%q] } }
 
 func TestABanStopsARequestThatWasWaiting(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for target, delay := range map[string]time.Duration{"pool: app": 0, "respond: {}": time.Millisecond} {
 		var running atomic.Pointer[lab]
 		wait := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
 			running.Load().ban("203.0.113.0/24")
-			running.Load().waitForLoop()
+			running.Load().finishTurn()
 			s.Delay(delay)
 			return nil, nil
 		}}

@@ -213,6 +213,7 @@ func TestAHandoverKeepsTheCountOfConnections(t *testing.T) {
 
 func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, bounded("memory: 1TiB", "", o.addr))
 	k, idle := l.dial(), l.dial()
@@ -277,6 +278,7 @@ func TestRequestsWithoutABackendDescriptorGetA503(t *testing.T) {
 
 // Clients without a descriptor wait in the accept queue, which costs the proxy nothing.
 func TestClientsWaitForAFreeDescriptor(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.dial().get("/").want(t, "200", "ok")

@@ -41,6 +41,7 @@ func poolWith(pool string, origins ...*origin) string {
 
 func TestEveryBalancerServes(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	origins, served := startCountingOrigins(t, 3)
 	for _, name := range []string{"round_robin", "least_request", "random", "ewma", "maglev", "ring_hash"} {
 		keys := "balance: " + name
@@ -64,6 +65,7 @@ func TestEveryBalancerServes(t *testing.T) {
 
 func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	origins, _ := startCountingOrigins(t, 5)
 	for _, c := range []struct{ hash, field string }{
 		{"header: x-user", "X-User: %d"},
@@ -253,6 +255,7 @@ func (l *lab) awaitEjected(want int) []string {
 
 func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	var ill atomic.Bool
 	ill.Store(true)
 	bad := startOrigin(t, func(c *peer) {
@@ -292,6 +295,7 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 
 func TestABackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{},
 		poolWith("outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100% }", &origin{addr: "127.0.0.1:1"}, good))
@@ -328,6 +332,7 @@ func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
 }
 
 func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	slow, asked, gate := startGatedOrigin(t)
 	withWait := func(wait string) string {
 		return poolWith("connections: { per_backend: 1, wait: "+wait+" }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
@@ -354,6 +359,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 func TestAnAbandonedLongPollIsNoFailureOfItsBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	reached := make(chan bool, 1)
 	l := startLab(t, labOptions{}, poolWith("balance: round_robin", startOrigin(t, func(c *peer) {
 		c.request()
@@ -373,6 +379,7 @@ func TestAnAbandonedLongPollIsNoFailureOfItsBackend(t *testing.T) {
 
 func TestATCPBackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	echo := startOrigin(t, func(c *peer) { c.send(c.line() + "\n") })
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1", protocol: tcp, pool: app } }

@@ -18,6 +18,7 @@ import (
 // phase.
 func TestABlockingPhaseMayExceedTheConnectTimeout(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	const slow = 400 * time.Millisecond
 	impatient := func(document string) string {
 		return strings.Replace(document, "app: {", "app: { connections: { connect_timeout: 200ms, per_backend: 1 },", 1)
@@ -83,6 +84,7 @@ func TestTheLoopRunsDuringEveryBlockingPhase(t *testing.T) {
 // The timeout of a queue must not end the request either.
 func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	f := l7.Filter{Blocking: true, Upstream: func(*l7.Session, *l7.Request) error { time.Sleep(600 * time.Millisecond); return nil }}
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
@@ -104,6 +106,7 @@ func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 // one, even if the stream of the backend has ended and other requests follow.
 func TestFiltersCanReadTheResponseOfAClosedHTTP2Stream(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
 			id, path := r.awaitPath()

@@ -65,6 +65,7 @@ func (l *lab) waitDisk(is func(cachestore.DiskStats) bool) {
 func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	disk := newCacheDisk(t)
 	small, asked := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Language\r\n", "hello")
 	t.Run("before", func(t *testing.T) {
@@ -89,6 +90,7 @@ func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
 func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	disk := newCacheDisk(t)
 	body := pattern(3_000_000)
 	o := startFileServer(t, body, `"1"`)
@@ -115,6 +117,7 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for size, lines := range map[int]string{900_000: "ETag: \"1\"\r\nAccept-Ranges: bytes\r\n", 3_000_000: ""} {
 		disk, body := newCacheDisk(t), pattern(size)
 		o, asked := numbered(t, "Cache-Control: max-age=600\r\n"+lines, body)
@@ -222,6 +225,7 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	disk, copied := newCacheDisk(t), newCacheDisk(t)
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)

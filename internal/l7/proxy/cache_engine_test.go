@@ -41,6 +41,7 @@ func startCacheEngine(t testing.TB, kind string) *engineBench {
 }
 
 func TestAMissThatIsStoredAllocatesNothing(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	e := startCacheEngine(t, "miss")
 	e.run(50 * engineConnections)
 	const rounds = 10

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
@@ -305,6 +304,7 @@ func TestAFailedFetchIsTriedOnceMore(t *testing.T) {
 }
 
 func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c.Conn) })
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil)}},
 		"cache: { memory: 64MiB }\n"+routed("filters: [cache], timeout: { request: 100ms }", o.addr))
@@ -317,6 +317,7 @@ func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
 
 // A fetch goes on without its client, but not for a body without an end.
 func TestAnEndlessResponseEndsWithItsClients(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	ended := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -384,7 +385,8 @@ func TestTheFirstClientFollowsAFetchToTheKeyOfItsVariant(t *testing.T) {
 	<-o.requests
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nVary: Accept-Encoding\r\nTransfer-Encoding: chunked\r\n\r\n"
 	c.head()
-	l.onLoop(func(th *server.Thread) {
+	runOnLoop(l, func() {
+		th := l.proxy.server.Threads[0]
 		for key, w := range l.proxy.cache.Threads[th.Index].Flights {
 			if w.Fetch == nil || len(w.Readers) != 1 {
 				t.Errorf("the flight of %q has %d readers; it has a fetch: %v", key, len(w.Readers), w.Fetch != nil)

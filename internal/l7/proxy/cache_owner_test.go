@@ -143,6 +143,7 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 // An owner that accepts connections and sends nothing delays a request by DefaultOwnerWait. Later
 // requests do not wait for it.
 func TestNodesReplaceASilentOwner(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	silent := startOrigin(t, func(c *peer) { c.readAll() })
@@ -389,6 +390,7 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 
 // The owner was unreachable during a purge, or gets it later.
 func TestANodeTakesNoPurgedResponseFromTheOwner(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	for _, body := range []string{"", "hello", pattern(1 << 20)} {
 		for _, soft := range []bool{false, true} {
 			o, _ := numbered(t, "Cache-Control: max-age=60\r\nSurrogate-Key: news\r\n", body)

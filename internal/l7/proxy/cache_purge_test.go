@@ -7,7 +7,6 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/l7/cache"
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
-	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -87,11 +86,6 @@ func TestAPurgeRemovesTheResponseOfAFetchInProgress(t *testing.T) {
 	}
 }
 
-// onLoop runs f on the first thread, and waits for it.
-func (l *lab) onLoop(f func(*server.Thread)) {
-	runOnLoop(l, func() { f(l.proxy.server.Threads[0]) })
-}
-
 // The list of the variants of a URL can be evicted before a variant.
 func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 	t.Parallel()
@@ -99,7 +93,8 @@ func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	c.get("/")
-	l.onLoop(func(th *server.Thread) {
+	runOnLoop(l, func() {
+		th := l.proxy.server.Threads[0]
 		cache := &cache.RouteCache{Store: l.proxy.cache.Memory.Store}
 		cache.Forget(l.proxy.cache.Threads[th.Index],
 			[]byte("http://a.example/"+l.proxy.cache.IndexOf(l.proxy.engine.View.Load().Snapshot).KeyEnds[0]),

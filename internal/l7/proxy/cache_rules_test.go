@@ -101,6 +101,7 @@ func TestAFailedRefreshServesTheStaleResponse(t *testing.T) {
 
 func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	for _, timeout := range []string{"request: 50ms", "total: 2s"} {
 		t.Run(timeout, func(t *testing.T) {
 			o := startStepped(t)
@@ -120,6 +121,8 @@ func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 }
 
 func TestACookieThatIsNotStoredReachesItsClient(t *testing.T) {
+	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	o, _ := scripted(t,
 		message("200 OK", "ETag: \"1\"\r\nSet-Cookie: a=1\r\nCache-Control: max-age=50, no-cache=\"set-cookie\"\r\nAge: 48\r\n", "body"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\nSet-Cookie: a=2\r\n\r\n")
@@ -482,6 +485,7 @@ func TestAResponseThatCanBeStoredAgainEndsTheRefusal(t *testing.T) {
 func TestARouteThatStoresNothingPassesItsRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			lines := "Cache-Control: no-store\r\n"

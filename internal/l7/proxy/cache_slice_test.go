@@ -112,6 +112,7 @@ func TestARangeOfALargeFileFetchesItsSlicesOnly(t *testing.T) {
 func TestRangesThatTheBackendCompressesSeparatelyAreNotJoined(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	body := pattern(1 << 20)
 	o := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		plain := httptest.NewRecorder()
@@ -255,6 +256,7 @@ func TestARangeBehindTheEndIsNotStored(t *testing.T) {
 func TestEvictedSlicesCutNoResponse(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	body := pattern(3 << 20)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {

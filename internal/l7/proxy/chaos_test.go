@@ -15,6 +15,7 @@ import (
 // After clients and backends that fail, stall or send wrong lengths at random places, no
 // state remains.
 func TestAbortedConnectionsLeaveNoState(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	moody := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			switch rand.IntN(12) {

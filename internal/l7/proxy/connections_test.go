@@ -138,6 +138,7 @@ func TestAnOperatorClosesOnlyTheSelectedConnections(t *testing.T) {
 
 func TestAConnectionKeepsItsAgeInAHandover(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	document := pool(startEchoServer(t))
 	from, to := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	from.dial().get("/x").want(t, "200", "/x")

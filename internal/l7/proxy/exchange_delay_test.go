@@ -32,6 +32,7 @@ func (l *lab) awaitDelayed(t *testing.T, want int) {
 }
 
 func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	l := startDelaying(t, time.Hour)
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.awaitDelayed(t, 1)
@@ -44,6 +45,7 @@ func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
 
 func TestADelayedRequestAvoidsABackendThatWentDownMeanwhile(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	first := startOrigin(t, respondWith("HTTP/1.1 500 Sick\r\nContent-Length: 0\r\n\r\n")).addr
 	var running atomic.Pointer[lab]
 	delay := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
@@ -62,6 +64,7 @@ pools: { app: { backends: [%q, { address: %q, backup: true }] } }
 
 func TestADelayedRequestAvoidsABackendThatAReloadRemovedMeanwhile(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	const document = `
 listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [ { filters: [delay], pool: app } ]

@@ -106,6 +106,7 @@ func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
 // The total timeout may pass while a phase blocks and the connection to the backend is
 // being opened.
 func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	blocked, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // shakes no hands
 	f := l7.Filter{Blocking: true, RequestBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) {

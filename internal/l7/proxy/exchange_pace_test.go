@@ -34,6 +34,7 @@ const screens, tilesPerScreen = 4, 40
 func TestClientsMayCancelScreensOfTiles(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	t.Run("HTTP/2", func(t *testing.T) {
 		addr, tiles := startTileOrigin(t)
 		l := startLab(t, labOptions{}, pool(addr))

@@ -42,6 +42,7 @@ const noResponse = -1
 
 func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	small, big := strings.Repeat("x", 60<<10), strings.Repeat("x", 65<<10)
 	with := func(method, body string) string {
 		return fmt.Sprintf("%s / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", method, len(body), body)
@@ -130,6 +131,7 @@ func TestAnUploadIsRetriedIfItsConnectionEndsAfterA100(t *testing.T) {
 
 func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	for name, c := range map[string]struct {
 		route    string
 		backends int
@@ -159,6 +161,7 @@ func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
 // become failing ones.
 func TestALateResponseIsAwaitedWithoutARetryBudget(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	var requests atomic.Int64
 	a, b := startOrigin(t, respondAfter(150*time.Millisecond, &requests)), startOrigin(t, respondAfter(150*time.Millisecond, &requests))
 	l := startLab(t, labOptions{}, routed("timeout: { attempt: 10ms, request: 10s }, retry: { budget: 0% }", a.addr, b.addr))
@@ -177,6 +180,7 @@ func TestALateResponseIsAwaitedWithoutARetryBudget(t *testing.T) {
 
 func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	silent := startRawOrigin(t, func(r *raw, _ int) {
 		for r.awaitRequest() != 0 {
 		}

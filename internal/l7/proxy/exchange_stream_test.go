@@ -34,6 +34,7 @@ func startLabWithShortDefaults(t *testing.T, document string) *lab {
 
 func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	const chunked, sized = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\no"
 	for _, c := range []struct {
 		name, route, method, field, before, after string
@@ -67,6 +68,7 @@ func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
 
 func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	const idle = time.Second
 	backend := startBackend(t, func(w http.ResponseWriter, _ *http.Request) {
 		time.Sleep(2 * idle) // the silence
@@ -86,6 +88,7 @@ func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
 }
 
 func TestASilentStreamCausesOnePING(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	var pings atomic.Int64
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for f, err := r.fr.ReadFrame(); err == nil; f, err = r.fr.ReadFrame() {

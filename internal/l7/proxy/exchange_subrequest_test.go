@@ -14,6 +14,7 @@ import (
 
 // The client of these requests has its response before the fetch ends.
 func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	answered := make(chan struct{})
 	source := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {

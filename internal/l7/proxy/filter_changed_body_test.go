@@ -72,6 +72,7 @@ func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
 // An event stream may send nothing for a long time after its head.
 func TestAHeadIsDelayedOnlyBriefly(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	opened := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()

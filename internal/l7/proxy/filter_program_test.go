@@ -119,6 +119,7 @@ func TestAPickedAddressKeepsItsConnectionAcrossReloads(t *testing.T) {
 func TestIdleConnectionsToAPickedAddressClose(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	closed := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()

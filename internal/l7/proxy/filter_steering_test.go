@@ -16,6 +16,7 @@ import (
 )
 
 func TestAFilterSetsTheTimeoutOfOneRequest(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		if strings.Contains(c.request(), "/1h") {
 			time.Sleep(100 * time.Millisecond) // longer than the route permits

@@ -162,13 +162,6 @@ func TestPhasesRunInOrder(t *testing.T) {
 	}
 }
 
-// runOnLoop runs f on the loop of the first thread, and waits for it.
-func runOnLoop(l *lab, f func()) {
-	done := make(chan bool)
-	l.proxy.server.Threads[0].Loop.Post(func() { f(); close(done) })
-	<-done
-}
-
 func TestAPanicBecomesA500ThatNamesTheFilter(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, respondWith(ok))

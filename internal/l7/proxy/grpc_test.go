@@ -83,6 +83,7 @@ func TestGRPCErrorsOfTheProxyAreTrailersOnly(t *testing.T) {
 
 func TestGRPCTimeoutEndsTheCall(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	reset := make(chan bool, 1)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for r.awaitRequest() != 0 {
@@ -100,6 +101,7 @@ func TestGRPCTimeoutEndsTheCall(t *testing.T) {
 }
 
 func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	release := make(chan bool)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		id := r.awaitRequest()
@@ -125,6 +127,7 @@ func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
 
 // Servers know the deadline of a call as well, and may end the call first.
 func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
 			time.Sleep(2 * time.Millisecond)

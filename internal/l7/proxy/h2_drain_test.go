@@ -86,6 +86,7 @@ func (l *lab) withholdsEnds() bool {
 // without one when many tasks share it.
 func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	for name, response := range map[string]string{
 		"bodies":   "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
 		"heads":    "HTTP/1.1 204 No Content\r\n\r\n",
@@ -126,6 +127,7 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for _, test := range []struct {
 		name, field, value string
 		idle, silent       bool

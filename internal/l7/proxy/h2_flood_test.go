@@ -18,6 +18,7 @@ import (
 func TestH2FloodsDoNotAffectOtherClients(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	for name, frame := range map[string]func(r *raw, i int) error{
@@ -171,6 +172,7 @@ func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
 
 // The same applies to clients that stop reading later.
 func TestH2ClientsThatStopReadingGetNoMoreStreams(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.send("HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n" + strings.Repeat("x", 1000))

@@ -106,6 +106,7 @@ func TestH2RequestsReachAnHTTP1Backend(t *testing.T) {
 func TestH2StreamsAreConcurrent(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, echoRequest)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.h2c()
@@ -127,6 +128,7 @@ func TestH2StreamsAreConcurrent(t *testing.T) {
 func TestH2ForwardsLargeBodies(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	big := strings.Repeat("0123456789abcdef", 1<<18) // 4 MiB
 	o := startOrigin(t, respondWith(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(big), big)))
 	l := startLab(t, labOptions{}, pool(o.addr))
@@ -239,6 +241,7 @@ func TestH2TruncatedResponsesAreReset(t *testing.T) {
 
 func TestH2EarlyResponsesEndTheUpload(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
@@ -345,6 +348,7 @@ func TestH2DrainSendsGOAWAYBehindTheLastResponse(t *testing.T) {
 func TestH2StreamsFinishAfterGOAWAY(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o, asked, release := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()

@@ -29,6 +29,7 @@ func (l *lab) setTimeoutsH2(change func(*engine.TimeoutsH2)) {
 }
 
 func TestH2ClosesIdleConnections(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o, asked, gate := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = time.Hour }) // until the client has sent its request
@@ -41,6 +42,7 @@ func TestH2ClosesIdleConnections(t *testing.T) {
 }
 
 func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	for name, begin := range map[string]func(r *raw){
 		"HEADERS without END_HEADERS": func(r *raw) {
 			r.fr.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0x82}})
@@ -71,6 +73,7 @@ func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
 }
 
 func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	gone := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -93,6 +96,7 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 // After a fast period the socket accepts nothing until 512 KiB are read, which takes this client longer than the timeout.
 func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	const fast, size, stall = 48 << 20, 56 << 20, time.Second
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -126,6 +130,7 @@ func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 
 // The end of a response may wait for the client's window after its exchange has ended.
 func TestH2StalledEndsOfResponsesTimeOut(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = 50 * time.Millisecond })
@@ -136,6 +141,7 @@ func TestH2StalledEndsOfResponsesTimeOut(t *testing.T) {
 }
 
 func TestUploadsToABackendWithoutAWindowFail(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
 			f, err := r.fr.ReadFrame()
@@ -156,6 +162,7 @@ func TestUploadsToABackendWithoutAWindowFail(t *testing.T) {
 }
 
 func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	pings := make(chan bool, 10)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
@@ -179,6 +186,7 @@ func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
 
 // New requests must not prolong the timeout of a connection that is not established.
 func TestH2ConnectionsThatAreNotEstablishedTimeOut(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(p *peer) {
 		if p.number == 1 {
 			io.Copy(io.Discard, p.Conn) // without any response

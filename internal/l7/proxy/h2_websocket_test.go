@@ -88,6 +88,7 @@ func TestWebSocketKeysOverHTTP2GetAnAcceptField(t *testing.T) {
 
 func TestRejectedWebSockets(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for name, x := range map[string]struct{ origin, want string }{
 		"403":              {"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", "HEADERS 1 :status=403 end"},
 		"200 is no tunnel": {"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "HEADERS 1 :status=502 end"},

@@ -108,6 +108,7 @@ func TestWebSocketsOverHTTP2CanBeHalfClosed(t *testing.T) {
 func TestShortDeadlinesCountAsResets(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
@@ -186,6 +187,7 @@ func TestTunnelsMayBeHalfClosedFromTheStart(t *testing.T) {
 // A short timeout.total is configured by the operator, so it does not count against the
 // client.
 func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // never responds
 	l := startLab(t, labOptions{}, routed("timeout: { total: 100ms }", o.addr))
 	r := l.raw()
@@ -210,6 +212,7 @@ func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
 func TestSlowLogPhasesAreBounded(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	release := make(chan bool)
 	defer close(release)
 	var blocked atomic.Int64
@@ -236,6 +239,7 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 // some clients lose the response if a reset follows. If the rest never arrives, the stream
 // still ends.
 func TestH2EarlyResponsesWaitForTheRestOfShortRequests(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { respond: { status: 404 } } ]\n")
 	l.setTimeoutsH2(func(*engine.TimeoutsH2) {})
 	r := l.raw()

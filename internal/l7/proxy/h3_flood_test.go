@@ -122,6 +122,7 @@ func (r *rawH3) wantClosed(code h3.ErrCode) {
 func TestHTTP3FloodsEndTheConnection(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.send(ok)
@@ -258,6 +259,7 @@ func TestWebSocketsOverHTTP3(t *testing.T) {
 
 func TestHTTP3ClientsThatDoNotReadAreReset(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")
@@ -287,6 +289,7 @@ const (
 func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	reads := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -329,6 +332,7 @@ func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 
 func TestHTTP3ConnectionsWithoutRequestsEnd(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
 	const soon = 20 * time.Millisecond
 	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check, to.GoawayDelay, to.Leave = soon, soon, soon })
@@ -340,6 +344,7 @@ func TestHTTP3ConnectionsWithoutRequestsEnd(t *testing.T) {
 func TestPrioritiesOfManyRequestsAreNoFlood(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	r := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr)).raw()
 	const priorityUpdate = "\x80\x0f\x07\x00\x04\x00u=1" // RFC 9218, section 7.2
 	r.ctx = t.Context()                                  // each request has its own time limit
@@ -401,6 +406,7 @@ func TestChangesOfTheAddressDoNotEvadeTheClientLimit(t *testing.T) {
 
 func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	l := startLabH3(t, labOptions{}, listenerTLS("", startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/large" {
 			w.Write(make([]byte, 1<<20))
@@ -437,6 +443,7 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	l := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, func(c *peer) { c.readAll() }).addr))
 	r := l.raw()
 	r.open(requestH3("GET", "/")).Close() // it keeps the connection open
@@ -455,6 +462,7 @@ func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 
 func TestRejectedHTTP3UploadsAreReadWithinLimits(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for _, test := range []struct {
 		name, limits string
 		silence      time.Duration

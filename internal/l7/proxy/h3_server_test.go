@@ -110,6 +110,7 @@ func newRequest(t *testing.T, method, path string, body io.Reader) *http.Request
 func TestHTTP3Requests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	large := strings.Repeat("0123456789abcdef", 64<<10) // 1 MiB
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Seen", fmt.Sprintf("%s %s %s len=%d te=%v", r.Method, r.Host, r.URL, r.ContentLength, r.TransferEncoding))
@@ -193,6 +194,7 @@ func TestHTTP3InterimResponses(t *testing.T) {
 
 func TestHTTP3StreamsBothWays(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		control := http.NewResponseController(w)
 		control.EnableFullDuplex()
@@ -321,6 +323,7 @@ func TestResponsesKeepTheirOwnAltSvc(t *testing.T) {
 
 func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	release := make(chan bool)
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/slow" {
@@ -375,6 +378,7 @@ func (l *labH3) setTimeouts(change func(*server.TimeoutsH3)) {
 
 func TestRequestsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		for h := c.request(); h != ""; h = c.request() {

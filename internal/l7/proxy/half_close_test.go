@@ -29,6 +29,7 @@ func startLateOrigin(t *testing.T) (addr string, sentFIN func()) {
 func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	const get, post = "GET /a HTTP/1.1\r\nHost: a.example\r\n\r\n", "POST /b HTTP/1.1\r\nHost: a.example\r\nContent-Length: 2\r\n\r\n"
 	for _, c := range []struct {
 		name, listener, sent string

@@ -48,6 +48,7 @@ func (c *panicCounter) logger() *slog.Logger { return slog.New(slog.NewTextHandl
 func TestAPanicInAHandoverAffectsOnlyItsGroup(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for _, step := range []string{"explore", "copy", "reserve", "resume"} {
 		t.Run(step, func(t *testing.T) {
 			t.Parallel()
@@ -142,6 +143,7 @@ func startPatientStreams(t *testing.T) (from, to *lab, release chan bool) {
 
 func TestLargeHeadsHoldOnlyTheirGroupUntilTheLastCall(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	from, to, release := startPatientStreams(t)
 	held := from.openStream("identity")
 	from.openLargeHeads(75)
@@ -163,6 +165,7 @@ func TestLargeHeadsHoldOnlyTheirGroupUntilTheLastCall(t *testing.T) {
 func TestTheBytesInTransitAreBounded(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	from, _, _ := startPatientStreams(t)
 	from.dialIdle()
 	from.openLargeHeads(75) // the scan begins with the newest client

@@ -95,8 +95,8 @@ func (l *lab) importText(text, input []byte) error {
 	for _, fd := range peers {
 		unix.Write(fd, input)
 	}
-	l.waitForLoop()
-	l.waitForLoop()
+	l.finishTurn()
+	l.finishTurn()
 	for _, fd := range append(ours, peers...) {
 		unix.Close(fd)
 	}

@@ -337,6 +337,7 @@ func (s *shuttle) checkLog() error {
 func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	s := startShuttle(t)
 	s.tamper = goldenRecorder(t)
 	if s.tamper == nil { // golden groups must fit shuttleDocument
@@ -350,6 +351,7 @@ func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
 
 func TestTheModelOfHandoversFindsPlantedFaults(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for name, tamper := range map[string]func(*Handover){
 		"the count of bytes is lost": func(h *Handover) {
 			for i := range h.Exchanges {

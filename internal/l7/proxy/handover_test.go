@@ -124,6 +124,7 @@ const upgradeToEcho = "GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgra
 
 // handOver makes one proxy export its connections to another one.
 func handOver(t *testing.T, from, to *lab) {
+	from.letTimeFlow() // the sender polls for connections that can move
 	to.proxy.EndExport()
 	from.proxy.Export(SupportedFormats, func(h *Handover) {
 		got := overTheWire(t, h, SupportedFormats)
@@ -159,6 +160,7 @@ func (l *lab) active() (n int) {
 }
 
 func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	backend := startEchoServer(t)
 	document := "listeners: { web: { bind: \"127.0.0.1:1\" }, raw: { bind: \"127.0.0.1:2\", protocol: tcp, pool: app } }\nroutes: [ pool: app ]\npools:\n  app: { backends: [\"" + backend + "\"] }\n"
 	a, b := startLab(t, labOptions{threads: 2}, document), startLab(t, labOptions{threads: 3}, document)

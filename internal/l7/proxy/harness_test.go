@@ -43,6 +43,8 @@ type lab struct {
 	proxy *Proxy
 	addr  string
 	stop  context.CancelFunc
+	ended chan struct{} // closed when the proxy has stopped
+	clock *testClock    // nil after useRealClock
 	files map[string][]byte
 }
 
@@ -61,7 +63,7 @@ type labOptions struct {
 	span    func([]byte)
 }
 
-// startLab runs a proxy with a configuration.
+// startLab runs a proxy with a configuration. Its clock stands still; see testClock.
 func startLab(t testing.TB, o labOptions, document string) *lab {
 	t.Helper()
 	filters := map[string]stock.Builder{}
@@ -71,25 +73,33 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 	for name, f := range o.filters {
 		filters[name] = func(config.Node) (l7.Filter, error) { return f, nil }
 	}
-	p, err := New(Options{
+	options := Options{
 		Threads: max(1, o.threads), Filters: filters, Log: o.log, Access: o.access, Span: o.span,
 		Flight: o.flight, Cache: o.cache, Disks: o.disks, Limits: o.limits,
-	})
+	}
+	clock := clockOf(t)
+	if clock != nil {
+		options.Clock = clock.Now
+	}
+	p, err := New(options)
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.cache.Memory.Store = o.store
-	l := &lab{t: t, proxy: p, files: o.files}
+	l := &lab{t: t, proxy: p, files: o.files, ended: make(chan struct{}), clock: clock}
 	l.configure(document)
 	ctx, cancel := context.WithCancel(context.Background())
 	l.stop = cancel
-	var running sync.WaitGroup
-	running.Go(func() {
+	go func() {
+		defer close(l.ended)
 		if err := p.Run(ctx); err != nil {
 			t.Error(err)
 		}
-	})
-	t.Cleanup(func() { cancel(); running.Wait() })
+	}()
+	t.Cleanup(func() { cancel(); <-l.ended })
+	if clock != nil {
+		clock.add(l)
+	}
 	l.addr = l.listenAs("web")
 	return l
 }
@@ -105,6 +115,9 @@ func (l *lab) configure(document string) {
 		l.t.Fatal(err)
 	}
 	l.proxy.Commit(s)
+	if l.proxy.cache.Memory.Store != nil {
+		l.letTimeFlow() // a fetch polls for free memory, and a reader for the progress of other workers
+	}
 }
 
 // listenAs makes every thread accept the connections of a listener on a duplicate of one socket, and returns its address.

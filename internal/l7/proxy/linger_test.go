@@ -23,6 +23,7 @@ func poolWithoutUploads(backend string) string {
 func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	const size = 8 << 20
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -60,6 +61,7 @@ func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
 
 func TestLingeringIsBounded(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	const refused = "POST /deny HTTP/1.1\r\nHost: a.example\r\nContent-Length: 1000000000\r\n\r\n"
 	for _, c := range []struct {
 		name, document string
@@ -117,6 +119,7 @@ func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
 
 // curl before version 8 loses a response if a reset arrives in the same read.
 func TestH2ResetFollowsAnEarlyResponseAfterASilence(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	r := l.raw()
 	r.head(1, false, request("POST", "/deny")...)

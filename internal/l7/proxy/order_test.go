@@ -69,6 +69,7 @@ func tracedChain(tr *trace, blocking string, change func(map[string]l7.Filter)) 
 func TestEachPieceOfABodyPassesTheFiltersInOrder(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for name, blocking := range blockingFilters {
 		t.Run(name, func(t *testing.T) {
 			tr, next := new(trace), make(chan string)
@@ -223,6 +224,7 @@ func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
 func TestBlockingPhasesLeaveNoStateAfterAbortedRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	tr, entered, release := new(trace), make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {

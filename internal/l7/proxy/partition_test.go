@@ -11,6 +11,7 @@ import (
 
 func TestAPartitionDoesNotMakeAClientSlow(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	start := func(partitioned bool, head time.Duration) *lab {
 		l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 		l.setTimeouts(server.ClientTimeouts{Head: head, KeepAlive: patience, Linger: patience, Handshake: patience})

@@ -18,6 +18,7 @@ import (
 func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	const requests = 3000
 	page := strings.Repeat("x", 8<<10)
 	l := startLab(t, labOptions{},
@@ -69,6 +70,7 @@ func TestFirstRequestsOfAConnectionKeepTheirMemory(t *testing.T) {
 // The keep-alive timeout begins after the client has read the last response.
 func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	large := strings.Repeat("x", 9<<20)
 	f := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 200, Body: []byte(large)}, nil }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, "127.0.0.1:1"))
@@ -130,6 +132,7 @@ func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
 
 // Old clients send an empty line behind a body.
 func TestEmptyLinesAreNotRequests(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLabWithTimeouts(t, time.Minute, time.Minute, pool(o.addr))
 	c := l.dial()

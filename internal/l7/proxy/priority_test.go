@@ -145,6 +145,7 @@ func (l *logLines) awaitLines(t *testing.T, n int) {
 // The test runs alone, because a client that waits a second for the CPU has really stalled.
 func TestAnHTTP2StreamBehindAMoreUrgentOneIsNotStalled(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startSizedOrigin(t)))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = time.Second })
 	r := l.raw()
@@ -184,6 +185,7 @@ func (r *rawH3) getWithPriority(path, priority string) *quicgo.Stream {
 func TestPrioritiesOrderHTTP3Responses(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	const update = "\x80\x0f\x07\x00\x04\x04u=0"
 	for name, c := range map[string]struct{ before, path, field, after string }{
 		"field":        {path: "/4000", field: "u=0"},

@@ -50,6 +50,8 @@ type Options struct {
 	// Spoil overwrites each request's memory when the request ends. Tests use it to find filters that keep that memory
 	// without copying it.
 	Spoil bool
+	// Clock, if not nil, replaces time.Now in the event loops. Tests use it to decide when timeouts expire.
+	Clock func() time.Time
 }
 
 // Proxy accepts client connections and proxies their requests. Create it with New, load a configuration with Prepare
@@ -74,6 +76,7 @@ type Proxy struct {
 func New(o Options) (*Proxy, error) {
 	en, err := engine.New(engine.Options{
 		Threads: o.Threads, Access: o.Access, Log: o.Log, Flight: o.Flight, Limits: o.Limits, Span: o.Span, Spoil: o.Spoil,
+		Clock: o.Clock,
 	})
 	if err != nil {
 		return nil, err

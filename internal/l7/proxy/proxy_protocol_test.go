@@ -67,15 +67,8 @@ func TestPROXYHeadersMayArriveInPieces(t *testing.T) {
 	text := v2(0x21, 0x11, 12+3000, tcp4+strings.Repeat("x", 3000)) + "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 	for _, at := range []int{1, 12, 16, 20, 28, 29, 3000, 3028, 3029} {
 		p := l.dial().send(text[:at])
-		l.waitForLoop()
+		l.finishTurn()
 		p.send(text[at:]).response().want(t, "200", "192.0.2.1")
-	}
-}
-
-// waitForLoop returns after the loop has handled everything that was sent before.
-func (l *lab) waitForLoop() {
-	for range 3 {
-		runOnLoop(l, func() {})
 	}
 }
 
@@ -99,6 +92,7 @@ func TestPROXYHeadersOfOtherNetworksAreNotParsed(t *testing.T) {
 }
 
 func TestConnectionsWithoutAPROXYHeaderAreClosed(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, forwardedFor)
 	l := startLab(t, labOptions{}, expectProxyHeaders(pool(o.addr)))
 	for _, bytes := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "PROXY TCP4 1\r\n", v2(0x21, 0x11, 4, tcp4)} {

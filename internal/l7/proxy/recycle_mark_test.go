@@ -31,6 +31,7 @@ import (
 // recycled objects only partly. The listener copies all that it can into responses, log lines and requests to backends.
 func TestNoRequestShowsDataOfAnEarlierOne(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for name, send := range brokenRequests() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

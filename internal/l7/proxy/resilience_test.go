@@ -92,6 +92,7 @@ func TestARefusedConnectionIsRetriedAtAnotherBackend(t *testing.T) {
 }
 
 func TestErrorResponsesHaveAReason(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	silent := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	for _, c := range []struct{ name, document, status, body string }{
 		{"a refused connection", pool(closedPort(t)), "502", "502 Bad Gateway: connect_failed\n"},
@@ -110,6 +111,7 @@ func TestErrorResponsesHaveAReason(t *testing.T) {
 
 func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, strings.Replace(pool(a.addr, b.addr), "backends:", "connections: { wait: 300ms }, backends:", 1))
 	down := func(addrs ...string) {
@@ -139,6 +141,7 @@ func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 }
 
 func TestRetriesHaveABudget(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	silent := func(c *peer) { c.request(); c.readAll() }
 	l := startLab(t, labOptions{}, routed("timeout: { request: 10ms }", startOrigin(t, silent).addr, startOrigin(t, silent).addr))
 	c := l.dial()
@@ -164,6 +167,7 @@ func (l *lab) count(name string) int {
 }
 
 func TestASlowRequestHeadGetsA408(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	l := startLabWithTimeouts(t, 100*time.Millisecond, time.Minute, pool(closedPort(t)))
 	c := l.dial().send("GET / HTTP/1.1\r\nHo")
 	c.response().want(t, "408", "408 Request Timeout: client_timeout\n")
@@ -171,6 +175,7 @@ func TestASlowRequestHeadGetsA408(t *testing.T) {
 }
 
 func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	c := startLabWithTimeouts(t, 50*time.Millisecond, time.Minute, pool(o.addr)).dial()
 	if rest := c.readAll(); rest != "" {
@@ -184,6 +189,7 @@ func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
 }
 
 func TestAnIncompleteRequestBodyGetsA408(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, routed("timeout: { idle: 50ms }", o.addr))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nabc")
@@ -191,6 +197,7 @@ func TestAnIncompleteRequestBodyGetsA408(t *testing.T) {
 }
 
 func TestAnIncompleteResponseBodyIsAborted(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
@@ -240,6 +247,7 @@ func TestATruncatedRequestClosesBothConnections(t *testing.T) {
 func TestASlowReceiverPausesTheSender(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	const chunk, enough = 64 << 10, 64 << 20
 	t.Run("response", func(t *testing.T) {
 		var sent atomic.Int64
@@ -342,6 +350,7 @@ func TestClosedIdleConnectionsAreNotUsed(t *testing.T) {
 }
 
 func TestRequestsAboveTheLimitOfABackendGetA503(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	reached, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.request(); reached <- true; <-release; c.send(ok) })
 	l := startLab(t, labOptions{}, strings.Replace(pool(o.addr), "app: {", "app: { connections: { per_backend: 1, wait: 200ms },", 1))
@@ -515,6 +524,7 @@ func TestConnectionsToADisabledBackendAreClosed(t *testing.T) {
 // connect_timeout, so the queued connections time out before the backend has heard of them.
 func TestABusyProxyDoesNotBlameTheBackendForItsOwnDelay(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	var requests atomic.Int64
 	busy := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) {

@@ -59,6 +59,7 @@ func awaitQueued(l *lab, want int) {
 func TestARequestWaitsForARestart(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for name, keys := range map[string]string{"plain": "", "hash": "balance: maglev,", "sticky": "sticky: edge,"} {
 		t.Run(name, func(t *testing.T) { testRestarts(t, keys) })
 	}
@@ -108,6 +109,7 @@ func testRestarts(t *testing.T, keys string) {
 
 func TestAFallbackServesDuringARestart(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	app, other := startRestartable(t), startRestartable(t)
 	document := `
 listeners: { web: { bind: "127.0.0.1:1" } }

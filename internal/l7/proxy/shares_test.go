@@ -3,7 +3,6 @@ package proxy
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/engine"
@@ -37,7 +36,7 @@ func TestClientsTakeTurnsInTheQueueOfABackend(t *testing.T) {
 		if before > 5 {
 			t.Fatal("the request waits for more than a few requests of the other client")
 		}
-		time.Sleep(connpool.OtherThreadDelay) // the advantage of the thread with the room
+		l.advance(connpool.OtherThreadDelay) // the advantage of the thread with the room
 		gate <- true
 	}
 }

@@ -138,6 +138,7 @@ func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 func TestEveryKindOfFailureEjectsByDefault(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	status := func(name, code string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/grpc")
@@ -175,6 +176,7 @@ func TestEveryKindOfFailureEjectsByDefault(t *testing.T) {
 
 func TestAClientDoesNotSeeAFailedTrial(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(serverError)).addr, startOrigin(t, respondWith(ok)).addr))
 	c := l.dial()
 	l.await(func() bool { c.get("/"); return l.member(0).Load.Stats.IsSuspended() })
@@ -183,6 +185,7 @@ func TestAClientDoesNotSeeAFailedTrial(t *testing.T) {
 
 func TestAFailedTrialRepeatsNoWrite(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(serverError)).addr, startOrigin(t, respondWith(ok)).addr))
 	c, sent := l.dial(), uint64(0)
 	l.await(func() bool {
@@ -273,6 +276,7 @@ func TestARequestThatEndsEveryConnectionDoesNotMoveItsKey(t *testing.T) {
 
 func TestTheFailuresOfOthersMoveNoSessionAndNoKey(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for _, settings := range []string{"sticky: edge", "balance: maglev, hash: { header: user }"} {
 		t.Run(settings, func(t *testing.T) {
 			t.Parallel()
@@ -305,6 +309,7 @@ func TestTheFailuresOfOthersMoveNoSessionAndNoKey(t *testing.T) {
 func TestAClientThatGivesUpOnASilentBackendCountsAgainstIt(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	hung := startH2Origin(t, 100, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	l := startLab(t, labOptions{}, poolH2("grpc", hung.addr, startH2Origin(t, 100, func(http.ResponseWriter, *http.Request) {}).addr))
 	client := l.h2c()
@@ -359,6 +364,7 @@ func TestBackupsAreTheLastCandidates(t *testing.T) {
 func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for down, post := range map[string]string{"keep": "200", "close": "502"} {
 		silent, asked, gate := startGatedOrigin(t)
 		good := startOrigin(t, respondWith(ok))
@@ -390,6 +396,7 @@ func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 func TestAnUnansweredCallCausesAPING(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	var pinged atomic.Bool
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for f, err := r.fr.ReadFrame(); err == nil; f, err = r.fr.ReadFrame() {
@@ -444,6 +451,7 @@ func dropInput(t *testing.T, c net.Conn) {
 func TestAnUnacknowledgedRequestGoesToAnotherBackend(t *testing.T) {
 	testenv.NeedThorough(t, "waits for 10 s of retransmissions")
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	vanishing := startOrigin(t, func(c *peer) {
 		c.request()
 		dropInput(t, c.Conn)
@@ -459,6 +467,7 @@ func TestAnUnacknowledgedRequestGoesToAnotherBackend(t *testing.T) {
 func TestBothSidesOfALongConnectionHaveKeepalive(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for first, document := range map[string]func(...string) string{"": tcpTo, upgradeToEcho: pool} {
 		backend := startEchoServer(t)
 		l := startLab(t, labOptions{}, document(backend))
@@ -505,6 +514,7 @@ func TestWaitersUseABackendThatIsAddedMeanwhile(t *testing.T) {
 func TestWaitersFindThatABackendHasReturned(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	stuck, asked, _ := startGatedOrigin(t)
 	stopped := &origin{addr: closedPort(t)}
 	l := startLab(t, labOptions{}, poolWith("connections: { requests: 1, wait: 5m }", stuck, stopped))

@@ -32,6 +32,7 @@ func writeSlowly(c *peer, part string, times int) {
 }
 
 func TestSlowRequestBodiesGetA408(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	for name, head := range map[string]string{
 		"with a length": "Content-Length: 100000\r\n\r\n", "in chunks": "Transfer-Encoding: chunked\r\n\r\n",
 	} {
@@ -46,6 +47,7 @@ func TestSlowRequestBodiesGetA408(t *testing.T) {
 }
 
 func TestOnlyTunnelsAllowSlowBodies(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "timeout: { idle: 200ms }", o.addr))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 100000\r\n\r\n")
@@ -58,6 +60,7 @@ func TestOnlyTunnelsAllowSlowBodies(t *testing.T) {
 func TestLongUploadsAreAllowedAboveTheMinimumRate(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for name, limits := range map[string]string{"over the rate": "body_rate: 256B", "without a rate": "body_rate: off"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -71,6 +74,7 @@ func TestLongUploadsAreAllowedAboveTheMinimumRate(t *testing.T) {
 }
 
 func TestH2SlowRequestBodiesGetA408(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "timeout: { idle: 200ms }", o.addr))
 	from, to := io.Pipe()
@@ -91,6 +95,7 @@ func TestH2SlowRequestBodiesGetA408(t *testing.T) {
 
 // A window that opens by a single byte now and then is progress, but too slow.
 func TestH2SlowWindowUpdatesEndTheStream(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n"+strings.Repeat("x", 100)))
 	l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "", o.addr))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = 200 * time.Millisecond })

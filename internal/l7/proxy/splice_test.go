@@ -157,6 +157,7 @@ pools:
 func TestSplicesKeepEveryByteAndItsCount(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for _, moves := range []bool{false, true} {
 		t.Run(fmt.Sprint("handovers: ", moves), func(t *testing.T) { playSplices(t, moves) })
 	}

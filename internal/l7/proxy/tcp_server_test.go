@@ -56,6 +56,7 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 // The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the timeout.
 func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	const upgrade = "Connection: upgrade\r\nUpgrade: x\r\n\r\n"
 	for _, tunnel := range []bool{false, true} {
 		for _, size := range []int{100 << 10, 1 << 20} {
@@ -219,6 +220,7 @@ func dialSmall(l *lab) *peer {
 // A backend may respond and then close the connection with unread input. The resulting RST
 // must not discard the response.
 func TestTCPForwardsDataBeforeAReset(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	answer := strings.Repeat("x", 100<<10)
 	greeted := make(chan struct{})
 	o := startOrigin(t, func(c *peer) {

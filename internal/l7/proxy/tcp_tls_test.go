@@ -82,6 +82,7 @@ func TestTLSListenersOfferTheProtocolOfTheClientToTheBackend(t *testing.T) {
 func TestTCPListenersTryTheNextBackendAfterAFailedHandshake(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	echo := func(p *peer, _ *tls.Conn) { p.send(p.line() + "\n") }
 	good := startOriginTLS(t, a.origin(0), echo).addr
@@ -105,6 +106,7 @@ func TestTCPListenersTryTheNextBackendAfterAFailedHandshake(t *testing.T) {
 
 func TestATruncatedStreamOfABackendNeverLooksComplete(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	o := startOriginTLS(t, a.origin(0), func(p *peer, c *tls.Conn) {
 		p.line()

@@ -121,6 +121,7 @@ func TestAnExpiredCertificateYieldsToItsSuccessor(t *testing.T) {
 func TestAListenerSetsTheTimeoutsOfItsClients(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	document := pool(startOrigin(t, respondWith(ok)).addr)
 	for key, opening := range map[string][]string{
 		"keepalive_timeout": {"GET / HTTP/1.1\r\nHost: a\r\n\r\n", h2.Preface + "\x00\x00\x00\x04\x00\x00\x00\x00\x00"},

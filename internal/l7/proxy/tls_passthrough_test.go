@@ -51,6 +51,7 @@ func TestPassthroughForwardsConnectionsByServerName(t *testing.T) {
 func TestPassthroughReadsClientHellosInPieces(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	vpn, web := serveTLSName(t, a, "vpn.example"), startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, passingThrough(listenerTLS("", web.addr), `vpn.example: vpn`, vpn.addr))
@@ -92,7 +93,7 @@ func (p *pieces) Write(b []byte) (int, error) {
 			return 0, err
 		}
 		if p.size > 1 {
-			p.lab.waitForLoop()
+			p.lab.finishTurn()
 		}
 	}
 	return len(b), nil
@@ -109,6 +110,7 @@ func inRecords(b []byte, size int) (all [][]byte) {
 }
 
 func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	vpn, rest := serveTLSName(t, a, "vpn.example"), serveTLSName(t, a, "rest.example")
 	document := func(more string) string {

@@ -153,6 +153,7 @@ func TestBackendsGetTheTLSSessionInPROXYHeaders(t *testing.T) {
 // server has ended its stream is no error.
 func TestTLSListenersReportTruncation(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	ends := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {

@@ -284,6 +284,7 @@ func TestTLSSelectsCertificatesByName(t *testing.T) {
 // it, so the test uses openssl.
 func TestTLSRejectsServerNamesWithAFinalDot(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	program, err := exec.LookPath("openssl")
 	if err != nil {
 		t.Skip("needs openssl")
@@ -374,6 +375,7 @@ func (p *peer) wantHandshakeFailure(t testing.TB) {
 }
 
 func TestTLSHandshakesTimeOut(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
 	quick := server.DefaultClientTimeouts
@@ -436,6 +438,7 @@ func TestTLSSessionsSurviveReloadsAndRestarts(t *testing.T) {
 func TestTLSLargeBodiesBothWays(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	body := make([]byte, 8<<20)
 	rand.Read(body)

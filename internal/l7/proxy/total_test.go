@@ -14,6 +14,7 @@ import (
 
 // timeout.total limits a request with all its attempts, even if it makes progress.
 func TestTheTotalTimeoutEndsARequest(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	const total = time.Second // on a busy machine, the origin needs time to begin its response
 	for name, c := range map[string]struct {
 		origin func(*peer)
@@ -64,6 +65,7 @@ func TestTheTotalTimeoutEndsARequest(t *testing.T) {
 func TestTheTotalTimeoutEndsAGeneratedBodyThatTheClientDoesNotRead(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	ended := make(chan string, 1)
 	long := l7.Filter{
 		Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Body: make([]byte, 16<<20)}, nil },
@@ -80,6 +82,7 @@ func TestTheTotalTimeoutEndsAGeneratedBodyThatTheClientDoesNotRead(t *testing.T)
 func TestTunnelsHaveNoTotalTimeout(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")

@@ -22,6 +22,7 @@ const once = "retry: { attempts: 1, budget: 0% }"
 func TestCrashedBackendsFailNoRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for _, c := range []struct {
 		name, route, more string
 		dead              int
@@ -61,6 +62,7 @@ func TestCrashedBackendsFailNoRequests(t *testing.T) {
 // A forwarder whose own backend is down accepts every connection and closes it.
 func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	var serves atomic.Bool
 	bad := startOrigin(t, func(c *peer) {
 		c.request()
@@ -86,6 +88,7 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for _, protocol := range []config.PoolProtocol{config.HTTP1, config.HTTP2} {
 		serve := func(addr string) (*http.Server, string) {
 			server := &http.Server{
@@ -214,6 +217,7 @@ func refuseStreamsAfter(n int, refused *atomic.Int64) func(*raw, int) {
 func TestBackendsMayCloseConnectionsAfterAnyNumberOfRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	var refused atomic.Int64
 	o := startRawOrigin(t, refuseStreamsAfter(100, &refused), http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 128})
 	l := startLab(t, labOptions{threads: 2}, strings.Replace(routed(once, o.addr), "backends:", "protocol: http2, backends:", 1))

@@ -76,6 +76,7 @@ func TestH2DrainWaitsForTheFirstRequest(t *testing.T) {
 
 // A client without any request gets GOAWAY after the idle grace.
 func TestH2DrainWaitsForALimitedTime(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	r := l.raw()
 	r.fr.WritePing(false, [8]byte{})
@@ -135,6 +136,7 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 // A TLS client is about to send its first request after the handshake. The response to it
 // closes the connection, no matter when the drain began.
 func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", o.addr))
@@ -213,6 +215,7 @@ func TestDrainsWaitForSlowClients(t *testing.T) {
 func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	quick := server.DefaultClientTimeouts

@@ -120,6 +120,7 @@ func TestSignedInClientsLeaveADrainedBackend(t *testing.T) {
 func TestIdleBoundConnectionsDoNotFillABackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	backend := startWindows(t, new(atomic.Int64))
 	byDefault, _ := startLabWithOneConnection(t, pool(backend))
 	for _, l := range []*lab{byDefault, startLab(t, labOptions{}, poolWithLimits("per_backend: 1", backend))} {

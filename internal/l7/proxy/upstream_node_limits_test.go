@@ -43,6 +43,7 @@ func TestAConnectionWaitsForThePermitOfAnotherProcess(t *testing.T) {
 // The clients of one process never pause, and those of the other must still get their turns.
 func TestProcessesShareTheLimitOfABackend(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	for limit, most := range map[string]int64{"requests: 1": 1, "requests: 3": 3, "per_backend: 1": 1, "per_backend: 4": 4} {
 		var active atomic.Int64
 		s := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {

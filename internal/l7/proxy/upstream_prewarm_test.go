@@ -15,6 +15,7 @@ func poolWithMinIdle(more, backend string) string { return poolWithLimits("min_i
 func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	var accepted atomic.Int64
 	o := startOrigin(t, func(c *peer) {
 		if accepted.Add(1) <= 4 { // a request fails on a later connection
@@ -41,6 +42,7 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 
 func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 	testenv.SkipIfShort(t)
+	useRealClock(t, "it waits for timers")
 	silent := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) })
 	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr),
 		"connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
@@ -57,6 +59,7 @@ func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 
 func TestAnHTTP2PoolOpensItsConnectionsAtOnce(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
 			r.head(id, true, ":status", "200")

@@ -72,6 +72,7 @@ func TestRequestsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeInAQueueIsLimited(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	for wait, outcome := range map[string]string{"300ms": "timeout", "0s": "full"} {
 		o, asked, _ := startGatedOrigin(t)
 		l := startLab(t, labOptions{}, poolWithLimits("per_backend: 1, wait: "+wait, o.addr))
@@ -110,6 +111,7 @@ func TestAClosedClientLeavesTheQueue(t *testing.T) {
 func TestThreadsShareTheLimitOfABackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{threads: 3}, poolWithLimits("per_backend: 2, wait: 20s", o.addr))
 	var clients sync.WaitGroup
@@ -211,6 +213,7 @@ func TestTCPConnectionsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeOfTCPConnectionsInAQueueIsLimited(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
 	l := startLab(t, labOptions{},
 		strings.Replace(tcpTo(o.addr), "backends:", "connections: { per_backend: 1, wait: 100ms }, backends:", 1))
@@ -268,6 +271,7 @@ func TestMaxAgeHasJitter(t *testing.T) {
 func TestTheLimitOfAPoolDoesNotDelayOtherPools(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	asked, gate := make(chan struct{}, 10), make(chan struct{})
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -360,6 +364,7 @@ pools:
 
 // Requests are served in the order of their arrival, over all connections and threads.
 func TestQueuedRequestsAreServedInOrder(t *testing.T) {
+	useRealClock(t, "it waits for timers")
 	for _, threads := range []int{1, 3} {
 		const n = 20
 		served, gate := make(chan string, n+1), make(chan bool)
@@ -414,6 +419,7 @@ func BenchmarkQueue(b *testing.B) {
 // If the backend of a queue goes down, its requests go to another backend, or wait for one.
 func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	busy, asked, _ := startGatedOrigin(t)
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{},

@@ -12,6 +12,7 @@ import (
 
 func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	upload := "POST /slow HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.1\r\nContent-Length: 9\r\n\r\nx"
 	for name, c := range map[string]struct{ limits, request string }{
 		"stalled uploads": {"per_backend: 4, wait: 5s", upload},
@@ -39,6 +40,7 @@ func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	piece := strings.Repeat("x", 1<<20)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != "" && !strings.Contains(head, "/large"); head = c.request() {
@@ -63,6 +65,7 @@ func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
 func TestAnUploadThatMakesProgressKeepsItsPermit(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	const length = 100
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {

@@ -43,6 +43,7 @@ func startBlockingServer(t *testing.T, path string, reached chan<- bool, release
 
 func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	for name, state := range map[string]func(lb.BackendID) state.State{
 		"down": func(id lb.BackendID) state.State { return state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}} },
 		"drained": func(id lb.BackendID) state.State {
@@ -71,6 +72,7 @@ func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 func TestABackendThatStoppedListeningGetsNoMoreRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	reached, release := make(chan bool), make(chan bool)
 	ln, addr := startBlockingServer(t, "/", reached, release)
 	l := startLab(t, labOptions{}, routed("retry: { attempts: 1 }", addr))

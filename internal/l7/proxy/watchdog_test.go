@@ -35,6 +35,7 @@ func blockLoop(until func() bool) {
 
 func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
 	t.Parallel()
+	useRealClock(t, "it waits for timers")
 	// The watchdog logs one stack per minute. On a busy machine, the loop can be late before the test blocks it. The
 	// log then has that stack instead, and the test needs a new proxy.
 	var log *lines

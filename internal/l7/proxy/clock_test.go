@@ -1,0 +1,124 @@
+package proxy
+
+import (
+	"path"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/loop"
+)
+
+// testClock is the clock of all labs that one test starts. It stands still until the test calls advance. So a test can
+// use the real timeouts, and a busy host cannot make one expire. The sockets are real.
+type testClock struct {
+	start  time.Time
+	passed atomic.Int64
+	flows  atomic.Bool
+
+	mu   sync.Mutex
+	labs []*lab
+}
+
+// Now adds a nanosecond to each reading, because the proxy compares times to tell which of two events came first.
+func (c *testClock) Now() time.Time { return c.start.Add(time.Duration(c.passed.Add(1))) }
+
+var (
+	testClocks     sync.Map // maps a testing.TB to its *testClock
+	realClockTests sync.Map // holds the names of the tests that have called useRealClock
+)
+
+// useRealClock makes the labs of a test and its subtests run in real time. The call must say why. If a pause of the
+// process can fail the test, it must also call testenv.SkipIfShort.
+func useRealClock(t testing.TB, why string) {
+	t.Helper()
+	t.Log("this test runs in real time, because " + why)
+	realClockTests.Store(t.Name(), true)
+}
+
+// clockOf returns the test's clock, or nil if it runs in real time, as all benchmarks do.
+func clockOf(t testing.TB) *testClock {
+	if _, isBenchmark := t.(*testing.B); isBenchmark {
+		return nil
+	}
+	for name := t.Name(); name != "."; name = path.Dir(name) {
+		if _, isReal := realClockTests.Load(name); isReal {
+			return nil
+		}
+	}
+	c, existed := testClocks.LoadOrStore(t, &testClock{start: time.Now()})
+	if !existed {
+		t.Cleanup(func() { testClocks.Delete(t) })
+	}
+	return c.(*testClock)
+}
+
+// add makes advance wait for a lab.
+func (c *testClock) add(l *lab) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.labs = append(c.labs, l)
+}
+
+// advance lets d pass in all labs of the test. They first handle the input that they have, and advance returns once
+// the expired timers have run. It does not wait for other goroutines, such as a backend's script or a TLS handshake.
+//
+// The time passes in steps, because many timeouts are checks that set their timer again.
+func (l *lab) advance(d time.Duration) {
+	const maxSteps = 64
+	step := max(loop.Tick, d/maxSteps)
+	l.clock.finishTurns()
+	for ; d > 0; d -= step {
+		l.clock.passed.Add(int64(min(d, step)))
+		l.clock.finishTurns()
+	}
+}
+
+// outlast advances the clock just far enough for a timer of that length to expire.
+func (l *lab) outlast(timeout time.Duration) { l.advance(timeout + loop.Tick) }
+
+// letTimeFlow makes the clock advance by itself until the test ends. It is for tests that are not about time, but in
+// which the proxy polls or backs off. Unlike real time, this time stands still while the process is paused.
+func (l *lab) letTimeFlow() {
+	if l.clock == nil || l.clock.flows.Swap(true) {
+		return
+	}
+	go func() {
+		for ctx := l.t.Context(); ctx.Err() == nil; time.Sleep(loop.Tick / 2) {
+			l.clock.passed.Add(int64(loop.Tick / 2))
+		}
+	}()
+}
+
+func (c *testClock) finishTurns() {
+	c.mu.Lock()
+	labs := slices.Clone(c.labs)
+	c.mu.Unlock()
+	for _, l := range labs {
+		l.finishTurn()
+	}
+}
+
+// finishTurn returns after the loops have handled the events that their sockets have now.
+func (l *lab) finishTurn() {
+	for range 3 { // one turn to accept a connection, one to read from it, and one that shows that the second has ended
+		for i := range l.proxy.server.Threads {
+			l.runOnThread(i, func() {})
+		}
+	}
+}
+
+// runOnLoop runs f on the loop of the first thread, and waits for it.
+func runOnLoop(l *lab, f func()) { l.runOnThread(0, f) }
+
+// runOnThread runs f on the loop of a thread, and waits for it. If the lab has stopped, f does not run.
+func (l *lab) runOnThread(i int, f func()) {
+	done := make(chan struct{})
+	l.proxy.server.Threads[i].Loop.Post(func() { f(); close(done) })
+	select {
+	case <-done:
+	case <-l.ended:
+	}
+}
