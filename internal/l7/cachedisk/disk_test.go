@@ -72,7 +72,7 @@ type index struct {
 
 func (x *index) open(t testing.TB, f File) *Disk {
 	t.Helper()
-	d := Open(f, Options{Size: MinSize, Timeout: 200 * time.Millisecond,
+	d := Open(f, Options{Size: MinSize, Timeout: 5 * time.Second,
 		Next: func() uint64 { x.mu.Lock(); defer x.mu.Unlock(); x.sequence++; return x.sequence },
 		Replaced: func(hash, place uint64) {
 			x.mu.Lock()

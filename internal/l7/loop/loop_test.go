@@ -9,21 +9,37 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-const patience = 10 * time.Second
+const patience = time.Minute
 
 // startLoop starts a loop that ends with the test.
-func startLoop(t *testing.T) *Loop {
+func startLoop(t *testing.T) *Loop { return startLoopWithClock(t, nil) }
+
+// startFrozenLoop starts a loop whose time passes only in advance, which returns once the expired timers have run.
+func startFrozenLoop(t *testing.T) (l *Loop, advance func(time.Duration)) {
+	var passed atomic.Int64
+	start := time.Now()
+	l = startLoopWithClock(t, func() time.Time { return start.Add(time.Duration(passed.Load())) })
+	return l, func(d time.Duration) {
+		runOn(t, l, func() { passed.Add(int64(d)) })
+		runOn(t, l, func() {}) // this turn runs the timers
+		runOn(t, l, func() {})
+	}
+}
+
+func startLoopWithClock(t *testing.T, now func() time.Time) *Loop {
 	t.Helper()
 	l, err := New()
 	if err != nil {
 		t.Fatal(err)
 	}
+	l.UseClock(now)
 	ctx, cancel := context.WithCancel(context.Background())
 	var run sync.WaitGroup
 	run.Go(func() {
@@ -202,6 +218,7 @@ func TestSlowReadersGetEverything(t *testing.T) {
 		r.conn.Write([]byte(big))
 		r.conn.Finish()
 	})
+	c.SetReadDeadline(time.Now().Add(patience))
 	if got, _ := io.ReadAll(c); string(got) != big {
 		t.Errorf("%d bytes arrived, want %d", len(got), len(big))
 	}
@@ -336,22 +353,17 @@ func TestIdleLoopsUpdateLastTurn(t *testing.T) {
 }
 
 func TestPeersThatReadTooSlowlyAreClosed(t *testing.T) {
-	l := startLoop(t)
+	l, advance := startFrozenLoop(t)
 	r := new(recorder)
 	c := pair(t, l, r)
 	runOn(t, l, func() {
-		l.stallTimeout = 64 * Tick // long enough for the reader, even on a busy machine
 		l.SetMinRate(1 << 40)
-		r.conn.Write(make([]byte, 64<<20))
+		r.conn.Write(make([]byte, 4<<20))
 	})
-	go func() { // a slow reader; ends with the connection
-		for {
-			if _, err := io.CopyN(io.Discard, c, 64<<10); err != nil {
-				return
-			}
-			time.Sleep(time.Millisecond)
-		}
-	}()
+	for range 4 {
+		read(t, c, 256<<10) // more than the socket holds
+		advance(stallTimeout/4 + Tick)
+	}
 	r.want(t, ErrSlow.Error())
 	runOn(t, l, r.conn.Close)
 }

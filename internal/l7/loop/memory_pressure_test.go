@@ -1,7 +1,6 @@
 package loop
 
 import (
-	"io"
 	"net"
 	"testing"
 	"time"
@@ -37,18 +36,16 @@ func blockedOn(t *testing.T, l *Loop, n int) (all []*recorder, peers []net.Conn)
 }
 
 func TestStalledConnectionsCloseWhenKernelMemoryIsShort(t *testing.T) {
-	l := startLoop(t)
+	l, advance := startFrozenLoop(t)
 	const many = minBlocked + 8
 	all, peers := blockedOn(t, l, many)
-	go func() { // a slow reader; ends with the connection
-		for {
-			if _, err := io.CopyN(io.Discard, peers[0], 4<<10); err != nil {
-				return
-			}
-			time.Sleep(50 * time.Millisecond)
-		}
-	}()
-	time.Sleep(closeAfterModerate + 3*pressureInterval)
+	readSlowly := func() {
+		read(t, peers[0], 8<<10)
+		advance(pressureInterval)
+	}
+	for range closeAfterModerate/pressureInterval + 3 {
+		readSlowly()
+	}
 	runOn(t, l, func() {
 		if n := len(l.memoryPressure.blocked); n != many {
 			t.Errorf("%d of %d are left although the kernel is not short", n, many)
@@ -56,13 +53,14 @@ func TestStalledConnectionsCloseWhenKernelMemoryIsShort(t *testing.T) {
 		l.memoryPressure.readKernel = func() pressureLevel { return pressureModerate }
 	})
 	// Below minBlocked connections the loop closes no more.
-	for end := time.Now().Add(patience); ; time.Sleep(pressureInterval) {
+	for checks := 0; ; checks++ {
+		readSlowly()
 		left := 0
 		runOn(t, l, func() { left = len(l.memoryPressure.blocked) })
 		if left < minBlocked {
 			break
 		}
-		if time.Now().After(end) {
+		if checks == 100 {
 			t.Fatalf("%d are left", left)
 		}
 	}

@@ -34,7 +34,7 @@ type watchdog struct {
 
 // RunWatchdog checks the event loops until ctx ends.
 func RunWatchdog(ctx context.Context, loops []*Loop, log *slog.Logger) {
-	w := &watchdog{loops: loops, log: log, lastProgress: make([]progress, len(loops)), reported: make([]progress, len(loops))}
+	w := newWatchdog(loops, log)
 	for pause, next, inTurn := NewPacer(loops), busyInterval, false; pause.Wait(ctx, next, inTurn); {
 		var worked bool
 		next = idleInterval
@@ -43,6 +43,10 @@ func RunWatchdog(ctx context.Context, loops []*Loop, log *slog.Logger) {
 			next = busyInterval
 		}
 	}
+}
+
+func newWatchdog(loops []*Loop, log *slog.Logger) *watchdog {
+	return &watchdog{loops: loops, log: log, lastProgress: make([]progress, len(loops)), reported: make([]progress, len(loops))}
 }
 
 // check reports blocked loops. It returns whether any loop has worked since the last check, and whether any is working
