@@ -493,7 +493,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	}
 	if !end && x.mayBeEmpty(res) {
 		x.headDelayed = true
-		x.setTimer(waitFirstByte, x.Thread.EmptyWait)
+		x.setTimer(waitFirstByte, emptyWait)
 		return
 	}
 	x.responsePhases(0)

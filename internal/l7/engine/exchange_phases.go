@@ -354,7 +354,7 @@ func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
 	defer x.recoverPanic(f, "Request", &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.times.Record(telemetry.PhaseRequest, time.Now())
+		defer x.recordPhase(f.times, telemetry.PhaseRequest, x.Thread.Loop.Clock())
 	}
 	return f.Request(&x.Session)
 }
@@ -374,7 +374,7 @@ func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
 	defer x.recoverPanic(f, "Pick", &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.times.Record(telemetry.PhasePick, time.Now())
+		defer x.recordPhase(f.times, telemetry.PhasePick, x.Thread.Loop.Clock())
 	}
 	return f.Pick(&x.Session)
 }
@@ -384,7 +384,7 @@ func (x *Exchange) callUpstream(f *Filter) (err error) {
 	defer checkPath(&x.UpstreamRequest, x.UpstreamRequest.Target, &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.times.Record(telemetry.PhaseUpstream, time.Now())
+		defer x.recordPhase(f.times, telemetry.PhaseUpstream, x.Thread.Loop.Clock())
 	}
 	return f.Upstream(&x.Session, &x.UpstreamRequest)
 }
@@ -393,7 +393,7 @@ func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
 	var err error
 	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
 	if x.timesPhases {
-		defer f.times.Record(telemetry.PhaseRetry, time.Now())
+		defer x.recordPhase(f.times, telemetry.PhaseRetry, x.Thread.Loop.Clock())
 	}
 	target := x.Session.Request.Target
 	allowed = f.Retry(&x.Session, e)
@@ -413,7 +413,7 @@ func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
 func (x *Exchange) callResponse(f *Filter) (err error) {
 	defer x.recoverPanic(f, "Response", &err)
 	if x.timesPhases {
-		defer f.times.Record(telemetry.PhaseResponse, time.Now())
+		defer x.recordPhase(f.times, telemetry.PhaseResponse, x.Thread.Loop.Clock())
 	}
 	return f.Response(&x.Session, x.Session.Response)
 }
@@ -428,7 +428,7 @@ func (x *Exchange) callBody(
 	defer x.recoverPanic(f, name, &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
 	if x.timesPhases {
-		defer f.times.Record(which, time.Now())
+		defer x.recordPhase(f.times, which, x.Thread.Loop.Clock())
 	}
 	return body(&x.Session, p, end)
 }
@@ -437,7 +437,7 @@ func (x *Exchange) callFail(f *Filter, e *l7.Error) (res *l7.Response) {
 	var err error
 	defer x.recoverPanic(f, "Fail", &err)
 	if x.timesPhases {
-		defer f.times.Record(telemetry.PhaseFail, time.Now())
+		defer x.recordPhase(f.times, telemetry.PhaseFail, x.Thread.Loop.Clock())
 	}
 	return f.Fail(&x.Session, e)
 }
@@ -446,7 +446,7 @@ func (x *Exchange) callLog(f *Filter) {
 	var err error
 	defer x.recoverPanic(f, "Log", &err)
 	if x.timesPhases {
-		defer f.times.Record(telemetry.PhaseLog, time.Now())
+		defer x.recordPhase(f.times, telemetry.PhaseLog, x.Thread.Loop.Clock())
 	}
 	f.Log(&x.Session, x.logError())
 }
@@ -528,4 +528,9 @@ func (x *Exchange) filterError(i int, err error) *l7.Error {
 		err = fmt.Errorf("%w (a worker may only use the paths in daemon.Program's Read, Write and Exec)", err)
 	}
 	return &l7.Error{Status: 500, Reason: lb.FilterError, Err: fmt.Errorf("filter %s: %w", x.chain.Filters[i].Name, err)}
+}
+
+// recordPhase counts a sampled call to a phase, given the loop time at which it began. Call it with defer.
+func (x *Exchange) recordPhase(times *telemetry.PhaseTimes, p telemetry.Phase, began time.Duration) {
+	times.Record(p, x.Thread.Loop.Clock()-began)
 }

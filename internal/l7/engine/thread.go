@@ -46,9 +46,8 @@ type Thread struct {
 	nextAttempt    int      // index in Active, for sweepAttempts
 	sweepers       []func() // see OnSweep
 	date           httpmsg.DateCache
-	Draining       bool          // the proxy is draining
-	OperatorCloses bool          // set while ForceClose runs on behalf of an operator
-	EmptyWait      time.Duration // normally the constant emptyWait; tests raise it to cope with a busy host
+	Draining       bool // the proxy is draining
+	OperatorCloses bool // set while ForceClose runs on behalf of an operator
 
 	listenerCache  listenerCache
 	sample         uint         // counts requests with filters
@@ -78,7 +77,7 @@ func newThread(p *Engine, index int, clock func() time.Time) (*Thread, error) {
 	}
 	l.UseClock(clock)
 	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
-		EmptyWait: emptyWait, bound: map[*ConnectionOwner][]boundConnection{}, writeQueues: map[writeQueueKey]*writeQueue{}}
+		bound: map[*ConnectionOwner][]boundConnection{}, writeQueues: map[writeQueueKey]*writeQueue{}}
 	t.random.Seed(rand.Uint64(), rand.Uint64())
 	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil

@@ -106,7 +106,6 @@ func TestABanEndsTheTunnelsOfAClientBehindATrustedProxy(t *testing.T) {
 func TestABanEndsATunnelThatWasMovingToAnotherWorker(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	document := "trusted: [127.0.0.0/8]\n" + routed("", startEchoServer(t))
 	old, next := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	from := func(client string) *handoverClient {
@@ -235,7 +234,6 @@ pools: { app: { backends: [%q] } }
 
 func TestABanStopsARequestThatWasWaiting(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for target, delay := range map[string]time.Duration{"pool: app": 0, "respond: {}": time.Millisecond} {
 		var running atomic.Pointer[lab]
 		wait := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
@@ -250,6 +248,7 @@ listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [{ filters: [wait], %s }]
 pools: { app: { backends: [%q] } }
 `, target, startOrigin(t, respondWith(ok)).addr))
+		l.letTimeFlow() // the filter delays the request
 		running.Store(l)
 		l.dial().getWith("/", "X-Forwarded-For: 203.0.113.9\r\n").want(t, "403", "403 Forbidden: source_blocked\n")
 	}

@@ -213,7 +213,6 @@ func TestAHandoverKeepsTheCountOfConnections(t *testing.T) {
 
 func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, bounded("memory: 1TiB", "", o.addr))
 	k, idle := l.dial(), l.dial()
@@ -235,6 +234,7 @@ func TestShortMemoryEndsKeepAliveThenRejectsClients(t *testing.T) {
 	if got := l.dial().readAll(); !strings.HasSuffix(got, ": memory_limit\n") {
 		t.Errorf("got %q", got)
 	}
+	l.advance(keepAliveTimeout / 2)
 	idle.wantClosed(t)
 	l.proxy.engine.Memory.Limit.Store(1 << 40)
 	if !poll.Until(patience, time.Millisecond, func() bool { return l.proxy.engine.Memory.Level.Load() <= memlimit.Normal }) {
@@ -278,9 +278,9 @@ func TestRequestsWithoutABackendDescriptorGetA503(t *testing.T) {
 
 // Clients without a descriptor wait in the accept queue, which costs the proxy nothing.
 func TestClientsWaitForAFreeDescriptor(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
+	l.letTimeFlow() // the listener pauses before it tries again
 	l.dial().get("/").want(t, "200", "ok")
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -41,7 +42,6 @@ func poolWith(pool string, origins ...*origin) string {
 
 func TestEveryBalancerServes(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	origins, served := startCountingOrigins(t, 3)
 	for _, name := range []string{"round_robin", "least_request", "random", "ewma", "maglev", "ring_hash"} {
 		keys := "balance: " + name
@@ -65,7 +65,6 @@ func TestEveryBalancerServes(t *testing.T) {
 
 func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	origins, _ := startCountingOrigins(t, 5)
 	for _, c := range []struct{ hash, field string }{
 		{"header: x-user", "X-User: %d"},
@@ -255,7 +254,6 @@ func (l *lab) awaitEjected(want int) []string {
 
 func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	var ill atomic.Bool
 	ill.Store(true)
 	bad := startOrigin(t, func(c *peer) {
@@ -269,6 +267,7 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 	})
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 3, eject: 3s, max_ejected: 100% }", bad, good))
+	l.letTimeFlow() // a backend that has failed is tried again after a pause
 	c, failures := l.dial(), 0
 	for range 12 {
 		if strings.HasPrefix(c.get("/").status, "HTTP/1.1 500") {
@@ -282,6 +281,7 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 		t.Errorf("%d failures, then ejected: %v", failures, got)
 	}
 	ill.Store(false)
+	l.outlast(3 * time.Second)
 	l.awaitEjected(0)
 	for deadline := time.Now().Add(patience); c.get("/").body != "well"; {
 		if time.Now().After(deadline) {
@@ -295,10 +295,10 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 
 func TestABackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{},
 		poolWith("outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100% }", &origin{addr: "127.0.0.1:1"}, good))
+	l.letTimeFlow() // a backend that has failed is tried again after a pause
 	c := l.dial()
 	l.await(func() bool {
 		c.get("/").want(t, "200", "ok") // after a retry at the other backend
@@ -332,18 +332,15 @@ func TestEjectionsEndWhenThePolicyIsRemoved(t *testing.T) {
 }
 
 func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	slow, asked, gate := startGatedOrigin(t)
-	withWait := func(wait string) string {
-		return poolWith("connections: { per_backend: 1, wait: "+wait+" }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
-			slow, &origin{addr: "127.0.0.1:1"})
-	}
-	l := startLab(t, labOptions{}, withWait("200ms"))
+	l := startLab(t, labOptions{}, poolWith("connections: { per_backend: 1 }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
+		slow, &origin{addr: "127.0.0.1:1"}))
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.1:1"}: lb.Down}})
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-asked
-	l.dial().get("/").want(t, "503", "503 Service Unavailable: overload\n")
-	l.configure(withWait("1m")) // the next request must stay in the queue until its client leaves
+	late := l.dial().send(asking)
+	l.expire(queueTimeout, late)
+	late.response().want(t, "503", "503 Service Unavailable: overload\n")
 	left := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.await(func() bool { return l.queued() == 1 })
 	left.Close()
@@ -359,7 +356,6 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 func TestAnAbandonedLongPollIsNoFailureOfItsBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	reached := make(chan bool, 1)
 	l := startLab(t, labOptions{}, poolWith("balance: round_robin", startOrigin(t, func(c *peer) {
 		c.request()
@@ -369,9 +365,9 @@ func TestAnAbandonedLongPollIsNoFailureOfItsBackend(t *testing.T) {
 	b := l.proxy.engine.View.Load().ByName["app"].Members[0]
 	client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-reached
-	time.Sleep(1200 * time.Millisecond) // beyond Monitor.Late
+	l.advance(1200 * time.Millisecond) // beyond Monitor.Late
 	client.Close()
-	l.await(func() bool { return l.active() == 0 })
+	l.advanceUntil(loop.Tick, func() bool { return l.active() == 0 })
 	if n := b.Load.Failures.Total(); n != 0 {
 		t.Errorf("%d failures are the backend's", n)
 	}
@@ -379,12 +375,12 @@ func TestAnAbandonedLongPollIsNoFailureOfItsBackend(t *testing.T) {
 
 func TestATCPBackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	echo := startOrigin(t, func(c *peer) { c.send(c.line() + "\n") })
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1", protocol: tcp, pool: app } }
 pools: { app: { balance: maglev, outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100%% }, backends: ["127.0.0.1:1", %q] } }
 `, echo.addr))
+	l.letTimeFlow() // a backend that has failed is tried again after a pause
 	// The client's address is the key, so all connections go to the same backend, or
 	// avoid the dead one.
 	l.await(func() bool {
@@ -491,7 +487,7 @@ func TestRequestsWithAKeyWaitForTheirBackend(t *testing.T) {
 	a, b := l.dial().send(get), l.dial()
 	first := <-asked
 	b.send(get)
-	time.Sleep(100 * time.Millisecond)
+	l.advance(queueTimeout / 2)
 	gate <- true
 	a.response().want(t, "200", "ok")
 	if second := <-asked; second != first {

@@ -18,27 +18,27 @@ import (
 // phase.
 func TestABlockingPhaseMayExceedTheConnectTimeout(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
-	const slow = 400 * time.Millisecond
-	impatient := func(document string) string {
-		return strings.Replace(document, "app: {", "app: { connections: { connect_timeout: 200ms, per_backend: 1 },", 1)
+	var running atomic.Pointer[lab]
+	dawdle := func() { running.Load().advance(2 * connectTimeout) }
+	limited := func(document string) string {
+		return strings.Replace(document, "app: {", "app: { connections: { per_backend: 1 },", 1)
 	}
 	for name, f := range map[string]l7.Filter{
-		"Upstream": {Upstream: func(*l7.Session, *l7.Request) error { time.Sleep(slow); return nil }},
-		"Pick":     {Pick: func(*l7.Session) (*l7.Backend, error) { time.Sleep(slow); return nil, nil }},
-		"Retry":    {Retry: func(*l7.Session, error) bool { time.Sleep(slow); return true }},
+		"Upstream": {Upstream: func(*l7.Session, *l7.Request) error { dawdle(); return nil }},
+		"Pick":     {Pick: func(*l7.Session) (*l7.Backend, error) { dawdle(); return nil, nil }},
+		"Retry":    {Retry: func(*l7.Session, error) bool { dawdle(); return true }},
 		"RequestBody": {RequestBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) {
-			time.Sleep(slow)
+			dawdle()
 			return p, nil
 		}},
-		"Response": {Response: func(*l7.Session, *l7.Response) error { time.Sleep(slow); return nil }},
+		"Response": {Response: func(*l7.Session, *l7.Response) error { dawdle(); return nil }},
 	} {
 		f.Blocking = true
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			o := startOrigin(t, echo)
 			l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
-				impatient(routeWithFilters([]string{"f"}, closedPort(t), o.addr)))
+				limited(routeWithFilters([]string{"f"}, closedPort(t), o.addr)))
+			running.Store(l)
 			c := l.dial()
 			for range 2 {
 				c.send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab").response().want(t, "200", "PUT / HTTP/1.1|ab")
@@ -84,12 +84,16 @@ func TestTheLoopRunsDuringEveryBlockingPhase(t *testing.T) {
 // The timeout of a queue must not end the request either.
 func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
-	f := l7.Filter{Blocking: true, Upstream: func(*l7.Session, *l7.Request) error { time.Sleep(600 * time.Millisecond); return nil }}
+	var running atomic.Pointer[lab]
+	f := l7.Filter{Blocking: true, Upstream: func(*l7.Session, *l7.Request) error {
+		running.Load().advance(600 * time.Millisecond)
+		return nil
+	}}
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
 		strings.Replace(routeWithFilters([]string{"f"}, o.addr), "app: {",
 			"app: { connections: { connect_timeout: 1s, per_backend: 1 },", 1))
+	running.Store(l)
 	var clients sync.WaitGroup
 	for range 2 {
 		clients.Go(func() {
@@ -106,7 +110,6 @@ func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 // one, even if the stream of the backend has ended and other requests follow.
 func TestFiltersCanReadTheResponseOfAClosedHTTP2Stream(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for {
 			id, path := r.awaitPath()

@@ -90,7 +90,7 @@ func (l *lab) wantNoShares() {
 
 func TestEvictionCutsNoResponseThatHasBegun(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	l := cached(t, labOptions{threads: 2}, []string{"cache"}, dynamicOrigin(t))
 	l.dial().get("/7000/stored")
 	slow := []download{l.beginDownload(7000, "stored"), l.beginDownload(7000, "first"), l.beginDownload(7000, "chunked")}
@@ -104,7 +104,7 @@ func TestEvictionCutsNoResponseThatHasBegun(t *testing.T) {
 // One client cannot pin the whole memory: above its share, its responses come from the backend.
 func TestSlowResponsesOfOneClientLeaveMemoryForOthers(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	l := cached(t, labOptions{}, []string{"cache"}, dynamicOrigin(t))
 	var slow []download
 	for i := range 24 {

@@ -65,7 +65,6 @@ func (l *lab) waitDisk(is func(cachestore.DiskStats) bool) {
 func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	disk := newCacheDisk(t)
 	small, asked := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Language\r\n", "hello")
 	t.Run("before", func(t *testing.T) {
@@ -90,7 +89,6 @@ func TestResponsesOnADiskAreServedAfterARestart(t *testing.T) {
 func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	disk := newCacheDisk(t)
 	body := pattern(3_000_000)
 	o := startFileServer(t, body, `"1"`)
@@ -117,7 +115,6 @@ func TestALargeFileIsReadFromTheDisk(t *testing.T) {
 func TestAllSlicesOfAResponseAreReadFromTheDiskBeforeItBegins(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for size, lines := range map[int]string{900_000: "ETag: \"1\"\r\nAccept-Ranges: bytes\r\n", 3_000_000: ""} {
 		disk, body := newCacheDisk(t), pattern(size)
 		o, asked := numbered(t, "Cache-Control: max-age=600\r\n"+lines, body)
@@ -207,9 +204,9 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 			l := cached(t, labOptions{store: store}, []string{"cache"}, o.addr)
 			l.waitReady()
 			faulty.fault.Store(&fault)
-			begin := time.Now()
+			begin := l.clock.Now()
 			l.dial().get("/").want(t, "200", "hello")
-			if took := time.Since(begin); took > 2*time.Second || asked.Load() != 2 {
+			if took := l.clock.Now().Sub(begin); took > 2*time.Second || asked.Load() != 2 {
 				t.Errorf("the response took %v, and the backend got %d requests", took, asked.Load())
 			}
 			if name == "broken" {
@@ -225,7 +222,6 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	disk, copied := newCacheDisk(t), newCacheDisk(t)
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	l := cached(t, labOptions{disks: []cache.Disk{disk}}, []string{"cache"}, o.addr)

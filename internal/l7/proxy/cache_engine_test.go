@@ -41,7 +41,6 @@ func startCacheEngine(t testing.TB, kind string) *engineBench {
 }
 
 func TestAMissThatIsStoredAllocatesNothing(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	e := startCacheEngine(t, "miss")
 	e.run(50 * engineConnections)
 	const rounds = 10

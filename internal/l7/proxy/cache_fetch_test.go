@@ -304,11 +304,12 @@ func TestAFailedFetchIsTriedOnceMore(t *testing.T) {
 }
 
 func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c.Conn) })
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(nil)}},
-		"cache: { memory: 64MiB }\n"+routed("filters: [cache], timeout: { request: 100ms }", o.addr))
-	for _, c := range []*peer{l.dial().send(asking), l.dial().send(asking)} {
+		"cache: { memory: 64MiB }\n"+routed("filters: [cache]", o.addr))
+	clients := []*peer{l.dial().send(asking), l.dial().send(asking)}
+	l.outlast(requestTimeout)
+	for _, c := range clients {
 		if r := c.response(); r.status != "HTTP/1.1 504 Gateway Timeout" {
 			t.Errorf("got %s", r.status)
 		}
@@ -317,7 +318,6 @@ func TestARequestWaitsNoLongerThanForABackend(t *testing.T) {
 
 // A fetch goes on without its client, but not for a body without an end.
 func TestAnEndlessResponseEndsWithItsClients(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	ended := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()

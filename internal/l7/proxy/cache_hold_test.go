@@ -12,7 +12,7 @@ import (
 // Without a validator, a slice that was evicted can't be fetched again. The clients must get whole
 // responses although these bodies take more than the memory.
 func TestResponsesWithoutAValidatorAreServedWhole(t *testing.T) {
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	body := pattern(4 << 20)
 	o, asked := numbered(t, "Cache-Control: max-age=600\r\n", body)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)

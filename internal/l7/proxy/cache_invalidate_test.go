@@ -26,7 +26,6 @@ func postTo(path string) string {
 func TestABurstOfPOSTsInvalidatesOnAllNodesWithoutErrors(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const posts = engine.MaxBlocking + 44
 	var arrived sync.WaitGroup
 	arrived.Add(posts)
@@ -111,7 +110,6 @@ func TestANodeThatHasJustLeftTheMembersGetsInvalidations(t *testing.T) {
 
 // When one worker of a node crashes, several messages fail at once, and its other workers serve.
 func TestAPOSTWaitsForANodeThatFailsBriefly(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	c, path := s.labs[1].dial(), s.ownedBy(1)
@@ -133,7 +131,6 @@ func TestAPOSTWaitsForANodeThatFailsBriefly(t *testing.T) {
 
 func TestAnUnreachableNodeFailsNoPOSTAndCatchesUp(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	for name, further := range map[string]int{"by names": 3 * cache.MaxNames, "by a purge of all": 1 << 18} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -55,7 +55,7 @@ func startOversized(t *testing.T, kib int, etag string, dynamic bool) *oversized
 
 func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	for _, test := range []struct {
 		name, etag     string
 		kib            int
@@ -90,7 +90,7 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 
 func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	const kib = 96 << 10
 	o := startOversized(t, kib, "", true)
 	fast, stalled := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")
@@ -106,7 +106,7 @@ func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
 
 // The reader is in another worker than the fetch, whose request has left.
 func TestAFetchWaitsForItsOnlyReader(t *testing.T) {
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	const kib = 72 << 10
 	o := startOversized(t, kib, "", true)
 	gone, slow := o.a.beginDownload(kib, "chunked"), o.b.beginDownload(kib, "chunked")

@@ -43,7 +43,6 @@ func TestAnotherFetchDoesNotSeparateARequestFromItsOwn(t *testing.T) {
 // The thread of a waiting request has a slow fetch of the same key, whose response is not stored.
 func TestARequestDoesNotWaitForAFetchThatHasLostItsKey(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	memory, err := cachestore.Create(64 << 20)
 	if err != nil {
 		t.Fatal(err)

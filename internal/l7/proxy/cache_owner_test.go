@@ -132,7 +132,7 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 		done.Go(func() { s.labs[i%3].dial().get(path).want(t, "200", "the end") })
 	}
 	<-o.requests
-	time.Sleep(3 * cache.DefaultOwnerWait) // that the others wait is the test
+	s.labs[0].advance(3 * cache.DefaultOwnerWait) // that the others wait is the test
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 7\r\n\r\nthe end"
 	done.Wait()
 	if n := len(o.requests); n > 0 {
@@ -143,7 +143,6 @@ func TestNodesWaitForTheOwnerOfASlowResponse(t *testing.T) {
 // An owner that accepts connections and sends nothing delays a request by DefaultOwnerWait. Later
 // requests do not wait for it.
 func TestNodesReplaceASilentOwner(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 	silent := startOrigin(t, func(c *peer) { c.readAll() })
@@ -151,13 +150,13 @@ func TestNodesReplaceASilentOwner(t *testing.T) {
 	s.labs[0].proxy.cache.OwnerWait = cache.DefaultOwnerWait
 	s.tell(0, s.nodes...)
 	c := s.labs[0].dial()
-	for i := range 2 {
-		began := time.Now()
+	for range 2 {
+		began := s.labs[0].clock.Now()
 		r := c.get(s.ownedBy(1))
 		r.want(t, "200", "hello")
 		r.has(t, "cache-status", "edge; fwd=uri-miss; ttl=60; stored")
-		if took := time.Since(began); took > 20*cache.DefaultOwnerWait {
-			t.Errorf("request %d took %v", i, took)
+		if took := s.labs[0].clock.Now().Sub(began); took > 20*cache.DefaultOwnerWait {
+			t.Errorf("a request took %v", took)
 		}
 	}
 }
@@ -178,12 +177,12 @@ func TestNodesThatDisagreeAboutTheOwnerUseTheBackend(t *testing.T) {
 	s.tell(0, s.nodes[1])
 	s.tell(1, s.nodes[0])
 	var done sync.WaitGroup
-	began := time.Now()
+	began := s.labs[0].clock.Now()
 	for i := range 20 {
 		done.Go(func() { s.labs[i%2].dial().get("/").want(t, "200", "hello") })
 	}
 	done.Wait()
-	if took := time.Since(began); took > 5*time.Second {
+	if took := s.labs[0].clock.Now().Sub(began); took > 5*time.Second {
 		t.Errorf("20 requests took %v", took)
 	}
 }
@@ -390,7 +389,7 @@ func TestAPurgeReachesTheNodesThatShareTheCache(t *testing.T) {
 
 // The owner was unreachable during a purge, or gets it later.
 func TestANodeTakesNoPurgedResponseFromTheOwner(t *testing.T) {
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "the cache storage dates purges by the kernel's clock")
 	for _, body := range []string{"", "hello", pattern(1 << 20)} {
 		for _, soft := range []bool{false, true} {
 			o, _ := numbered(t, "Cache-Control: max-age=60\r\nSurrogate-Key: news\r\n", body)
@@ -435,6 +434,7 @@ func TestTheBackendCompletesNoBodyWithAnotherVersion(t *testing.T) {
 
 // The owner lacks a purge, and its refresh of the purged response fails.
 func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
+	useRealClock(t, "the cache storage dates purges by the kernel's clock")
 	down := message("503 Service Unavailable", "", "down")
 	o, _ := scripted(t, message("200 OK", "Cache-Control: max-age=60\r\nAge: 100\r\nETag: \"1\"\r\n", "old"), down, down)
 	s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
@@ -450,6 +450,7 @@ func TestAFailedRefreshOfTheOwnerDoesNotHideAPurge(t *testing.T) {
 // The invalidation of a POST reaches a node without the response first. This node then requests the
 // response from the owner, which gets the invalidation last.
 func TestANodeTakesNoInvalidatedResponseFromTheOwner(t *testing.T) {
+	useRealClock(t, "the cache storage dates purges by the kernel's clock")
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	s := shareCaches(t, 3, labOptions{}, []string{"cache"}, o.addr)
 	path, copied := s.ownedBy(1), make(chan bool)

@@ -19,7 +19,6 @@ import (
 func TestAnotherFetchContinuesTheResponsesOfABrokenOne(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 8\r\n"
 	for _, test := range []struct{ name, first, second, want string }{
 		{"the same version", head + "ETag: \"1\"\r\n\r\nabc", head + "ETag: \"1\"\r\n\r\nabcdeend", "abcdeend"},
@@ -122,7 +121,7 @@ const workerVariable = "L7_TEST_WORKER"
 // TestWorkerProcess is a worker process of the test below: it prints its address and serves until it
 // is killed.
 func TestWorkerProcess(t *testing.T) {
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "processes that share a cache need the kernel's clock")
 	backend := os.Getenv(workerVariable)
 	if backend == "" {
 		t.Skip("runs in a process of its own")
@@ -160,7 +159,7 @@ func startWorker(t *testing.T, memory *os.File, backend string) (*exec.Cmd, stri
 func TestClientsGetTheWholeBodyIfTheWorkerThatFetchesItIsKilled(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "processes that share a cache need the kernel's clock")
 	document, err := config.Parse([]byte("cache: { memory: 64MiB }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {
 		t.Fatal(err)

@@ -101,7 +101,6 @@ func TestAFailedRefreshServesTheStaleResponse(t *testing.T) {
 
 func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	for _, timeout := range []string{"request: 50ms", "total: 2s"} {
 		t.Run(timeout, func(t *testing.T) {
 			o := startStepped(t)
@@ -121,24 +120,15 @@ func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 }
 
 func TestACookieThatIsNotStoredReachesItsClient(t *testing.T) {
-	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	o, _ := scripted(t,
-		message("200 OK", "ETag: \"1\"\r\nSet-Cookie: a=1\r\nCache-Control: max-age=50, no-cache=\"set-cookie\"\r\nAge: 48\r\n", "body"),
+		message("200 OK", "ETag: \"1\"\r\nSet-Cookie: a=1\r\nCache-Control: max-age=50, no-cache=\"set-cookie\"\r\n", "body"),
 		"HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\nSet-Cookie: a=2\r\n\r\n")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	c.get("/").has(t, "set-cookie", "a=1")
 	c.get("/").has(t, "set-cookie", "")
-	for deadline := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
-		if r := c.get("/"); strings.Contains(field(r.head, "cache-status"), "fwd=stale") {
-			r.has(t, "set-cookie", "a=2")
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("the response was not validated")
-		}
-	}
+	l.outlast(50 * time.Second)
+	c.get("/").has(t, "set-cookie", "a=2")
 	c.get("/").has(t, "set-cookie", "")
 }
 
@@ -485,7 +475,6 @@ func TestAResponseThatCanBeStoredAgainEndsTheRefusal(t *testing.T) {
 func TestARouteThatStoresNothingPassesItsRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
 			lines := "Cache-Control: no-store\r\n"

@@ -13,7 +13,7 @@ import (
 // The kernel refers to the memory of the cache until the client has read the bytes. Meanwhile the
 // store may evict the object and use its memory again.
 func TestASlowClientGetsNoBytesOfLaterResponses(t *testing.T) {
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	const size = 6 << 20
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=600")

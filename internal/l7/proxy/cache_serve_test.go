@@ -64,7 +64,6 @@ func TestARefreshIsLoggedWithoutAClient(t *testing.T) {
 // by looking at the shared memory.
 func TestOneFetchServesTheClientsOfAllWorkers(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	document, err := config.Parse([]byte("cache: { memory: 64MiB }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {
 		t.Fatal(err)

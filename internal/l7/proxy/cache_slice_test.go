@@ -112,7 +112,6 @@ func TestARangeOfALargeFileFetchesItsSlicesOnly(t *testing.T) {
 func TestRangesThatTheBackendCompressesSeparatelyAreNotJoined(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	body := pattern(1 << 20)
 	o := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		plain := httptest.NewRecorder()
@@ -256,7 +255,7 @@ func TestARangeBehindTheEndIsNotStored(t *testing.T) {
 func TestEvictedSlicesCutNoResponse(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	body := pattern(3 << 20)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {

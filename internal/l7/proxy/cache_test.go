@@ -133,7 +133,6 @@ func pattern(n int) string {
 func TestBodiesOfAnySizeAreStoredAndServed(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, size := range []int{0, 1, 16 << 10, 256 << 10, 3<<20 + 17} {
 		for _, framing := range []string{"length", "chunked"} {
 			t.Run(fmt.Sprint(size, " ", framing), func(t *testing.T) {

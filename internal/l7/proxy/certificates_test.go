@@ -70,7 +70,6 @@ func prepared(t testing.TB, p *Proxy, c *config.Config, files map[string][]byte)
 func TestEachNameHasItsCertificate(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	c, files := many()
 	p, _ := New(Options{})
 	defer p.engine.CloseLoops()

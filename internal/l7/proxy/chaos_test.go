@@ -15,7 +15,6 @@ import (
 // After clients and backends that fail, stall or send wrong lengths at random places, no
 // state remains.
 func TestAbortedConnectionsLeaveNoState(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	moody := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			switch rand.IntN(12) {
@@ -46,6 +45,7 @@ func TestAbortedConnectionsLeaveNoState(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{threads: 2}, routed("timeout: { request: 100ms, idle: 100ms }", moody.addr, closedPort(t)))
+	l.letTimeFlow() // timeouts are among the random events
 	var clients sync.WaitGroup
 	for range 8 {
 		clients.Go(func() {

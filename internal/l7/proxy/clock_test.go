@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"net"
 	"path"
 	"slices"
 	"sync"
@@ -8,8 +9,24 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
+
+// The documented defaults, which the tests expect.
+const (
+	requestTimeout   = time.Minute      // timeout.request
+	idleTimeout      = 30 * time.Second // timeout.idle
+	totalTimeout     = 24 * time.Hour   // timeout.total
+	connectTimeout   = 2 * time.Second  // connections.connect_timeout
+	queueTimeout     = 10 * time.Second // connections.wait
+	headTimeout      = 10 * time.Second // head_timeout
+	keepAliveTimeout = 75 * time.Second // keepalive_timeout
+)
+
+var timeoutsH2 = engine.DefaultTimeoutsH2
 
 // testClock is the clock of all labs that one test starts. It stands still until the test calls advance. So a test can
 // use the real timeouts, and a busy host cannot make one expire. The sockets are real.
@@ -67,9 +84,10 @@ func (c *testClock) add(l *lab) {
 //
 // The time passes in steps, because many timeouts are checks that set their timer again.
 func (l *lab) advance(d time.Duration) {
-	const maxSteps = 64
+	const maxSteps = 32
 	step := max(loop.Tick, d/maxSteps)
 	l.clock.finishTurns()
+	l.clock.finishTurns() // a new request has now reached its backend, too
 	for ; d > 0; d -= step {
 		l.clock.passed.Add(int64(min(d, step)))
 		l.clock.finishTurns()
@@ -78,6 +96,50 @@ func (l *lab) advance(d time.Duration) {
 
 // outlast advances the clock just far enough for a timer of that length to expire.
 func (l *lab) outlast(timeout time.Duration) { l.advance(timeout + loop.Tick) }
+
+// expire is like outlast, but also checks that the clients receive nothing until just before the timeout.
+func (l *lab) expire(timeout time.Duration, clients ...*peer) {
+	l.t.Helper()
+	l.advance(timeout - loop.Tick)
+	for _, c := range clients {
+		if c.hasInput() {
+			l.t.Errorf("the proxy has responded or closed before its timeout of %v", timeout)
+		}
+	}
+	l.outlast(loop.Tick)
+}
+
+// advanceUntil lets time pass in steps until done returns true. Use it if the timer starts at a moment that the test
+// cannot see, or if the proxy acts on another goroutine.
+func (l *lab) advanceUntil(step time.Duration, done func() bool) {
+	l.t.Helper()
+	l.await(func() bool {
+		l.clock.finishTurns()
+		if done() {
+			return true
+		}
+		l.clock.passed.Add(int64(step))
+		return false
+	})
+}
+
+// hasInput reports whether a read would return at once. It does not work with TLS.
+func (p *peer) hasInput() bool {
+	readable := p.r.Buffered() > 0
+	socket, _ := p.Conn.(*net.TCPConn).SyscallConn()
+	socket.Control(func(fd uintptr) {
+		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+		readable = readable || n > 0
+	})
+	return readable
+}
+
+// wantSilence checks that the proxy has sent no frame that the test has not read.
+func (r *raw) wantSilence() {
+	r.t.Helper()
+	r.fr.WritePing(false, [8]byte{})
+	r.want("PONG")
+}
 
 // letTimeFlow makes the clock advance by itself until the test ends. It is for tests that are not about time, but in
 // which the proxy polls or backs off. Unlike real time, this time stands still while the process is paused.

@@ -138,11 +138,11 @@ func TestAnOperatorClosesOnlyTheSelectedConnections(t *testing.T) {
 
 func TestAConnectionKeepsItsAgeInAHandover(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	document := pool(startEchoServer(t))
 	from, to := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	from.dial().get("/x").want(t, "200", "/x")
-	old := stats.ConnectionQuery{ConnectionSelector: stats.ConnectionSelector{Age: 200 * time.Millisecond}}
+	old := stats.ConnectionQuery{ConnectionSelector: stats.ConnectionSelector{Age: time.Minute}}
+	from.outlast(old.Age)
 	from.await(func() bool { return from.connections(old).Matched == 1 })
 	handOver(t, from, to)
 	var moved stats.Connections

@@ -184,10 +184,10 @@ func TestABackendNeverGetsTheEndOfABodyThatIsTooLarge(t *testing.T) {
 }
 
 func TestABodyThatStopsBeforeTheBackendGetsA408(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {ReadBody: 10}}},
-		routed("timeout: { idle: 100ms }, filters: [f: {}]", closedPort(t)))
+		routed("filters: [f: {}]", closedPort(t)))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n")
+	l.expire(idleTimeout, c)
 	c.response().want(t, "408", "408 Request Timeout: client_timeout\n")
 }
 
@@ -352,7 +352,6 @@ func TestAHeldBodyCountsWhileABlockingPhaseReadsIt(t *testing.T) {
 func TestARejectedBodyIsNotHeldWhileTheClientIgnoresTheResponse(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := bodyLab(t, l7.Filter{ReadBody: 10, Request: func(*l7.Session) (*l7.Response, error) {
 		return &l7.Response{Status: 200, Body: []byte(longPage)}, nil
 	}}, closedPort(t))

@@ -32,7 +32,6 @@ func (l *lab) awaitDelayed(t *testing.T, want int) {
 }
 
 func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	l := startDelaying(t, time.Hour)
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.awaitDelayed(t, 1)
@@ -40,12 +39,12 @@ func TestAClientThatLeavesEndsItsDelay(t *testing.T) {
 		t.Errorf("the list of connections has %q", got)
 	}
 	c.Close()
+	l.advance(time.Minute) // a client that has sent only a FIN may still want its response
 	l.awaitDelayed(t, 0)
 }
 
 func TestADelayedRequestAvoidsABackendThatWentDownMeanwhile(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	first := startOrigin(t, respondWith("HTTP/1.1 500 Sick\r\nContent-Length: 0\r\n\r\n")).addr
 	var running atomic.Pointer[lab]
 	delay := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
@@ -58,13 +57,13 @@ listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [ { filters: [delay], pool: app } ]
 pools: { app: { backends: [%q, { address: %q, backup: true }] } }
 `, first, startOrigin(t, respondWith(ok)).addr))
+	l.letTimeFlow() // the filter delays the request
 	running.Store(l)
 	l.dial().get("/").want(t, "200", "ok")
 }
 
 func TestADelayedRequestAvoidsABackendThatAReloadRemovedMeanwhile(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const document = `
 listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [ { filters: [delay], pool: app } ]
@@ -79,6 +78,7 @@ pools: { app: { backends: [%q] } }
 	}}
 	removed := startOrigin(t, respondWith("HTTP/1.1 500 Removed\r\nContent-Length: 0\r\n\r\n")).addr
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"delay": delay}}, fmt.Sprintf(document, removed))
+	l.letTimeFlow() // the filter delays the request
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-entered
 	l.reload(fmt.Sprintf(document, startOrigin(t, respondWith(ok)).addr))

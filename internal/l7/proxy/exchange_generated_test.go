@@ -81,7 +81,6 @@ func (l *lab) uploadH2() (*http.Response, error) {
 func TestAClientThatReadsAfterItsUploadGetsALongPage(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	// A client returns after its upload, with a function that reads the page.
 	for protocol, client := range map[string]func(*lab) (func(), error){
 		"http/1": func(l *lab) (func(), error) {

@@ -79,7 +79,6 @@ func TestACopyEqualsTheRequestToTheBackend(t *testing.T) {
 func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	app := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.chunks()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -91,9 +92,9 @@ func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
 	<-asked
 	c.send("hello")
 	<-answered
-	c.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
-	if _, err := c.r.Peek(1); err == nil || errorText(err) != "timeout" {
-		t.Errorf("answered before the phase was over: %v", err)
+	l.advance(time.Second)
+	if c.hasInput() {
+		t.Error("answered before the phase was over")
 	}
 	release <- true
 	r := c.response()
@@ -106,7 +107,6 @@ func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
 // The total timeout may pass while a phase blocks and the connection to the backend is
 // being opened.
 func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	blocked, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // shakes no hands
 	f := l7.Filter{Blocking: true, RequestBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) {
@@ -114,16 +114,17 @@ func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
 		<-release
 		return p, nil
 	}}
-	document := strings.Replace(routed("timeout: { total: 100ms }, filters: [{f: {}}]", o.addr),
+	document := strings.Replace(routed("timeout: { total: 1s }, filters: [{f: {}}]", o.addr),
 		"app: {", "app: { tls: { insecure: true },", 1)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, document)
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
 	<-blocked
-	c.SetReadDeadline(time.Now().Add(300 * time.Millisecond))
-	if _, err := c.r.Peek(1); err == nil || errorText(err) != "timeout" {
-		t.Errorf("answered before the phase was over: %v", err)
+	l.outlast(time.Second)
+	if c.hasInput() {
+		t.Error("answered before the phase was over")
 	}
 	release <- true
+	l.advanceUntil(loop.Tick, c.hasInput)
 	c.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
 	for l.proxy.engine.Blocking.Load() > 0 {
 	}

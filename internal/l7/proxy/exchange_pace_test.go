@@ -4,7 +4,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	quicgo "github.com/quic-go/quic-go"
 	"golang.org/x/net/http2"
@@ -34,10 +33,10 @@ const screens, tilesPerScreen = 4, 40
 func TestClientsMayCancelScreensOfTiles(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	t.Run("HTTP/2", func(t *testing.T) {
 		addr, tiles := startTileOrigin(t)
 		l := startLab(t, labOptions{}, pool(addr))
+		l.letTimeFlow() // the proxy delays requests that follow many cancellations
 		r, id := l.raw(), uint32(1)
 		for screen := range int64(screens) {
 			for i := range uint32(tilesPerScreen) {
@@ -58,6 +57,7 @@ func TestClientsMayCancelScreensOfTiles(t *testing.T) {
 	t.Run("HTTP/3", func(t *testing.T) {
 		addr, tiles := startTileOrigin(t)
 		l := startLabH3(t, labOptions{}, listenerTLS("", addr))
+		l.letTimeFlow() // the proxy delays requests that follow many cancellations
 		r := l.raw()
 		for screen := range int64(screens) {
 			var open []*quicgo.Stream
@@ -82,7 +82,7 @@ func TestCancelledRequestsReachTheBackendAtALimitedRate(t *testing.T) {
 	t.Parallel()
 	addr, _ := startTileOrigin(t)
 	l := startLab(t, labOptions{}, pool(addr))
-	r, began := l.raw(), time.Now()
+	r := l.raw()
 	for i := range uint32(400) {
 		r.head(2*i+1, true, request("GET", "/tile")...)
 		r.fr.WriteRSTStream(2*i+1, http2.ErrCodeCancel)
@@ -90,7 +90,7 @@ func TestCancelledRequestsReachTheBackendAtALimitedRate(t *testing.T) {
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG")
 	attempts := l.proxy.engine.View.Load().ByName["app"].Members[0].Load.Requests.Load()
-	if most := int((engine.CancelBurst+time.Since(began))/engine.CancelCost) + 2; int(attempts) > most {
+	if most := int(engine.CancelBurst/engine.CancelCost) + 2; int(attempts) > most {
 		t.Errorf("%d attempts, at most %d are permitted", attempts, most)
 	}
 }

@@ -12,37 +12,25 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// respondAfter returns a backend that responds "late" after some time, or never with
-// noResponse. It counts the requests that it has read completely.
-func respondAfter(after time.Duration, requests *atomic.Int64) func(*peer) {
+// respondLate returns a backend that reports each request that it has read completely. The test may then respond.
+func respondLate(asked chan<- *peer) func(*peer) {
 	return func(c *peer) {
-		for {
-			head := c.request()
-			if head == "" {
-				return
-			}
+		for head := c.request(); head != ""; head = c.request() {
 			n := 0
 			fmt.Sscan(field(head, "content-length"), &n)
 			c.body(n)
-			requests.Add(1)
 			if strings.Contains(head, "/hint") {
 				c.send("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n")
 			}
-			if after == noResponse {
-				c.readAll()
-				return
-			}
-			time.Sleep(after)
-			c.send("HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nlate")
+			asked <- c
 		}
 	}
 }
 
-const noResponse = -1
+const lateResponse = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nlate"
 
 func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	small, big := strings.Repeat("x", 60<<10), strings.Repeat("x", 65<<10)
 	with := func(method, body string) string {
 		return fmt.Sprintf("%s / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", method, len(body), body)
@@ -50,36 +38,44 @@ func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 	const get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 	for _, c := range []struct {
 		name, route, request string
-		after                time.Duration // the slow one answers
-		want                 string        // the responses to two requests; the slow one has its turn among them
+		responds             bool   // the slow one responds after a minute
+		want                 string // the responses to two requests; the slow one has its turn among them
 	}{
-		{"GET", "timeout: { request: 300ms }", get, noResponse, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
-		{"DELETE", "timeout: { request: 300ms }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", noResponse,
+		{"GET", "timeout: { request: 60s }", get, false, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
+		{"DELETE", "timeout: { request: 60s }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", false,
 			"200 DELETE / HTTP/1.1|, 200 DELETE / HTTP/1.1|"},
-		{"PUT with a buffered body", "timeout: { request: 300ms }", with("PUT", small), noResponse, "200 PUT / HTTP/1.1|" +
+		{"PUT with a buffered body", "timeout: { request: 60s }", with("PUT", small), false, "200 PUT / HTTP/1.1|" +
 			small + ", 200 PUT / HTTP/1.1|" + small},
-		{"PUT with a body that is too large to buffer", "timeout: { request: 300ms }", with("PUT", big), noResponse, "200, 504"},
-		{"POST", "timeout: { request: 300ms }", with("POST", "ab"), noResponse, "200, 504"},
-		{"POST with retry.methods", "timeout: { request: 300ms }, retry: { methods: [POST] }", with("POST", "ab"),
-			noResponse, "200 POST / HTTP/1.1|ab, 200 POST / HTTP/1.1|ab"},
-		{"GET without retry.methods", "timeout: { request: 300ms }, retry: { methods: [POST] }", get, noResponse, "200, 504"},
-		{"a single attempt", "timeout: { request: 300ms }, retry: { attempts: 1 }", get, noResponse, "200, 504"},
-		{"retry.on without timeout", "timeout: { request: 300ms }, retry: { on: [connect, reset, refused] }", get, noResponse, "200, 504"},
-		{"timeout.attempt", "timeout: { attempt: 300ms, request: 10s }", get, noResponse, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
-		{"POST that cannot be repeated has the full time", "timeout: { attempt: 20ms, request: 10s }",
-			with("POST", "ab"), 200 * time.Millisecond, "200 POST / HTTP/1.1|ab, 200 late"},
-		{"after an interim response", "timeout: { request: 300ms }", "GET /hint HTTP/1.1\r\nHost: a\r\n\r\n", noResponse, "103, 200"},
-		{"timeout.total", "timeout: { request: 10s, total: 300ms }", get, noResponse, "200, 504"},
+		{"PUT with a body that is too large to buffer", "timeout: { request: 60s }", with("PUT", big), false, "200, 504"},
+		{"POST", "timeout: { request: 60s }", with("POST", "ab"), false, "200, 504"},
+		{"POST with retry.methods", "timeout: { request: 60s }, retry: { methods: [POST] }", with("POST", "ab"),
+			false, "200 POST / HTTP/1.1|ab, 200 POST / HTTP/1.1|ab"},
+		{"GET without retry.methods", "timeout: { request: 60s }, retry: { methods: [POST] }", get, false, "200, 504"},
+		{"a single attempt", "timeout: { request: 60s }, retry: { attempts: 1 }", get, false, "200, 504"},
+		{"retry.on without timeout", "timeout: { request: 60s }, retry: { on: [connect, reset, refused] }", get, false, "200, 504"},
+		{"timeout.attempt", "timeout: { attempt: 60s, request: 5m }", get, false, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
+		{"POST that cannot be repeated has the full time", "timeout: { attempt: 1s }",
+			with("POST", "ab"), true, "200 POST / HTTP/1.1|ab, 200 late"},
+		{"after an interim response", "timeout: { request: 60s }", "GET /hint HTTP/1.1\r\nHost: a\r\n\r\n", false, "103, 200"},
+		{"timeout.total", "timeout: { request: 5m, total: 60s }", get, false, "200, 504"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			var requests atomic.Int64
-			slow, quick := startOrigin(t, respondAfter(c.after, &requests)), startOrigin(t, echo)
+			asked := make(chan *peer, 2)
+			slow, quick := startOrigin(t, respondLate(asked)), startOrigin(t, echo)
 			l := startLab(t, labOptions{}, listening("early_hints: all", routed(c.route, slow.addr, quick.addr)))
 			var got []string
 			for range 2 {
 				p := l.dial()
 				go p.send(c.request)
+				l.await(func() bool { return len(asked) > 0 || p.hasInput() })
+				if len(asked) > 0 {
+					backend := <-asked
+					l.outlast(requestTimeout)
+					if c.responds {
+						backend.send(lateResponse)
+					}
+				}
 				r := p.response()
 				text := strings.TrimPrefix(strings.TrimPrefix(r.status, "HTTP/1.1 ")[:3]+" "+r.body, " ")
 				if !strings.Contains(c.want, "|") {
@@ -93,7 +89,7 @@ func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 			if text := strings.Join(got, ", "); text != c.want {
 				t.Errorf("got %s, want %s", shorten(text), shorten(c.want))
 			}
-			if requests.Load() == 0 {
+			if slow.conns.Load() == 0 {
 				t.Error("the slow backend got no request")
 			}
 		})
@@ -130,28 +126,31 @@ func TestAnUploadIsRetriedIfItsConnectionEndsAfterA100(t *testing.T) {
 }
 
 func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
-	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	for name, c := range map[string]struct {
-		route    string
 		backends int
-		requests int64
+		requests int
 	}{
-		"a single backend": {"timeout: { attempt: 100ms, request: 10s }", 1, 1},
-		"two backends":     {"timeout: { attempt: 100ms, request: 10s }", 2, 2},
-		"three backends":   {"timeout: { attempt: 100ms, request: 10s }", 3, 2},
+		"a single backend": {1, 1},
+		"two backends":     {2, 2},
+		"three backends":   {3, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var requests atomic.Int64
+			asked := make(chan *peer, 3)
 			var backends []string
 			for range c.backends {
-				backends = append(backends, startOrigin(t, respondAfter(400*time.Millisecond, &requests)).addr)
+				backends = append(backends, startOrigin(t, respondLate(asked)).addr)
 			}
-			l := startLab(t, labOptions{}, routed(c.route, backends...))
-			l.dial().get("/").want(t, "200", "late")
-			if requests.Load() != c.requests {
-				t.Errorf("the backends got %d requests, want %d", requests.Load(), c.requests)
+			l := startLab(t, labOptions{}, routed("timeout: { attempt: 5s }", backends...))
+			client := l.dial().send(asking)
+			l.advance(requestTimeout / 2)
+			l.await(func() bool { return len(asked) == c.requests })
+			for range c.requests {
+				(<-asked).send(lateResponse)
+			}
+			client.response().want(t, "200", "late")
+			if n := int(l.count("lbd_retries_total")); n != c.requests-1 {
+				t.Errorf("%d retries, want %d", n, c.requests-1)
 			}
 		})
 	}
@@ -160,31 +159,31 @@ func TestALateResponseIsAwaitedWithoutAnotherBackend(t *testing.T) {
 // Without a retry budget the attempt must not end earlier. Otherwise slow backends would
 // become failing ones.
 func TestALateResponseIsAwaitedWithoutARetryBudget(t *testing.T) {
-	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
-	var requests atomic.Int64
-	a, b := startOrigin(t, respondAfter(150*time.Millisecond, &requests)), startOrigin(t, respondAfter(150*time.Millisecond, &requests))
-	l := startLab(t, labOptions{}, routed("timeout: { attempt: 10ms, request: 10s }, retry: { budget: 0% }", a.addr, b.addr))
+	t.Parallel()
+	asked := make(chan *peer, 2)
+	a, b := startOrigin(t, respondLate(asked)), startOrigin(t, respondLate(asked))
+	l := startLab(t, labOptions{}, routed("timeout: { attempt: 10ms }, retry: { budget: 0% }", a.addr, b.addr))
+	const window = 10 * time.Second
+	l.advance(window - l.proxy.server.Threads[0].Loop.Clock()%window) // all requests fall into one window of the budget
 	c := l.dial()
-	for range 2 { // a window of the budget may end during one of the rounds
+	for range 14 {
 		before := l.count("lbd_retries_total")
-		for range 14 {
-			c.get("/").want(t, "200", "late")
+		c.send(asking)
+		backend := <-asked
+		l.advance(150 * time.Millisecond)
+		if l.count("lbd_retries_total") > before {
+			backend = <-asked
 		}
-		if n := l.count("lbd_retries_total") - before; n <= 10 {
-			return
-		}
+		backend.send(lateResponse)
+		c.response().want(t, "200", "late")
 	}
-	t.Error("more than 10 retries in 10 s")
+	if n := l.count("lbd_retries_total"); n != 10 {
+		t.Errorf("%d retries in 10 s, want 10", n)
+	}
 }
 
 func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
-	silent := startRawOrigin(t, func(r *raw, _ int) {
-		for r.awaitRequest() != 0 {
-		}
-	})
 	quick := startRawOrigin(t, func(r *raw, _ int) {
 		for {
 			f, err := r.fr.ReadFrame()
@@ -212,12 +211,21 @@ func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			var running atomic.Pointer[lab]
+			silent := startRawOrigin(t, func(r *raw, _ int) {
+				for r.awaitRequest() != 0 {
+					running.Load().outlast(time.Second)
+				}
+			})
 			document := strings.Replace(routed(c.route, silent.addr, quick.addr), "app: {", "app: { protocol: grpc,", 1)
 			l := startLab(t, labOptions{}, document)
+			running.Store(l)
 			failed := 0
 			for range 2 {
 				r := l.raw()
-				if strings.Contains(name, "deadline") {
+				if strings.HasPrefix(name, "after") {
+					r.call(1, "grpc-timeout", "1S")
+				} else if strings.HasPrefix(name, "within") {
 					r.call(1, "grpc-timeout", "3000m")
 				} else {
 					r.call(1)

@@ -4,37 +4,17 @@ import (
 	"context"
 	"crypto/tls"
 	"net/http"
-	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	quicgo "github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
-	"golang.org/x/net/http2"
 
-	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// startLabWithShortDefaults runs a proxy whose defaults of timeout.request and timeout.idle are 20 ms.
-func startLabWithShortDefaults(t *testing.T, document string) *lab {
-	l := startLab(t, labOptions{}, document)
-	cfg, _ := config.Parse([]byte(document), config.Options{})
-	cfg.Routes[0].Timeout.Request, cfg.Routes[0].Timeout.Idle = 20*time.Millisecond, 20*time.Millisecond
-	s, err := l.proxy.Prepare(2, cfg, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.proxy.Commit(s)
-	return l
-}
-
 func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
-	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	const chunked, sized = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\no"
 	for _, c := range []struct {
 		name, route, method, field, before, after string
@@ -50,16 +30,16 @@ func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			o := startOrigin(t, func(p *peer) {
-				p.request()
-				p.send(c.before)
-				time.Sleep(300 * time.Millisecond) // the silence
-				p.send(c.after).readAll()
-			})
-			p := startLabWithShortDefaults(t, routed(c.route, o.addr)).dial()
-			start := time.Now()
-			r := p.send(c.method + " / HTTP/1.1\r\nHost: a\r\n" + c.field + "\r\n").response()
-			if (r.body == "ok") != c.survives || time.Since(start) >= patience {
+			addr, accepted := startPassiveOrigin(t)
+			l := startLab(t, labOptions{}, routed(c.route, addr))
+			p := l.dial().send(c.method + " / HTTP/1.1\r\nHost: a\r\n" + c.field + "\r\n")
+			backend := <-accepted
+			backend.request()
+			backend.send(c.before)
+			l.advance(9 * time.Minute)
+			isOpen := l.proxy.Stats().Requests == 1
+			backend.send(c.after)
+			if r := p.response(); isOpen != c.survives || (r.body == "ok") != c.survives {
 				t.Errorf("got %q %q", r.status, r.body)
 			}
 		})
@@ -68,7 +48,7 @@ func TestOnlyStreamsSurviveTheDefaultTimeouts(t *testing.T) {
 
 func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "quic-go measures the idle time")
 	const idle = time.Second
 	backend := startBackend(t, func(w http.ResponseWriter, _ *http.Request) {
 		time.Sleep(2 * idle) // the silence
@@ -88,20 +68,13 @@ func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
 }
 
 func TestASilentStreamCausesOnePING(t *testing.T) {
-	useRealClock(t, "it waits for timers")
-	var pings atomic.Int64
-	o := startRawOrigin(t, func(r *raw, _ int) {
-		for f, err := r.fr.ReadFrame(); err == nil; f, err = r.fr.ReadFrame() {
-			if p, ok := f.(*http2.PingFrame); ok {
-				pings.Add(1)
-				r.fr.WritePing(true, p.Data)
-			}
-		}
-	})
-	l := startLab(t, labOptions{}, strings.Replace(poolH2("http2", o.addr), "pool: app", "pool: app, timeout: { request: 1s }", 1))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.PingAfter, t.Check = 100*time.Millisecond, 20*time.Millisecond })
-	l.dial().get("/")
-	if pings.Load() > 1 {
-		t.Errorf("the backend got %d PINGs", pings.Load())
+	t.Parallel()
+	l, _, backend := startCallToBackendH2(t, asking)
+	l.outlast(timeoutsH2.PingAfter + timeoutsH2.Check)
+	backend.fr.WritePing(true, backend.awaitPing().Data)
+	l.advance(4 * timeoutsH2.PingAfter)
+	backend.fr.WritePing(false, [8]byte{})
+	if !backend.awaitPing().IsAck() {
+		t.Error("the backend got a second PING")
 	}
 }

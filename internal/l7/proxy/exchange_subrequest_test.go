@@ -14,7 +14,6 @@ import (
 
 // The client of these requests has its response before the fetch ends.
 func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	answered := make(chan struct{})
 	source := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -28,12 +27,10 @@ func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
 		body string
 		err  error
 	}
+	const limit = 5 * time.Second
 	results := make(chan result, 1)
 	fetch := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
-		target, limit := strings.Clone(s.Request.Target), patience
-		if target == "/never" {
-			limit = 200 * time.Millisecond
-		}
+		target := strings.Clone(s.Request.Target)
 		stock.Of(s).Fetch(&stock.Subrequest{
 			Pool:    s.PoolNamed("source"),
 			Request: &l7.Request{Method: "GET", Scheme: "http", Host: "source.example", Target: target, Version: l7.HTTP11},
@@ -58,6 +55,7 @@ func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
 		t.Errorf("the fetch got %q, %v", r.body, r.err)
 	}
 	l.dial().get("/never").want(t, "200", "at once")
+	l.outlast(limit)
 	var e *l7.Error
 	if r := <-results; !errors.As(r.err, &e) || e.Reason != lb.UpstreamTimeout {
 		t.Errorf("a fetch beyond its limit got %q, %v", r.body, r.err)

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -58,7 +59,6 @@ func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := startLab(t, labOptions{filters: upperCaseFilter()},
 				strings.Replace(document, "pool: app", "pool: app, filters: [louder]", 1))
-			runOnLoop(l, func() { l.proxy.server.Threads[0].EmptyWait = patience })
 			c := l.dial()
 			for range 2 { // the second request reuses the connection
 				if r := c.get("/"); field(r.head, "Content-Length") != "0" || field(r.head, "ETag") != `"v1"` {
@@ -72,31 +72,30 @@ func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
 // An event stream may send nothing for a long time after its head.
 func TestAHeadIsDelayedOnlyBriefly(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
-	opened := make(chan bool)
-	o := startOrigin(t, func(c *peer) {
-		c.request()
-		c.send("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n")
-		<-opened
-		c.send("2\r\nok\r\n0\r\n\r\n")
-	})
-	r := startLab(t, labOptions{filters: upperCaseFilter()},
-		strings.Replace(pool(o.addr), "pool: app", "pool: app, filters: [louder]", 1)).raw()
+	addr, accepted := startPassiveOrigin(t)
+	l := startLab(t, labOptions{filters: upperCaseFilter()},
+		strings.Replace(pool(addr), "pool: app", "pool: app, filters: [louder]", 1))
+	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
+	backend := <-accepted
+	backend.request()
+	backend.send("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n")
+	l.outlast(20 * time.Millisecond)
 	r.want("HEADERS 1 :status=200 content-type=text/event-stream")
-	close(opened)
+	backend.send("2\r\nok\r\n0\r\n\r\n")
 	r.want(`DATA 1 "OK"`, `DATA 1 "" end`)
 }
 
 // A RequestBody phase may block while the body of the response arrives.
 func TestADelayedHeadWaitsForABlockingPhase(t *testing.T) {
 	headSent, blocked, bodySent := make(chan bool), make(chan bool), make(chan bool)
+	var running atomic.Pointer[lab]
 	f := l7.Filter{Blocking: true,
 		RequestBody: func(_ *l7.Session, p []byte, end bool) ([]byte, error) {
 			if end {
 				blocked <- true
 				<-bodySent
-				time.Sleep(5 * time.Millisecond)
+				running.Load().finishTurn()
 			}
 			return p, nil
 		},
@@ -111,6 +110,7 @@ func TestADelayedHeadWaitsForABlockingPhase(t *testing.T) {
 		c.readAll()
 	})
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routed("filters: [f]", o.addr))
+	running.Store(l)
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\na")
 	<-headSent
 	c.send("b").response().want(t, "200", "ok")

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
@@ -119,7 +120,6 @@ func TestAPickedAddressKeepsItsConnectionAcrossReloads(t *testing.T) {
 func TestIdleConnectionsToAPickedAddressClose(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	closed := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -127,7 +127,9 @@ func TestIdleConnectionsToAPickedAddressClose(t *testing.T) {
 		closed <- c.readAll()
 	})
 	document := oneListener + "routes: [ { filters: [f], pool: app } ]\npools: { app: { connections: { idle_timeout: 1s } } }"
-	startLab(t, withF(pickByTarget), document).dial().get("/"+o.addr).want(t, "200", "ok")
+	l := startLab(t, withF(pickByTarget), document)
+	l.dial().get("/"+o.addr).want(t, "200", "ok")
+	l.advanceUntil(loop.Tick, func() bool { return len(closed) > 0 })
 	if end := <-closed; strings.Contains(end, "timeout") {
 		t.Error("the connection stays open")
 	}

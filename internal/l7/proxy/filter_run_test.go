@@ -75,7 +75,6 @@ func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
 func TestRunStartsAgainAfterAPanicOrAnError(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	var panics, fails atomic.Int64
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{
 		"panics": {Run: func(context.Context) error {

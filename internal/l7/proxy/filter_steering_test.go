@@ -16,25 +16,22 @@ import (
 )
 
 func TestAFilterSetsTheTimeoutOfOneRequest(t *testing.T) {
-	useRealClock(t, "it waits for timers")
-	o := startOrigin(t, func(c *peer) {
-		if strings.Contains(c.request(), "/1h") {
-			time.Sleep(100 * time.Millisecond) // longer than the route permits
-			c.send(ok)
-		}
-		c.readAll()
-	})
+	o := startOrigin(t, func(c *peer) { c.readAll() })
 	options := labOptions{filters: map[string]l7.Filter{"f": {Request: func(s *l7.Session) (*l7.Response, error) {
 		d, _ := time.ParseDuration(s.Request.Target[1:])
 		s.SetTimeout(d)
 		return nil, nil
 	}}}}
-	const late = "504 Gateway Timeout: upstream_timeout\n"
-	c := startLab(t, options, routed("filters: [f: {}], timeout: { request: 10ms }", o.addr)).dial()
-	c.get("/1h").want(t, "200", "ok")
-	c.get("/0s").want(t, "504", late)
-	c = startLab(t, options, routed("filters: [f: {}]", o.addr)).dial() // by default, a POST may take 10 min
-	c.send("POST /10ms HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").response().want(t, "504", late)
+	for request, timeout := range map[string]time.Duration{
+		"GET /1h":  time.Hour,
+		"GET /0s":  requestTimeout,
+		"POST /1s": time.Second, // by default, a POST may take 10 min
+	} {
+		l := startLab(t, options, routed("filters: [f: {}]", o.addr))
+		c := l.dial().send(request + " HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
+		l.expire(timeout, c)
+		c.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
+	}
 }
 
 func TestAFilterSetsTheHashKeyOfOneRequest(t *testing.T) {

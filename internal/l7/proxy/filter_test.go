@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -356,37 +357,32 @@ func TestAnInvalidTargetOfAFilterIsA500(t *testing.T) {
 
 func TestPhasesAreTimed(t *testing.T) {
 	o := startOrigin(t, respondWith(ok))
-	slow := l7.Filter{Response: func(*l7.Session, *l7.Response) error { time.Sleep(2 * time.Millisecond); return nil },
+	var running atomic.Pointer[lab]
+	slow := l7.Filter{Response: func(*l7.Session, *l7.Response) error {
+		running.Load().clock.passed.Add(int64(2 * time.Millisecond))
+		return nil
+	},
 		Log: func(*l7.Session, error) {}}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"slow": slow}}, routeWithFilters([]string{"slow"}, o.addr))
+	running.Store(l)
 	c := l.dial()
-	timed := func() map[string]float64 {
-		for range 2 * telemetry.TimeEvery {
-			c.get("/")
-		}
-		got := map[string]float64{}
-		for _, s := range l.proxy.Stats().Samples {
-			if strings.HasPrefix(s.Name, "lbd_filter_") {
-				got[s.Name+" "+strings.Join(s.Labels, " ")] = s.Value
-			}
-		}
-		return got
+	for range 2 * telemetry.TimeEvery {
+		c.get("/")
 	}
-	got := timed()
+	got := map[string]float64{}
+	for _, s := range l.proxy.Stats().Samples {
+		if strings.HasPrefix(s.Name, "lbd_filter_") {
+			got[s.Name+" "+strings.Join(s.Labels, " ")] = s.Value
+		}
+	}
 	if n := got["lbd_filter_calls_total filter slow phase response"]; n != 2*telemetry.TimeEvery {
 		t.Errorf("%v calls, want %d: %v", n, 2*telemetry.TimeEvery, got)
 	}
 	if s := got["lbd_filter_seconds_total filter slow phase response"]; s < 2*telemetry.TimeEvery*.002 {
 		t.Errorf("%v seconds, want %v at least", s, 2*telemetry.TimeEvery*.002)
 	}
-	// One interruption of the thread during a measured phase counts 64 times.
-	const empty, tries = "lbd_filter_seconds_total filter slow phase log", 10
-	for i, before := 0, 0.0; got[empty]-before > .1; i++ {
-		if i == tries {
-			t.Fatalf("%v seconds of an empty phase", got[empty]-before)
-		}
-		before = got[empty]
-		got = timed()
+	if s := got["lbd_filter_seconds_total filter slow phase log"]; s > .001 {
+		t.Errorf("%v seconds of an empty phase", s)
 	}
 }
 

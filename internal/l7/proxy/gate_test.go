@@ -62,7 +62,6 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 func TestOnlyNewClientsWaitBehindACrowd(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		t.Run(tls.VersionName(version), func(t *testing.T) {
 			t.Parallel()

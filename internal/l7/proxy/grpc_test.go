@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -83,16 +84,18 @@ func TestGRPCErrorsOfTheProxyAreTrailersOnly(t *testing.T) {
 
 func TestGRPCTimeoutEndsTheCall(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
-	reset := make(chan bool, 1)
+	asked, reset := make(chan bool, 1), make(chan bool, 1)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for r.awaitRequest() != 0 {
+			asked <- true
 		}
 		reset <- r.resets.Load() == 1
 	})
 	l := startLab(t, labOptions{}, poolH2("grpc", o.addr))
 	r := l.raw()
 	r.call(1, "grpc-timeout", "50m")
+	<-asked
+	l.outlast(50 * time.Millisecond)
 	r.want("HEADERS 1 :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end")
 	l.stop()
 	if !<-reset {
@@ -101,7 +104,6 @@ func TestGRPCTimeoutEndsTheCall(t *testing.T) {
 }
 
 func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	release := make(chan bool)
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		id := r.awaitRequest()
@@ -113,28 +115,31 @@ func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
 	respond := sync.OnceFunc(func() { close(release) })
 	t.Cleanup(respond) // so that a failed test does not wait for its backend
 	ask := func(protocol string) *raw {
-		document := strings.Replace(routed("timeout: { idle: 50ms }", o.addr), "app: {", "app: { protocol: "+protocol+",", 1)
-		r := startLab(t, labOptions{}, document).raw()
+		document := strings.Replace(routed("timeout: { idle: 1s }", o.addr), "app: {", "app: { protocol: "+protocol+",", 1)
+		l := startLab(t, labOptions{}, document)
+		r := l.raw()
 		r.head(1, true, request("POST", "/", "content-type", "application/grpc")...)
 		r.want("HEADERS 1 :status=200 content-length=2")
+		l.outlast(time.Second)
 		return r
 	}
 	call := ask("grpc")
-	ask("http2").want("RST 1 INTERNAL_ERROR") // after 50 ms
+	ask("http2").want("RST 1 INTERNAL_ERROR")
 	respond()
 	call.want(`DATA 1 "ok" end`)
 }
 
 // Servers know the deadline of a call as well, and may end the call first.
 func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
-	useRealClock(t, "it waits for timers")
+	var running atomic.Pointer[lab]
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
-			time.Sleep(2 * time.Millisecond)
+			running.Load().advance(2 * time.Millisecond)
 			r.fr.WriteRSTStream(id, http2.ErrCodeCancel)
 		}
 	})
 	l := startLab(t, labOptions{}, poolH2("grpc", o.addr))
+	running.Store(l)
 	r := l.raw()
 	for id := uint32(1); id < 20; id += 2 {
 		r.call(id, "grpc-timeout", "1m")

@@ -8,28 +8,25 @@ import (
 )
 
 func TestConnectionsThatTheBackendIsAboutToCloseAreNotUsed(t *testing.T) {
-	const keeps = 300 * time.Millisecond
+	t.Parallel()
+	const keeps = 5 * time.Second
+	accepted := make(chan *peer, 4)
 	o := startOrigin(t, func(c *peer) {
-		idle := time.AfterFunc(patience, func() { c.Close() })
-		for c.request() != "" {
-			c.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
-			idle.Reset(keeps)
-		}
+		accepted <- c
+		respondWith(ok)(c)
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial()
-	for range 5 { // a delay of this process can spoil a measurement of the time
-		for range 2 {
-			c.get("/").want(t, "200", "ok")
-			l.await(func() bool { return l.proxy.server.Threads[0].Counts.Stale.Load() == uint64(o.conns.Load()) })
-		}
+	for closed := range uint64(2) {
 		c.get("/").want(t, "200", "ok")
-		before := o.conns.Load()
-		time.Sleep(keeps - engine.IdleMargin(keeps)/2)
-		c.get("/").want(t, "200", "ok")
-		if o.conns.Load() != before {
-			return
-		}
+		l.advance(keeps)
+		(<-accepted).Close()
+		l.await(func() bool { return l.proxy.server.Threads[0].Counts.Stale.Load() == closed+1 })
 	}
-	t.Error("the requests went to connections that the backend was about to close")
+	c.get("/").want(t, "200", "ok")
+	l.advance(keeps - engine.IdleMargin(keeps)/2)
+	c.get("/").want(t, "200", "ok")
+	if o.conns.Load() != 4 {
+		t.Error("the request went to a connection that the backend was about to close")
+	}
 }

@@ -68,7 +68,6 @@ func echo(c *peer) {
 func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, echo)
 	c := startLab(t, labOptions{}, pool(o.addr)).dial()
 	const n = 500
@@ -95,7 +94,6 @@ func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 func TestBodiesAndTrailersPassBothWays(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	big := strings.Repeat("0123456789abcdef", 100_000)
 	for _, c := range []struct{ name, request, origin, body, trailer string }{
 		{"a chunked request", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n",

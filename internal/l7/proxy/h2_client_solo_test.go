@@ -45,7 +45,6 @@ func startStrictOrigin(t *testing.T, end func(r *raw, id uint32), killed *atomic
 func TestLongHeadsDoNotFailOtherRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, end := range map[string]func(r *raw, id uint32){
 		"GOAWAY that names the stream": func(r *raw, id uint32) { r.fr.WriteGoAway(id, http2.ErrCodeEnhanceYourCalm, nil) },
 		"GOAWAY that names none":       func(r *raw, _ uint32) { r.fr.WriteGoAway(0, http2.ErrCodeProtocol, nil) },

@@ -189,7 +189,6 @@ func TestRefusedStreamsAreRetried(t *testing.T) {
 func TestFailuresOfHTTP2Backends(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, x := range []struct {
 		name   string
 		answer func(r *raw, id uint32)

@@ -86,7 +86,6 @@ func (l *lab) withholdsEnds() bool {
 // without one when many tasks share it.
 func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	for name, response := range map[string]string{
 		"bodies":   "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
 		"heads":    "HTTP/1.1 204 No Content\r\n\r\n",
@@ -106,12 +105,12 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 				}
 			})
 			l := startLab(t, labOptions{}, pool(o.addr))
+			l.letTimeFlow() // the proxy first waits for the client to pause
 			k := l.raw().tasks(20)
 			k.untilGoaway(func() {
 				l.proxy.server.OnEachThread(func(th *server.Thread) {
 					th.Drain(time.Second)
-					// A busy host needs longer for a response than the proxy usually waits.
-					th.BusyGrace, th.H2.Timeouts.EndDelay = 2*patience, patience
+					th.BusyGrace, th.H2.Timeouts.EndDelay = 2*patience, patience // only the last response ends the wait
 				})
 			}, l.withholdsEnds, finish)
 			finish() // if GOAWAY came too early
@@ -127,7 +126,6 @@ func TestH2DrainWaitsForResponsesOfBusyClients(t *testing.T) {
 func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, test := range []struct {
 		name, field, value string
 		idle, silent       bool
@@ -154,9 +152,6 @@ func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 			r.fr.WritePing(false, [8]byte{})
 			r.want("PONG")
 			l.proxy.server.OnEachThread(func(th *server.Thread) {
-				if !test.silent {
-					th.H2.Timeouts.EndDelay = 2 * patience // only the acknowledgement ends the wait
-				}
 				th.Drain(8 * patience)
 				th.IdleGrace = 2 * patience
 			})
@@ -164,6 +159,9 @@ func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 			close(draining)
 			if test.idle {
 				r.head(1, true, request("GET", "/", test.field, test.value)...)
+			}
+			if test.silent { // otherwise only the acknowledgement can end the wait
+				l.letTimeFlow()
 			}
 			if got := r.goawayAndEnd(!test.silent); got != "GOAWAY end" {
 				t.Errorf("got %q, want GOAWAY before the end of the response", got)

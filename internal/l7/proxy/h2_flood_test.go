@@ -6,11 +6,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/net/http2"
 
-	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -18,7 +16,6 @@ import (
 func TestH2FloodsDoNotAffectOtherClients(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	for name, frame := range map[string]func(r *raw, i int) error{
@@ -121,7 +118,6 @@ func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = patience })
 	innocent := l.h2c()
 	var greedy []*raw
 	ask := func(r *raw, from, n int) (answered, refused int) {
@@ -172,14 +168,12 @@ func TestH2ClientsWithoutAWindowGetNoMoreStreams(t *testing.T) {
 
 // The same applies to clients that stop reading later.
 func TestH2ClientsThatStopReadingGetNoMoreStreams(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.send("HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n" + strings.Repeat("x", 1000))
 		}
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = patience })
 	for range 2 {
 		r := l.raw()
 		r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 500})
@@ -197,7 +191,7 @@ func TestH2ClientsThatStopReadingGetNoMoreStreams(t *testing.T) {
 				return
 			}
 		}
-		time.Sleep(20 * time.Millisecond)
+		l.advance(timeoutsH2.Check / 10)
 	}
 	t.Error("nothing was refused")
 }

@@ -106,7 +106,6 @@ func TestH2RequestsReachAnHTTP1Backend(t *testing.T) {
 func TestH2StreamsAreConcurrent(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, echoRequest)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.h2c()
@@ -128,7 +127,6 @@ func TestH2StreamsAreConcurrent(t *testing.T) {
 func TestH2ForwardsLargeBodies(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	big := strings.Repeat("0123456789abcdef", 1<<18) // 4 MiB
 	o := startOrigin(t, respondWith(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(big), big)))
 	l := startLab(t, labOptions{}, pool(o.addr))
@@ -241,7 +239,6 @@ func TestH2TruncatedResponsesAreReset(t *testing.T) {
 
 func TestH2EarlyResponsesEndTheUpload(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
@@ -250,7 +247,9 @@ func TestH2EarlyResponsesEndTheUpload(t *testing.T) {
 	r := l.raw()
 	r.head(1, false, request("POST", "/")...)
 	r.fr.WriteData(1, false, []byte("some"))
-	r.want("HEADERS 1 :status=413 content-length=0 end", "RST 1 NO_ERROR")
+	r.want("HEADERS 1 :status=413 content-length=0 end")
+	l.outlast(timeoutsH2.LingerSilence)
+	r.want("RST 1 NO_ERROR")
 	r.fr.WriteData(1, false, []byte("more")) // the upload has not ended
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG")
@@ -346,21 +345,19 @@ func TestH2DrainSendsGOAWAYBehindTheLastResponse(t *testing.T) {
 // A connection that always has open streams gets GOAWAY after half of the drain time. The
 // rest of the time is left for the streams.
 func TestH2StreamsFinishAfterGOAWAY(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o, asked, release := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
 	<-asked
-	const timeout = 10 * time.Second
-	began := time.Now()
-	l.drainUntil(began.Add(timeout))
+	const grace = 15 * time.Second // half of drain.timeout
+	runOnLoop(l, func() { l.proxy.server.Threads[0].Drain(grace) })
+	l.advance(grace * 8 / 10)
+	r.wantSilence()
+	l.outlast(grace * 2 / 10)
 	r.want("GOAWAY 2147483647 NO_ERROR")
-	if took := time.Since(began); took < timeout*4/10 {
-		t.Errorf("GOAWAY arrived after %v", took)
-	}
+	l.outlast(timeoutsH2.GoawayDelay)
 	r.want("GOAWAY 1 NO_ERROR")
 	r.head(3, true, request("GET", "/late")...)
 	release <- struct{}{}
@@ -409,7 +406,6 @@ func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
 		c.readAll()
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.proxy.server.Timeouts.Linger = 10 * time.Millisecond // the loop reads it only after the drain has begun
 	r := l.rawSlow()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: size})
 	r.fr.WriteWindowUpdate(0, size)
@@ -420,7 +416,7 @@ func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
 	l.drainUntil(time.Now().Add(patience))
 	got := 0
 	for got < size {
-		time.Sleep(time.Millisecond) // a slow client
+		l.advance(100 * time.Millisecond) // a slow client
 		f, err := r.fr.ReadFrame()
 		if err != nil {
 			t.Fatalf("%v after %d bytes", err, got)
@@ -432,6 +428,7 @@ func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
 			r.fr.WritePing(true, f.Data)
 		}
 	}
+	l.advance(patience)
 	for r.next() != "EOF" {
 	}
 }

@@ -10,8 +10,38 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
+
+// startCallToBackendH2 sends a request through a new lab to an HTTP/2 backend whose frames the test reads and writes.
+// It returns once the backend has the head.
+func startCallToBackendH2(t *testing.T, request string) (l *lab, client *peer, backend *raw) {
+	accepted := make(chan *raw, 8)
+	o := startRawOrigin(t, func(r *raw, _ int) { accepted <- r; <-t.Context().Done() })
+	l = startLab(t, labOptions{}, poolH2("http2", o.addr))
+	client = l.dial()
+	go client.send(request)
+	backend = <-accepted
+	if got := backend.next(); !strings.HasPrefix(got, "HEADERS") {
+		t.Fatalf("the backend got %s", got)
+	}
+	return l, client, backend
+}
+
+// awaitPing skips frames until the next PING or its acknowledgement.
+func (r *raw) awaitPing() *http2.PingFrame {
+	r.t.Helper()
+	for {
+		f, err := r.fr.ReadFrame()
+		if err != nil {
+			r.t.Fatalf("no PING: %v", err)
+		}
+		if ping, ok := f.(*http2.PingFrame); ok {
+			return ping
+		}
+	}
+}
 
 // setTimeoutsH2 changes the HTTP/2 timeouts of every thread.
 func (l *lab) setTimeoutsH2(change func(*engine.TimeoutsH2)) {
@@ -29,20 +59,18 @@ func (l *lab) setTimeoutsH2(change func(*engine.TimeoutsH2)) {
 }
 
 func TestH2ClosesIdleConnections(t *testing.T) {
-	useRealClock(t, "it waits for timers")
-	o, asked, gate := startGatedOrigin(t)
-	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = time.Hour }) // until the client has sent its request
+	t.Parallel()
+	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	r := l.raw()
 	r.head(1, true, request("GET", "/")...)
-	l.await(func() bool { return len(asked) > 0 })
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Idle = 50 * time.Millisecond })
-	gate <- struct{}{}
-	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "ok" end`, "GOAWAY 1 NO_ERROR", "EOF")
+	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "ok" end`)
+	l.advance(timeoutsH2.Idle - loop.Tick)
+	r.wantSilence()
+	l.outlast(timeoutsH2.Check)
+	r.want("GOAWAY 1 NO_ERROR", "EOF")
 }
 
 func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	for name, begin := range map[string]func(r *raw){
 		"HEADERS without END_HEADERS": func(r *raw) {
 			r.fr.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0x82}})
@@ -52,9 +80,9 @@ func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := startLab(t, labOptions{}, pool("127.0.0.1:1"))
-			l.setTimeoutsH2(func(*engine.TimeoutsH2) { l.proxy.server.Timeouts.Head = 50 * time.Millisecond })
 			if begin == nil {
 				p := l.dial().send(http2.ClientPreface)
+				l.outlast(headTimeout + timeoutsH2.Check)
 				if rest := p.readAll(); strings.Contains(rest, "timeout") {
 					t.Error("still open")
 				}
@@ -64,6 +92,7 @@ func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
 			r.fr.WritePing(false, [8]byte{})
 			r.want("PONG")
 			begin(r)
+			l.outlast(headTimeout + timeoutsH2.Check)
 			if got := r.next(); !strings.HasSuffix(got, " NO_ERROR") {
 				t.Errorf("got %s, want GOAWAY", got)
 			}
@@ -73,21 +102,23 @@ func TestH2SlowHeadsCloseTheConnection(t *testing.T) {
 }
 
 func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	gone := make(chan bool, 1)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
-		c.send("HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")
+		c.send("HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n" + strings.Repeat("x", 32<<10))
 		c.SetWriteDeadline(time.Now().Add(patience))
 		_, err := c.Write(make([]byte, 100000000))
 		gone <- err != nil && !strings.Contains(err.Error(), "timeout")
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = 100 * time.Millisecond })
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
 	r.head(1, true, request("GET", "/")...)
-	r.want("HEADERS 1 :status=200 content-length=100000000", "RST 1 CANCEL")
+	r.want("HEADERS 1 :status=200 content-length=100000000")
+	l.advance(timeoutsH2.Stall - timeoutsH2.Check)
+	r.wantSilence()
+	l.outlast(3 * timeoutsH2.Check)
+	r.want("RST 1 CANCEL")
 	if !<-gone {
 		t.Error("the backend's connection stays open")
 	}
@@ -96,29 +127,23 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 // After a fast period the socket accepts nothing until 512 KiB are read, which takes this client longer than the timeout.
 func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
-	const fast, size, stall = 48 << 20, 56 << 20, time.Second
+	const fast, size = 48 << 20, 56 << 20
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size))
 		c.Write(make([]byte, size))
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = stall })
+	l.letTimeFlow() // the socket buffer grows with the measured rate
 	r := l.rawSlow()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: size})
 	r.fr.WriteWindowUpdate(0, size)
 	r.head(1, true, request("GET", "/")...)
-	var longest time.Duration
-	for read, last := 0, time.Now(); read < size; last = time.Now() {
+	for read := 0; read < size; {
 		if fast <= read && read < fast+400<<10 {
-			time.Sleep(stall / 16)
+			l.advance(timeoutsH2.Stall / 16)
 		}
 		f, err := r.fr.ReadFrame()
-		longest = max(longest, time.Since(last))
-		if longest > stall/8 {
-			return // the machine has stalled the client
-		}
 		if err != nil || f.Header().Type == http2.FrameRSTStream {
 			t.Fatalf("got %v and %v after %d bytes", f, err, read)
 		}
@@ -130,63 +155,53 @@ func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 
 // The end of a response may wait for the client's window after its exchange has ended.
 func TestH2StalledEndsOfResponsesTimeOut(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = 50 * time.Millisecond })
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1})
 	r.head(1, true, request("GET", "/")...)
-	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "o"`, "RST 1 CANCEL")
+	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "o"`)
+	l.advance(timeoutsH2.Stall - timeoutsH2.Check)
+	r.wantSilence()
+	l.outlast(3 * timeoutsH2.Check)
+	r.want("RST 1 CANCEL")
 }
 
 func TestUploadsToABackendWithoutAWindowFail(t *testing.T) {
-	useRealClock(t, "it waits for timers")
-	o := startRawOrigin(t, func(r *raw, _ int) {
-		for {
-			f, err := r.fr.ReadFrame()
-			if err != nil {
-				return
-			}
-			if p, ok := f.(*http2.PingFrame); ok {
-				r.fr.WritePing(true, p.Data)
-			}
+	t.Parallel()
+	l, client, backend := startCallToBackendH2(t, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1048576\r\n\r\n"+strings.Repeat("x", 1<<20))
+	for window := uint32(65535); window > 0; {
+		f, err := backend.fr.ReadFrame()
+		if err != nil {
+			t.Fatal(err)
 		}
-	})
-	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = 100 * time.Millisecond })
-	res, body := l.do(l.h2c(), "POST", "/", strings.NewReader(strings.Repeat("x", 1<<20)))
-	if res.StatusCode != 504 {
-		t.Errorf("got %d %q", res.StatusCode, body)
+		if f.Header().Type == http2.FrameData {
+			window -= f.Header().Length
+		}
 	}
+	for range timeoutsH2.Stall/timeoutsH2.Check + 3 {
+		backend.fr.WritePing(false, [8]byte{}) // the backend is alive
+		l.outlast(timeoutsH2.Check)
+	}
+	client.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
 }
 
 func TestSilentBackendsGetAPINGAndAreClosed(t *testing.T) {
-	useRealClock(t, "it waits for timers")
-	pings := make(chan bool, 10)
-	o := startRawOrigin(t, func(r *raw, _ int) {
-		for {
-			f, err := r.fr.ReadFrame()
-			if err != nil {
-				return
-			}
-			if _, ok := f.(*http2.PingFrame); ok {
-				pings <- true
-			}
+	t.Parallel()
+	l, client, backend := startCallToBackendH2(t, asking)
+	l.expire(timeoutsH2.PingAfter+timeoutsH2.Check, client)
+	backend.awaitPing()
+	l.outlast(timeoutsH2.PingAfter + timeoutsH2.Check)
+	client.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
+	for f, err := backend.fr.ReadFrame(); err == nil; f, err = backend.fr.ReadFrame() {
+		if f.Header().Type == http2.FramePing {
+			t.Error("the backend got a second PING")
 		}
-	})
-	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.PingAfter = 50 * time.Millisecond })
-	res, body := l.do(l.h2c(), "GET", "/", nil)
-	l.await(func() bool { return len(pings) > 0 }) // the origin may read the PING after the proxy has given up
-	if res.StatusCode != 504 || len(pings) != 1 {
-		t.Errorf("got %d %q after %d PINGs", res.StatusCode, body, len(pings))
 	}
 }
 
 // New requests must not prolong the timeout of a connection that is not established.
 func TestH2ConnectionsThatAreNotEstablishedTimeOut(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(p *peer) {
 		if p.number == 1 {
 			io.Copy(io.Discard, p.Conn) // without any response
@@ -196,31 +211,15 @@ func TestH2ConnectionsThatAreNotEstablishedTimeOut(t *testing.T) {
 			return
 		}
 		r := newRawEnd(t, p.Conn)
-		if id := r.awaitRequest(); id > 0 {
+		for id := r.awaitRequest(); id > 0; id = r.awaitRequest() {
 			r.head(id, true, ":status", "200")
 		}
 		io.Copy(io.Discard, p.Conn)
 	})
-	document := strings.Replace(poolH2("http2", o.addr), "app: {", "app: { connections: { connect_timeout: 500ms },", 1)
-	l := startLab(t, labOptions{}, document)
-	c := l.h2c()
-	served := make(chan bool, 1000)
-	for range 100 {
-		go func() {
-			res, err := c.Get("http://" + l.addr + "/")
-			if err != nil {
-				return
-			}
-			res.Body.Close()
-			if res.StatusCode == 200 {
-				served <- true
-			}
-		}()
-		select {
-		case <-served:
-			return
-		case <-time.After(100 * time.Millisecond):
-		}
+	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
+	for range 4 {
+		l.dial().send(asking)
+		l.outlast(connectTimeout / 4)
 	}
-	t.Errorf("nothing is served; %d connections were made", o.conns.Load())
+	l.dial().get("/").want(t, "200", "")
 }

@@ -88,7 +88,6 @@ func TestWebSocketKeysOverHTTP2GetAnAcceptField(t *testing.T) {
 
 func TestRejectedWebSockets(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, x := range map[string]struct{ origin, want string }{
 		"403":              {"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", "HEADERS 1 :status=403 end"},
 		"200 is no tunnel": {"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "HEADERS 1 :status=502 end"},
@@ -98,7 +97,9 @@ func TestRejectedWebSockets(t *testing.T) {
 			l := startLab(t, labOptions{}, pool(o.addr))
 			r := l.raw()
 			r.head(1, false, webSocketHead("/chat")...)
-			r.want(x.want, "RST 1 NO_ERROR")
+			r.want(x.want)
+			l.outlast(timeoutsH2.LingerSilence)
+			r.want("RST 1 NO_ERROR")
 		})
 	}
 	t.Run("another protocol", func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -21,7 +22,6 @@ func TestSlowReadersDoNotBlockASharedBackendConnection(t *testing.T) {
 	large := strings.Repeat("x", 400<<10)
 	o := startH2Origin(t, 0, func(w http.ResponseWriter, r *http.Request) { w.Write([]byte(large)) })
 	l := startLab(t, labOptions{}, poolH2("http2", o.addr))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = time.Hour }) // no stream times out
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
 	for i := range 30 {
@@ -108,12 +108,12 @@ func TestWebSocketsOverHTTP2CanBeHalfClosed(t *testing.T) {
 func TestShortDeadlinesCountAsResets(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.readAll() })
 	l := startLab(t, labOptions{}, pool(o.addr))
 	r := l.raw()
 	for i := range 1000 {
 		r.call(uint32(2*i+1), "grpc-timeout", "1n")
+		l.advance(loop.Tick)
 		if got := r.next(); strings.HasPrefix(got, "GOAWAY") {
 			if !strings.Contains(got, "ENHANCE_YOUR_CALM") || i < 50 {
 				t.Errorf("after %d: %s", i, got)
@@ -126,14 +126,16 @@ func TestShortDeadlinesCountAsResets(t *testing.T) {
 
 // Clients of gRPC streams may wait for the response head before they send more.
 func TestGRPCClientsMayWaitForTheResponseHead(t *testing.T) {
+	var running atomic.Pointer[lab]
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for !strings.HasPrefix(r.next(), "DATA") {
 		}
-		time.Sleep(300 * time.Millisecond)
+		running.Load().advance(5 * time.Second)
 		r.head(1, true, ":status", "200")
 		r.awaitRequest()
 	})
-	l := startLab(t, labOptions{}, strings.Replace(routed("timeout: { idle: 50ms }", o.addr), "app: {", "app: { protocol: grpc,", 1))
+	l := startLab(t, labOptions{}, strings.Replace(routed("timeout: { idle: 1s }", o.addr), "app: {", "app: { protocol: grpc,", 1))
+	running.Store(l)
 	r := l.raw()
 	r.head(1, false, request("POST", "/p.S/M", "content-type", "application/grpc")...)
 	r.fr.WriteData(1, false, []byte("\x00\x00\x00\x00\x02hi"))
@@ -187,7 +189,6 @@ func TestTunnelsMayBeHalfClosedFromTheStart(t *testing.T) {
 // A short timeout.total is configured by the operator, so it does not count against the
 // client.
 func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // never responds
 	l := startLab(t, labOptions{}, routed("timeout: { total: 100ms }", o.addr))
 	r := l.raw()
@@ -196,6 +197,8 @@ func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
 			r.head(id, true, request("GET", "/")...)
 			id += 2
 		}
+		l.waiting(50)
+		l.outlast(100 * time.Millisecond)
 		for n := 0; n < 50; {
 			got := r.next()
 			if strings.HasPrefix(got, "GOAWAY") || got == "EOF" {
@@ -212,7 +215,6 @@ func TestTotalTimeoutsOfARouteDoNotCountAsResets(t *testing.T) {
 func TestSlowLogPhasesAreBounded(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	release := make(chan bool)
 	defer close(release)
 	var blocked atomic.Int64
@@ -239,9 +241,7 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 // some clients lose the response if a reset follows. If the rest never arrives, the stream
 // still ends.
 func TestH2EarlyResponsesWaitForTheRestOfShortRequests(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes: [ { respond: { status: 404 } } ]\n")
-	l.setTimeoutsH2(func(*engine.TimeoutsH2) {})
 	r := l.raw()
 	r.head(1, false, request("POST", "/", "content-length", "10")...)
 	r.want("HEADERS 1 :status=404 content-length=0 end")
@@ -249,7 +249,11 @@ func TestH2EarlyResponsesWaitForTheRestOfShortRequests(t *testing.T) {
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG") // no RST_STREAM came before
 	r.head(3, false, request("POST", "/", "content-length", "10")...)
-	r.want("HEADERS 3 :status=404 content-length=0 end", "RST 3 NO_ERROR")
+	r.want("HEADERS 3 :status=404 content-length=0 end")
+	l.outlast(timeoutsH2.Check)
+	r.want("RST 3 NO_ERROR")
 	r.head(5, false, request("POST", "/", "content-length", "100000")...)
-	r.want("HEADERS 5 :status=404 content-length=0 end", "RST 5 NO_ERROR")
+	r.want("HEADERS 5 :status=404 content-length=0 end")
+	l.outlast(timeoutsH2.Check)
+	r.want("RST 5 NO_ERROR")
 }

@@ -30,6 +30,7 @@ type stallLab struct {
 // startStallLab starts a lab whose relay drops or delays all packets in a stall. A request for /stall begins a stall and
 // an upgrade before it gets its response. A request for /drain-node drains the node, and takes 12 s.
 func startStallLab(t *testing.T, drops bool) *stallLab {
+	useRealClock(t, "quic-go retransmits by its own clock")
 	l := new(stallLab)
 	started := make(chan bool)
 	defer close(started)
@@ -86,7 +87,6 @@ func (l *stallLab) wantDoneWithin(d time.Duration) {
 func TestAnUpgradeWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 	testenv.NeedThorough(t, "stalls clients for over 6 s")
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	unacknowledged := func(t *testing.T, l *stallLab) {
 		if _, body := exchangeH3(t, &http.Client{Transport: l.conn}, newRequest(t, "GET", "/stall", nil)); body != "ok" {
 			t.Errorf("got %q", body)
@@ -135,7 +135,6 @@ func TestAnUpgradeWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 func TestADrainOfANodeOrAListenerWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 	testenv.NeedThorough(t, "stalls clients for over 6 s")
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, states := range map[string][]state.State{
 		"node":               {{Draining: true}},
 		"listener":           {{Listeners: map[string]bool{"web": false}}},
@@ -162,7 +161,6 @@ func TestADrainOfANodeOrAListenerWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 func TestAVanishedHTTP3ClientDoesNotMakeAWorkerLinger(t *testing.T) {
 	testenv.NeedThorough(t, "waits for 16 s")
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, timeout := range []time.Duration{15 * time.Second, 2 * time.Minute} {
 		t.Run(timeout.String(), func(t *testing.T) {
 			t.Parallel()
@@ -177,7 +175,6 @@ func TestAVanishedHTTP3ClientDoesNotMakeAWorkerLinger(t *testing.T) {
 func TestAVanishedHTTP3ClientDoesNotDelayAStopUntilItsDeadline(t *testing.T) {
 	testenv.NeedThorough(t, "waits for 10 s")
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := startStallLab(t, true)
 	l.stall(time.Hour)
 	l.upgrade()
@@ -189,7 +186,6 @@ func TestAVanishedHTTP3ClientDoesNotDelayAStopUntilItsDeadline(t *testing.T) {
 func TestAVanishedHTTP3ClientDoesNotMakeTheDrainOfANodeOverdue(t *testing.T) {
 	testenv.NeedThorough(t, "waits for 24 s")
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := startStallLab(t, true)
 	began := time.Now()
 	exchangeH3(t, &http.Client{Transport: l.conn}, newRequest(t, "GET", "/drain-node", nil))

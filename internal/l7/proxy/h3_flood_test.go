@@ -17,6 +17,7 @@ import (
 	quicgo "github.com/quic-go/quic-go"
 
 	"github.com/cirque-lb/lb/internal/l7/h3"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/quictest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -122,7 +123,6 @@ func (r *rawH3) wantClosed(code h3.ErrCode) {
 func TestHTTP3FloodsEndTheConnection(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
 			c.send(ok)
@@ -259,7 +259,6 @@ func TestWebSocketsOverHTTP3(t *testing.T) {
 
 func TestHTTP3ClientsThatDoNotReadAreReset(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")
@@ -270,11 +269,11 @@ func TestHTTP3ClientsThatDoNotReadAreReset(t *testing.T) {
 		}
 	})
 	l := startLabH3(t, labOptions{}, listenerTLS("", o.addr))
-	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check, to.Stall = 20*time.Millisecond, 100*time.Millisecond })
 	r := l.raw()
 	s := r.open(requestH3("GET", "/"))
 	s.Close()
-	l.await(func() bool { return l.count("lbd_request_failures_total") > 0 })
+	s.Peek(make([]byte, 100<<10))
+	l.advanceUntil(time.Second, func() bool { return l.count("lbd_request_failures_total") > 0 })
 	var reset *quicgo.StreamError
 	if _, err := io.Copy(io.Discard, s); !errors.As(err, &reset) || !reset.Remote {
 		t.Errorf("got %v, want a reset", err)
@@ -289,7 +288,6 @@ const (
 func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	reads := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -332,19 +330,15 @@ func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 
 func TestHTTP3ConnectionsWithoutRequestsEnd(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := startLabH3(t, labOptions{}, listenerTLS("", closedPort(t)))
-	const soon = 20 * time.Millisecond
-	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check, to.GoawayDelay, to.Leave = soon, soon, soon })
 	r := l.raw()
-	l.setTimeouts(func(to *server.TimeoutsH3) { to.Unused = soon })
+	l.advanceUntil(5*time.Second, func() bool { return r.conn.Context().Err() != nil })
 	r.wantClosed(h3.NoError)
 }
 
 func TestPrioritiesOfManyRequestsAreNoFlood(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	r := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr)).raw()
 	const priorityUpdate = "\x80\x0f\x07\x00\x04\x00u=1" // RFC 9218, section 7.2
 	r.ctx = t.Context()                                  // each request has its own time limit
@@ -406,7 +400,6 @@ func TestChangesOfTheAddressDoNotEvadeTheClientLimit(t *testing.T) {
 
 func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := startLabH3(t, labOptions{}, listenerTLS("", startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/large" {
 			w.Write(make([]byte, 1<<20))
@@ -415,8 +408,8 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 	})))
 	const others = server.MaxStalledStreams - server.MaxStalledPerClient
 	awaitStalled := func(want int) {
-		l.await(func() (reached bool) {
-			l.setTimeouts(func(*server.TimeoutsH3) { reached = l.proxy.server.Threads[0].StalledStreams == want })
+		l.advanceUntil(loop.Tick, func() (reached bool) {
+			runOnLoop(l.lab, func() { reached = l.proxy.server.Threads[0].StalledStreams == want })
 			return reached
 		})
 	}
@@ -429,7 +422,7 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 		greedy.open(requestH3("GET", "/large")).Close()
 	}
 	awaitStalled(server.MaxStalledStreams)
-	l.await(func() bool { // a stream may have been counted before it used its window
+	l.advanceUntil(loop.Tick, func() bool { // a stream may have been counted before it used its window
 		var reset *quicgo.StreamError
 		return errors.As(greedy.get("/"), &reset) && reset.ErrorCode == quicgo.StreamErrorCode(h3.RequestRejected)
 	})
@@ -443,12 +436,11 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := startLabH3(t, labOptions{}, listenerTLS("", startOrigin(t, func(c *peer) { c.readAll() }).addr))
 	r := l.raw()
 	r.open(requestH3("GET", "/")).Close() // it keeps the connection open
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
-	l.setTimeouts(func(*server.TimeoutsH3) {
+	runOnLoop(l.lab, func() {
 		l.proxy.server.Threads[0].Clients.Each(func(c server.ClientConn) { c.Drain(); c.(*server.ServerH3).Expired(nil) })
 	})
 	for range 10 * server.MaxResetsH3 {
@@ -462,31 +454,27 @@ func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 
 func TestRejectedHTTP3UploadsAreReadWithinLimits(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, test := range []struct {
 		name, limits string
 		silence      time.Duration
 		stopped      bool
 	}{
-		{"to the end", "", patience, false},
-		{"until limits.linger", "limits: { linger: 0s }\n", patience, true},
-		{"until the client is silent", "", 0, true},
+		{"to the end", "", 0, false},
+		{"until limits.linger", "limits: { linger: 0s }\n", 0, true},
+		{"until the client is silent", "", server.DefaultClientTimeouts.Linger, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			l := startLabH3(t, labOptions{}, test.limits+listenerTLS("", closedPort(t)))
-			l.setTimeouts(func(to *server.TimeoutsH3) { to.LateEnd = time.Millisecond }) // the body follows the response
-			l.setTimeouts(func(to *server.TimeoutsH3) {
-				to.Check, l.proxy.server.Timeouts.Linger = 10*time.Millisecond, test.silence
-			})
 			const size = 4 * 256 << 10 // four windows
 			s := l.raw().open(h3.AppendData(requestH3("PUT", "/"), size))
+			l.advanceUntil(loop.Tick, func() bool { return l.count("lbd_requests_total") > 0 }) // the head waits for a body
 			s.SetDeadline(time.Now().Add(patience))
 			if _, err := io.ReadAll(s); err != nil {
 				t.Fatal(err)
 			}
-			if test.silence == 0 {
-				l.await(func() bool { return s.Context().Err() != nil })
+			if test.silence > 0 {
+				l.advanceUntil(test.silence, func() bool { return s.Context().Err() != nil })
 			}
 			_, err := s.Write(make([]byte, size))
 			if _, stopped := errors.AsType[*quicgo.StreamError](err); stopped != test.stopped || !stopped && err != nil {

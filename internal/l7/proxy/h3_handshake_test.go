@@ -73,7 +73,6 @@ func TestTheTokenOfOneNodeSavesTheRetryAtAnother(t *testing.T) {
 func TestOnlySafeRequestsOfProvenAddressesAreServedEarly(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, test := range []struct {
 		name, method, setting string
 		proven, early         bool

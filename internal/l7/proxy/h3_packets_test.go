@@ -16,7 +16,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	quicgo "github.com/quic-go/quic-go"
 
@@ -42,7 +41,6 @@ func (c *packetsH3) Write(line []byte) (int, error) {
 
 func startPacketsH3(t *testing.T) *packetsH3 {
 	c := &packetsH3{labH3: startLabH3(t, labOptions{}, listenerTLS("", closedPort(t))), number: 1000}
-	c.setTimeouts(func(to *server.TimeoutsH3) { to.Check = time.Hour })
 	var err error
 	c.socket, err = net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(c.udp)))
 	if err != nil {
@@ -103,7 +101,7 @@ func (c *packetsH3) send(n int, frames string) {
 
 // onServer calls f for the connection of the proxy, on its loop.
 func (c *packetsH3) onServer(f func(*server.ServerH3)) {
-	c.setTimeouts(func(*server.TimeoutsH3) {
+	runOnLoop(c.lab, func() {
 		c.proxy.server.Threads[0].Clients.Each(func(s server.ClientConn) { f(s.(*server.ServerH3)) })
 	})
 }
@@ -151,7 +149,6 @@ func TestOptimisticAcknowledgementsEndTheConnection(t *testing.T) {
 func TestDrainsWaitForResponsesThatTheTransportStillSends(t *testing.T) {
 	t.Parallel()
 	c := startPacketsH3(t)
-	c.setTimeouts(func(to *server.TimeoutsH3) { to.GoawayDelay, to.Leave = time.Hour, time.Hour })
 	c.await(func() (idle bool) {
 		c.onServer(func(s *server.ServerH3) { idle = len(s.Streams) == 0 })
 		return idle

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/h3"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
@@ -52,11 +53,10 @@ func startLabH3(t testing.TB, o labOptions, document string) *labH3 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.setTimeouts(func(*server.TimeoutsH3) { l.proxy.server.Timeouts.Handshake = 2 * patience })
+	runOnLoop(l.lab, func() { l.proxy.server.Timeouts.Handshake = 2 * patience }) // quic-go measures this one
 	if err := l.proxy.AcceptDatagrams(0, "web", fd, server.ConnectionIDs{Secret: []byte("of all labs")}); err != nil {
 		t.Fatal(err)
 	}
-	l.setTimeouts(func(to *server.TimeoutsH3) { to.LateEnd = patience }) // Go's client sends it in another packet at times
 	return l
 }
 
@@ -110,7 +110,6 @@ func newRequest(t *testing.T, method, path string, body io.Reader) *http.Request
 func TestHTTP3Requests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	large := strings.Repeat("0123456789abcdef", 64<<10) // 1 MiB
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Seen", fmt.Sprintf("%s %s %s len=%d te=%v", r.Method, r.Host, r.URL, r.ContentLength, r.TransferEncoding))
@@ -194,7 +193,6 @@ func TestHTTP3InterimResponses(t *testing.T) {
 
 func TestHTTP3StreamsBothWays(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		control := http.NewResponseController(w)
 		control.EnableFullDuplex()
@@ -210,7 +208,7 @@ func TestHTTP3StreamsBothWays(t *testing.T) {
 		}
 	})
 	l := startLabH3(t, labOptions{}, listenerTLS("", backend))
-	l.setTimeouts(func(to *server.TimeoutsH3) { to.LateEnd = time.Millisecond }) // the body follows the response
+	l.letTimeFlow() // the head waits briefly for a body, which follows the response
 	c := l.client()
 	reader, writer := io.Pipe()
 	r := newRequest(t, "POST", "/", reader)
@@ -323,7 +321,6 @@ func TestResponsesKeepTheirOwnAltSvc(t *testing.T) {
 
 func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	release := make(chan bool)
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/slow" {
@@ -346,8 +343,8 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 		result <- fmt.Sprint(string(body), err)
 	}()
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
-	l.setTimeouts(func(to *server.TimeoutsH3) { to.GoawayDelay = 20 * time.Millisecond })
 	l.drainUntil(time.Now().Add(patience))
+	l.outlast(time.Second)
 	l.await(func() bool { // new connections are refused
 		conn, err := quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), nil)
 		if err == nil {
@@ -359,6 +356,7 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 	if got := <-result; got != "ok<nil>" {
 		t.Errorf("the request in progress: %s", got)
 	}
+	l.advanceUntil(time.Second, func() bool { return l.proxy.server.Connections.Load() == 0 })
 	select {
 	case <-l.proxy.Done():
 	case <-time.After(2 * patience):
@@ -378,7 +376,7 @@ func (l *labH3) setTimeouts(change func(*server.TimeoutsH3)) {
 
 func TestRequestsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
+	const lateEnd = 200 * time.Millisecond
 	heads := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
 		for h := c.request(); h != ""; h = c.request() {
@@ -390,33 +388,34 @@ func TestRequestsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		method   string
-		wait     time.Duration
 		encoding string
 	}{
-		{"the end arrives in time", "GET", 2 * patience, ""},
-		{"that of a DELETE", "DELETE", 2 * patience, ""},
-		{"that of a POST", "POST", 2 * patience, ""},
-		{"the end does not arrive", "GET", time.Millisecond, "chunked"},
+		{"the end arrives in time", "GET", ""},
+		{"that of a DELETE", "DELETE", ""},
+		{"that of a POST", "POST", ""},
+		{"the end does not arrive", "GET", "chunked"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			l.setTimeouts(func(to *server.TimeoutsH3) { to.LateEnd = test.wait })
 			r := l.raw()
 			s := r.open(requestH3(test.method, "/"))
-			if test.encoding == "" {
-				l.await(func() bool { // the head has arrived
-					seen := make(chan bool)
-					l.proxy.server.Threads[0].Loop.Post(func() {
-						delayed := false
-						l.proxy.server.Threads[0].Clients.Each(func(c server.ClientConn) {
-							if c, ok := c.(*server.ServerH3); ok {
-								delayed = delayed || len(c.Streams) > 0 && c.Streams[0].Delayed
-							}
-						})
-						seen <- delayed
+			l.await(func() bool { // the head has arrived
+				seen := make(chan bool)
+				l.proxy.server.Threads[0].Loop.Post(func() {
+					delayed := false
+					l.proxy.server.Threads[0].Clients.Each(func(c server.ClientConn) {
+						if c, ok := c.(*server.ServerH3); ok {
+							delayed = delayed || len(c.Streams) > 0 && c.Streams[0].Delayed
+						}
 					})
-					return <-seen
+					seen <- delayed
 				})
+				return <-seen
+			})
+			l.advance(lateEnd - loop.Tick)
+			if test.encoding == "" {
 				s.Close()
+			} else {
+				l.outlast(loop.Tick)
 			}
 			select {
 			case got := <-heads:
@@ -437,7 +436,7 @@ func TestRequestsOfAClosedHTTP3ConnectionAreLoggedAsAborted(t *testing.T) {
 	r := l.raw()
 	r.open(requestH3("GET", "/")).Close()
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
-	l.setTimeouts(func(*server.TimeoutsH3) { // the control stream may be the first to report the end
+	runOnLoop(l.lab, func() { // the control stream may be the first to report the end
 		l.proxy.server.Threads[0].Clients.Each(func(c server.ClientConn) {
 			(&server.ControlH3{Conn: c.(*server.ServerH3), Typed: true}).Ended(&quicgo.ApplicationError{Remote: true})
 		})

@@ -29,7 +29,6 @@ func startLateOrigin(t *testing.T) (addr string, sentFIN func()) {
 func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const get, post = "GET /a HTTP/1.1\r\nHost: a.example\r\n\r\n", "POST /b HTTP/1.1\r\nHost: a.example\r\nContent-Length: 2\r\n\r\n"
 	for _, c := range []struct {
 		name, listener, sent string
@@ -103,6 +102,9 @@ func TestRequestsEndWhenTheClientIsGone(t *testing.T) {
 			p := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 			l.await(func() bool { return o.conns.Load() > 0 })
 			end(p)
+			if name == "only a FIN" {
+				l.outlast(requestTimeout / 2)
+			}
 			if rest := <-gone; strings.Contains(rest, "timeout") {
 				t.Error("the backend's connection stays open")
 			}

@@ -61,7 +61,6 @@ func (c retryCase) run(t *testing.T, moves bool) (status string, attempts int64)
 func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const unavailable, onStatus = "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n", "retry: { status: 503 }"
 	for _, c := range []retryCase{
 		{"GET on a reused connection", "", "GET", 0, true, "", 2},
@@ -121,7 +120,6 @@ func TestAHeldBodyIsRetriedAfterAMove(t *testing.T) {
 // The receiver would reject the group, and its clients would then stay until their worker exits.
 func TestARequestWhoseFiltersHaveChangedMovesAfterItsResponseHead(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	addr, accepted := startPassiveOrigin(t)
 	changed := routed("filters: [ headers: { response: { set: { a: b } } }, request_id: {} ]", addr)
 	from := startLab(t, labOptions{stock: true}, routed("filters: [ request_id: {} ]", addr))

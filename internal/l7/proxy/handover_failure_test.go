@@ -17,6 +17,7 @@ import (
 
 // handOverOrReclaim is handOver for a receiver that may reject groups.
 func handOverOrReclaim(t *testing.T, from, to *lab) {
+	from.letTimeFlow() // the sender polls for connections that can move
 	from.proxy.Export(SupportedFormats, func(h *Handover) {
 		got := overTheWire(t, h, SupportedFormats)
 		if to.proxy.Reserve(got) != nil {
@@ -48,7 +49,6 @@ func (c *panicCounter) logger() *slog.Logger { return slog.New(slog.NewTextHandl
 func TestAPanicInAHandoverAffectsOnlyItsGroup(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, step := range []string{"explore", "copy", "reserve", "resume"} {
 		t.Run(step, func(t *testing.T) {
 			t.Parallel()
@@ -143,7 +143,6 @@ func startPatientStreams(t *testing.T) (from, to *lab, release chan bool) {
 
 func TestLargeHeadsHoldOnlyTheirGroupUntilTheLastCall(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	from, to, release := startPatientStreams(t)
 	held := from.openStream("identity")
 	from.openLargeHeads(75)
@@ -165,7 +164,6 @@ func TestLargeHeadsHoldOnlyTheirGroupUntilTheLastCall(t *testing.T) {
 func TestTheBytesInTransitAreBounded(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	from, _, _ := startPatientStreams(t)
 	from.dialIdle()
 	from.openLargeHeads(75) // the scan begins with the newest client

@@ -46,7 +46,6 @@ func (l *lab) openStream(encoding string) *peer {
 
 func TestACompressedStreamHoldsItsGroupUntilTheLastCall(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	from, to, release := startStreams(t)
 	compressed, others := from.openStream("gzip"), []*peer{from.openStream("identity"), from.openStream("identity")}
 	handOver(t, from, to)
@@ -85,7 +84,6 @@ func TestTheLastCallSparesARequestThatHoldsNoOther(t *testing.T) {
 
 func TestTheLastCallFreesAGroupThatAnHTTP3StreamHolds(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	addr, release := startStreamOrigin(t)
 	document := listening("protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] }", poolH2("http2", addr))
 	from := startLabH3(t, labOptions{}, document)

@@ -102,6 +102,7 @@ func protocols(h1, h2, h2c bool) *http.Protocols {
 
 // run moves all connections back and forth, until the context ends. One group in eight first returns to its sender.
 func (s *shuttle) run() {
+	s.labs[0].letTimeFlow() // the sender polls for connections that can move
 	for i := 0; s.ctx.Err() == nil; i++ {
 		from, to := s.labs[i%2].proxy, s.labs[1-i%2].proxy
 		if s.reloads != nil {
@@ -337,7 +338,6 @@ func (s *shuttle) checkLog() error {
 func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	s := startShuttle(t)
 	s.tamper = goldenRecorder(t)
 	if s.tamper == nil { // golden groups must fit shuttleDocument
@@ -351,7 +351,6 @@ func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
 
 func TestTheModelOfHandoversFindsPlantedFaults(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, tamper := range map[string]func(*Handover){
 		"the count of bytes is lost": func(h *Handover) {
 			for i := range h.Exchanges {

@@ -60,7 +60,6 @@ func (p *peer) readThrough(text string) (got string, found bool) {
 func TestHTTP1ExchangesMoveAtEachStep(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const (
 		get, post = "c>GET /1 HTTP/1.1\r\nHost: a\r\n\r\n", "c>POST / HTTP/1.1\r\nHost: a\r\n"
 		head      = "b<\r\n\r\n"

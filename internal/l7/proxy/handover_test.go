@@ -160,7 +160,6 @@ func (l *lab) active() (n int) {
 }
 
 func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	backend := startEchoServer(t)
 	document := "listeners: { web: { bind: \"127.0.0.1:1\" }, raw: { bind: \"127.0.0.1:2\", protocol: tcp, pool: app } }\nroutes: [ pool: app ]\npools:\n  app: { backends: [\"" + backend + "\"] }\n"
 	a, b := startLab(t, labOptions{threads: 2}, document), startLab(t, labOptions{threads: 3}, document)

@@ -29,9 +29,6 @@ import (
 )
 
 // A loop keeps its processor while it polls, so parallel tests need more of them than a small host has.
-//
-// A test is not parallel if it must act before a short timer of the proxy expires: on a busy host, the garbage
-// collections of other tests pause the whole process for that long.
 func init() { runtime.GOMAXPROCS(max(8, runtime.GOMAXPROCS(0))) }
 
 // patience is the timeout of everything that a test waits for.
@@ -393,15 +390,6 @@ func (p *peer) wantClosed(t testing.TB) {
 const ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 func (p *peer) closeWrite() { p.Conn.(*net.TCPConn).CloseWrite() }
-
-// startLabWithTimeouts runs a proxy with short timeouts.
-func startLabWithTimeouts(t testing.TB, head, keepAlive time.Duration, document string) *lab {
-	l := startLab(t, labOptions{}, document)
-	l.setTimeouts(server.ClientTimeouts{
-		Head: head, KeepAlive: keepAlive, Linger: 200 * time.Millisecond, Handshake: server.HandshakeTimeout,
-	})
-	return l
-}
 
 // setTimeouts changes the timeouts of a lab with one thread.
 func (l *lab) setTimeouts(to server.ClientTimeouts) {

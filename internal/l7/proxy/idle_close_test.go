@@ -51,7 +51,6 @@ func closeOnPOST() (f l7.Filter, leave, left chan bool) {
 func TestPOSTsSurviveTheCloseOfAnIdleConnection(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	cert, key := newAuthority("ca").issue("a.example", "a.example")
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {

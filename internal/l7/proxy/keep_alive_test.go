@@ -10,7 +10,6 @@ import (
 func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for announced, want := range map[string]int64{
 		"": 1, "timeout=5, max=100": 1, "timeout=5, max=2": 2, "max=1": 4, "max=0": 4, "timeout=0": 4, "Timeout=0": 4, "5": 1,
 	} {

@@ -107,7 +107,6 @@ func TestARequestAboveTheRateOfTheClusterIsNotInFlight(t *testing.T) {
 // It is not parallel, because all its steps must fit the 3 s in which nodes expect different views.
 func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	s := startHolding(t, stock.Rate{InFlight: 10})
 	s.tell(0, s.nodes...)
 	user := s.userOf(2)

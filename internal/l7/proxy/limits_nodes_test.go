@@ -74,7 +74,6 @@ func (s *sharedCaches) burst(user string, nodes ...int) int {
 
 func TestNodesCountARateTogether(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	s := startCounting(t, 3)
 	for i := range s.labs {
 		s.tell(i, s.nodes...)
@@ -92,7 +91,6 @@ func TestNodesCountARateTogether(t *testing.T) {
 // no further requests.
 func TestARateStaysExactWhileNodesJoinAndLeave(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	s := startCounting(t, 3)
 	all, two := s.nodes, s.nodes[:2]
 	s.tell(0, two...)

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -23,7 +23,6 @@ func poolWithoutUploads(backend string) string {
 func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const size = 8 << 20
 	o := startOrigin(t, func(c *peer) {
 		c.request()
@@ -61,32 +60,27 @@ func TestClientsOfRejectedUploadsGetTheResponse(t *testing.T) {
 
 func TestLingeringIsBounded(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	const refused = "POST /deny HTTP/1.1\r\nHost: a.example\r\nContent-Length: 1000000000\r\n\r\n"
 	for _, c := range []struct {
 		name, document string
-		silence        time.Duration
-		pause          time.Duration // between two bytes of the client; 0: the client is silent
+		within         time.Duration
+		sends          int // bytes per second
 	}{
-		{"by silence", "", 50 * time.Millisecond, 0},
-		{"by limits.body_rate", "", 50 * time.Millisecond, 10 * time.Millisecond},
-		{"by limits.linger", "limits: { linger: 0s }\n", patience, time.Millisecond},
-		{"while connections run short", "limits: { connections: 1 }\n", patience, time.Millisecond},
+		{"by silence", "", 11 * time.Second, 0},
+		{"by limits.body_rate", "", 11 * time.Second, 1},
+		{"by limits.linger", "limits: { linger: 0s }\n", 4 * time.Second, 1000},
+		{"while connections run short", "limits: { connections: 1 }\n", 4 * time.Second, 1000},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			document := strings.Replace(pool("127.0.0.1:1"),
 				"routes:", "routes:\n  - { match: { path: /deny }, respond: { status: 403 } }", 1)
 			l := startLab(t, labOptions{}, c.document+document)
-			l.setTimeouts(server.ClientTimeouts{Head: patience, KeepAlive: patience, Linger: c.silence, Handshake: patience})
 			p := l.dial().send(refused)
 			p.response().want(t, "403", "")
-			began := time.Now()
-			for l.proxy.server.Connections.Load() > 0 && time.Since(began) < patience/2 {
-				if c.pause > 0 {
-					p.send("x")
-				}
-				time.Sleep(max(c.pause, time.Millisecond))
+			for range c.within / time.Second {
+				p.send(strings.Repeat("x", c.sends))
+				l.advance(time.Second)
 			}
 			if l.proxy.server.Connections.Load() > 0 {
 				t.Error("the connection is still open")
@@ -99,7 +93,6 @@ func TestLingeringIsBounded(t *testing.T) {
 // reset arrives before.
 func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
-	l.setTimeoutsH2(func(to *engine.TimeoutsH2) { to.LingerSilence = patience }) // a busy host can silence the client
 	r := l.raw()
 	r.head(1, false, request("POST", "/deny")...)
 	r.want("HEADERS 1 :status=403 content-type=text/plain; charset=utf-8 content-length=2", `DATA 1 "no" end`)
@@ -119,16 +112,14 @@ func TestH2RejectedUploadsAreReadToTheEnd(t *testing.T) {
 
 // curl before version 8 loses a response if a reset arrives in the same read.
 func TestH2ResetFollowsAnEarlyResponseAfterASilence(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, poolWithoutUploads("127.0.0.1:1"))
 	r := l.raw()
 	r.head(1, false, request("POST", "/deny")...)
 	r.want("HEADERS 1 :status=403 content-type=text/plain; charset=utf-8 content-length=2", `DATA 1 "no" end`)
-	answered := time.Now()
+	l.advance(timeoutsH2.LingerSilence - loop.Tick)
+	r.wantSilence()
+	l.outlast(timeoutsH2.LingerSilence)
 	r.want("RST 1 NO_ERROR")
-	if took := time.Since(answered); took < engine.DefaultTimeoutsH2.LingerSilence/2 {
-		t.Errorf("the reset arrived after %v", took)
-	}
 }
 
 func TestH2LingeringStreamsAreBounded(t *testing.T) {

@@ -29,7 +29,6 @@ func TestChallengesPassTheFiltersOfAListener(t *testing.T) {
 }
 
 func TestFiltersAndTimeoutsOfAListenerAllocateNothing(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	for _, route := range []string{"", "filters: [mark], "} {
 		once := warmClient(t, labOptions{filters: markAndDeny}, func(a string) string {
 			return `listeners: { web: { bind: "127.0.0.1:1", filters: [mark], timeout: { request: 5m } } }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/certs"
-	"github.com/cirque-lb/lb/internal/l7/server"
 )
 
 func TestAHandshakeWaitsForACertificateOnDemand(t *testing.T) {
@@ -20,7 +19,6 @@ routes: [{ respond: { status: 204 } }]
 `
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, document)
-	l.setTimeouts(server.ClientTimeouts{Head: patience, KeepAlive: patience, Linger: patience, Handshake: patience})
 	result := make(chan error)
 	go func() {
 		c, err := tls.Dial("tcp", l.addr, &tls.Config{RootCAs: a.Pool(), ServerName: "Shop.apps.example"})

@@ -69,7 +69,6 @@ func tracedChain(tr *trace, blocking string, change func(map[string]l7.Filter)) 
 func TestEachPieceOfABodyPassesTheFiltersInOrder(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, blocking := range blockingFilters {
 		t.Run(name, func(t *testing.T) {
 			tr, next := new(trace), make(chan string)
@@ -83,6 +82,7 @@ func TestEachPieceOfABodyPassesTheFiltersInOrder(t *testing.T) {
 			})
 			t.Cleanup(func() { close(next) })
 			l := startLab(t, labOptions{filters: tracedChain(tr, blocking, nil)}, routeWithFilters([]string{"a", "b", "c"}, o.addr))
+			l.letTimeFlow() // the response head waits briefly for the body
 			c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
 			for _, piece := range []string{"1\r\n1\r\n", "1\r\n2\r\n"} {
 				c.send(piece)
@@ -224,7 +224,6 @@ func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
 func TestBlockingPhasesLeaveNoStateAfterAbortedRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	tr, entered, release := new(trace), make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for c.request() != "" {
@@ -260,7 +259,8 @@ func TestBlockingPhasesLeaveNoStateAfterAbortedRequests(t *testing.T) {
 				tr.calls = nil
 				tr.mu.Unlock()
 				l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, o.addr))
-				for range 2 { // a complete and a truncated response
+				l.letTimeFlow() // timeouts are among the random events
+				for range 2 {   // a complete and a truncated response
 					c := l.dial().send(post)
 					<-entered
 					if closes {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
@@ -18,7 +19,6 @@ import (
 func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const requests = 3000
 	page := strings.Repeat("x", 8<<10)
 	l := startLab(t, labOptions{},
@@ -70,7 +70,6 @@ func TestFirstRequestsOfAConnectionKeepTheirMemory(t *testing.T) {
 // The keep-alive timeout begins after the client has read the last response.
 func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	large := strings.Repeat("x", 9<<20)
 	f := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 200, Body: []byte(large)}, nil }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, "127.0.0.1:1"))
@@ -84,7 +83,7 @@ func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
 				c.closeWrite()
 			}
 			c.r.Peek(1)
-			time.Sleep(300 * time.Millisecond) // the client does not read
+			l.advance(300 * time.Millisecond) // the client does not read
 			c.response().want(t, "200", large)
 		})
 	}
@@ -117,30 +116,29 @@ func TestFiltersMayRejectResponsesWithTrailers(t *testing.T) {
 // A client that expects a 100 sends no body before it, so the timeout of the response
 // applies.
 func TestWaitingForA100UsesTheResponseTimeout(t *testing.T) {
+	waited := make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		c.request()
-		time.Sleep(300 * time.Millisecond)
+		<-waited
 		c.send("HTTP/1.1 100 Continue\r\n\r\n")
 		c.body(2)
 		c.send(ok)
 	})
-	l := startLab(t, labOptions{}, routed("timeout: { idle: 50ms }", o.addr))
+	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n")
+	l.advance(requestTimeout - loop.Tick)
+	close(waited)
 	c.response().want(t, "100", "")
 	c.send("hi").response().want(t, "200", "ok")
 }
 
 // Old clients send an empty line behind a body.
 func TestEmptyLinesAreNotRequests(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
-	l := startLabWithTimeouts(t, time.Minute, time.Minute, pool(o.addr))
+	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial()
-	c.get("/").want(t, "200", "ok") // with the short timeouts, a new client would have only 50 ms for its first request
-	l.setTimeouts(server.ClientTimeouts{
-		Head: 50 * time.Millisecond, KeepAlive: 300 * time.Millisecond, Linger: patience, Handshake: patience,
-	})
 	c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n\r\n").response().want(t, "200", "ok")
+	l.expire(keepAliveTimeout, c)
 	c.wantClosed(t)
 }
 

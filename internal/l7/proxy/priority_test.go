@@ -145,7 +145,6 @@ func (l *logLines) awaitLines(t *testing.T, n int) {
 // The test runs alone, because a client that waits a second for the CPU has really stalled.
 func TestAnHTTP2StreamBehindAMoreUrgentOneIsNotStalled(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startSizedOrigin(t)))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = time.Second })
 	r := l.raw()
@@ -158,7 +157,7 @@ func TestAnHTTP2StreamBehindAMoreUrgentOneIsNotStalled(t *testing.T) {
 		if i == 20 {
 			r.head(5, true, request("GET", "/1", "priority", "u=7")...)
 		}
-		time.Sleep(20 * time.Millisecond)
+		l.advance(20 * time.Millisecond)
 		r.fr.WriteWindowUpdate(0, 1024)
 		if got := r.next(); got == "RST 5 CANCEL" {
 			return
@@ -185,7 +184,6 @@ func (r *rawH3) getWithPriority(path, priority string) *quicgo.Stream {
 func TestPrioritiesOrderHTTP3Responses(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const update = "\x80\x0f\x07\x00\x04\x04u=0"
 	for name, c := range map[string]struct{ before, path, field, after string }{
 		"field":        {path: "/4000", field: "u=0"},
@@ -216,6 +214,7 @@ func TestPrioritiesOrderHTTP3Responses(t *testing.T) {
 // It runs alone, as the test of HTTP/2 does.
 func TestAnHTTP3StreamBehindMoreUrgentOnesIsNeitherStalledNorStarved(t *testing.T) {
 	l := startLabH3(t, labOptions{}, listenerTLS("", startSizedOrigin(t)))
+	l.letTimeFlow() // the client reads at quic-go's pace
 	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check, to.Stall = 20*time.Millisecond, time.Second })
 	r := l.rawNarrow()
 	for _, priority := range []string{"u=2", "u=1", "u=0"} {

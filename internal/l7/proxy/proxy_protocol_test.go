@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/server"
@@ -92,18 +91,16 @@ func TestPROXYHeadersOfOtherNetworksAreNotParsed(t *testing.T) {
 }
 
 func TestConnectionsWithoutAPROXYHeaderAreClosed(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, forwardedFor)
 	l := startLab(t, labOptions{}, expectProxyHeaders(pool(o.addr)))
 	for _, bytes := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "PROXY TCP4 1\r\n", v2(0x21, 0x11, 4, tcp4)} {
 		l.dial().send(bytes).wantClosed(t)
 	}
 	l.dial().send("PROXY TCP4").Close()
-	quick := server.DefaultClientTimeouts
-	quick.Handshake = 50 * time.Millisecond
-	l.setTimeouts(quick)
-	l.dial().send("PROXY TCP4").wantClosed(t)
-	l.dial().wantClosed(t)
+	silent, partial := l.dial(), l.dial().send("PROXY TCP4")
+	l.expire(server.HandshakeTimeout, silent, partial)
+	silent.wantClosed(t)
+	partial.wantClosed(t)
 	l.waitForNoClients()
 	stats := l.proxy.Stats()
 	for reason, want := range map[lb.Reason]float64{lb.BadFraming: 3, lb.ClientAbort: 1, lb.ClientTimeout: 2} {

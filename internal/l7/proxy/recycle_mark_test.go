@@ -31,7 +31,6 @@ import (
 // recycled objects only partly. The listener copies all that it can into responses, log lines and requests to backends.
 func TestNoRequestShowsDataOfAnEarlierOne(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, send := range brokenRequests() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -216,6 +215,7 @@ func (l *markLab) sendMarked() {
 }
 
 func (l *markLab) shortenTimeouts() {
+	l.letTimeFlow()
 	const short = 100 * time.Millisecond
 	l.lab.setTimeouts(server.ClientTimeouts{Head: short, KeepAlive: short, Linger: short, Handshake: patience})
 	l.setTimeoutsH2(func(to *engine.TimeoutsH2) { to.Idle, to.LingerSilence, to.GoawayDelay = short, short, short })

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -92,18 +93,20 @@ func TestARefusedConnectionIsRetriedAtAnotherBackend(t *testing.T) {
 }
 
 func TestErrorResponsesHaveAReason(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	silent := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 	for _, c := range []struct{ name, document, status, body string }{
 		{"a refused connection", pool(closedPort(t)), "502", "502 Bad Gateway: connect_failed\n"},
-		{"the backend is silent", routed("timeout: { request: 50ms }", silent.addr), "504", "504 Gateway Timeout: upstream_timeout\n"},
+		{"the backend is silent", pool(silent.addr), "504", "504 Gateway Timeout: upstream_timeout\n"},
 		{"no route", "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { match: { host: [b] }, pool: app }\npools:\n  app: { backends: [\"127.0.0.1:1\"] }\n",
 			"404", "404 Not Found: no_route\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := startLab(t, labOptions{}, c.document).dial()
+			l := startLab(t, labOptions{}, c.document)
+			p := l.dial()
 			for range 2 { // an error of the proxy does not close the client connection
-				p.get("/").want(t, c.status, c.body)
+				p.send(asking)
+				l.outlast(requestTimeout)
+				p.response().want(t, c.status, c.body)
 			}
 		})
 	}
@@ -111,9 +114,8 @@ func TestErrorResponsesHaveAReason(t *testing.T) {
 
 func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, strings.Replace(pool(a.addr, b.addr), "backends:", "connections: { wait: 300ms }, backends:", 1))
+	l := startLab(t, labOptions{}, pool(a.addr, b.addr))
 	down := func(addrs ...string) {
 		s := state.State{Health: map[lb.BackendID]lb.Health{}}
 		for _, addr := range addrs {
@@ -130,7 +132,9 @@ func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 		t.Errorf("%d and %d connections, want 0 and 1", a.conns.Load(), b.conns.Load())
 	}
 	down(a.addr, b.addr)
-	c.get("/").want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
+	c.send(asking)
+	l.outlast(queueTimeout)
+	c.response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
 	down()
 	for range 4 {
 		c.get("/").want(t, "200", "ok")
@@ -141,12 +145,12 @@ func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 }
 
 func TestRetriesHaveABudget(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	silent := func(c *peer) { c.request(); c.readAll() }
 	l := startLab(t, labOptions{}, routed("timeout: { request: 10ms }", startOrigin(t, silent).addr, startOrigin(t, silent).addr))
 	c := l.dial()
 	for range 30 {
-		c.get("/").want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
+		l.advanceUntil(loop.Tick, c.send(asking).hasInput)
+		c.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
 	}
 	// Ten retries in ten seconds are always allowed, and a share of the requests beyond
 	// that.
@@ -167,46 +171,51 @@ func (l *lab) count(name string) int {
 }
 
 func TestASlowRequestHeadGetsA408(t *testing.T) {
-	useRealClock(t, "it waits for timers")
-	l := startLabWithTimeouts(t, 100*time.Millisecond, time.Minute, pool(closedPort(t)))
+	l := startLab(t, labOptions{}, pool(closedPort(t)))
 	c := l.dial().send("GET / HTTP/1.1\r\nHo")
+	l.expire(headTimeout, c)
 	c.response().want(t, "408", "408 Request Timeout: client_timeout\n")
 	c.wantClosed(t)
 }
 
 func TestIdleConnectionsAreClosedWithoutAResponse(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
-	c := startLabWithTimeouts(t, 50*time.Millisecond, time.Minute, pool(o.addr)).dial()
+	l := startLab(t, labOptions{}, pool(o.addr))
+	c := l.dial()
+	l.expire(headTimeout, c)
 	if rest := c.readAll(); rest != "" {
 		t.Errorf("got %q", rest)
 	}
-	c = startLabWithTimeouts(t, time.Minute, 100*time.Millisecond, pool(o.addr)).dial()
+	c = l.dial()
 	c.get("/").want(t, "200", "ok")
+	l.expire(keepAliveTimeout, c)
 	if rest := c.readAll(); rest != "" {
 		t.Errorf("got %q", rest)
 	}
 }
 
 func TestAnIncompleteRequestBodyGetsA408(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
-	l := startLab(t, labOptions{}, routed("timeout: { idle: 50ms }", o.addr))
+	l := startLab(t, labOptions{}, pool(o.addr))
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\nabc")
+	l.expire(idleTimeout, c)
 	c.response().want(t, "408", "408 Request Timeout: client_timeout\n")
 }
 
 func TestAnIncompleteResponseBodyIsAborted(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) {
 		c.request()
 		c.send("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
 		c.readAll()
 	})
-	l := startLab(t, labOptions{}, routed("timeout: { idle: 50ms }", o.addr))
-	if r := l.dial().get("/"); !strings.HasPrefix(r.body, "abc<") {
-		t.Errorf("got %q", r.body)
+	l := startLab(t, labOptions{}, pool(o.addr))
+	c := l.dial().send(asking)
+	c.head()
+	if got := c.body(3); got != "abc" {
+		t.Errorf("got %q", got)
 	}
+	l.expire(idleTimeout, c)
+	c.wantClosed(t)
 }
 
 func TestAClosedClientConnectionClosesThatToTheBackend(t *testing.T) {
@@ -247,7 +256,6 @@ func TestATruncatedRequestClosesBothConnections(t *testing.T) {
 func TestASlowReceiverPausesTheSender(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const chunk, enough = 64 << 10, 64 << 20
 	t.Run("response", func(t *testing.T) {
 		var sent atomic.Int64
@@ -350,13 +358,14 @@ func TestClosedIdleConnectionsAreNotUsed(t *testing.T) {
 }
 
 func TestRequestsAboveTheLimitOfABackendGetA503(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	reached, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.request(); reached <- true; <-release; c.send(ok) })
-	l := startLab(t, labOptions{}, strings.Replace(pool(o.addr), "app: {", "app: { connections: { per_backend: 1, wait: 200ms },", 1))
+	l := startLab(t, labOptions{}, strings.Replace(pool(o.addr), "app: {", "app: { connections: { per_backend: 1 },", 1))
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-reached
-	l.dial().get("/").want(t, "503", "503 Service Unavailable: overload\n")
+	second := l.dial().send(asking)
+	l.expire(queueTimeout, second)
+	second.response().want(t, "503", "503 Service Unavailable: overload\n")
 	close(release)
 	first.response().want(t, "200", "ok")
 }
@@ -524,7 +533,7 @@ func TestConnectionsToADisabledBackendAreClosed(t *testing.T) {
 // connect_timeout, so the queued connections time out before the backend has heard of them.
 func TestABusyProxyDoesNotBlameTheBackendForItsOwnDelay(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "its filter keeps the loop busy")
 	o := startOrigin(t, respondWith(ok))
 	var requests atomic.Int64
 	busy := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) {

@@ -59,7 +59,6 @@ func awaitQueued(l *lab, want int) {
 func TestARequestWaitsForARestart(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, keys := range map[string]string{"plain": "", "hash": "balance: maglev,", "sticky": "sticky: edge,"} {
 		t.Run(name, func(t *testing.T) { testRestarts(t, keys) })
 	}
@@ -71,6 +70,7 @@ func testRestarts(t *testing.T, keys string) {
 	}
 	app := startRestartable(t)
 	l := startLab(t, labOptions{}, document(app.addr))
+	l.letTimeFlow() // waiting requests poll for a backend
 	l.dial().get("/").want(t, "200", "")
 
 	app.server.Close()
@@ -109,7 +109,6 @@ func testRestarts(t *testing.T, keys string) {
 
 func TestAFallbackServesDuringARestart(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	app, other := startRestartable(t), startRestartable(t)
 	document := `
 listeners: { web: { bind: "127.0.0.1:1" } }
@@ -119,6 +118,7 @@ pools:
   other: { backends: ["` + other.addr + `"] }
 `
 	l := startLab(t, labOptions{}, document)
+	l.letTimeFlow() // waiting requests poll for a backend
 	l.dial().get("/").want(t, "200", "")
 	app.server.Close()
 	l.dial().get("/").want(t, "200", "")

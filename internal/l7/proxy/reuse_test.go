@@ -71,7 +71,6 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 func TestASplitFollowsItsWeights(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a, b, c := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")), startOrigin(t,
 		respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nb")),
 		startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc"))

@@ -138,7 +138,6 @@ func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 func TestEveryKindOfFailureEjectsByDefault(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	status := func(name, code string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/grpc")
@@ -159,6 +158,7 @@ func TestEveryKindOfFailureEjectsByDefault(t *testing.T) {
 			t.Parallel()
 			sick := startH2Origin(t, 10, bad).addr
 			l := startLab(t, labOptions{}, poolH2("grpc", sick, startH2Origin(t, 10, status("Grpc-Status", "0")).addr))
+			l.letTimeFlow() // a backend that has failed is tried again after a pause
 			client := l.h2c()
 			l.await(func() bool {
 				if res, err := client.Post("http://"+l.addr, "application/grpc", nil); err == nil {
@@ -176,8 +176,8 @@ func TestEveryKindOfFailureEjectsByDefault(t *testing.T) {
 
 func TestAClientDoesNotSeeAFailedTrial(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(serverError)).addr, startOrigin(t, respondWith(ok)).addr))
+	l.letTimeFlow() // a backend that has failed is tried again after a pause
 	c := l.dial()
 	l.await(func() bool { c.get("/"); return l.member(0).Load.Stats.IsSuspended() })
 	l.await(func() bool { c.get("/").want(t, "200", "ok"); return len(l.ejected()) == 1 })
@@ -185,8 +185,8 @@ func TestAClientDoesNotSeeAFailedTrial(t *testing.T) {
 
 func TestAFailedTrialRepeatsNoWrite(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(serverError)).addr, startOrigin(t, respondWith(ok)).addr))
+	l.letTimeFlow() // a backend that has failed is tried again after a pause
 	c, sent := l.dial(), uint64(0)
 	l.await(func() bool {
 		c.send("DELETE / HTTP/1.1\r\nHost: a\r\n\r\n").response()
@@ -276,7 +276,6 @@ func TestARequestThatEndsEveryConnectionDoesNotMoveItsKey(t *testing.T) {
 
 func TestTheFailuresOfOthersMoveNoSessionAndNoKey(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, settings := range []string{"sticky: edge", "balance: maglev, hash: { header: user }"} {
 		t.Run(settings, func(t *testing.T) {
 			t.Parallel()
@@ -289,6 +288,7 @@ func TestTheFailuresOfOthersMoveNoSessionAndNoKey(t *testing.T) {
 				})
 			}
 			l := startLab(t, labOptions{}, poolWith(settings, start(0), start(1)))
+			l.letTimeFlow() // a backend that has failed is tried again after a pause
 			user, stranger := l.browser(), l.dial()
 			home := user.get("/", "User: a")
 			i, _ := strconv.Atoi(home)
@@ -309,7 +309,7 @@ func TestTheFailuresOfOthersMoveNoSessionAndNoKey(t *testing.T) {
 func TestAClientThatGivesUpOnASilentBackendCountsAgainstIt(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "Go's client gives up by its own clock")
 	hung := startH2Origin(t, 100, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	l := startLab(t, labOptions{}, poolH2("grpc", hung.addr, startH2Origin(t, 100, func(http.ResponseWriter, *http.Request) {}).addr))
 	client := l.h2c()
@@ -364,7 +364,6 @@ func TestBackupsAreTheLastCandidates(t *testing.T) {
 func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for down, post := range map[string]string{"keep": "200", "close": "502"} {
 		silent, asked, gate := startGatedOrigin(t)
 		good := startOrigin(t, respondWith(ok))
@@ -379,9 +378,10 @@ func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 		<-asked
 		<-asked
 		if down == "keep" {
-			time.Sleep(1100 * time.Millisecond) // until it counts as silent
+			l.advance(1100 * time.Millisecond) // until it counts as silent
 		}
 		only(good, silent)
+		l.outlast(engine.SweepEvery)
 		getting.response().want(t, "200", "ok")
 		gate <- struct{}{}
 		gate <- struct{}{}
@@ -396,7 +396,6 @@ func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 func TestAnUnansweredCallCausesAPING(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	var pinged atomic.Bool
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for f, err := r.fr.ReadFrame(); err == nil; f, err = r.fr.ReadFrame() {
@@ -410,6 +409,7 @@ func TestAnUnansweredCallCausesAPING(t *testing.T) {
 	r, id := l.raw(), uint32(1)
 	l.await(func() bool { // until a call avoids the connection
 		r.call(id, "grpc-timeout", "1S")
+		l.outlast(time.Second)
 		r.want(fmt.Sprintf("HEADERS %d :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end", id))
 		id += 2
 		return pinged.Load() && o.conns.Load() > 1
@@ -451,7 +451,7 @@ func dropInput(t *testing.T, c net.Conn) {
 func TestAnUnacknowledgedRequestGoesToAnotherBackend(t *testing.T) {
 	testenv.NeedThorough(t, "waits for 10 s of retransmissions")
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "the kernel times out the connection")
 	vanishing := startOrigin(t, func(c *peer) {
 		c.request()
 		dropInput(t, c.Conn)
@@ -467,7 +467,6 @@ func TestAnUnacknowledgedRequestGoesToAnotherBackend(t *testing.T) {
 func TestBothSidesOfALongConnectionHaveKeepalive(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for first, document := range map[string]func(...string) string{"": tcpTo, upgradeToEcho: pool} {
 		backend := startEchoServer(t)
 		l := startLab(t, labOptions{}, document(backend))
@@ -514,10 +513,10 @@ func TestWaitersUseABackendThatIsAddedMeanwhile(t *testing.T) {
 func TestWaitersFindThatABackendHasReturned(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	stuck, asked, _ := startGatedOrigin(t)
 	stopped := &origin{addr: closedPort(t)}
 	l := startLab(t, labOptions{}, poolWith("connections: { requests: 1, wait: 5m }", stuck, stopped))
+	l.letTimeFlow() // waiting requests poll for a backend
 	l.dial().send(emptyPOST)
 	<-asked
 	waiting := l.dial().send(emptyPOST)

@@ -157,7 +157,6 @@ pools:
 func TestSplicesKeepEveryByteAndItsCount(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, moves := range []bool{false, true} {
 		t.Run(fmt.Sprint("handovers: ", moves), func(t *testing.T) { playSplices(t, moves) })
 	}
@@ -186,6 +185,7 @@ func playSplices(t *testing.T, moves bool) {
 		s.labs[i] = startLab(t, labOptions{}, fmt.Sprintf(spliceDocument, o.addr))
 		logs[i] = s.labs[i].startLog()
 	}
+	s.labs[0].letTimeFlow() // before a reset, the proxy polls until its output is acknowledged
 	raw := &lab{t: t, addr: s.labs[0].addListener("raw")}
 	var mover, clients sync.WaitGroup
 	if moves {

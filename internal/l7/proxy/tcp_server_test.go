@@ -56,7 +56,7 @@ func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {
 // The backend has sent everything, or waits for the proxy. The client reads from the socket's buffer for longer than the timeout.
 func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
+	useRealClock(t, "the kernel measures the idle time")
 	const upgrade = "Connection: upgrade\r\nUpgrade: x\r\n\r\n"
 	for _, tunnel := range []bool{false, true} {
 		for _, size := range []int{100 << 10, 1 << 20} {
@@ -220,7 +220,6 @@ func dialSmall(l *lab) *peer {
 // A backend may respond and then close the connection with unread input. The resulting RST
 // must not discard the response.
 func TestTCPForwardsDataBeforeAReset(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	answer := strings.Repeat("x", 100<<10)
 	greeted := make(chan struct{})
 	o := startOrigin(t, func(c *peer) {
@@ -231,6 +230,7 @@ func TestTCPForwardsDataBeforeAReset(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 	})
 	l := startLab(t, labOptions{}, tcpTo(o.addr))
+	l.letTimeFlow() // the proxy polls until its output is acknowledged
 	c := dialSmall(l).send("hello\n")
 	<-greeted
 	c.send("QUIT\n")

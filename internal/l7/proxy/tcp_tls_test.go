@@ -82,16 +82,21 @@ func TestTLSListenersOfferTheProtocolOfTheClientToTheBackend(t *testing.T) {
 func TestTCPListenersTryTheNextBackendAfterAFailedHandshake(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	echo := func(p *peer, _ *tls.Conn) { p.send(p.line() + "\n") }
 	good := startOriginTLS(t, a.origin(0), echo).addr
 	stranger := startOriginTLS(t, newAuthority("other").origin(0), func(*peer, *tls.Conn) { t.Error("the proxy trusts another CA") }).addr
-	silent := startOrigin(t, func(p *peer) { p.readAll() }).addr
+	silent, accepted := startPassiveOrigin(t)
 	for bad, reason := range map[string]lb.Reason{stranger: lb.UpstreamTLS, silent: lb.ConnectFailed} {
-		l := startLab(t, a.trusted(), relayTLS("balance: round_robin, connections: { connect_timeout: 1s }, ", bad, good))
+		l := startLab(t, a.trusted(), relayTLS("balance: round_robin, ", bad, good))
 		for range 2 {
-			if got := l.dial().send("hello\n").line(); got != "hello" {
+			c := l.dial().send("hello\n")
+			l.await(func() bool { return len(accepted) > 0 || c.hasInput() })
+			if len(accepted) > 0 {
+				<-accepted
+				l.expire(connectTimeout, c)
+			}
+			if got := c.line(); got != "hello" {
 				t.Errorf("after %s: got %q", reason, got)
 			}
 		}
@@ -106,7 +111,6 @@ func TestTCPListenersTryTheNextBackendAfterAFailedHandshake(t *testing.T) {
 
 func TestATruncatedStreamOfABackendNeverLooksComplete(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	o := startOriginTLS(t, a.origin(0), func(p *peer, c *tls.Conn) {
 		p.line()
@@ -115,6 +119,7 @@ func TestATruncatedStreamOfABackendNeverLooksComplete(t *testing.T) {
 		p.readAll()
 	})
 	l := startLab(t, a.trusted(), relayTLS("", o.addr))
+	l.letTimeFlow() // the proxy polls until its output is acknowledged
 	for _, begin := range []func(*peer){func(p *peer) { p.send("\n") }, (*peer).closeWrite} {
 		p := l.dial()
 		begin(p)

@@ -35,7 +35,6 @@ const trustsClient = "client_ca: ca.pem, client_crl: ca.crl, client_auth: option
 
 func TestOneRuleAdmitsAClientCertificate(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	ca, stranger := newAuthority("clients"), newAuthority("strangers")
 	me := ca.Issue(time.Hour, "me")
 	renewed, err := x509.CreateCertificate(rand.Reader, ca.Certificate, ca.Certificate, &ca.Key.PublicKey, ca.Key)
@@ -235,7 +234,6 @@ func (l *admissionLab) connectStream(config *tls.Config) (use func() error) {
 func TestACertificateThatNoListenerVerifiesLastsForTheDrain(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, timeout := range []string{"1h", "1s"} {
 		ca := newAuthority("clients")
 		l := startAdmissionLab(t, "tunnel", map[string][]byte{"ca.pem": ca.PEM(), "ca.crl": ca.Revoke()})

@@ -94,7 +94,6 @@ func TestUnknownHostsDoNotMakeABackendUnreachable(t *testing.T) {
 func TestManyHostsShareTheLimitsOfABackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	for _, protocol := range []string{"http1", "http2"} {
 		for _, limit := range []string{"idle", "per_backend"} {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/h2"
-	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -121,15 +120,19 @@ func TestAnExpiredCertificateYieldsToItsSuccessor(t *testing.T) {
 func TestAListenerSetsTheTimeoutsOfItsClients(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	document := pool(startOrigin(t, respondWith(ok)).addr)
 	for key, opening := range map[string][]string{
 		"keepalive_timeout": {"GET / HTTP/1.1\r\nHost: a\r\n\r\n", h2.Preface + "\x00\x00\x00\x04\x00\x00\x00\x00\x00"},
 		"head_timeout":      {"", "GET / HT"},
 	} {
 		l := startLab(t, labOptions{}, strings.Replace(document, `bind: "127.0.0.1:1"`, `bind: "127.0.0.1:1", `+key+": 1s", 1))
-		l.setTimeouts(server.ClientTimeouts{Head: time.Hour, KeepAlive: time.Hour, Linger: patience, Handshake: patience})
-		for _, p := range []*peer{l.dial().send(opening[0]), l.dial().send(opening[1])} {
+		clients := []*peer{l.dial().send(opening[0]), l.dial().send(opening[1])}
+		if key == "keepalive_timeout" {
+			clients[0].response()
+		}
+		l.advance(headTimeout - time.Second) // less than any default
+		for _, p := range clients {
+			p.SetReadDeadline(time.Now().Add(patience))
 			if _, err := io.ReadAll(p.r); err != nil {
 				t.Errorf("%s: the connection stays open: %v", key, err)
 			}

@@ -29,7 +29,6 @@ func TestAClientOfOpenSSLThatDistrustsTheCAIsReportedAsSuch(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
 	testenv.NeedPrograms(t, "curl")
-	useRealClock(t, "it waits for timers")
 	for _, settings := range []string{"", "workers: { record_layer: false }\n"} {
 		l := startLabTLS(t, newAuthority("ca"), labOptions{}, settings+listenerTLS("", closedPort(t)))
 		for version := range versions {
@@ -73,7 +72,6 @@ func TestEachCauseOfAFailedHandshakeHasItsReason(t *testing.T) {
 func TestAFloodOfFailedHandshakesHidesNoOtherFailure(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	if err != nil {
 		t.Fatal(err)

@@ -51,13 +51,9 @@ func TestPassthroughForwardsConnectionsByServerName(t *testing.T) {
 func TestPassthroughReadsClientHellosInPieces(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	vpn, web := serveTLSName(t, a, "vpn.example"), startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, passingThrough(listenerTLS("", web.addr), `vpn.example: vpn`, vpn.addr))
-	slow := server.DefaultClientTimeouts
-	slow.Handshake = 2 * patience // each of 1 500 pieces waits for a turn of the loop
-	l.setTimeouts(slow)
 	for _, name := range []string{"vpn.example", "a.example"} {
 		for _, size := range []int{1, 7, 700} {
 			raw, err := net.Dial("tcp", l.addr)
@@ -110,7 +106,6 @@ func inRecords(b []byte, size int) (all [][]byte) {
 }
 
 func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	vpn, rest := serveTLSName(t, a, "vpn.example"), serveTLSName(t, a, "rest.example")
 	document := func(more string) string {
@@ -140,10 +135,9 @@ func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
 	l.dial().send("\x16\x03\x01\x40\x00" + strings.Repeat("x", 17<<10)).wantClosed(t)
 	l.dial().send("\x16\x03").Close()
 	l.await(func() bool { return handshakeFailures(l)["client_abort"] == 1 })
-	quick := server.DefaultClientTimeouts
-	quick.Handshake = 50 * time.Millisecond
-	l.setTimeouts(quick)
-	l.dial().send("\x16\x03").wantClosed(t)
+	partial := l.dial().send("\x16\x03")
+	l.expire(server.HandshakeTimeout, partial)
+	partial.wantClosed(t)
 	if got := handshakeFailures(l); got["protocol"] != 2 || got[string(lb.ClientTimeout)] != 1 {
 		t.Errorf("counted %v", got)
 	}

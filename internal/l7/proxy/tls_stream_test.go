@@ -153,7 +153,6 @@ func TestBackendsGetTheTLSSessionInPROXYHeaders(t *testing.T) {
 // server has ended its stream is no error.
 func TestTLSListenersReportTruncation(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	ends := make(chan string, 1)
 	o := startOrigin(t, func(c *peer) {
@@ -163,6 +162,7 @@ func TestTLSListenersReportTruncation(t *testing.T) {
 		ends <- c.readAll()
 	})
 	l := startLabTLS(t, a, labOptions{}, streamTLS("", "pool: app", namedPool("app", o.addr)))
+	l.letTimeFlow() // the proxy polls until its output is acknowledged
 	log := l.startLog()
 	connect := func() (*peer, net.Conn) {
 		raw, err := net.Dial("tcp", l.addr)

@@ -284,7 +284,6 @@ func TestTLSSelectsCertificatesByName(t *testing.T) {
 // it, so the test uses openssl.
 func TestTLSRejectsServerNamesWithAFinalDot(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	program, err := exec.LookPath("openssl")
 	if err != nil {
 		t.Skip("needs openssl")
@@ -375,14 +374,12 @@ func (p *peer) wantHandshakeFailure(t testing.TB) {
 }
 
 func TestTLSHandshakesTimeOut(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", "127.0.0.1:9"))
-	quick := server.DefaultClientTimeouts
-	quick.Handshake = 50 * time.Millisecond
-	l.setTimeouts(quick)
-	l.dial().wantClosed(t)
-	l.dial().send("\x16\x03\x01\x02\x00").wantClosed(t)
+	silent, partial := l.dial(), l.dial().send("\x16\x03\x01\x02\x00")
+	l.expire(server.HandshakeTimeout, silent, partial)
+	silent.wantClosed(t)
+	partial.wantClosed(t)
 	p := l.dial() // closed before its handshake
 	p.Close()
 	l.waitForNoClients()
@@ -438,7 +435,6 @@ func TestTLSSessionsSurviveReloadsAndRestarts(t *testing.T) {
 func TestTLSLargeBodiesBothWays(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	body := make([]byte, 8<<20)
 	rand.Read(body)

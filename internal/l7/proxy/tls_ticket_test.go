@@ -70,7 +70,6 @@ func (c *ticketSizes) Put(key string, s *tls.ClientSessionState) {
 
 func TestTicketsOfClientsWithAChainAreSmallAndKeepTheirIdentity(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	a, root := newAuthority("ca"), newAuthority("root")
 	issuer := root.Intermediate("issuer")
 	o := startOrigin(t, func(p *peer) { p.send("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n" + p.request()).Close() })

@@ -193,7 +193,6 @@ func TestSubrequestsCopiesAndFetchesBelongToTheTraceOfTheirRequest(t *testing.T)
 
 func TestTracingSamplesItsShareAndAllocatesNothing(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	spans := make(chan struct{}, 5000)
 	once := warmClient(t, labOptions{span: func([]byte) { spans <- struct{}{} }},
 		func(a string) string { return "trace: { to: \"http://collector\", share: 75% }\n" + pool(a) }, browserRequest, kilobyte)

@@ -22,7 +22,6 @@ const once = "retry: { attempts: 1, budget: 0% }"
 func TestCrashedBackendsFailNoRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, c := range []struct {
 		name, route, more string
 		dead              int
@@ -41,6 +40,7 @@ func TestCrashedBackendsFailNoRequests(t *testing.T) {
 				backends = append(backends, closedPort(t))
 			}
 			l := startLab(t, labOptions{threads: 2}, strings.Replace(routed(c.route, backends...), "backends:", c.more+"backends:", 1))
+			l.letTimeFlow() // a backend that has failed is tried again after a pause
 			var clients sync.WaitGroup
 			for range 8 {
 				clients.Go(func() {
@@ -62,7 +62,6 @@ func TestCrashedBackendsFailNoRequests(t *testing.T) {
 // A forwarder whose own backend is down accepts every connection and closes it.
 func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	var serves atomic.Bool
 	bad := startOrigin(t, func(c *peer) {
 		c.request()
@@ -72,6 +71,7 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 	})
 	good := startOrigin(t, echo)
 	l := startLab(t, labOptions{}, poolWith("outlier: off", bad, good))
+	l.letTimeFlow() // a backend that has failed is tried again after a pause
 	c, failed := l.dial(), 0
 	for range 200 {
 		if strings.Contains(c.send(emptyPOST).response().status, "502") {
@@ -88,7 +88,6 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for _, protocol := range []config.PoolProtocol{config.HTTP1, config.HTTP2} {
 		serve := func(addr string) (*http.Server, string) {
 			server := &http.Server{
@@ -105,6 +104,7 @@ func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
 		second := closedPort(t)
 		l := startLab(t, labOptions{},
 			strings.Replace(routed(once, first, second), "backends:", "protocol: "+string(protocol)+", backends:", 1))
+		l.letTimeFlow() // a backend that has failed is tried again after a pause
 		c := l.dial()
 		l.await(func() bool { return c.get("/").body == first })
 		for range 20 {
@@ -217,7 +217,6 @@ func refuseStreamsAfter(n int, refused *atomic.Int64) func(*raw, int) {
 func TestBackendsMayCloseConnectionsAfterAnyNumberOfRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	var refused atomic.Int64
 	o := startRawOrigin(t, refuseStreamsAfter(100, &refused), http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 128})
 	l := startLab(t, labOptions{threads: 2}, strings.Replace(routed(once, o.addr), "backends:", "protocol: http2, backends:", 1))

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
@@ -76,26 +77,25 @@ func TestH2DrainWaitsForTheFirstRequest(t *testing.T) {
 
 // A client without any request gets GOAWAY after the idle grace.
 func TestH2DrainWaitsForALimitedTime(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(ok)).addr))
 	r := l.raw()
 	r.fr.WritePing(false, [8]byte{})
 	r.want("PONG")
-	const grace = 400 * time.Millisecond
-	began := time.Now()
-	l.drainUntil(began.Add(2 * grace))
-	r.want("GOAWAY 2147483647 NO_ERROR", "GOAWAY 0 NO_ERROR", "EOF")
-	if took := time.Since(began); took < grace*9/10 {
-		t.Errorf("it had %v for its first request", took)
-	}
+	const grace = 10 * time.Second
+	l.drainUntil(time.Now().Add(time.Hour))
+	l.advance(grace - loop.Tick)
+	r.wantSilence()
+	l.outlast(loop.Tick)
+	r.want("GOAWAY 2147483647 NO_ERROR")
+	l.outlast(timeoutsH2.GoawayDelay)
+	r.want("GOAWAY 0 NO_ERROR", "EOF")
 }
 
 // A request that has arrived when the loop handles the timeout of its connection gets a response, although the loop has
 // not read it yet.
 func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
-	const keepAlive = 50 * time.Millisecond
 	o := startOrigin(t, respondWith(ok))
-	l := startLabWithTimeouts(t, time.Minute, keepAlive, pool(o.addr))
+	l := startLab(t, labOptions{}, pool(o.addr))
 	// hold blocks the loop from its next turn until release is called.
 	hold := func() (held chan bool, release func()) {
 		held, done := make(chan bool), make(chan bool)
@@ -105,47 +105,33 @@ func TestRequestsThatArriveInTimeAreServed(t *testing.T) {
 		})
 		return held, func() { close(done) }
 	}
-	for rounds, deadline := 0, time.Now().Add(patience); rounds < 3; {
-		began := time.Now()
-		if began.After(deadline) {
-			t.Fatalf("the machine is too busy to hold the loop within %v of a request", keepAlive)
-		}
-		c := l.dial()
-		c.get("/").want(t, "200", "ok")
-		held, release := hold()
-		<-held
-		if time.Since(began) >= keepAlive { // the test was late, so the connection may have timed out already
-			release()
-			c.Close()
-			continue
-		}
-		rounds++
-		time.Sleep(2 * keepAlive)
-		// The next turn begins after the timeout. The request arrives during that turn, when the loop has already
-		// polled its sockets but has not yet run its timers.
-		heldAgain, releaseAgain := hold()
-		release()
-		<-heldAgain
-		c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-		releaseAgain()
-		c.response().want(t, "200", "ok")
-		c.Close()
-	}
+	c := l.dial()
+	c.get("/").want(t, "200", "ok")
+	held, release := hold()
+	<-held
+	l.clock.passed.Add(int64(2 * keepAliveTimeout))
+	// The next turn begins after the timeout. The request arrives during that turn, when the loop has already
+	// polled its sockets but has not yet run its timers.
+	heldAgain, releaseAgain := hold()
+	release()
+	<-heldAgain
+	c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	releaseAgain()
+	c.response().want(t, "200", "ok")
 }
 
 // A TLS client is about to send its first request after the handshake. The response to it
 // closes the connection, no matter when the drain began.
 func TestDrainsKeepConnectionsBeforeTheirFirstRequest(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	a := newAuthority("ca")
 	o := startOrigin(t, respondWith(ok))
 	l := startLabTLS(t, a, labOptions{}, listenerTLS("", o.addr))
-	const grace = 100 * time.Millisecond
-	l.proxy.server.Threads[0].Loop.Post(func() { l.proxy.server.Threads[0].IdleGrace = grace })
+	const grace = headTimeout / 2
 	fresh, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 	idle.get("/").want(t, "200", "ok")
 	l.proxy.server.OnEachThread(func(th *server.Thread) { th.Drain(grace) })
+	l.outlast(grace)
 	idle.wantClosed(t)
 	last := fresh.get("/")
 	last.want(t, "200", "ok")
@@ -215,7 +201,6 @@ func TestDrainsWaitForSlowClients(t *testing.T) {
 func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
 	quick := server.DefaultClientTimeouts
@@ -226,9 +211,10 @@ func TestH2DrainWaitsForTheClientToClose(t *testing.T) {
 	for f := r.next(); f != `DATA 1 "ok" end`; f = r.next() {
 	}
 	l.drainUntil(time.Now().Add(patience))
+	l.letTimeFlow() // until the last GOAWAY
 	for f := r.next(); f != "EOF"; f = r.next() {
 	}
-	time.Sleep(5 * quick.Linger) // longer than without a GOAWAY
+	l.advance(5 * quick.Linger) // longer than without a GOAWAY
 	if n := l.proxy.Stats().Connections; n != 1 {
 		t.Errorf("%d connections are open, want the one whose client has not closed", n)
 	}

@@ -120,12 +120,13 @@ func TestSignedInClientsLeaveADrainedBackend(t *testing.T) {
 func TestIdleBoundConnectionsDoNotFillABackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	backend := startWindows(t, new(atomic.Int64))
 	byDefault, _ := startLabWithOneConnection(t, pool(backend))
 	for _, l := range []*lab{byDefault, startLab(t, labOptions{}, poolWithLimits("per_backend: 1", backend))} {
 		l.dial().signIn(t)
-		l.dial().get("/").want(t, "401", "")
+		c := l.dial().send(asking)
+		l.advance(queueTimeout / 2)
+		c.response().want(t, "401", "")
 	}
 }
 

@@ -43,7 +43,6 @@ func TestAConnectionWaitsForThePermitOfAnotherProcess(t *testing.T) {
 // The clients of one process never pause, and those of the other must still get their turns.
 func TestProcessesShareTheLimitOfABackend(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	for limit, most := range map[string]int64{"requests: 1": 1, "requests: 3": 3, "per_backend: 1": 1, "per_backend: 4": 4} {
 		var active atomic.Int64
 		s := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
@@ -55,6 +54,7 @@ func TestProcessesShareTheLimitOfABackend(t *testing.T) {
 		}))
 		t.Cleanup(s.Close)
 		a, b := startWorkers(t, withPoolKeys("connections: { wait: 5m, "+limit+" }", pool(s.Listener.Addr().String())))
+		a.letTimeFlow() // the threads take turns by the time that their requests have waited
 		var endless, limited sync.WaitGroup
 		var done atomic.Bool
 		for range 6 {

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -15,7 +17,6 @@ func poolWithMinIdle(more, backend string) string { return poolWithLimits("min_i
 func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	var accepted atomic.Int64
 	o := startOrigin(t, func(c *peer) {
 		if accepted.Add(1) <= 4 { // a request fails on a later connection
@@ -26,7 +27,7 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 	e := l.proxy.engine.View.Load().ByName["app"].Members[0].Endpoint
 	awaitIdle := func(made int64) {
 		t.Helper()
-		l.await(func() bool { return accepted.Load() >= made && e.Idle.Load() == 3 && e.Prewarming.Load() == 0 })
+		l.advanceUntil(loop.Tick, func() bool { return accepted.Load() >= made && e.Idle.Load() == 3 && e.Prewarming.Load() == 0 })
 		if n := accepted.Load(); n != made {
 			t.Errorf("%d connections were made, want %d", n, made)
 		}
@@ -42,16 +43,15 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 
 func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 	testenv.SkipIfShort(t)
-	useRealClock(t, "it waits for timers")
 	silent := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) })
-	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr),
+	document := strings.Replace(poolWithMinIdle("", silent.addr),
 		"connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
 	l := startLab(t, labOptions{}, document)
-	l.await(func() bool { return silent.conns.Load() > 3 }) // handshakes time out and are repeated
+	l.advanceUntil(engine.SweepEvery, func() bool { return silent.conns.Load() > 3 }) // handshakes time out and are repeated
 	e := l.proxy.engine.View.Load().ByName["app"].Members[0].Endpoint
 	l.await(func() bool { return e.Prewarming.Load() <= 3 && e.Open.Load() <= 3 })
 	dead := startLab(t, labOptions{}, poolWithMinIdle("", closedPort(t)))
-	dead.await(func() bool { return dead.count("lbd_upstream_connections_opened_total") > 3 })
+	dead.advanceUntil(engine.SweepEvery, func() bool { return dead.count("lbd_upstream_connections_opened_total") > 3 })
 	if e := dead.proxy.engine.View.Load().ByName["app"].Members[0].Endpoint; e.Open.Load() > 3 || e.Idle.Load() != 0 {
 		t.Errorf("%d open, %d idle", e.Open.Load(), e.Idle.Load())
 	}
@@ -59,13 +59,13 @@ func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 
 func TestAnHTTP2PoolOpensItsConnectionsAtOnce(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startRawOrigin(t, func(r *raw, _ int) {
 		for id := r.awaitRequest(); id != 0; id = r.awaitRequest() {
 			r.head(id, true, ":status", "200")
 		}
 	})
 	l := startLab(t, labOptions{}, strings.Replace(poolH2("http2", o.addr), "backends:", "connections: { min_idle: 1 }, backends:", 1))
+	l.outlast(engine.SweepEvery)
 	l.await(func() bool { return l.count("lbd_upstream_connections_opened_total") == 1 })
 	l.dial().get("/").want(t, "200", "")
 	if n := l.count("lbd_upstream_connections_opened_total"); n != 1 {

@@ -72,13 +72,16 @@ func TestRequestsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeInAQueueIsLimited(t *testing.T) {
-	useRealClock(t, "it waits for timers")
-	for wait, outcome := range map[string]string{"300ms": "timeout", "0s": "full"} {
+	for wait, outcome := range map[string]string{"10s": "timeout", "0s": "full"} {
 		o, asked, _ := startGatedOrigin(t)
 		l := startLab(t, labOptions{}, poolWithLimits("per_backend: 1, wait: "+wait, o.addr))
 		l.dial().send("GET /1 HTTP/1.1\r\nHost: a\r\n\r\n")
 		<-asked
-		r := l.dial().get("/2")
+		c := l.dial().send(asking)
+		if outcome == "timeout" {
+			l.expire(queueTimeout, c)
+		}
+		r := c.response()
 		r.want(t, "503", "503 Service Unavailable: overload\n")
 		if field(r.head, "retry-after") == "" {
 			t.Errorf("no Retry-After:\n%s", r.head)
@@ -111,9 +114,9 @@ func TestAClosedClientLeavesTheQueue(t *testing.T) {
 func TestThreadsShareTheLimitOfABackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{threads: 3}, poolWithLimits("per_backend: 2, wait: 20s", o.addr))
+	l.letTimeFlow() // the threads take turns by the time that their requests have waited
 	var clients sync.WaitGroup
 	for range 30 {
 		c := l.dial()
@@ -213,12 +216,13 @@ func TestTCPConnectionsWaitForAFullBackend(t *testing.T) {
 }
 
 func TestTheTimeOfTCPConnectionsInAQueueIsLimited(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
 	l := startLab(t, labOptions{},
-		strings.Replace(tcpTo(o.addr), "backends:", "connections: { per_backend: 1, wait: 100ms }, backends:", 1))
+		strings.Replace(tcpTo(o.addr), "backends:", "connections: { per_backend: 1 }, backends:", 1))
 	l.dial().line()
-	l.dial().wantClosed(t)
+	c := l.dial()
+	l.expire(queueTimeout, c)
+	c.wantClosed(t)
 	if got := l.queueOutcomes(); got["timeout"] != 1 {
 		t.Errorf("got %v", got)
 	}
@@ -271,7 +275,6 @@ func TestMaxAgeHasJitter(t *testing.T) {
 func TestTheLimitOfAPoolDoesNotDelayOtherPools(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	asked, gate := make(chan struct{}, 10), make(chan struct{})
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -364,7 +367,6 @@ pools:
 
 // Requests are served in the order of their arrival, over all connections and threads.
 func TestQueuedRequestsAreServedInOrder(t *testing.T) {
-	useRealClock(t, "it waits for timers")
 	for _, threads := range []int{1, 3} {
 		const n = 20
 		served, gate := make(chan string, n+1), make(chan bool)
@@ -381,7 +383,7 @@ func TestQueuedRequestsAreServedInOrder(t *testing.T) {
 			c := l.dial().send(fmt.Sprintf("GET /%02d HTTP/1.1\r\nHost: a\r\n\r\n", i))
 			clients.Go(func() { c.response().want(t, "200", "ok") })
 			l.await(func() bool { return l.queued() == int64(i) && len(served) == 1 })
-			time.Sleep(connpool.OtherThreadDelay) // the advantage of requests on the same thread
+			l.advance(connpool.OtherThreadDelay) // the advantage of requests on the same thread
 		}
 		close(gate)
 		clients.Wait()
@@ -419,11 +421,11 @@ func BenchmarkQueue(b *testing.B) {
 // If the backend of a queue goes down, its requests go to another backend, or wait for one.
 func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	busy, asked, _ := startGatedOrigin(t)
 	good := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{},
 		strings.Replace(pool(busy.addr, good.addr), "backends:", "connections: { requests: 1, wait: 5m }, backends:", 1))
+	l.letTimeFlow() // waiting requests poll for a backend
 	state := func(down ...string) {
 		s := state.State{Health: map[lb.BackendID]lb.Health{}}
 		for _, addr := range down {

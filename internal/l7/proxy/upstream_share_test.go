@@ -12,7 +12,6 @@ import (
 
 func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	upload := "POST /slow HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.1\r\nContent-Length: 9\r\n\r\nx"
 	for name, c := range map[string]struct{ limits, request string }{
 		"stalled uploads": {"per_backend: 4, wait: 5s", upload},
@@ -27,6 +26,7 @@ func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 				c.readAll()
 			})
 			l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.1/32]\n"+poolWithLimits(c.limits, o.addr))
+			l.letTimeFlow() // preemption runs on its own goroutine, which advance cannot wait for
 			load := l.proxy.engine.View.Load().ByName["app"].Members[0].Load
 			for range 12 {
 				l.dial().send(c.request)
@@ -40,7 +40,6 @@ func TestOneClientCannotKeepAllPermitsOfABackend(t *testing.T) {
 func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	piece := strings.Repeat("x", 1<<20)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != "" && !strings.Contains(head, "/large"); head = c.request() {
@@ -65,7 +64,6 @@ func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
 func TestAnUploadThatMakesProgressKeepsItsPermit(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	const length = 100
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -76,6 +74,7 @@ func TestAnUploadThatMakesProgressKeepsItsPermit(t *testing.T) {
 		}
 	})
 	l := startLab(t, labOptions{}, "trusted: [127.0.0.1/32]\n"+poolWithLimits("per_backend: 2, wait: 1m", o.addr))
+	l.letTimeFlow() // preemption runs on its own goroutine, which advance cannot wait for
 	upload := "POST / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.1\r\nContent-Length: 100\r\n\r\n"
 	uploads := []*peer{l.dial().send(upload), l.dial().send(upload)}
 	l.await(func() bool { return o.conns.Load() == 2 })

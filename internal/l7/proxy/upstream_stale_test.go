@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -43,7 +44,6 @@ func startBlockingServer(t *testing.T, path string, reached chan<- bool, release
 
 func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	for name, state := range map[string]func(lb.BackendID) state.State{
 		"down": func(id lb.BackendID) state.State { return state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}} },
 		"drained": func(id lb.BackendID) state.State {
@@ -60,9 +60,11 @@ func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 				l.dial().get("/").want(t, "200", "ok")
 				l.awaitConnections(t, open)
 				l.proxy.SetState(state(lb.BackendID{Pool: "app", Address: addr}))
+				l.outlast(engine.SweepEvery)
 				l.awaitConnections(t, 1)
 				close(release)
 				slow.response().want(t, "200", "ok")
+				l.outlast(engine.SweepEvery)
 				l.awaitConnections(t, 0)
 			})
 		}
@@ -72,7 +74,6 @@ func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 func TestABackendThatStoppedListeningGetsNoMoreRequests(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
 	reached, release := make(chan bool), make(chan bool)
 	ln, addr := startBlockingServer(t, "/", reached, release)
 	l := startLab(t, labOptions{}, routed("retry: { attempts: 1 }", addr))
@@ -90,5 +91,7 @@ func TestABackendThatStoppedListeningGetsNoMoreRequests(t *testing.T) {
 		c.response().want(t, "200", "ok")
 	}
 	l.awaitConnections(t, 0)
-	l.dial().get("/").want(t, "502", "502 Bad Gateway: connect_failed\n")
+	last := l.dial().send(asking)
+	l.outlast(queueTimeout)
+	last.response().want(t, "502", "502 Bad Gateway: connect_failed\n")
 }

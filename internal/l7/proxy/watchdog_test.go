@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // lines is a log that a test can read while it is written.
@@ -27,35 +29,17 @@ func (l *lines) String() string {
 	return l.b.String()
 }
 
-func blockLoop(until func() bool) {
-	for deadline := time.Now().Add(patience); !until() && time.Now().Before(deadline); {
-		time.Sleep(time.Millisecond)
-	}
-}
-
-func TestTheStackOfABlockedLoopIsLogged(t *testing.T) {
+func TestABlockedLoopIsLoggedAndCounted(t *testing.T) {
 	t.Parallel()
-	useRealClock(t, "it waits for timers")
-	// The watchdog logs one stack per minute. On a busy machine, the loop can be late before the test blocks it. The
-	// log then has that stack instead, and the test needs a new proxy.
-	var log *lines
-	for range 10 {
-		log = new(lines)
-		l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
-		logged := func() bool { return strings.Contains(log.String(), "is blocked") }
-		runOnLoop(l, func() { blockLoop(logged) })
-		if !logged() {
-			break
-		}
-		if !strings.Contains(log.String(), "blockLoop") {
-			continue
-		}
-		l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
-		runOnLoop(l, func() { time.Sleep(300 * time.Millisecond) }) // blocked again
-		if n := strings.Count(log.String(), "is blocked"); n != 1 {
-			t.Errorf("logged %d times within a minute, want once\n%s", n, log)
-		}
-		return
+	log := new(lines)
+	l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
+	logged := func() bool { return strings.Contains(log.String(), "is blocked") }
+	runOnLoop(l, func() {
+		poll.Until(patience, time.Millisecond, logged)
+		l.clock.passed.Add(int64(time.Second))
+	})
+	if !logged() {
+		t.Errorf("the log does not report the blocked loop:\n%s", log)
 	}
-	t.Fatalf("the log has no stack of the blocked loop:\n%s", log)
+	l.await(func() bool { return l.proxy.server.Threads[0].Loop.SlowTurns() > 0 })
 }

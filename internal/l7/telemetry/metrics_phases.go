@@ -53,8 +53,8 @@ func PhaseSamples(filters map[string]*PhaseTimes) (out []stats.Sample) {
 	return out
 }
 
-// Record counts a sampled call to phase p, given the call's start time. Call it with defer.
-func (t *PhaseTimes) Record(p Phase, began time.Time) {
+// Record counts a sampled call to phase p.
+func (t *PhaseTimes) Record(p Phase, took time.Duration) {
 	t[p].calls.Add(TimeEvery)
-	t[p].nanoseconds.Add(TimeEvery * int64(time.Since(began)))
+	t[p].nanoseconds.Add(TimeEvery * int64(took))
 }
