@@ -72,6 +72,9 @@ func clockOf(t testing.TB) *testClock {
 	return c.(*testClock)
 }
 
+// catchUp sets the clock to the real time, unless it is already ahead.
+func (c *testClock) catchUp() { c.passed.Add(int64(max(0, time.Since(c.Now())))) }
+
 // add makes advance wait for a lab.
 func (c *testClock) add(l *lab) {
 	c.mu.Lock()

@@ -43,6 +43,8 @@ type lab struct {
 	ended chan struct{} // closed when the proxy has stopped
 	clock *testClock    // nil after useRealClock
 	files map[string][]byte
+
+	cacheOpened sync.Once
 }
 
 type labOptions struct {
@@ -112,8 +114,9 @@ func (l *lab) configure(document string) {
 		l.t.Fatal(err)
 	}
 	l.proxy.Commit(s)
-	if l.proxy.cache.Memory.Store != nil {
-		l.letTimeFlow() // a fetch polls for free memory, and a reader for the progress of other workers
+	if l.clock != nil && l.proxy.cache.Memory.Store != nil {
+		l.cacheOpened.Do(l.clock.catchUp) // the cache storage cannot represent a time before its creation
+		l.letTimeFlow()                   // a fetch polls for free memory, and a reader for the progress of other workers
 	}
 }
 

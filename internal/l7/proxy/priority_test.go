@@ -142,7 +142,6 @@ func (l *logLines) awaitLines(t *testing.T, n int) {
 }
 
 // Stream 5 has no window, so its timeout shows that stream 3 has waited for as long.
-// The test runs alone, because a client that waits a second for the CPU has really stalled.
 func TestAnHTTP2StreamBehindAMoreUrgentOneIsNotStalled(t *testing.T) {
 	testenv.SkipIfShort(t)
 	l := startLab(t, labOptions{}, pool(startSizedOrigin(t)))
@@ -211,7 +210,7 @@ func TestPrioritiesOrderHTTP3Responses(t *testing.T) {
 	}
 }
 
-// It runs alone, as the test of HTTP/2 does.
+// The test runs alone, because a client that waits a second for the CPU has really stalled.
 func TestAnHTTP3StreamBehindMoreUrgentOnesIsNeitherStalledNorStarved(t *testing.T) {
 	l := startLabH3(t, labOptions{}, listenerTLS("", startSizedOrigin(t)))
 	l.letTimeFlow() // the client reads at quic-go's pace
