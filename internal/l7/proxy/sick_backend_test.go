@@ -472,6 +472,7 @@ func TestBothSidesOfALongConnectionHaveKeepalive(t *testing.T) {
 		l := startLab(t, labOptions{}, document(backend))
 		runOnLoop(l, func() {}) // the listener has its options now
 		client := dialHandoverClient(t, l.addr, first)
+		l.outlast(2 * engine.SweepEvery) // a short request does without keep-alive
 		for _, peer := range []string{backend, client.LocalAddr().String()} {
 			timer := regexp.MustCompile(fmt.Sprintf(`:%04X 01 \S+ 02:`, netip.MustParseAddrPort(peer).Port())) // proc_net_tcp.rst
 			l.await(func() bool {
