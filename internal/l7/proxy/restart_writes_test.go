@@ -16,6 +16,7 @@ func startOutage(t *testing.T, keys string) (*lab, *restartable) {
 	l := startLab(t, labOptions{}, keys+"\n"+poolWithLimits("wait: 5m", app.addr))
 	l.dial().get("/").want(t, "200", "")
 	app.server.Close()
+	l.letTimeFlow() // the proxy probes the backend
 	return l, app
 }
 
@@ -79,6 +80,7 @@ func TestHeldWritesOfAnHTTP3ConnectionKeepTheirOrder(t *testing.T) {
 	c := l.client()
 	exchangeH3(t, c, newRequest(t, http.MethodGet, "/", nil))
 	app.server.Close()
+	l.letTimeFlow()
 	for version := range held {
 		go c.Do(newRequest(t, http.MethodPut, fmt.Sprint("/", version), strings.NewReader("text")))
 		awaitQueued(l.lab, version+1)
