@@ -106,6 +106,7 @@ func TestAReaderThatCannotResumeGetsNoBytesOfAnotherBody(t *testing.T) {
 
 // The reader is in another worker than the fetch, whose request has left.
 func TestAFetchWaitsForItsOnlyReader(t *testing.T) {
+	testenv.SkipIfShort(t)
 	useRealClock(t, "eviction checks the readers' leases against the kernel's clock")
 	const kib = 72 << 10
 	o := startOversized(t, kib, "", true)
