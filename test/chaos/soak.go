@@ -164,6 +164,7 @@ func (s *soak) upgrade(n *node) error {
 
 // reboot stops lbd as a shutdown does, which drains the node.
 func (s *soak) reboot(n *node) error {
+	s.load.drains(s.heldBy(n)) // the drain may close connections before the loop first lists them
 	stopped := make(chan error)
 	go func() {
 		_, err := n.Shell("systemctl stop lbd")
