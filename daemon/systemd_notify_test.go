@@ -172,8 +172,8 @@ func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
 	l.endUnfailed(t)
 }
 
-// Before a restart by systemd, lbd replaces its workers and leaves them and the admin
-// listeners to the next supervisor. Before a stop, it ends them.
+// Before a restart by systemd, lbd leaves its workers and the admin listeners to the next
+// supervisor, which replaces the workers. Before a stop, it ends them.
 func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
@@ -197,7 +197,7 @@ func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {
 	}
 	s.until("other workers serve", func() bool {
 		now := s.workers()
-		return len(now) == 2 && now[0].State == "ready" && now[1].State == "ready" && now[0].Adopted &&
+		return len(now) == 2 && now[0].State == "ready" && now[1].State == "ready" &&
 			!slices.Contains(before, now[0].PID) && !slices.Contains(before, now[1].PID)
 	})
 	if got := cacheMemory(t, s.pids()[0]); got != cache {
