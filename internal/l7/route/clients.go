@@ -11,6 +11,7 @@ import (
 // While a file with a list of networks is bad, nobody knows whether a client that is now missing from it was removed on
 // purpose. And a list can admit its clients or shut them out, depending on the routes around it. So such a client is
 // looked up twice. The present content decides, unless the last good content is known to give the client less.
+// A list under `not` keeps shutting the client out of its route.
 
 // newClients returns one list for each file of networks, and one more for the networks written in the configuration.
 // It also returns the last good contents of the files that are bad.
@@ -61,10 +62,13 @@ func (x *Table) firstRule(k *lookup) *Rule {
 		return present
 	}
 	k.usesLastGood = true
-	former := x.firstUsable(k)
+	former, wasExcluded := x.firstUsable(k), present.match.excludes(k)
 	k.usesLastGood = false
 	if former == nil || former.Config.IsClosed() || former.restricts(present) {
 		return former
+	}
+	if wasExcluded && !present.restricts(former) {
+		return nil // the list may block the one route or permit the other, so the client gets neither
 	}
 	return present
 }
