@@ -105,6 +105,7 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 	}
 	if r.superseded {
 		r.listed.Withhold(contents)
+		clear(r.stamps) // or the next revision would take the withheld contents for those on the disk
 	}
 	r.badFiles = err
 	return lc.withContents(r, last, contents)

@@ -77,3 +77,31 @@ func TestAFileThatGrantsAccessIsNotReadWhileAnEditorRewritesIt(t *testing.T) {
 		}
 	}
 }
+
+// withGuests returns a configuration that admits the networks in the file at path.
+func withGuests(t *testing.T, path string) running {
+	t.Helper()
+	c, err := config.Parse([]byte(`listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ match: { client: { file: "`+path+`" } }, respond: {} }]`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return running{listed: c, config: c}
+}
+
+func TestAWithheldFileOnDiskAdmitsAgainWithTheNextRevision(t *testing.T) {
+	path, lc := filepath.Join(t.TempDir(), "guests"), &Lifecycle{now: time.Now}
+	if err := os.WriteFile(path, []byte("10.0.0.1"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	old, next, later := withGuests(t, path), withGuests(t, path), time.Now().Add(time.Minute)
+	old.superseded = true
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(later)) // only the stamp of an old file is trusted
+		old = lc.readFiles(old, running{}, nil)
+		next = lc.readFiles(next, old, nil)
+		if len(old.contents[path]) > 0 || string(next.contents[path]) != "10.0.0.1" {
+			t.Errorf("got %q and then %q, want nothing and then the file", old.contents[path], next.contents[path])
+		}
+	})
+}
