@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
@@ -66,7 +68,7 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 	}
 	kind := Rejected
 	if e.action == applyAction || e.action == diffAction {
-		conflicts := undonePuts(now, then)
+		conflicts := undonePuts(now, then, lc.savedSets)
 		if conflicts != nil {
 			kind = Conflict
 		}
@@ -199,10 +201,33 @@ func emptiedLists(now, then running) (all config.Errors) {
 
 // undonePuts returns a fatal note for each file that `lbctl config put` wrote last, and that the edit would change. For
 // example, a deploy's copy of a password file may still have a user whom put has removed.
-func undonePuts(now, then running) (all config.Errors) {
+func undonePuts(now, then running, history iter.Seq[*sharedfiles.Set]) (all config.Errors) {
+	last := lastVersions(now.shared, then.listed.GrantingFiles(), history)
 	for _, name := range slices.Sorted(maps.Keys(then.shared.Files())) {
-		if f := now.shared.Files()[name]; f.ByPut && !bytes.Equal(f.Content, then.contents[name]) {
+		if f := last[name]; f.ByPut && !bytes.Equal(f.Content, then.contents[name]) {
 			all = append(all, config.FatalNote(name, staleCopyHint, "it conflicts with the content that `lbctl config put` wrote"))
+		}
+	}
+	return all
+}
+
+// lastVersions returns the files of a set. If it lacks some of the wanted ones, as it does while a maintenance page replaces
+// the routes, their newest versions come from history.
+func lastVersions(set *sharedfiles.Set, wanted []string, history iter.Seq[*sharedfiles.Set]) map[string]api.File {
+	all := map[string]api.File{}
+	maps.Copy(all, set.Files())
+	isMissing := func(name string) bool {
+		_, ok := all[name]
+		return !ok
+	}
+	if !slices.ContainsFunc(wanted, isMissing) {
+		return all
+	}
+	for earlier := range history {
+		for _, name := range wanted {
+			if f, ok := earlier.Files()[name]; ok && isMissing(name) {
+				all[name] = f
+			}
 		}
 	}
 	return all
