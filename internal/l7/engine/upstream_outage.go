@@ -178,6 +178,9 @@ func (x *Exchange) hold(p *Pool, longest time.Duration, cause waitCause) {
 	}
 	x.history.tried, x.history.fellBackFrom = x.history.tried[:0], nil
 	x.SetPool(p)
+	if d, ok := x.Downstream.(interface{ WriteHeld() }); ok && x.isWrite() {
+		d.WriteHeld()
+	}
 	x.awaitAdmission(p, longest, cause)
 }
 

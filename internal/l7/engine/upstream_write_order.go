@@ -59,9 +59,12 @@ func (x *Exchange) awaitEarlierWrites() bool {
 
 // isMultiplexedWrite reports whether the request is a write that others of its connection could overtake.
 func (x *Exchange) isMultiplexedWrite() bool {
-	req := x.Session.Request
-	isSafe := req.Method == "GET" || req.Method == "HEAD" || req.Method == "OPTIONS"
-	return !isSafe && req.Version >= l7.HTTP20 && x.kind == KindClient
+	return x.isWrite() && x.Session.Request.Version >= l7.HTTP20 && x.kind == KindClient
+}
+
+func (x *Exchange) isWrite() bool {
+	method := x.Session.Request.Method
+	return method != "GET" && method != "HEAD" && method != "OPTIONS"
 }
 
 // keepsOrder reports whether the request stays behind those of its connection even in an overload. gRPC calls do not:

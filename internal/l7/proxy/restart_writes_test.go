@@ -136,6 +136,33 @@ func TestAHeldWriteEndsWithItsClient(t *testing.T) {
 	stays.response().want(t, "200", "ok")
 }
 
+func TestAWriteIsNotHeldForAClientThatHasAlreadyLeft(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.77:0") // unlike a Unix socket, TCP refuses in a later turn of the loop
+	if err != nil {
+		t.Fatal(err)
+	}
+	app := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})}
+	app.SetKeepAlivesEnabled(false)
+	go app.Serve(ln)
+	defer app.Close()
+	late, sentFIN := startLateOrigin(t)
+	l := startLab(t, labOptions{}, fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1", half_close: serve } }
+routes: [{ match: { path: /a }, pool: late }, { pool: app }]
+pools:
+  late: { backends: [%q] }
+  app: { connections: { wait: 5m }, backends: [%q] }
+`, late, ln.Addr()))
+	l.dial().get("/").want(t, "200", "")
+	app.Close()
+	c := l.dial().send("GET /a HTTP/1.1\r\nHost: a\r\n\r\n" + putWithBody("", "text"))
+	c.closeWrite()
+	sentFIN()
+	c.response().want(t, "200", "/a")
+	c.wantClosed(t)
+}
+
 func TestAWriteThatWaitsForAFullBackendEndsWithItsClient(t *testing.T) {
 	t.Parallel()
 	o, asked, _ := startGatedOrigin(t)

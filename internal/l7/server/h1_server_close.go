@@ -131,6 +131,14 @@ func (s *ServerH1) handleFIN() {
 	}
 }
 
+// WriteHeld is called when a write begins to wait for a restarting backend. A FIN that came earlier ends the write, as a
+// later one would.
+func (s *ServerH1) WriteHeld() {
+	if s.finReceived {
+		s.thread.Loop.Post(s.handleFIN)
+	}
+}
+
 // servesHalfClosed reports whether a client that sends FIN after its request still gets the response. Such a client may
 // be waiting for the response, or it may have left. The proxy cannot tell until it sends something, so the listener's
 // half_close setting decides.
