@@ -111,21 +111,31 @@ func (o *Object) SameBody(stored []h1.Field, other *Object, fields []h1.Field) b
 	return sameVersion && before == now && o.Status == other.Status
 }
 
-// SameDescription reports whether two responses have the same status, validators, digests and Content-* fields. If so,
-// the stored head also describes the other response's body correctly.
+// SameDescription reports whether the stored head may be sent with the other response's body. Without a strong
+// validator, all fields but the dates must be equal, because any of them may hold a nonce or a signature for the body.
+// With one, it is enough that the validators, digests and Content-* fields are.
 func (o *Object) SameDescription(stored []h1.Field, other *Object, fields []h1.Field) bool {
-	return o.Status == other.Status && slices.EqualFunc(description(stored), description(fields), func(a, b h1.Field) bool {
-		return equalFold(a.Name, b.Name) && a.Value == b.Value
-	})
+	matters := func(name string) bool { return name != "date" && name != "expires" }
+	if o.Combinable(stored) {
+		matters = identifiesContent
+	}
+	return o.Status == other.Status && slices.Equal(sortedFields(stored, matters), sortedFields(fields, matters))
 }
 
-func description(fields []h1.Field) []h1.Field {
-	return slices.DeleteFunc(slices.Clone(fields), func(f h1.Field) bool {
-		name := strings.ToLower(f.Name)
-		isValidator := name == "etag" || name == "last-modified"
-		describesContent := strings.HasSuffix(name, "digest") || strings.HasPrefix(name, "content-")
-		return !isValidator && !describesContent
-	})
+func identifiesContent(name string) bool {
+	isValidator := name == "etag" || name == "last-modified"
+	return isValidator || strings.HasSuffix(name, "digest") || strings.HasPrefix(name, "content-")
+}
+
+// sortedFields returns the wanted fields in the order of their names, which it puts in lower case.
+func sortedFields(fields []h1.Field, wanted func(name string) bool) (all []h1.Field) {
+	for _, f := range fields {
+		if name := strings.ToLower(f.Name); wanted(name) {
+			all = append(all, h1.Field{Name: name, Value: f.Value})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b h1.Field) int { return strings.Compare(a.Name, b.Name) })
+	return all
 }
 
 // FirstByte returns the place in the body at which the first range of the request begins.

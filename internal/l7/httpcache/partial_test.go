@@ -1,6 +1,10 @@
 package httpcache
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+)
 
 func TestPartsAreStoredOnlyWithAStrongValidator(t *testing.T) {
 	const fresh = "Cache-Control: max-age=60|"
@@ -150,5 +154,15 @@ func TestAHeadDescribesAnotherBodyOnlyIfItsContentFieldsAgree(t *testing.T) {
 	}
 	if o.SameDescription(tag, missing, tag) || o.SameBody(tag, missing, tag) {
 		t.Error("the status is ignored")
+	}
+}
+
+func TestOnlyAStrongValidatorJoinsHeadsThatDifferInAnUnknownField(t *testing.T) {
+	o := &Object{Status: 200}
+	for validator, want := range map[string]bool{`ETag: "a"`: true, `ETag: W/"a"`: false, "Server: none": false} {
+		head := func(nonce string) []h1.Field { return append(fieldsOf(validator), fieldsOf("X-Nonce: "+nonce)...) }
+		if got := o.SameDescription(head("1"), o, head("2")); got != want {
+			t.Errorf("%s: got %v, want %v", validator, got, want)
+		}
 	}
 }
