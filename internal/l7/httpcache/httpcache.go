@@ -99,7 +99,7 @@ var reasonTexts = [...]string{
 	Method:    "the method is neither GET nor HEAD, or nothing is stored for a HEAD request",
 	Condition: "the request has If-Match or If-Unmodified-Since, which only the backend evaluates",
 	Range: "the client requests a part, and the response has no strong ETag or Last-Modified that proves which " +
-		"parts belong together",
+		"parts belong together; or it requests more than eight parts",
 	Status:            "the response has a status that caches do not store",
 	NoStore:           "the response has Cache-Control: no-store",
 	Private:           "the response has Cache-Control: private",

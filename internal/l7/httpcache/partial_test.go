@@ -1,6 +1,7 @@
 package httpcache
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/l7/h1"
@@ -163,6 +164,15 @@ func TestOnlyAStrongValidatorJoinsHeadsThatDifferInAnUnknownField(t *testing.T) 
 		head := func(nonce string) []h1.Field { return append(fieldsOf(validator), fieldsOf("X-Nonce: "+nonce)...) }
 		if got := o.SameDescription(head("1"), o, head("2")); got != want {
 			t.Errorf("%s: got %v, want %v", validator, got, want)
+		}
+	}
+}
+
+func TestARequestForTooManyRangesGoesToTheBackend(t *testing.T) {
+	for count, want := range map[int]Reason{MaxRanges: None, MaxRanges + 1: Range} {
+		q := NewRequest("GET", fieldsOf("Range: bytes=0-0"+strings.Repeat(",2-2", count-1)))
+		if got := q.Bypass(); got != want {
+			t.Errorf("%d ranges: got %q, want %q", count, got, want)
 		}
 	}
 }

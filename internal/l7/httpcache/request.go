@@ -119,6 +119,8 @@ func (q *Request) Bypass() Reason {
 		return Method
 	case q.has&hasOriginCondition != 0: // RFC 9111 section 4.3.2
 		return Condition
+	case q.HasRange() && q.hasManyRanges(): // zsync gives up if it gets the whole body
+		return Range
 	case q.has&hasSignature != 0:
 		return Signed
 	case q.has&acceptsEvents != 0:
@@ -136,6 +138,11 @@ func (q *Request) OnlyIfCached() bool { return q.has&hasOnlyIfCached != 0 }
 // HasRange reports whether the request has a Range field that applies to it (RFC
 // 9110 section 14.2: only GET).
 func (q *Request) HasRange() bool { return q.has&hasRange != 0 && q.Method == "GET" }
+
+func (q *Request) hasManyRanges() bool {
+	text, _ := lookup(q.Fields, "range")
+	return strings.Count(text, ",") >= MaxRanges
+}
 
 // identified reports whether the request is authenticated, which restricts storing its response (RFC 9111 section 3.5).
 func (q *Request) identified() bool { return q.Identified || q.has&hasAuthorization != 0 }
