@@ -152,6 +152,9 @@ func (r *Reader) handle() bool {
 // bypassReason returns why a request bypasses the cache, or httpcache.None.
 func (r *Reader) bypassReason() httpcache.Reason {
 	x, req := r.x, r.x.Session.Request
+	if r.cache.compresses {
+		httpmsg.AskForPlainRange(req) // before the request selects a variant
+	}
 	r.request = req
 	r.query = httpcache.NewRequest(req.Method, req.Header)
 	if reason := r.query.Bypass(); reason != httpcache.None {

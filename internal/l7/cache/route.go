@@ -2,6 +2,7 @@ package cache
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -30,6 +31,7 @@ type RouteCache struct {
 	identifies  []int        // indexes of earlier filters that identify the user
 	selecting   []int        // indexes of earlier conditional filters; a request that skips one gets another key
 	inner       engine.Chain // the filters after the cache
+	compresses  bool         // one of those filters compresses
 
 	ownerRoute *engine.Route // used for requests to a response's owner, see owner.go
 	forNodes   bool          // this cache serves requests from other nodes
@@ -56,6 +58,7 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	r.partial = r.policy
 	r.partial.MaxObject = s.MaxObject
 	r.rules = rulesOf(s)
+	r.compresses = slices.ContainsFunc(filters[at+1:], func(f engine.Filter) bool { return f.Compresses })
 	r.edits = filters[at].Upstream != nil
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
 	for i := range c.Filters {

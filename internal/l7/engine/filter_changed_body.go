@@ -13,9 +13,26 @@ import (
 
 // describeBody corrects the head of a response if a filter changes its body.
 func (x *Exchange) describeBody(res *l7.Response, end bool) {
-	if x.changesBody(res, end) || res.Status == 304 && httpmsg.HasWeakCopy(x.Session.Request, res) {
+	switch {
+	case res.Status == 304 && httpmsg.HasWeakCopy(x.Session.Request, res):
+		httpmsg.DescribeChanged(res)
+	case !x.changesBody(res, end):
+	case x.onlyCompresses():
+		httpmsg.DescribeCompressed(res)
+	default:
 		httpmsg.DescribeChanged(res)
 	}
+}
+
+// onlyCompresses reports whether no filter changes the response's body other than by a content coding.
+func (x *Exchange) onlyCompresses() bool {
+	ignored := x.skipResponseBody
+	for _, i := range x.chain.responseBody {
+		if x.chain.Filters[i].Compresses {
+			ignored |= 1 << i
+		}
+	}
+	return !x.changesLength(x.chain.responseBody, ignored, x.keepResponseLength)
 }
 
 // emptyWait limits how long the proxy holds back a response head to find out whether the body is empty; see mayBeEmpty.

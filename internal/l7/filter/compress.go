@@ -33,9 +33,8 @@ type compressSettings struct {
 // Each compression takes 1 to 2 MiB, so a route limits how many run at once (see maxStreams). Further responses are
 // sent uncompressed, and counted as the event "busy".
 //
-// The filter weakens a compressed response's ETag and removes Accept-Ranges. It does the same for 304s and responses to
-// HEAD, so that they match. If a client later sends the weak tag in If-Match, the filter restores the strong tag for
-// the backend.
+// The filter appends the coding to a compressed response's ETag, and removes Accept-Ranges. It does the same for 304s
+// and responses to HEAD, so that they match. A range request gets plain bytes.
 //
 // Do not compress pages that contain both secrets and text from the request (BREACH).
 func compress(n config.Node) (l7.Filter, error) {
@@ -62,8 +61,10 @@ func compress(n config.Node) (l7.Filter, error) {
 		}
 		z.codings = append(z.codings, newCoding(name))
 	}
-	return l7.Filter{Name: "compress", AddsNoRights: true, Request: z.tags.restore, Response: z.response, ResponseBody: z.body,
-		Log: z.release, Movable: func(s *l7.Session) bool { return s.Response == nil }}, nil
+	return stock.Extend(l7.Filter{
+		Name: "compress", AddsNoRights: true, Request: z.request, Response: z.response, ResponseBody: z.body, Log: z.release,
+		Movable: func(s *l7.Session) bool { return s.Response == nil && *z.heldTags.Of(s) == "" },
+	}, stock.Extras{Compresses: true}), nil
 }
 
 // defaultTypes are uncompressed formats that compress well.
@@ -76,18 +77,21 @@ var defaultTypes = []string{"text/*", "application/json", "application/javascrip
 const maxStreams = 256
 
 type compressor struct {
-	min     int64
-	types   []string
-	codings []*coding
-	streams l7.Local[*stream]
-	owners  l7.Local[fairshare.Client]
-	active  fairshare.Counter
-	tags    backendTags
+	min      int64
+	types    []string
+	codings  []*coding
+	streams  l7.Local[*stream]
+	owners   l7.Local[fairshare.Client]
+	active   fairshare.Counter
+	heldTags l7.Local[string] // the client's If-None-Match, if it names compressed copies
 }
 
 // response decides whether the body is compressed, and sets the fields that describe it.
 func (z *compressor) response(s *l7.Session, r *l7.Response) error {
-	z.tags.observe(r.Header.Get("etag"))
+	if r.Status == 304 && z.confirmHeldCopy(s, r) {
+		addVary(&r.Header, "Accept-Encoding")
+		return nil
+	}
 	if !z.isCompressible(s.Request, r) {
 		s.SkipBody()
 		return nil
@@ -95,13 +99,11 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 	addVary(&r.Header, "Accept-Encoding")
 	c := z.selectCoding(s.Request.Header)
 	switch {
-	case c == nil, r.Status == 206, r.Status == 304 && !r.Header.Has("content-type"):
+	case c == nil, r.Status == 206, r.Status == 304:
 		s.SkipBody()
 		return nil
-	case r.Status == 304:
-		return nil
 	case s.Request.Method == "HEAD":
-		r.Header.Set("Content-Encoding", c.name)
+		c.describe(r)
 		return nil
 	}
 	owner := z.owners.Of(s)
@@ -112,7 +114,7 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 		return nil
 	}
 	*z.streams.Of(s) = c.open(r.Length < 0 && r.Body == nil)
-	r.Header.Set("Content-Encoding", c.name)
+	c.describe(r)
 	return nil
 }
 

@@ -2,35 +2,25 @@ package filter
 
 import (
 	"net/http"
-	"strings"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 )
 
-func TestIfMatchHasTheTagThatTheBackendSent(t *testing.T) {
+func TestConditionsReachTheBackendWithItsOwnTags(t *testing.T) {
 	p := proxytest.Start(t, All, through("compress", origin(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Got", r.Header.Get("If-Match"))
-		if tag := r.Header.Get("X-Tag"); tag != "" {
-			w.Header().Set("ETag", tag)
-			w.Write([]byte(strings.Repeat("text ", 1000)))
-		}
+		w.Header().Set("Got", r.Header.Get("If-Match")+r.Header.Get("If-None-Match")+r.Header.Get("If"))
 	})))
 	client := transportFor(false)
-	for _, c := range []struct{ sent, condition, part, want string }{
-		{"", `W/"1", "W/", W/"2"`, "", `"1", "W/", "2"`}, // another worker sent the responses
-		{`W/"3"`, `W/"3", W/"4"`, "", `W/"3", W/"4"`},
-		{`"5"`, `W/"5", W/"3"`, "", `"5", W/"3"`},
-		{"", `W/"5"`, "bytes=100-", `W/"5"`},
-		{"", "*", "", "*"},
+	for want, fields := range map[string][]string{
+		`"1", W/"2", "3-x"`: {"If-Match", `"1-gzip", W/"2-br", "3-x"`},
+		`(["1"])`:           {"If", `(["1-zstd"])`},
+		`"1-gzip"`:          {"If-Match", `"1-gzip"`, "Range", "bytes=100-"},
+		`"1", "1-br"`:       {"If-None-Match", `"1-gzip", "1-br"`, "Accept-Encoding", "gzip"},
+		"*":                 {"If-Match", "*"},
 	} {
-		if c.sent != "" {
-			if got := get(t, p.URL, "X-Tag", c.sent, "Accept-Encoding", "gzip").Header.Get("ETag"); !strings.HasPrefix(got, "W/") {
-				t.Fatalf("a compressed response has the tag %s", got)
-			}
-		}
-		if got := request(t, client, "PUT", p.URL, "If-Match", c.condition, "Range", c.part).Header.Get("Got"); got != c.want {
-			t.Errorf("%s: the backend got %s, want %s", c.condition, got, c.want)
+		if got := request(t, client, "GET", p.URL, fields...).Header.Get("Got"); got != want {
+			t.Errorf("%s: the backend got %s, want %s", fields, got, want)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
 // MaxRanges is the largest number of ranges that one response has. A request for more
@@ -77,7 +78,8 @@ func AnswerUnstored(q *Request, r *Response) Answer {
 func (o *Object) notModified(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfNoneMatch != 0 {
 		etag, _ := lookup(stored, "etag")
-		return HasTag(q.Fields, etag)
+		// A compress filter in front of the cache has removed the coding from the client's tags.
+		return HasTag(q.Fields, etag) || HasTag(q.Fields, plainTag(stored))
 	}
 	if q.has&hasIfModifiedSince == 0 {
 		return false
@@ -112,6 +114,15 @@ func matches(list, etag string) bool {
 		}
 	}
 	return false
+}
+
+// plainTag returns the entity tag of a stored response without the content coding that a compressor has appended.
+func plainTag(stored []h1.Field) string {
+	etag, _ := lookup(stored, "etag")
+	if coding, ok := lookup(stored, "content-encoding"); ok {
+		return httpfield.TagsWithoutCoding(etag, coding)
+	}
+	return etag
 }
 
 // opaqueTag returns an entity tag without its W/ prefix.

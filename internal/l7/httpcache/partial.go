@@ -149,14 +149,14 @@ func (q *Request) FirstByte() int64 {
 }
 
 // validator returns the strong validator of a stored response, or "". If the response has an ETag, only the ETag is
-// considered, so a weak one gives "".
+// considered, so a weak one gives "". So does a tag such as "a-gzip", since a compressor's output may differ each time.
 //
 // Without an ETag, Last-Modified is used if it is at least a second before Date (RFC 9110 section 8.8.2.2). But that
 // date describes a file, and proves nothing if the server transformed the file's bytes. So the body must be
 // uncompressed. The server must also offer ranges for it, which is a sign that it sends the file unchanged.
 func (o *Object) validator(stored []h1.Field) string {
 	if etag, ok := lookup(stored, "etag"); ok {
-		if strings.HasPrefix(etag, `"`) {
+		if strings.HasPrefix(etag, `"`) && etag == plainTag(stored) {
 			return etag
 		}
 		return ""

@@ -8,12 +8,29 @@ import (
 )
 
 // DescribeChanged updates a response's header when a filter changes the body. It makes the ETag weak, because a
-// compressor's output may differ each time. Revalidation still works, because backends compare If-None-Match weakly.
+// filter's output may differ each time. Revalidation still works, because backends compare If-None-Match weakly.
 func DescribeChanged(res *l7.Response) {
+	DescribeCompressed(res)
+	weakenETag(res.Header)
+}
+
+// DescribeCompressed is DescribeChanged for a response whose ETag already names its coding.
+func DescribeCompressed(res *l7.Response) {
 	res.Length = -1
 	res.Header.Del("accept-ranges")
 	res.Header = httpfield.WithoutDigests(res.Header)
-	weakenETag(res.Header)
+}
+
+// AskForPlainRange reports whether req is a range request, and if so makes it accept no content coding. Clients such as
+// wget accept gzip, and still count plain bytes in their ranges.
+func AskForPlainRange(req *l7.Request) bool {
+	if !req.Header.Has("range") {
+		return false
+	}
+	if req.Header.Has("accept-encoding") {
+		req.Header.Set("Accept-Encoding", "identity")
+	}
+	return true
 }
 
 // weakenETag marks a strong ETag as weak (RFC 9110, section 8.8.1).

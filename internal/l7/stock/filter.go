@@ -41,6 +41,9 @@ type Extras struct {
 	// l7.Filter.Identity.
 	ChecksAuthorization bool
 
+	// Compresses declares that the filter changes a body only by a content coding, which it appends to the ETag.
+	Compresses bool
+
 	// PerRequest declares that the filter gives each response a different value, so the filter must precede a cache.
 	PerRequest bool
 
