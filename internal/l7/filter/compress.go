@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"slices"
 	"strings"
 	"sync"
 
@@ -18,7 +19,7 @@ type compressSettings struct {
 	// Minimum response size. Smaller responses are not compressed.
 	Min config.Bytes `yaml:"min" default:"1KiB" range:"0B..1GiB"`
 	// Media types to compress, such as `text/*`. Default: text, JSON, JavaScript, XML, SVG, Wasm and uncompressed
-	// fonts.
+	// fonts. Event streams are compressed only if `text/event-stream` itself is listed.
 	Types []string `yaml:"types" range:"1..100"`
 }
 
@@ -151,6 +152,10 @@ func (z *compressor) isCompressible(req *l7.Request, r *l7.Response) bool {
 func (z *compressor) hasType(contentType string) bool {
 	media, _, _ := strings.Cut(contentType, ";")
 	media = strings.TrimSpace(media)
+	// An event stream holds its compressor for hours: 1 000 of them took 146 MiB.
+	if events := "text/event-stream"; strings.EqualFold(media, events) {
+		return slices.Contains(z.types, events)
+	}
 	for _, t := range z.types {
 		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && strings.EqualFold(media[:len(all)], all) ||
 			strings.EqualFold(media, t) {

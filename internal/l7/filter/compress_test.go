@@ -241,8 +241,11 @@ func TestCompressThroughAProxy(t *testing.T) {
 }
 
 func TestCompressDoesNotDelayEvents(t *testing.T) {
+	if (&compressor{types: defaultTypes}).hasType("text/event-stream; charset=utf-8") {
+		t.Error("event streams are compressed by default")
+	}
 	next := make(chan bool)
-	p := proxytest.Start(t, All, through("compress", origin(t, func(w http.ResponseWriter, r *http.Request) {
+	p := proxytest.Start(t, All, through("compress: { types: text/event-stream }", origin(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		for i := range 3 {
 			fmt.Fprintf(w, "data: %d\n\n", i)
