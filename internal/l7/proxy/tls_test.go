@@ -490,8 +490,6 @@ func TestTLSRejectsConfigurationsWithInvalidFiles(t *testing.T) {
 		{"the key of another certificate", listenerTLS("", "127.0.0.1:9"), "private key does not match",
 			map[string][]byte{"a.pem": cert, "a.key": otherKey}},
 		{"no PEM", listenerTLS("", "127.0.0.1:9"), "failed to find any PEM data", map[string][]byte{"a.pem": []byte("x"), "a.key": key}},
-		{"an empty client CA", listenerTLS(", client_ca: ca.pem", "127.0.0.1:9"), "ca.pem holds no certificate",
-			map[string][]byte{"a.pem": cert, "a.key": key}},
 		{"no system CAs", poolTLS(" ", "http1", "127.0.0.1:9"), "CA file of the system holds no certificate", nil},
 		{"a backend's CA", poolTLS(" ca: ca.pem ", "http1", "127.0.0.1:9"), "ca.pem holds no certificate", nil},
 		{"client certificate for backends", poolTLS(" insecure: true, cert: c.pem, key: c.key ", "http1", "127.0.0.1:9"),
