@@ -4,7 +4,9 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/announce/l2"
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // openAnnouncer prepares to answer ARP and neighbour discovery for VIPs, starting with the VIPs that the previous
@@ -22,7 +24,24 @@ func (d *daemon) openAnnouncer() *l2.Announcer {
 	return l2.Open(l2.Options{
 		Interfaces: d.config.Announce.L2.Interfaces, Held: held, ReplyFor: d.replyFor,
 		Note: func(e lb.Event) { d.node.Note(e) }, Log: d.log,
+		Node: d.config.Node.Name, Standing: d.standing, Rank: plan.Rank,
 	})
+}
+
+// standing returns what the announcer needs to settle a conflict with a peer.
+func (d *daemon) standing() l2.Standing {
+	if d.readiness == nil {
+		return l2.Standing{}
+	}
+	r := d.readiness.Faults()
+	s := l2.Standing{Faults: r.Score, Unlinked: r.Link, Peers: map[string]l2.Contact{}}
+	contacts := map[api.PeerState]l2.Contact{api.PeerAlive: l2.Gossips, api.PeerUnresponsive: l2.Unresponsive, api.PeerDead: l2.Dead}
+	for _, p := range d.cluster.Peers() {
+		if contact, isMember := contacts[p.State]; isMember && !p.Self {
+			s.Peers[p.Name] = contact
+		}
+	}
+	return s
 }
 
 func (d *daemon) repliesFor() []netip.Addr {

@@ -49,6 +49,9 @@ func (d *daemon) readinessView() readiness.View {
 		Undiscovered: map[string]bool{}, Unresolved: map[string]bool{}, Overrides: s.State.Admin,
 	}
 	v.Excluded = d.cluster.Excluded()
+	if d.announcer != nil {
+		v.Rivals = d.announcer.Rivals()
+	}
 	v.Stalled, v.Accepting = s.Stalled, hasReadyWorker(s)
 	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedShared
 	for _, vip := range s.VIPs {

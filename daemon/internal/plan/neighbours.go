@@ -119,7 +119,7 @@ func replyingNode(f Observed, vip netip.Addr) string {
 		return cmp.Or(
 			cmp.Compare(f.Neighbours[b.Name].failedLinks(), f.Neighbours[a.Name].failedLinks()),
 			cmp.Compare(min(a.Weight, 1), min(b.Weight, 1)),
-			cmp.Compare(rendezvous(a.Name, vip), rendezvous(b.Name, vip)))
+			cmp.Compare(Rank(a.Name, vip), Rank(b.Name, vip)))
 	}).Name
 }
 
@@ -130,7 +130,8 @@ func isLost(f Observed, name string) bool {
 		slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && !p.State.Serves() })
 }
 
-func rendezvous(name string, vip netip.Addr) uint64 {
+// Rank orders equally fit nodes for a VIP. The node with the highest rank replies.
+func Rank(name string, vip netip.Addr) uint64 {
 	sum := sha256.Sum256([]byte(vip.String() + " " + name))
 	return binary.BigEndian.Uint64(sum[:])
 }

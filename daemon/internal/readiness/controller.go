@@ -64,8 +64,9 @@ type View struct {
 	Unresolved   map[string]bool   // never-resolved host names in pools with balance: first
 	Members      []steering.Member // the members of the current epoch
 	Overrides    map[lb.BackendID]state.Admin
-	Outdated     string // why the node lacks the cluster's shared configuration; normally empty
-	Current      bool   // the node runs the cluster's shared configuration
+	Outdated     string   // why the node lacks the cluster's shared configuration; normally empty
+	Current      bool     // the node runs the cluster's shared configuration
+	Rivals       []string // see l2.Announcer.Rivals
 }
 
 // inUse returns a copy of v without the backends that get no new requests, and also returns the set of those backends.
@@ -123,13 +124,15 @@ type Cluster interface {
 // Controller measures the paths of a node's traffic, exchanges reports with its peers, and keeps the resulting State.
 // State and Wake may be called concurrently with Run.
 type Controller struct {
-	opts  Options
-	state atomic.Pointer[State]
-	wake  chan struct{}
+	opts   Options
+	state  atomic.Pointer[State]
+	faults atomic.Pointer[Faults]
+	wake   chan struct{}
 
 	// Owned by Run.
 	tracker    *tracker
 	measurer   measurer
+	scorer     scorer
 	reports    gossip.Cache[report]
 	marked     Check  // the value of tracker.suspicion that was last saved in Options.Marker
 	publishErr string // the last error from publishing, so that it is logged only once
@@ -141,8 +144,12 @@ func New(o Options) *Controller {
 	c := &Controller{opts: o, marked: Check(marked), wake: make(chan struct{}, 1)}
 	c.measurer = measurer{network: o.Network, health: o.Health, traffic: o.Traffic}
 	c.state.Store(&State{Withdrawn: err == nil || o.Suspect})
+	c.faults.Store(&Faults{})
 	return c
 }
+
+// Faults returns the node's own faults, confirmed or not. It may be called concurrently with Run.
+func (c *Controller) Faults() Faults { return *c.faults.Load() }
 
 // State returns the last result.
 func (c *Controller) State() State { return *c.state.Load() }
@@ -193,12 +200,14 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	view, unused := c.opts.View().inUse()
 	c.opts.Health.Ignore(unused)
 	in := input{standby: view.Standby, excluded: view.Excluded, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
+	in.rivals = view.Rivals
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
 	}
 	in.results, in.probeTargets = c.measurer.results, c.measurer.probeTargets
 	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
+	c.faults.Store(new(c.scorer.score(own, in, time.Now())))
 	if !result.Withdrawn {
 		result.Problems = append(result.Problems, c.opts.Traffic.State().Problems...)
 	}

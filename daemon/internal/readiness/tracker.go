@@ -51,7 +51,9 @@ type State struct {
 	// LocalOnly is set if new connections must stay on this node, because some member that owns rows cannot take them.
 	LocalOnly      bool
 	WithdrawnPeers []string // sorted
-	Problems       []api.Problem
+	// Rivals lists the members that answer heartbeats, but have declared this node dead. It is sorted.
+	Rivals   []string
+	Problems []api.Problem
 }
 
 // input is what a node observes at one time.
@@ -62,6 +64,7 @@ type input struct {
 	probeTargets []netip.Addr
 	peers        map[string]peer // the other members that are not dead
 	results      map[Check]result
+	rivals       []string // see View.Rivals
 }
 
 // peer is another member.
@@ -181,6 +184,8 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	own.Withdrawn, own.Suspicion = t.withdrawn, t.suspicion
 	candidates[t.self] = own
 	s = State{Withdrawn: t.withdrawn, Trial: t.trial, LocalOnly: keepsConnections(own, in, serving, unreachable)}
+	s.Rivals = in.rivalMembers()
+	s.LocalOnly = s.LocalOnly || s.Rivals != nil
 	s.Unlinked = slices.ContainsFunc(candidates.confirmed(t.self), func(c Check) bool { return c.severity() == lostLink })
 	if t.withdrawn {
 		s.Kept, s.Excluded = lackedBy(in, serving), in.excluded

@@ -1,6 +1,7 @@
 package l2
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -23,6 +24,16 @@ const (
 	// pause between those announcements (RFC 5227, section 2.4).
 	defendEvery = 10 * time.Second
 	forgetAfter = 2 * time.Minute // a conflict ends once the foreign host has been silent for this long
+
+	// objectWithin is how long a node waits for a sign of life before it takes a VIP from a dead peer. It delays every
+	// failover, so it is short. If the answer comes later, the VIP moves here and back.
+	objectWithin = 50 * time.Millisecond
+	watchEvery   = time.Second // the pause between probes for a VIP that a rival holds, or may hold
+	// preemptAfter gives this node time to notice a fault that it shares with a rival.
+	preemptAfter = 2 * time.Second
+	// correctAfter is the delay of an announcement that corrects the caches of hosts. It outlasts the first
+	// announcements of a peer that hears nothing, so that the VIP returns only once.
+	correctAfter = 1500 * time.Millisecond
 )
 
 const conflictEvent = "vip.conflict"
@@ -40,6 +51,7 @@ type claims struct {
 	assignment steering.Assignment
 	events     []lb.Event // not reported yet
 	unlinked   bool       // no interface has a link, so probes prove nothing
+	rivals     rivals
 }
 
 type claim struct {
@@ -47,6 +59,14 @@ type claim struct {
 	dueAt     time.Time // when to send the next frame, or when the state ends
 	sent      int       // probes or announcements in this state
 	announced time.Time // the last announcement
+	owed      bool      // hosts may have another node's MAC address, so the next announcement must not be skipped
+	hurries   bool      // the next probe waits only for objectWithin
+
+	holder    string    // the peer that last answered for the VIP, or announced it
+	held      time.Time // when it did so
+	defers    bool      // the node keeps probing, because the holder is a rival
+	preemptAt time.Time // when a deferring node takes the VIP, if it stays healthier than the holder
+	watchAt   time.Time // when a replying node next probes for a rival that holds the VIP too
 
 	foreign  string    // MAC address of a foreign host that replies
 	heard    time.Time // when the foreign host last replied
@@ -59,10 +79,10 @@ type output struct {
 	probe bool
 }
 
-// newClaims starts with the VIPs in held, for which an earlier process was already replying.
-func newClaims(held []netip.Addr, now time.Time) *claims {
-	c := &claims{byVIP: map[netip.Addr]*claim{}}
-	for _, vip := range held {
+// newClaims starts with the VIPs in o.Held, for which an earlier process was already replying.
+func newClaims(o Options, now time.Time) *claims {
+	c := &claims{byVIP: map[netip.Addr]*claim{}, rivals: rivals{self: o.Node, rank: o.Rank, byName: map[string]rival{}}}
+	for _, vip := range o.Held {
 		// Do not announce the VIP right away. claims.assign does that when the cluster's assignment arrives.
 		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)}
 	}
@@ -71,16 +91,22 @@ func newClaims(held []netip.Addr, now time.Time) *claims {
 
 // assign updates the claims to match the VIPs that the cluster now assigns to this node.
 func (c *claims) assign(a steering.Assignment, now time.Time) {
-	again := a.Epoch != c.assignment.Epoch
+	// If a peer is missing, this node may be the one that is cut off, and must not draw the VIPs back from their new holder.
+	missesPeer := c.rivals.missesPeer(now)
+	again := a.Epoch != c.assignment.Epoch && !missesPeer
 	c.assignment = a
 	for _, vip := range a.VIPs {
 		one := c.byVIP[vip]
 		switch {
 		case one == nil && slices.Contains(a.Inherited, vip):
 			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now, sent: probes}
+			if missesPeer || len(c.rivals.byName) > 0 {
+				c.byVIP[vip].sent, c.byVIP[vip].hurries = probes-1, true
+			}
 		case one == nil:
 			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now}
 		case one.state == steering.ClaimYielding || one.state == steering.ClaimReplying && again:
+			one.owed = one.owed || one.state == steering.ClaimYielding
 			one.state, one.dueAt, one.sent = steering.ClaimReplying, now, 0
 		}
 	}
@@ -98,13 +124,50 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 	}
 }
 
+// stand records the node's standing. After an outage, the node announces its VIPs, because frames may have been lost.
+func (c *claims) stand(s Standing, now time.Time) {
+	before := c.rivals.standing
+	c.rivals.standing = s
+	recovered := before.Unlinked && !s.Unlinked
+	for name, contact := range s.Peers {
+		wasDead := before.Peers[name] == Dead
+		recovered = recovered || wasDead && contact != Dead
+		if contact == Dead && !wasDead {
+			c.rivals.dueAt = now
+		}
+	}
+	if recovered {
+		c.correctAll(now.Add(correctAfter))
+	}
+}
+
+// hearHello handles a hello from the host with this MAC address.
+func (c *claims) hearHello(h hello, mac string, now time.Time) {
+	if yielded := c.rivals.hear(h, mac, now); yielded {
+		c.correctAll(now)
+	}
+}
+
+func (c *claims) correctAll(at time.Time) {
+	for _, one := range c.byVIP {
+		one.correct(at)
+	}
+}
+
+// correct makes sure that a replying node announces the VIP by the given time.
+func (one *claim) correct(at time.Time) {
+	if one.state == steering.ClaimReplying {
+		one.dueAt, one.owed = earlier(one.dueAt, at), true
+	}
+}
+
 // relink handles a change of the links or their MAC addresses. Probes and announcements begin again, because hosts may
 // have missed the earlier frames.
 func (c *claims) relink(linked bool, now time.Time) {
 	c.unlinked = !linked
 	for _, one := range c.byVIP {
 		if one.state != steering.ClaimYielding {
-			one.dueAt, one.sent = now, 0
+			one.dueAt, one.sent, one.owed = now, 0, true
 		}
 	}
 }
@@ -112,15 +175,14 @@ func (c *claims) relink(linked bool, now time.Time) {
 // hear handles a message from another host that is using a VIP's address.
 func (c *claims) hear(m message, now time.Time) {
 	one, mac := c.byVIP[m.vip], m.mac.String()
+	peer := cmp.Or(c.assignment.Peers[mac], c.rivals.nameOf(mac))
 	switch {
 	case one == nil || one.state == steering.ClaimYielding:
-	case c.assignment.Peers[mac] != "":
-		// Announce the VIP again, because hosts may have cached the other host's MAC address.
-		if one.state == steering.ClaimReplying {
-			one.dueAt = earlier(one.dueAt, now.Add(time.Second))
-		}
+	case peer != "":
+		one.holder, one.held = peer, now
+		one.correct(now.Add(correctAfter)) // if this node loses, contest cancels the announcement
 	case one.state == steering.ClaimReplying:
-		one.foreign, one.heard = mac, now
+		one.foreign, one.heard, one.owed = mac, now, true
 		one.dueAt = earlier(one.dueAt, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
 	default:
@@ -131,7 +193,7 @@ func (c *claims) hear(m message, now time.Time) {
 		} else if one.foreign == mac && !one.reported {
 			return
 		}
-		one.foreign, one.heard = mac, now
+		one.foreign, one.heard, one.defers = mac, now, false
 		one.state, one.dueAt, one.sent = steering.ClaimConflict, now.Add(retryAfter), 0
 	}
 }
@@ -148,12 +210,45 @@ func (c *claims) step(now time.Time) (due []output, next time.Time) {
 	next = now.Add(announceEvery)
 	for _, vip := range slices.SortedFunc(maps.Keys(c.byVIP), netip.Addr.Compare) {
 		one := c.byVIP[vip]
+		c.contest(vip, one, now)
+		// Announcements can be lost, so a node that would have to yield looks for a second holder.
+		if one.state == steering.ClaimReplying && !now.Before(one.watchAt) && c.rivals.losesToAny(vip, now) {
+			due, one.watchAt = append(due, output{vip, true}), now.Add(watchEvery)
+		}
 		if !now.Before(one.dueAt) {
 			due = append(due, c.advance(vip, one, now)...)
 		}
 		next = earlier(next, one.dueAt)
 	}
 	return due, next
+}
+
+// contest applies the rules of rivals.go to a VIP that a peer holds too.
+func (c *claims) contest(vip netip.Addr, one *claim, now time.Time) {
+	isHeld := now.Sub(one.held) < helloEvery
+	isRival := c.rivals.has(one.holder) || one.defers && c.rivals.hasLost(one.holder)
+	if !one.defers || !c.rivals.isHealthierThan(one.holder, now) {
+		one.preemptAt = now.Add(preemptAfter)
+	}
+	switch {
+	case one.state == steering.ClaimYielding:
+	case one.state == steering.ClaimReplying:
+		if isHeld && c.rivals.losesTo(one.holder, vip, now) {
+			one.deferUntil(now)
+			c.rivals.yields, c.rivals.dueAt = c.rivals.yields+1, now
+			c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(),
+				Detail: one.holder + " holds it too, and has fewer faults or a higher rank; the two nodes cannot gossip"})
+		}
+	case one.defers && !isRival, !now.Before(one.preemptAt):
+		one.dueAt, one.sent, one.defers = now, probes, false
+	case isHeld && isRival:
+		one.deferUntil(now.Add(watchEvery))
+	}
+}
+
+// deferUntil leaves the VIP to its holder, and sets the time of the next probe.
+func (one *claim) deferUntil(at time.Time) {
+	*one = claim{state: steering.ClaimProbing, dueAt: at, defers: true, holder: one.holder, preemptAt: one.preemptAt}
 }
 
 // advance takes the next step of a claim.
@@ -169,9 +264,12 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 		return nil
 	case one.state != steering.ClaimReplying && one.sent < probes:
 		one.sent, one.dueAt = one.sent+1, now.Add(probeEvery)
+		if one.hurries {
+			one.dueAt, one.hurries = now.Add(objectWithin), false
+		}
 		return []output{{vip, true}}
 	case one.state != steering.ClaimReplying:
-		*one = claim{state: steering.ClaimReplying}
+		*one = claim{state: steering.ClaimReplying, owed: true}
 		c.events = append(c.events,
 			lb.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
 	case one.foreign != "" && now.Sub(one.heard) >= forgetAfter:
@@ -181,7 +279,15 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	if one.sent < len(pauses) {
 		pause = pauses[one.sent]
 	}
-	one.sent, one.announced, one.dueAt = one.sent+1, now, now.Add(pause)
+	// A missing peer may hold the VIP unheard. Each routine announcement would then move the VIP, perhaps to a node that
+	// receives nothing.
+	isDispensable := one.sent > len(pauses) || c.rivals.standing.Unlinked
+	skips := !one.owed && isDispensable && c.rivals.missesPeer(now)
+	one.sent, one.dueAt, one.owed = one.sent+1, now.Add(pause), false
+	if skips {
+		return nil
+	}
+	one.announced = now
 	return []output{{vip, false}}
 }
 

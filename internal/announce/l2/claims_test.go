@@ -27,7 +27,7 @@ type trial struct {
 
 func newTrial(held ...netip.Addr) *trial {
 	start := time.Unix(0, 0)
-	return &trial{claims: newClaims(held, start), now: start}
+	return &trial{claims: newClaims(Options{Held: held}, start), now: start}
 }
 
 func (r *trial) assigned(epoch uint64, vips ...netip.Addr) {
@@ -109,7 +109,7 @@ func TestTheOwnerAnnouncesAgainWhenTheMembersChange(t *testing.T) {
 	r.expect(t, "10s announce", "10.5s announce", "11s announce", "13s announce")
 	r.hear(message{vip: vip, mac: peer}, r.now) // with the epoch of before
 	r.run(5*time.Second, nil)
-	r.expect(t, "16s announce")
+	r.expect(t, "16.5s announce")
 }
 
 func TestTheAddressOfAForeignHostIsNotClaimed(t *testing.T) {

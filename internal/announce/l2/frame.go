@@ -12,6 +12,10 @@ import (
 // Protocol constants for ARP (RFC 826) and neighbour discovery (RFC 4861).
 const (
 	arpSize, arpRequest, arpReply = 28, 1, 2
+	// A hello is an ARP message with the operation OP_EXP1 (RFC 5494), which other hosts ignore. As ARP, it needs no IP
+	// address and passes the host's IP firewall. Flags, yields, faults and the length of the name follow, then the name.
+	arpHello, helloSize   = 24, 11
+	helloAsks, helloHears = 1, 2
 
 	solicitation, advertisement     = 135, 136
 	sourceLinkOption, targetOption  = 1, 2
@@ -32,6 +36,8 @@ type message struct {
 	asks   bool       // the message is a lookup of the address
 	sender netip.Addr // who is asking; unspecified for a host that has no address yet
 	mac    net.HardwareAddr
+	hello  *hello           // if set, the message is about no address
+	to     net.HardwareAddr // the recipient of a hello
 }
 
 // probe returns a frame that looks up an address without giving a sender address (RFC 5227, section 2.1.1, and RFC
@@ -64,6 +70,42 @@ func reply(mac net.HardwareAddr, m message) []byte {
 	return neighbourFrame(advertisement, solicited|override, mac, m.mac, m.vip, m.sender, m.vip, targetOption)
 }
 
+func helloFrame(mac net.HardwareAddr, g greeting) []byte {
+	var flags byte
+	if g.asks {
+		flags |= helloAsks
+	}
+	if g.hears {
+		flags |= helloHears
+	}
+	f := arp(arpHello, mac, netip.IPv4Unspecified(), g.to, g.to, netip.IPv4Unspecified())
+	f = binary.BigEndian.AppendUint64(append(f, flags, g.yields), g.faults)
+	return append(append(f, byte(len(g.from))), g.from...)
+}
+
+// parseHello reads what follows the ARP message. It returns nil if that is truncated.
+func parseHello(b []byte) *hello {
+	if len(b) < helloSize || len(b) < helloSize+int(b[helloSize-1]) {
+		return nil
+	}
+	return &hello{
+		asks: b[0]&helloAsks != 0, hears: b[0]&helloHears != 0, yields: b[1], faults: binary.BigEndian.Uint64(b[2:]),
+		from: string(b[helloSize:][:b[helloSize-1]]),
+	}
+}
+
+// parseFrame reads an Ethernet frame from a packet socket.
+func parseFrame(f []byte) (m message, ok bool) {
+	b := f[ethernetSize:]
+	if binary.BigEndian.Uint16(f[2*linkSize:]) == unix.ETH_P_ARP {
+		return parseARP(b)
+	}
+	if len(b) < ip6Size {
+		return m, false
+	}
+	return parseNeighbour(b[ip6Size:], netip.AddrFrom16([16]byte(b[8:])))
+}
+
 func ethernet(to, from net.HardwareAddr, protocol uint16, size int) []byte {
 	f := make([]byte, 0, ethernetSize+size)
 	f = append(append(f, to...), from...)
@@ -84,6 +126,10 @@ func parseARP(b []byte) (m message, ok bool) {
 	}
 	sender, target := netip.AddrFrom4([4]byte(b[14:18])), netip.AddrFrom4([4]byte(b[24:28]))
 	m = message{vip: sender, sender: sender, mac: bytes.Clone(b[8:14])}
+	if b[7] == arpHello {
+		m.hello, m.to = parseHello(b[arpSize:]), bytes.Clone(b[18:24])
+		return m, m.hello != nil
+	}
 	if b[7] == arpRequest && sender != target {
 		m.vip, m.asks = target, true
 	}

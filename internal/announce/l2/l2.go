@@ -5,7 +5,8 @@
 // host is using the address. BPF programs answer the lookups (Options.ReplyFor), so that replies continue without this
 // process. The Announcer answers any lookups that the programs let through.
 //
-// All methods may be called concurrently. Start reading at Open and Run. The decisions are made in claims.go.
+// All methods may be called concurrently. Start reading at Open and Run. The decisions are made in claims.go, and
+// rivals.go settles conflicts between nodes that cannot gossip.
 package l2
 
 import (
@@ -16,6 +17,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
@@ -30,6 +33,11 @@ type Options struct {
 	ReplyFor func(map[int][]netip.Addr) error
 	Note     func(lb.Event)
 	Log      *slog.Logger
+
+	// The remaining fields are needed only in a cluster.
+	Node     string
+	Standing func() Standing                          // called by Run, twice a second and after each Assign
+	Rank     func(node string, vip netip.Addr) uint64 // must be the same on all nodes; the higher rank wins
 }
 
 // Announcer replies to lookups of the VIPs that are assigned to this node.
@@ -46,6 +54,7 @@ type Announcer struct {
 	mu       sync.Mutex // guards the fields below
 	assigned *steering.Assignment
 	report   steering.ClaimReport
+	rivals   []string
 }
 
 // received is a message that arrived on a link.
@@ -59,7 +68,7 @@ const refreshEvery = 5 * time.Second
 
 // Open opens sockets on the interfaces, in the network namespace of the caller.
 func Open(o Options) *Announcer {
-	a := &Announcer{options: o, received: make(chan received, 64), wake: make(chan struct{}, 1), claims: newClaims(o.Held, time.Now())}
+	a := &Announcer{options: o, received: make(chan received, 64), wake: make(chan struct{}, 1), claims: newClaims(o, time.Now())}
 	for _, name := range o.Interfaces {
 		a.links = append(a.links, &link{name: name, missing: true})
 	}
@@ -85,6 +94,14 @@ func (a *Announcer) Report() steering.ClaimReport {
 	return a.report
 }
 
+// Rivals returns the sorted names of the peers that have shown on the LAN that they live, although they have declared
+// this node dead or the other way round.
+func (a *Announcer) Rivals() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.rivals
+}
+
 // Run claims the assigned VIPs until ctx ends. The programs in the kernel then continue to
 // reply.
 func (a *Announcer) Run(ctx context.Context) error {
@@ -97,6 +114,7 @@ func (a *Announcer) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-a.wake:
+			a.stand()
 			a.assign()
 		case r := <-a.received:
 			a.handle(r)
@@ -106,7 +124,16 @@ func (a *Announcer) Run(ctx context.Context) error {
 			a.refresh()
 		case <-timer.C:
 		}
+		if !time.Now().Before(a.claims.rivals.dueAt) {
+			a.stand()
+		}
 		timer.Reset(time.Until(a.step()))
+	}
+}
+
+func (a *Announcer) stand() {
+	if a.options.Standing != nil {
+		a.claims.stand(a.options.Standing(), time.Now())
 	}
 }
 
@@ -181,18 +208,44 @@ func (a *Announcer) refresh() {
 	a.mu.Unlock()
 }
 
-// receive starts the receivers of a link. If Run is busy, messages are dropped, and their senders repeat them.
-func (a *Announcer) receive(l *link) {
-	deliver := func(m message) {
+// deliverFrom returns a function that passes messages to Run. If Run is busy, they are dropped, and their senders repeat them.
+func (a *Announcer) deliverFrom(l *link) func(message) {
+	return func(m message) {
 		select {
 		case a.received <- received{m, l}:
 		default:
 		}
 	}
-	arp, icmp := l.frames, l.icmp
-	a.receivers.Go(func() { receiveARP(arp, deliver) })
+}
+
+// receive starts the receivers of a link.
+func (a *Announcer) receive(l *link) {
+	arp, icmp, deliver := l.frames, l.icmp, a.deliverFrom(l)
+	a.receivers.Go(func() { receiveFrames(arp, deliver) })
 	if icmp != nil {
 		a.receivers.Go(func() { receiveNeighbours(icmp, deliver) })
+	}
+}
+
+// tapLinks lets the node hear a rival's neighbour advertisements even if the host's firewall drops them. The sockets
+// inspect every IPv6 packet, so they are open only while a peer is lost.
+func (a *Announcer) tapLinks() {
+	contested := len(a.claims.rivals.byName) > 0 || a.claims.rivals.missesPeer(time.Now())
+	wanted := contested && slices.ContainsFunc(a.claims.assignment.VIPs, netip.Addr.Is6)
+	for _, l := range a.links {
+		switch {
+		case !wanted && l.tap != nil:
+			l.tap.Close()
+			l.tap = nil
+		case wanted && l.tap == nil && l.icmp != nil:
+			tap, err := openFrames(l.index, unix.ETH_P_IPV6, onlyAdvertisements)
+			if err != nil {
+				a.options.Log.Debug("receive neighbour advertisements", "interface", l.name, "err", err)
+				continue
+			}
+			l.tap = tap
+			a.receivers.Go(func() { receiveFrames(tap, a.deliverFrom(l)) })
+		}
 	}
 }
 
@@ -202,6 +255,10 @@ func (a *Announcer) handle(r received) {
 	case a.own[r.mac.String()]:
 		if a.noteTwin(r.on, r.mac) {
 			a.refresh()
+		}
+	case r.hello != nil:
+		if a.own[r.to.String()] { // a switch floods hellos for a dead node to all ports
+			a.claims.hearHello(*r.hello, r.mac.String(), time.Now())
 		}
 	// Ignore a message from a link on which this VIP is not announced. In that network, the same address is not ours.
 	case !slices.Contains(a.homes(r.vip), r.on):
@@ -220,6 +277,13 @@ func (a *Announcer) step() time.Time {
 	if !slices.Equal(before, a.claims.replying()) {
 		a.refresh()
 	}
+	a.tapLinks()
+	// Hellos go first, so that a peer knows this node's faults when it hears an announcement.
+	for _, g := range a.claims.rivals.step(a.claims.assignment.Peers, time.Now()) {
+		for _, l := range a.links {
+			a.send(l, helloFrame(l.mac, g))
+		}
+	}
 	a.publish()
 	for _, o := range due {
 		for _, l := range a.homes(o.vip) {
@@ -232,7 +296,7 @@ func (a *Announcer) step() time.Time {
 			}
 		}
 	}
-	return next
+	return earlier(next, a.claims.rivals.dueAt)
 }
 
 // publish reports events and the state of the claims.
@@ -241,6 +305,7 @@ func (a *Announcer) publish() {
 	a.claims.events = nil
 	a.mu.Lock()
 	a.report.Claims = a.claims.list()
+	a.rivals = slices.Sorted(maps.Keys(a.claims.rivals.byName))
 	for _, e := range events {
 		if e.Kind == conflictEvent {
 			a.report.Conflicts++

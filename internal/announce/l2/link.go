@@ -27,6 +27,7 @@ type link struct {
 
 	frames *os.File // sends all frames and receives ARP; nil while the interface is missing
 	icmp   *os.File // receives neighbour discovery; nil without IPv6
+	tap    *os.File // see Announcer.tapLinks; normally nil
 }
 
 // refresh updates l from the interface's current state. The result is true if refresh opened new sockets, for example
@@ -54,7 +55,7 @@ func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 	}
 	l.close()
 	l.index = iface.Index
-	l.frames, err = openFrames(l.index)
+	l.frames, err = openFrames(l.index, unix.ETH_P_ARP, nil)
 	if err != nil {
 		return false, fmt.Errorf("receive ARP on %s: %w", l.name, err)
 	}
@@ -66,25 +67,43 @@ func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 }
 
 func (l *link) close() {
-	for _, f := range []*os.File{l.frames, l.icmp} {
+	for _, f := range []*os.File{l.frames, l.icmp, l.tap} {
 		if f != nil {
 			f.Close() // ends the goroutine that receives from f
 		}
 	}
-	l.frames, l.icmp, l.twin = nil, nil, nil
+	l.frames, l.icmp, l.tap, l.twin = nil, nil, nil, nil
 }
 
-// openFrames opens a packet socket that receives only ARP, so it adds no cost to other packets.
-func openFrames(index int) (*os.File, error) {
+// onlyAdvertisements is a socket filter for IPv6 frames. It passes neighbour advertisements that no router has forwarded.
+var onlyAdvertisements = []unix.SockFilter{
+	{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: ethernetSize + 6}, // the next header and the hop limit
+	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.IPPROTO_ICMPV6<<8 | 255, Jf: 3},
+	{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: ethernetSize + ip6Size},
+	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: advertisement, Jf: 1},
+	{Code: unix.BPF_RET, K: maxFrame},
+	{Code: unix.BPF_RET},
+}
+
+const maxFrame = 512 // longer frames are truncated
+
+// openFrames opens a packet socket that receives only one protocol, so it adds no cost to other packets.
+func openFrames(index int, protocol uint16, filter []unix.SockFilter) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: netdev.NetworkOrder(unix.ETH_P_ARP), Ifindex: index}); err != nil {
+	if filter != nil {
+		err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
+	}
+	if err == nil {
+		err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: netdev.NetworkOrder(protocol), Ifindex: index})
+	}
+	if err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
-	return os.NewFile(uintptr(fd), "arp"), nil
+	return os.NewFile(uintptr(fd), "frames"), nil
 }
 
 // openICMP opens an ICMPv6 socket for neighbour discovery. A packet socket is not used, because it would have to
@@ -128,9 +147,9 @@ func control(f *os.File, do func(fd int) error) error {
 
 const retryReceive = 100 * time.Millisecond // after an error
 
-// receiveARP calls deliver() for each ARP message that arrives. It returns when the socket is closed.
-func receiveARP(from *os.File, deliver func(message)) {
-	frame := make([]byte, 128)
+// receiveFrames calls deliver() for each message from a packet socket. It returns when the socket is closed.
+func receiveFrames(from *os.File, deliver func(message)) {
+	frame := make([]byte, maxFrame)
 	for {
 		n, err := from.Read(frame)
 		if errors.Is(err, os.ErrClosed) {
@@ -140,7 +159,7 @@ func receiveARP(from *os.File, deliver func(message)) {
 			time.Sleep(retryReceive)
 			continue
 		}
-		if m, ok := parseARP(frame[ethernetSize:n]); ok {
+		if m, ok := parseFrame(frame[:n]); ok {
 			deliver(m)
 		}
 	}

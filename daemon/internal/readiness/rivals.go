@@ -1,0 +1,58 @@
+package readiness
+
+import (
+	"maps"
+	"math"
+	"time"
+)
+
+// Faults summarises a node's own faults. Nodes that cannot gossip cannot confirm each other's faults, so they compare
+// these summaries to decide which of them holds a VIP.
+type Faults struct {
+	// Score counts the faults in one byte for each severity, with the worst severity in the highest byte. So a fault that
+	// two nodes share, such as a dead pool, does not hide a further fault on one of them.
+	Score uint64
+	Link  bool // a link or a gateway has failed
+}
+
+// scorer computes Faults.
+type scorer struct {
+	// failed holds when each check of client traffic last failed. A node that has yielded its VIPs gets no traffic, and
+	// would soon seem healthy. So while it has rivals, only a success ends such a fault.
+	failed map[Check]time.Time
+}
+
+func (s *scorer) score(own report, in input, now time.Time) (f Faults) {
+	if len(in.rivals) == 0 || s.failed == nil {
+		s.failed = map[Check]time.Time{}
+	}
+	maps.DeleteFunc(s.failed, func(c Check, at time.Time) bool { return in.results[c].succeeded.After(at) })
+	var counts [lostLink + 1]int
+	for c := range own.Faults {
+		if !c.needsTraffic() {
+			counts[c.severity()]++
+		} else if s.failed[c].IsZero() && len(s.failed) < maxFaults {
+			s.failed[c] = now
+		}
+	}
+	counts[lostPool] += len(s.failed)
+	if own.Standby || own.Withdrawn { // the node wants no traffic, which weighs less than any fault
+		counts[healthy]++
+	}
+	for severity, count := range counts {
+		f.Score |= uint64(min(count, math.MaxUint8)) << (8 * severity)
+	}
+	f.Link = counts[lostLink] > 0
+	return f
+}
+
+// rivalMembers returns the rivals that still own rows, because their XDP program answers heartbeats. That says nothing
+// about the network stack above it. An excluded node has none, since it leaves the traffic to the majority.
+func (in input) rivalMembers() (names []string) {
+	for _, name := range in.rivals {
+		if in.peers[name].unresponsive && !in.excluded {
+			names = append(names, name)
+		}
+	}
+	return names
+}

@@ -1,0 +1,34 @@
+package readiness
+
+import (
+	"testing"
+	"time"
+)
+
+func TestOnlyASuccessEndsAFaultOfTrafficWhileTheNodeHasRivals(t *testing.T) {
+	var s scorer
+	now, in, closed := time.Unix(1, 0), input{rivals: []string{"b"}}, handshakeCheck+"web"
+	shared := report{Faults: map[Check]string{route4Check: "", poolCheck + "dead": ""}}
+	before := s.score(shared, in, now)
+	broken := s.score(report{Faults: map[Check]string{route4Check: "", poolCheck + "dead": "", closed: ""}}, in, now)
+	if broken.Score <= before.Score {
+		t.Errorf("shared faults hide another one: the score goes from %x to %x", before.Score, broken.Score)
+	}
+	now = now.Add(time.Hour)
+	if got := s.score(shared, in, now); got != broken {
+		t.Errorf("without traffic, the score is %x", got.Score)
+	}
+	in.results = map[Check]result{closed: {succeeded: now}}
+	if got := s.score(shared, in, now); got != before {
+		t.Errorf("after a success, the score is %x", got.Score)
+	}
+}
+
+func TestNoConnectionIsForwardedToARivalThatDoesNotGossip(t *testing.T) {
+	for _, unresponsive := range []bool{false, true} {
+		now, in := time.Unix(1, 0), input{rivals: []string{"b"}, peers: map[string]peer{"b": {weighted: true, unresponsive: unresponsive}}}
+		if _, s, _ := newTracker("a", false, now).step(in, now); s.LocalOnly != unresponsive {
+			t.Errorf("with the peer %+v, the state is %+v", in.peers["b"], s)
+		}
+	}
+}
