@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -32,6 +33,10 @@ type trafficCounter struct {
 	accepted map[string]float64 // by listener
 	pools    map[string]readiness.PoolCounts
 	poolsAt  time.Time
+
+	// proxied caches the pools that workers use, because finding them reads every route.
+	proxied   map[string]bool
+	proxiedIn *config.Config
 }
 
 // take returns the counts since its last call, for readiness.NewTraffic. On an idle node it does not query the workers.
@@ -51,7 +56,7 @@ func (c *trafficCounter) take(pending bool) (counts readiness.Counts) {
 		c.addAccepted(counts.Clients, now.Samples, d.node.Snapshot())
 		if mayWithdraw {
 			counts.Pools = c.takePools(now.Backends)
-			addNATFlows(counts, s)
+			c.addNATFlows(counts, s)
 		}
 	case mayWithdraw && time.Since(c.poolsAt) >= idlePoolsEvery:
 		counts.Pools = c.takePools(d.supervisor.LastStats().Backends)
@@ -80,7 +85,10 @@ func (c *trafficCounter) takePools(loads []stats.BackendLoad) map[string]readine
 
 // addNATFlows counts the completed handshakes of a NAT service as successes for the service's pool. The fast path
 // counts handshakes by VIP, so the pool is known only if all NAT services on the VIP use the same pool.
-func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
+//
+// A pool that the workers use too is left out. NAT bypasses the host's firewall, so its successes would hide that the
+// workers' connections fail.
+func (c *trafficCounter) addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 	pools, mixed := map[netip.Addr]string{}, map[netip.Addr]bool{}
 	for _, service := range s.Config.Services {
 		if vip := service.Bind.Addr().Unmap(); service.IsNAT() {
@@ -88,8 +96,11 @@ func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 			pools[vip] = service.Pool
 		}
 	}
+	if len(pools) > 0 && c.proxiedIn != s.Config {
+		c.proxied, c.proxiedIn = s.Config.ProxiedPools(), s.Config
+	}
 	for vip, pool := range pools {
-		if !mixed[vip] {
+		if !mixed[vip] && !c.proxied[pool] {
 			sum := counts.Pools[pool]
 			sum.Reached += counts.Clients[netip.AddrPortFrom(vip, 0)].Completed
 			counts.Pools[pool] = sum

@@ -27,7 +27,7 @@ import (
 //   - The peer's successful handshakes must come from different flows. Otherwise an attacker could repeat one flow,
 //     which always reaches the same peer.
 //   - A node reports no fault while handshakes complete at any of its VIPs. Otherwise an attacker could stage a fault
-//     at a listener that has no real clients.
+//     at a listener that has no real clients. Listeners and NAT services count separately; see trafficPath.
 const (
 	stallMemory = 10 * time.Second // how long an unsuccessful attempt counts towards a fault
 	stallAfter  = 2 * time.Second  // how long after the first SYN a missing handshake counts as a fault
@@ -168,7 +168,7 @@ func (t *Traffic) add(counts Counts, began, now time.Time) {
 	for pool, c := range counts.Pools {
 		record(connectCheck+Check(pool), steering.Handshakes{SYNs: c.Reached + c.Unconnected, Completed: c.Reached})
 	}
-	next, served := &trafficResults{checks: map[Check]result{}}, t.lastHandshake()
+	next, served := &trafficResults{checks: map[Check]result{}}, t.lastHandshakes()
 	for c, all := range t.history {
 		at, isListener := strings.CutPrefix(string(c), string(handshakeCheck))
 		memory := stallMemory
@@ -181,7 +181,7 @@ func (t *Traffic) add(counts Counts, began, now time.Time) {
 		case len(all) == 0:
 			delete(t.history, c)
 		case isListener:
-			next.checks[c] = all.judgeHandshakes(served, now)
+			next.checks[c] = all.judgeHandshakes(served[c.path()], now)
 			if all.judgeHandshakes(all.lastSuccess(), now).failed || all.clientsRepeat(now) {
 				next.stalled = append(next.stalled, at)
 			}
@@ -199,12 +199,30 @@ func (t *Traffic) add(counts Counts, began, now time.Time) {
 	}
 }
 
-// lastHandshake returns when a client last connected to any VIP. It skips listeners that have completed handshakes but
-// counted no SYNs. Their clients are on this host, or connect to one of the host's own addresses rather than to a VIP.
-func (t *Traffic) lastHandshake() (last time.Time) {
-	for _, all := range t.history {
-		if at := all.lastSuccess(); at.After(last) && all.sum().Flows != 0 {
-			last = at
+// trafficPath is the way of a connection through the node. XDP forwards packets past the host's firewall and sockets,
+// so a success on one path says nothing about the other.
+type trafficPath int
+
+const (
+	throughSockets trafficPath = iota
+	throughXDP
+)
+
+const natSuffix = " (NAT)" // ends the name of the check for a VIP's NAT services
+
+func (c Check) path() trafficPath {
+	if strings.HasSuffix(string(c), natSuffix) {
+		return throughXDP
+	}
+	return throughSockets
+}
+
+// lastHandshakes returns when a client last connected to any VIP, by path. It skips listeners that have completed handshakes
+// but counted no SYNs. Their clients are on this host, or connect to one of the host's own addresses rather than to a VIP.
+func (t *Traffic) lastHandshakes() (last [throughXDP + 1]time.Time) {
+	for c, all := range t.history {
+		if at := all.lastSuccess(); at.After(last[c.path()]) && all.sum().Flows != 0 {
+			last[c.path()] = at
 		}
 	}
 	return last
@@ -308,7 +326,7 @@ func isSpread(sum steering.Handshakes) bool {
 
 func targetName(at netip.AddrPort) string {
 	if at.Port() == 0 {
-		return at.Addr().String() + " (NAT)"
+		return at.Addr().String() + natSuffix
 	}
 	return at.String()
 }

@@ -225,3 +225,22 @@ func TestAFaultNeedsManyFlowsAndAPeerWithoutAFlood(t *testing.T) {
 		}
 	}
 }
+
+func TestAHandshakeCancelsOnlyFaultsOfItsOwnPath(t *testing.T) {
+	nat, other := netip.AddrPortFrom(web.Addr(), 0), netip.AddrPortFrom(web.Addr(), 80)
+	for _, c := range []struct {
+		broken, working netip.AddrPort
+		fails           bool
+	}{{web, nat, true}, {nat, web, true}, {web, other, false}, {nat, netip.AddrPortFrom(web.Addr().Next(), 0), false}} {
+		h, now := NewTraffic(nil, func() {}), time.Unix(1, 0)
+		for range 10 {
+			h.add(Counts{Clients: map[netip.AddrPort]steering.Handshakes{
+				c.broken: {Flows: 0x3ff, SYNs: 10}, c.working: {Flows: 0x3ff, SYNs: 10, Completed: 10},
+			}}, now, now.Add(measureEvery))
+			now = now.Add(measureEvery)
+		}
+		if got := h.latest.Load().checks[handshakeCheck+Check(targetName(c.broken))].failed; got != c.fails {
+			t.Errorf("while %s works, the check of %s fails: %t", c.working, c.broken, got)
+		}
+	}
+}
