@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
@@ -52,6 +53,7 @@ func (d *daemon) readinessView() readiness.View {
 	if d.announcer != nil {
 		v.Rivals = d.announcer.Rivals()
 	}
+	v.Crashes = d.supervisor.CrashesSince(time.Now().Add(-readiness.CrashMemory))
 	v.Stalled, v.Accepting = s.Stalled, hasReadyWorker(s)
 	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedShared
 	for _, vip := range s.VIPs {

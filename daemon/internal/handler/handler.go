@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/acme"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/daemon/internal/readiness"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -51,6 +52,7 @@ type Parts struct {
 type Workers interface {
 	Workers() []api.Worker
 	Crashes() []stats.Crash
+	CrashesSince(time.Time) int
 	Profile(context.Context, api.ProfileRequest) ([]byte, error)
 	FailedRequests() []stats.FailedRequest
 	Connections(stats.ConnectionQuery) stats.Connections
@@ -87,6 +89,8 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	c.parts.Timeline.count(counters)
 	out.Recent = c.recentTraffic(&s)
 	out.Problems = append(out.Problems, c.parts.Problems...)
+	crashes := c.parts.Workers.CrashesSince(c.parts.Now().Add(-readiness.CrashMemory))
+	out.Problems = append(out.Problems, readiness.CrashProblems(s.Name, crashes)...)
 	out.Problems = append(out.Problems, c.parts.Node.FullDisk()...)
 	out.Problems = append(out.Problems, c.parts.Certificates.Problems()...)
 	if c.parts.UpgradeAwaits != nil {
@@ -184,9 +188,9 @@ func (c adminHandler) Crashes(context.Context) ([]stats.Crash, error) {
 }
 
 // Ready returns the reason why this node should get no new traffic, or nil.
-func (c adminHandler) Ready() error { return readiness(c.parts.Node.Snapshot()) }
+func (c adminHandler) Ready() error { return checkReady(c.parts.Node.Snapshot()) }
 
-func readiness(s *node.Snapshot) error {
+func checkReady(s *node.Snapshot) error {
 	switch {
 	case !s.Serving:
 		return errors.New("the first configuration is not applied yet")

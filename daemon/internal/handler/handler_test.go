@@ -529,14 +529,14 @@ func TestEveryKindOfErrorHasAnAnswer(t *testing.T) {
 
 func TestANodeThatIsNotReadyReportsTheReason(t *testing.T) {
 	s := snapshot(t)
-	if err := readiness(s); err != nil {
+	if err := checkReady(s); err != nil {
 		t.Errorf("a serving node: %v", err)
 	}
 	s.Drain = node.DrainStatus{Draining: true, Since: time.Unix(1, 0)}
-	if err := readiness(s); err == nil || err.Error() != "draining" {
+	if err := checkReady(s); err == nil || err.Error() != "draining" {
 		t.Errorf("a draining node: %v", err)
 	}
-	if err := readiness(&node.Snapshot{}); err == nil {
+	if err := checkReady(&node.Snapshot{}); err == nil {
 		t.Error("a node that has not begun is ready")
 	}
 }

@@ -67,6 +67,7 @@ type View struct {
 	Outdated     string   // why the node lacks the cluster's shared configuration; normally empty
 	Current      bool     // the node runs the cluster's shared configuration
 	Rivals       []string // see l2.Announcer.Rivals
+	Crashes      int      // how many workers crashed within CrashMemory
 }
 
 // inUse returns a copy of v without the backends that get no new requests, and also returns the set of those backends.
@@ -200,7 +201,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	view, unused := c.opts.View().inUse()
 	c.opts.Health.Ignore(unused)
 	in := input{standby: view.Standby, excluded: view.Excluded, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
-	in.rivals = view.Rivals
+	in.rivals, in.crashes = view.Rivals, view.Crashes
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
 	}

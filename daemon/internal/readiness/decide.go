@@ -107,6 +107,11 @@ type report struct {
 	Confirms     map[string][]Check `json:"confirms,omitempty"`
 	VIPs         []netip.Addr       `json:"vips"`                    // the VIPs that the node can serve, sorted
 	ProbeTargets []netip.Addr       `json:"probe_targets,omitempty"` // see UplinkStatus
+	// Cause says why the node withdrew. It outlasts the fault, for as long as the node stays withdrawn.
+	Cause string `json:"cause,omitempty"`
+	// Crashes counts the workers that crashed within CrashMemory. It is only shown, and withdraws no node: if a request
+	// causes the crashes, it would follow the traffic to the peers.
+	Crashes int `json:"crashes,omitempty"`
 }
 
 // reports maps a member's name to its report. The map covers the live members that are not on standby.

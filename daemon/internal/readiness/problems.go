@@ -4,12 +4,21 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
 const tunnelFix = "permit UDP port 6080 between the nodes, requests and replies, and check that `lbctl status` shows XDP on both"
+
+const excludedText = "its gossip does not reach the other nodes, which serve without it"
+
+// The status reports a node on which repeatedCrashes workers have crashed within CrashMemory.
+const (
+	CrashMemory     = 5 * time.Minute
+	repeatedCrashes = 3
+)
 
 // problems explains each withdrawal in the cluster, and any fault on this node that has not led to a withdrawal.
 func (t *tracker) problems(all reports, out decision, s State) (problems []api.Problem) {
@@ -25,9 +34,11 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 			text, do = all.explain(name, append([]Check{r.Suspicion}, out[name]...))
 		} else if len(out[name]) > 0 {
 			text, do = all.explain(name, out[name])
+		} else if r.Cause != "" {
+			text = "its last fault was that " + r.Cause
 		}
 		if name == t.self && s.Excluded {
-			text, do = "its gossip does not reach the other nodes, which serve without it", "permit the port of cluster.bind between the nodes, for TCP and UDP"
+			text, do = excludedText, "permit the port of cluster.bind between the nodes, for TCP and UDP"
 		}
 		if r.Suspicion.needsTraffic() {
 			text += "; it returns when a trial connection succeeds"
@@ -52,6 +63,16 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 			Do:   "check the address and the firewall of that node (ip -br address; nft list ruleset)"})
 	}
 	return problems
+}
+
+// CrashProblems returns the problem, if any, of a node on which this many workers have crashed within CrashMemory.
+func CrashProblems(node string, crashes int) []api.Problem {
+	if crashes < repeatedCrashes {
+		return nil
+	}
+	return []api.Problem{{Subject: "node " + node,
+		Text: fmt.Sprintf("its workers crash repeatedly: at least %d times in the last %.0f minutes", crashes, CrashMemory.Minutes()),
+		Do:   "run `lbctl worker crashes` on that node; if the workers were killed, check its memory limit"}}
 }
 
 // explain describes the first cause of a withdrawal, and how to fix that cause.

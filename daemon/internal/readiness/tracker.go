@@ -65,6 +65,7 @@ type input struct {
 	peers        map[string]peer // the other members that are not dead
 	results      map[Check]result
 	rivals       []string // see View.Rivals
+	crashes      int      // see View.Crashes
 }
 
 // peer is another member.
@@ -114,8 +115,9 @@ type tracker struct {
 	down      map[string]time.Time    // when each peer stopped answering heartbeats
 
 	withdrawn              bool
-	suspicion              Check // the check that withdrew the node, if the evidence was indirect
-	trial                  int   // the node's share of its weight during a trial; see State.Trial
+	suspicion              Check  // the check that withdrew the node, if the evidence was indirect
+	cause                  string // see report.Cause
+	trial                  int    // the node's share of its weight during a trial; see State.Trial
 	trialBegan, trialGrown time.Time
 	trialFailed            bool           // an attempt has failed in the current trial
 	lastCause              time.Time      // when there was last a reason to be withdrawn
@@ -181,7 +183,15 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 		t.restore(now)
 	}
 
-	own.Withdrawn, own.Suspicion = t.withdrawn, t.suspicion
+	switch {
+	case !t.withdrawn:
+		t.cause = ""
+	case in.excluded:
+		t.cause = excludedText
+	case lasts:
+		t.cause, _ = candidates.explain(t.self, causes)
+	}
+	own.Withdrawn, own.Suspicion, own.Cause, own.Crashes = t.withdrawn, t.suspicion, t.cause, in.crashes
 	candidates[t.self] = own
 	s = State{Withdrawn: t.withdrawn, Trial: t.trial, LocalOnly: keepsConnections(own, in, serving, unreachable)}
 	s.Rivals = in.rivalMembers()
@@ -196,6 +206,9 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 		}
 	}
 	s.Problems = t.problems(candidates, out, s)
+	for _, name := range slices.Sorted(maps.Keys(in.peers)) {
+		s.Problems = append(s.Problems, CrashProblems(name, in.peers[name].report.Crashes)...)
+	}
 	return own, s, append(fresh, again...)
 }
 

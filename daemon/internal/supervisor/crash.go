@@ -126,3 +126,14 @@ func (sv *Supervisor) Crashes() []stats.Crash {
 	}
 	return out
 }
+
+// CrashesSince counts the crash reports that are newer than a time, without reading them.
+func (sv *Supervisor) CrashesSince(since time.Time) (count int) {
+	for _, path := range sv.crashReports() {
+		var at int64
+		if _, err := fmt.Sscanf(filepath.Base(path), "crash-%d-", &at); err == nil && at > since.UnixMilli() {
+			count++
+		}
+	}
+	return count
+}
