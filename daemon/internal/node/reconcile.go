@@ -113,6 +113,7 @@ func (n *Node) observe() plan.Observed {
 		f.Tags = c.Tags()
 		f.Peers, f.Served, f.Silent = c.Peers(), gossip.ByMember(vipsTopic.ReadCached(c, &n.observed.vips)), n.silentPeers()
 		f.Stale, f.CutOff = n.stalePeers(f.Peers, f.Epochs), n.cutOffPeers()
+		f.Stale = append(f.Stale, n.observed.readiness.Rivals...) // they have epochs of their own
 		f.Moved = n.pinned.moved
 		f.Published, f.AwaitsFlows = n.observeFlows(f.Epochs)
 		f.CacheAddresses, f.CacheSecrets = n.cacheAddresses(f.Config), c.CacheSecrets()

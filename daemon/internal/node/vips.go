@@ -103,9 +103,7 @@ func (n *Node) stalePeers(peers []api.Peer, epochs []steering.Epoch) (names []st
 		// holds several epochs, the membership has probably changed recently. In that case, assume that the peer is
 		// stale.
 		theirs := n.configStatuses()[p.Name].Epoch
-		isBehind := theirs != epochs[0].Digest() && (theirs != 0 || len(epochs) > 1)
-		hasOwnEpoch := slices.Contains(n.observed.readiness.Rivals, p.Name)
-		if isBehind || hasOwnEpoch {
+		if theirs != epochs[0].Digest() && (theirs != 0 || len(epochs) > 1) {
 			names = append(names, p.Name)
 		}
 	}

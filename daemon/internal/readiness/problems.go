@@ -57,7 +57,7 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		problems = append(problems, api.Problem{Subject: "tunnel", Do: tunnelFix,
 			Text: "no replies to heartbeats from " + words.SomeOf(names) + ", so this node serves all new connections that it receives"})
 	}
-	for _, name := range s.Rivals {
+	for _, name := range t.bypassed {
 		problems = append(problems, api.Problem{Subject: "node " + name,
 			Text: "runs, but has lost contact with this node, so this node forwards no new connections to it",
 			Do:   "check the address and the firewall of that node (ip -br address; nft list ruleset)"})

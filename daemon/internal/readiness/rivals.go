@@ -3,6 +3,7 @@ package readiness
 import (
 	"maps"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -46,11 +47,14 @@ func (s *scorer) score(own report, in input, now time.Time) (f Faults) {
 	return f
 }
 
-// rivalMembers returns the rivals that still own rows, because their XDP program answers heartbeats. That says nothing
+// rivalsToBypass returns the rivals that still own rows, because their XDP program answers heartbeats. That says nothing
 // about the network stack above it. An excluded node has none, since it leaves the traffic to the majority.
-func (in input) rivalMembers() (names []string) {
+func (t *tracker) rivalsToBypass(in input) (names []string) {
 	for _, name := range in.rivals {
-		if in.peers[name].unresponsive && !in.excluded {
+		p, isMember := in.peers[name]
+		// A rival that can still send gossip seems alive from time to time.
+		isCutOff := p.unresponsive || slices.Contains(t.bypassed, name)
+		if isMember && isCutOff && !in.excluded {
 			names = append(names, name)
 		}
 	}

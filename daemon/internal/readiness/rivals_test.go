@@ -24,11 +24,16 @@ func TestOnlyASuccessEndsAFaultOfTrafficWhileTheNodeHasRivals(t *testing.T) {
 	}
 }
 
-func TestNoConnectionIsForwardedToARivalThatDoesNotGossip(t *testing.T) {
-	for _, unresponsive := range []bool{false, true} {
-		now, in := time.Unix(1, 0), input{rivals: []string{"b"}, peers: map[string]peer{"b": {weighted: true, unresponsive: unresponsive}}}
-		if _, s, _ := newTracker("a", false, now).step(in, now); s.LocalOnly != unresponsive {
-			t.Errorf("with the peer %+v, the state is %+v", in.peers["b"], s)
+func TestAnUnresponsiveRivalGetsNoConnectionsUntilItFindsThisNodeAgain(t *testing.T) {
+	now, b := time.Unix(1, 0), []string{"b"}
+	tr := newTracker("a", false, now)
+	for i, c := range []struct {
+		rivals                  []string
+		unresponsive, localOnly bool
+	}{{nil, true, false}, {b, false, false}, {b, true, true}, {b, false, true}, {nil, false, false}} {
+		in := input{rivals: c.rivals, peers: map[string]peer{"b": {weighted: true, unresponsive: c.unresponsive}}}
+		if _, s, _ := tr.step(in, now); s.LocalOnly != c.localOnly {
+			t.Errorf("step %d: the state is %+v", i, s)
 		}
 	}
 }

@@ -51,7 +51,7 @@ type State struct {
 	// LocalOnly is set if new connections must stay on this node, because some member that owns rows cannot take them.
 	LocalOnly      bool
 	WithdrawnPeers []string // sorted
-	// Rivals lists the members that answer heartbeats, but have declared this node dead. It is sorted.
+	// Rivals lists the peers that run, but divide the VIPs without this node. It is sorted.
 	Rivals   []string
 	Problems []api.Problem
 }
@@ -113,6 +113,7 @@ type tracker struct {
 	confirmed map[Check]time.Time     // when each of this node's faults became a reason to withdraw
 	listed    map[string]time.Time    // when each peer became a live member
 	down      map[string]time.Time    // when each peer stopped answering heartbeats
+	bypassed  []string                // see rivalsToBypass
 
 	withdrawn              bool
 	suspicion              Check  // the check that withdrew the node, if the evidence was indirect
@@ -194,8 +195,11 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	own.Withdrawn, own.Suspicion, own.Cause, own.Crashes = t.withdrawn, t.suspicion, t.cause, in.crashes
 	candidates[t.self] = own
 	s = State{Withdrawn: t.withdrawn, Trial: t.trial, LocalOnly: keepsConnections(own, in, serving, unreachable)}
-	s.Rivals = in.rivalMembers()
-	s.LocalOnly = s.LocalOnly || s.Rivals != nil
+	t.bypassed = t.rivalsToBypass(in)
+	if len(in.rivals) > 0 && !in.excluded {
+		s.Rivals = in.rivals
+	}
+	s.LocalOnly = s.LocalOnly || t.bypassed != nil
 	s.Unlinked = slices.ContainsFunc(candidates.confirmed(t.self), func(c Check) bool { return c.severity() == lostLink })
 	if t.withdrawn {
 		s.Kept, s.Excluded = lackedBy(in, serving), in.excluded

@@ -91,16 +91,16 @@ func newClaims(o Options, now time.Time) *claims {
 
 // assign updates the claims to match the VIPs that the cluster now assigns to this node.
 func (c *claims) assign(a steering.Assignment, now time.Time) {
-	// If a peer is missing, this node may be the one that is cut off, and must not draw the VIPs back from their new holder.
-	missesPeer := c.rivals.missesPeer(now)
-	again := a.Epoch != c.assignment.Epoch && !missesPeer
+	// A new epoch without a peer is no reason to announce: this node may be the one that is cut off.
+	isSplit := c.rivals.isSplit(now)
+	again := a.Epoch != c.assignment.Epoch && !isSplit
 	c.assignment = a
 	for _, vip := range a.VIPs {
 		one := c.byVIP[vip]
 		switch {
 		case one == nil && slices.Contains(a.Inherited, vip):
 			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now, sent: probes}
-			if missesPeer || len(c.rivals.byName) > 0 {
+			if isSplit {
 				c.byVIP[vip].sent, c.byVIP[vip].hurries = probes-1, true
 			}
 		case one == nil:

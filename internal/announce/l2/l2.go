@@ -94,8 +94,7 @@ func (a *Announcer) Report() steering.ClaimReport {
 	return a.report
 }
 
-// Rivals returns the sorted names of the peers that have shown on the LAN that they live, although they have declared
-// this node dead or the other way round.
+// Rivals returns the sorted names of the peers that have said on the LAN that they have lost this node.
 func (a *Announcer) Rivals() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -230,8 +229,7 @@ func (a *Announcer) receive(l *link) {
 // tapLinks lets the node hear a rival's neighbour advertisements even if the host's firewall drops them. The sockets
 // inspect every IPv6 packet, so they are open only while a peer is lost.
 func (a *Announcer) tapLinks() {
-	contested := len(a.claims.rivals.byName) > 0 || a.claims.rivals.missesPeer(time.Now())
-	wanted := contested && slices.ContainsFunc(a.claims.assignment.VIPs, netip.Addr.Is6)
+	wanted := a.claims.rivals.isSplit(time.Now()) && slices.ContainsFunc(a.claims.assignment.VIPs, netip.Addr.Is6)
 	for _, l := range a.links {
 		switch {
 		case !wanted && l.tap != nil:
@@ -305,7 +303,7 @@ func (a *Announcer) publish() {
 	a.claims.events = nil
 	a.mu.Lock()
 	a.report.Claims = a.claims.list()
-	a.rivals = slices.Sorted(maps.Keys(a.claims.rivals.byName))
+	a.rivals = a.claims.rivals.asking()
 	for _, e := range events {
 		if e.Kind == conflictEvent {
 			a.report.Conflicts++

@@ -127,7 +127,7 @@ func (r *rivals) has(name string) bool {
 // hasLost reports whether this node divides the VIPs without the peer.
 func (r *rivals) hasLost(name string) bool {
 	contact := r.standing.Peers[name]
-	return contact == Dead || contact == Unresponsive && r.has(name)
+	return contact == Dead || contact == Unresponsive && r.byName[name].asks
 }
 
 // missesPeer reports whether a lost peer might hold VIPs without this node being able to tell.
@@ -138,6 +138,14 @@ func (r *rivals) missesPeer(now time.Time) bool {
 		}
 	}
 	return false
+}
+
+// isSplit reports whether some peer may be dividing the VIPs on its own.
+func (r *rivals) isSplit(now time.Time) bool { return len(r.byName) > 0 || r.missesPeer(now) }
+
+// asking returns the sorted names of the rivals that have lost this node.
+func (r *rivals) asking() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.byName)), func(name string) bool { return !r.byName[name].asks })
 }
 
 // nameOf returns the rival with this MAC address, or "".

@@ -231,3 +231,15 @@ func TestOnlyACompleteHelloIsRead(t *testing.T) {
 		}
 	}
 }
+
+func TestADeafStandbyTakesTheVIPOnlyOnce(t *testing.T) {
+	for seed := range uint64(20) {
+		s := newSegment(seed, 2)
+		s.moves, s.nodes[1].deaf = 0, true
+		s.inform()
+		s.run(70 * time.Second)
+		if s.moves != 2 {
+			t.Errorf("seed %d: the VIP moved %d times", seed, s.moves)
+		}
+	}
+}

@@ -1,0 +1,13 @@
+package l2
+
+import (
+	"encoding/hex"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/golden"
+)
+
+func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
+	f := helloFrame(own, greeting{hello{from: "edge-1", faults: 1 << 48, asks: true, yields: 7}, peer})
+	golden.Check(t, golden.Stable("frames.json", map[string]string{"hello": hex.EncodeToString(f)}))
+}
