@@ -13,6 +13,7 @@ jobs:
           - { suite: consistency }
           - { suite: services }
           - { suite: diagnosis }
+          - { suite: conflicts, packages: nftables }
           - { suite: busy-cluster, packages: nftables e2fsprogs }
           - { suite: applications, packages: npm }
           - { suite: plain-twin }
