@@ -73,7 +73,8 @@ func at(host int, port uint16) netip.AddrPort { return netip.AddrPortFrom(addres
 // visit calls use with a site that serves. Sites with different numbers can exist at the same time.
 func visit(ctx context.Context, number, nodes int, use func(*site) error) error {
 	plan := lan.Plan{
-		Name: fmt.Sprint("cirque-vip", number), LBD: *lbd, Logs: fmt.Sprint("bin/conflicts-logs/", number), Nodes: nodes, Routed: true, IPv6: true,
+		Name: fmt.Sprint("cirque-vip", number), LBD: *lbd, Logs: fmt.Sprint("bin/conflicts-logs/", number),
+		Nodes: nodes, Routed: true, IPv6: true,
 	}
 	return lan.Visit(plan, func(built *lan.Site) error {
 		s := &site{Site: built}
@@ -133,7 +134,8 @@ func (s *site) watchRouter() error {
 	go func() {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			var mac string
-			if _, err := fmt.Sscanf(lines.Text(), address(vipHost).String()+" dev eth0 lladdr %s", &mac); err == nil && s.mac.Swap(mac) != mac {
+			_, err := fmt.Sscanf(lines.Text(), address(vipHost).String()+" dev eth0 lladdr %s", &mac)
+			if err == nil && s.mac.Swap(mac) != mac {
 				s.moves.Add(1)
 			}
 		}

@@ -47,7 +47,8 @@ func newSegment(seed uint64, nodes int) *segment {
 	s := &segment{random: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(0, 0), plant: func(*hello) {}}
 	rank := func(name string, _ netip.Addr) uint64 { return uint64('9' - name[0]) }
 	for i := range nodes {
-		s.nodes = append(s.nodes, &station{claims: newClaims(Options{Node: fmt.Sprint(i), Rank: rank}, s.now), mac: []byte{2, 0, 0, 0, 0, byte(i)}})
+		c := newClaims(Options{Node: fmt.Sprint(i), Rank: rank}, s.now)
+		s.nodes = append(s.nodes, &station{claims: c, mac: []byte{2, 0, 0, 0, 0, byte(i)}})
 	}
 	s.inform()
 	s.run(10 * time.Second)
