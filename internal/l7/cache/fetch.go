@@ -86,6 +86,7 @@ type fetch struct {
 	fullSince time.Duration // loop time since which the bytes in f.pending have been waiting
 	size      int64         // body bytes received so far
 	openEnded bool          // the length of the body is unknown
+	wasLeased bool          // a reader's lease has kept the fetch running
 	bodyEnded bool          // the body is complete
 	begins    bool          // the next RunLater must begin the exchange
 	cancelled bool          // the next RunLater must end the exchange

@@ -29,6 +29,8 @@ const (
 	reviewEvery = 250 * time.Millisecond
 	// unreadFor is how long a body of unknown length is fetched without a reader. Such a body may never end.
 	unreadFor = time.Minute
+	// stalledFor replaces unreadFor once the body is too large to be kept; see awaitsReader.
+	stalledFor = 5 * time.Second
 )
 
 // clientCounts counts the uses of a resource, in total and per client network. Networks with the same hash are counted
@@ -143,8 +145,10 @@ func (f *fetch) review() {
 	case f.claim == nil && f.fill == nil:
 		f.cancel()
 		return
-	case len(f.flight.Readers) > 0, f.forAll && !f.responded, f.fill != nil && f.fill.Read(l.Time()):
+	case len(f.flight.Readers) > 0, f.forAll && !f.responded:
 		f.readAt = l.Now()
+	case f.fill != nil && f.fill.Read(l.Time()):
+		f.readAt, f.wasLeased = l.Now(), true
 	case !f.mayRunUnread() && (f.fill == nil || f.fill.Abandon(l.Time())):
 		f.cancel()
 		return
@@ -155,7 +159,9 @@ func (f *fetch) review() {
 // mayRunUnread reports whether the fetch may continue although no request needs it. If so, it counts the fetch against
 // the client's share.
 func (f *fetch) mayRunUnread() bool {
-	if f.openEnded && (f.size > f.cache.limit || f.thread.Loop.Now()-f.readAt > unreadFor) {
+	switch unread := f.thread.Loop.Now() - f.readAt; {
+	case f.awaitsReader() && unread <= stalledFor:
+	case f.openEnded && (f.size > f.cache.limit || unread > unreadFor):
 		return false
 	}
 	if c := &f.thread.cache.Memory.Abandoned; f.counted == nil && c.Total.Load() < unattendedLimit(f.pool) &&
@@ -163,4 +169,15 @@ func (f *fetch) mayRunUnread() bool {
 		f.countIn(c)
 	}
 	return f.counted != nil
+}
+
+// awaitsReader reports whether a body that is too large to be kept has lost its last reader on another thread. An expired
+// lease does not tell whether that reader has left or its thread has stalled. So the fetch pauses before it gives up.
+func (f *fetch) awaitsReader() bool {
+	if !f.wasLeased || f.fill == nil {
+		return false
+	}
+	isOutgrown := f.openEnded && f.size > f.cache.limit
+	isRead := len(f.flight.Readers) > 0 || f.fill.Read(f.thread.Loop.Time())
+	return isOutgrown && !isRead
 }

@@ -56,13 +56,13 @@ func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 }
 
 // pauseForStore stops reading from the backend for storeTick if the store is full, or if a reader has asked for a
-// pause. It reports whether it paused.
+// pause or may have stalled. It reports whether it paused.
 //
 // A reader in another worker can ask at any moment, but the pause must take effect only here. Anywhere else, no timer
 // would be set to end it.
 func (f *fetch) pauseForStore() bool {
 	l := f.thread.Loop
-	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(l.Time())
+	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && (f.fill.Paused(l.Time()) || f.awaitsReader())
 	if f.waitsForStore {
 		l.Set(&f.timer, storeTick, f)
 	}

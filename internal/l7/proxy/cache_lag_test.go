@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // These tests are not parallel: they fill the cache, and a loop that pauses for cachestore.LeaseTime loses its slices.
@@ -121,4 +123,46 @@ func TestAFetchWaitsForItsOnlyReader(t *testing.T) {
 		t.Errorf("the slow client pins %d segments", pinned)
 	}
 	slow.complete(t)
+}
+
+func TestAFetchWaitsBrieflyForAReaderWhoseWorkerStalls(t *testing.T) {
+	for stall, survives := range map[time.Duration]bool{2 * time.Second: true, 8 * time.Second: false} {
+		t.Run(stall.String(), func(t *testing.T) {
+			memory, err := cachestore.Create(64 << 20)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { memory.Close() })
+			small := cacheFilter(func(s *stock.CacheSettings) { s.MaxObject = 4 << 10 })
+			options := labOptions{cache: memory, filters: map[string]l7.Filter{"cache": small}}
+			addr, accepted := startPassiveOrigin(t)
+			a, b := cached(t, options, []string{"cache"}, addr), cached(t, options, []string{"cache"}, addr)
+
+			gone := a.dial().send(asking)
+			backend := <-accepted
+			backend.request()
+			backend.send("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+			gone.head()
+			reader := b.dial().send(asking)
+			reader.head()
+			gone.Reset()
+			excess := strings.Repeat("b", 0x2000)
+			backend.send("2000\r\n" + excess + "\r\n")
+			a.advance(cachestore.LeaseTime)
+
+			runOnLoop(b, func() {
+				a.clock.passed.Add(int64(stall))
+				a.finishTurn()
+			})
+			if isOpen := !backend.hasInput(); isOpen != survives {
+				t.Fatalf("the fetch is running: %v, want %v", isOpen, survives)
+			}
+			if survives {
+				backend.send("1\r\nc\r\n0\r\n\r\n")
+				if got, _ := reader.chunks(); got != "a"+excess+"c" {
+					t.Errorf("the reader got %s", shorten(got))
+				}
+			}
+		})
+	}
 }
