@@ -86,13 +86,13 @@ func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 	testenv.SkipIfShort(t)
 	var running atomic.Pointer[lab]
 	f := l7.Filter{Blocking: true, Upstream: func(*l7.Session, *l7.Request) error {
-		running.Load().advance(600 * time.Millisecond)
+		running.Load().advance(queueTimeout * 6 / 10)
 		return nil
 	}}
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
 		strings.Replace(routeWithFilters([]string{"f"}, o.addr), "app: {",
-			"app: { connections: { connect_timeout: 1s, per_backend: 1 },", 1))
+			"app: { connections: { per_backend: 1 },", 1))
 	running.Store(l)
 	var clients sync.WaitGroup
 	for range 2 {
