@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -26,6 +27,8 @@ type raw struct {
 	enc   *hpack.Encoder
 
 	resets atomic.Int64 // RST_STREAM frames that awaitRequest has read
+
+	timedOut bool // next has returned "EOF" although the connection is open
 }
 
 func (l *lab) raw() *raw {
@@ -94,6 +97,7 @@ func (r *raw) next() string {
 	for {
 		f, err := r.fr.ReadFrame()
 		if err != nil {
+			r.timedOut = os.IsTimeout(err)
 			return "EOF"
 		}
 		switch f := f.(type) {
@@ -135,7 +139,12 @@ func ending(end bool) string {
 func (r *raw) want(frames ...string) {
 	r.t.Helper()
 	for _, want := range frames {
-		if got := r.next(); got != want {
+		r.timedOut = false
+		got := r.next()
+		if r.timedOut {
+			got = "a timeout"
+		}
+		if got != want {
 			r.t.Fatalf("got %s, want %s", got, want)
 		}
 	}
