@@ -49,6 +49,8 @@ const (
 	FilterAnswer    Reason = "filter_answer"    // a filter generated the response
 	StreamBudget    Reason = "stream_budget"    // HTTP/2: too many resets, control frames or empty frames
 	NotCached       Reason = "not_cached"       // 504: the client wants a stored response only, and none is usable
+	FolderError     Reason = "folder_error"     // 503: a folder cannot be read now; or a file changed while it was sent
+	AccelRedirect   Reason = "accel_redirect"   // 502: a backend sent an X-Accel-Redirect that the route does not permit
 	Draining        Reason = "draining"         // lbd closed the connection or stream because it drains
 	OperatorClosed  Reason = "operator_closed"  // an operator closed the client connection
 	TLSHandshake    Reason = "tls_handshake"    // the TLS handshake with the client failed

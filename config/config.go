@@ -15,7 +15,7 @@
 //
 // A field with its zero value gets the default. Where zero is a valid value other than the default, the field is a
 // pointer: write HTTP2: new(false). To replace a default list with an empty one, use a non-nil empty slice. Relative
-// file names are resolved against the working directory, except that a Folder needs an absolute path. ${NAME} is not
+// file names are resolved against the working directory. ${NAME} is not
 // expanded.
 //
 // Lists of permitted clients are pointers too: write Client: &networks. If the list that your program has loaded is

@@ -786,8 +786,11 @@ type Route struct {
 	Redirect *Redirect `key:"redirect"`
 	// Fixed response without a backend.
 	Respond *Respond `key:"respond"`
-	// Folder whose files the route serves.
+	// Folder whose files the route serves. If the route also has a pool,
+	// that gets the requests for missing files, and all methods but GET and HEAD.
 	Files *Folder `key:"files"`
+	// Let backends respond with a file by naming it in the header X-Accel-Redirect. Default: that header gives a 502.
+	AccelRedirect *AccelRedirect `key:"accel_redirect"`
 	// Handler serves the requests in the worker, in place of a Pool. It may block. nethttp.Handler has the details.
 	Handler http.Handler
 }
@@ -1255,16 +1258,34 @@ type Respond struct {
 
 // Folder is the action of a route that serves files.
 type Folder struct {
-	// Absolute path of the folder. It replaces the prefix in `match.path`: with the prefix `/static`, a request for
+	// Path of the folder. It replaces the prefix in `match.path`: with the prefix `/static`, a request for
 	// /static/a.css gets a.css in this folder. Each node needs its own copy, which `workers.user` must be able to read.
 	// Required.
-	Root string `key:"root"`
+	Folder string `key:"folder"`
 	// File to serve when a request names a folder. lbd never lists a folder's contents.
 	// Default: index.html.
 	Index string `key:"index"`
-	// File below `root` to serve in place of missing files, for a single-page application. Default: missing files get a
-	// 404.
+	// Other names to look for, in order, such as `{path}.html`. The requested name comes first, unless the list has
+	// `{path}` in another place. Default: only the requested name.
+	Try []string `key:"try"`
+	// File to serve in place of missing pages, for a single-page application. A browser's request for a missing script,
+	// style sheet or image still gets a 404. Default: missing files get a 404.
 	Fallback string `key:"fallback"`
+	// Another directory in which symbolic links may end. Default: links must end in the folder.
+	Links string `key:"links"`
+	// Send the `.br`, `.zst` or `.gz` file beside a file to clients that accept it.
+	Precompressed bool `key:"precompressed"`
+}
+
+// AccelRedirect says what a route does with responses that have the header X-Accel-Redirect.
+type AccelRedirect struct {
+	// Folder whose files the backends may name. No route may serve it. Default: none, which requires `pass`.
+	Folder string `key:"folder"`
+	// Beginning of the header's path, which the folder replaces.
+	// Default: /.
+	Prefix string `key:"prefix"`
+	// Pass the header on to an nginx in front of lbd, in place of serving a folder.
+	Pass bool `key:"pass"`
 }
 
 // ClientTLS configures TLS to backends.

@@ -51,7 +51,7 @@ func TestFoldersFollowReloadsUpgradesAndDeploys(t *testing.T) {
 	}
 	expect("backend app/1")
 	sh("ln -s 2 app/next; mv -T app/next app/current")
-	expect("backend app/2")
+	s.until("the deploy shows", func() bool { return get() == "backend app/2" })
 	s.until("the old workers have ended", func() bool { return len(s.workers()) == 2 })
 	s.upgradeWorkers(c.Process)
 	s.until("the old workers have ended", func() bool { return len(s.workers()) == 2 })
@@ -63,19 +63,23 @@ func TestFoldersFollowReloadsUpgradesAndDeploys(t *testing.T) {
 	}
 	load.endUnfailed(t)
 
-	sh("rm -r app/2/public")
-	expect("Service Unavailable\n")
-	s.until("the status names the folder", func() bool { return s.hasProblem("cannot read the folder") })
-	sh("cp -r app/1/public app/2")
-	expect("backend app/1")
+	sh("ln -sfn / app/current")
+	s.until("the route fails", func() bool { return strings.Contains(get(), "folder_error") })
+	s.configure("  - { match: { path: [/static, /other] }, files: " + dir + "/app/current/public }")
+	if code, text := s.reload(); code != 0 {
+		t.Fatalf("a bad link prevents a reload: exit %d, %s", code, text)
+	}
 	sh("ln -sfn ../far/3 app/current")
-	s.until("new workers serve the other place", func() bool { return get() == "backend far/3" && !s.hasProblem("folder") })
+	s.until("the other place is served", func() bool { return get() == "backend far/3" })
+	if !slices.Equal(s.pids(), workers) {
+		t.Errorf("a deploy has replaced the workers %v by %v", workers, s.pids())
+	}
 	if out := text(s.admin(), "http://lbd/v1/status"); !strings.Contains(out, "files "+dir) {
 		t.Errorf("the status is %s", out)
 	}
 }
 
-func TestFoldersThatAreUnreadableOrSecretAreRejected(t *testing.T) {
+func TestFoldersThatAreUnreadableOrSecretFailOnlyTheirRoute(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	dir, sh := publicDir(t)
@@ -89,8 +93,11 @@ func TestFoldersThatAreUnreadableOrSecretAreRejected(t *testing.T) {
 		if code, text := s.lbd("validate"); code != exitConfig || !strings.Contains(text, want) {
 			t.Errorf("validate %s: exit %d, %s", root, code, text)
 		}
-		if code, text := s.reload(); code != exitConfig || s.generation() != "1@test" {
+		if code, text := s.reload(); code != 0 {
 			t.Errorf("reload %s: exit %d, %s", root, code, text)
+		}
+		if got := text(http.DefaultClient, s.url()+"static/lbd.yaml"); !strings.Contains(got, "folder_error") {
+			t.Errorf("%s serves %q", root, got)
 		}
 	}
 }
@@ -98,16 +105,16 @@ func TestFoldersThatAreUnreadableOrSecretAreRejected(t *testing.T) {
 func TestFoldersBesideKeysGrantOnlyThemselves(t *testing.T) {
 	dir, sh := publicDir(t)
 	sh("mkdir -p tls/www gossip/www")
-	c, err := parse("", []byte(strings.ReplaceAll(`
+	c, err := parse(filepath.Join(dir, "lbd.yaml"), []byte(strings.ReplaceAll(`
 node: { address: 10.0.0.1 }
 cluster: { bind: "10.0.0.1:7946", key_file: gossip/key }
 listeners: { web: { bind: ":443", protocol: https, tls: { certificates: [ cert: DIR/tls/with-key.pem ] } } }
-routes: [ files: DIR/tls/www, files: DIR/gossip/www, files: DIR/tls, files: DIR/gossip ]`, "DIR", dir)))
+routes: [ files: DIR/tls/www, files: ./gossip/www, files: DIR/tls, files: DIR/gossip ]`, "DIR", dir)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := folders.NewPolicy(c, filepath.Join(dir, "lbd.yaml")).Survey(nil)
-	if len(s.Problems) != 2 || len(s.Grants) != 2 || s.Grants[0].Path != dir+"/tls/www" || s.Grants[1].Path != dir+"/gossip/www" {
-		t.Errorf("grants %v, problems %v", s.Grants, s.Problems)
+	trees, problems := folders.NewPolicy(c).Grant().Trees, folders.Check(c, nil)
+	if len(problems) != 2 || !slices.Equal(trees, []string{dir + "/gossip/www", dir + "/tls/www"}) {
+		t.Errorf("trees %v, problems %v", trees, problems)
 	}
 }

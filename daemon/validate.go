@@ -43,12 +43,12 @@ func newValidate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		absent, err := checkFolders(cfg, *file, *skipMissing)
+		absent, err := checkFolders(cfg, *skipMissing)
 		if err != nil {
 			return err
 		}
 		missing = append(missing, absent...)
-		notes := originOf(*file).Notes(cfg, files)
+		notes := append(originOf(*file).Notes(cfg, files), cfg.Conceal(folders.Notes(cfg))...)
 		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s)\n", *file, contentsOf(cfg))
 		if missing != nil {
 			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
@@ -116,11 +116,11 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (files map[stri
 
 // checkFolders checks the folders that routes serve. If skipMissing is set, the folders that do not exist are returned
 // in missing.
-func checkFolders(c *config.Config, file string, skipMissing bool) (missing []string, err error) {
+func checkFolders(c *config.Config, skipMissing bool) (missing []string, err error) {
 	var errs config.Errors
-	for _, p := range supervisor.SurveyFolders(folders.NewPolicy(c, file), c.Workers.User).Problems {
+	for _, p := range supervisor.CheckFolders(c) {
 		if skipMissing && p.IsMissing {
-			missing = append(missing, p.Root)
+			missing = append(missing, p.Folder)
 		} else {
 			errs = append(errs, p.Err)
 		}

@@ -391,9 +391,18 @@ routes: # Rules that assign HTTP requests to pools
       file: /etc/lbd/favicon.ico # File with the response body, up to 1 MiB
   - match: { path: /app }
     files: # Folder whose files the route serves
-      root: /srv/www # Absolute path of the folder
+      folder: /srv/www # Path of the folder
       index: index.html # File to serve when a request names a folder
-      fallback: index.html # File below `root` to serve in place of missing files, for a single-page application
+      try: ["{path}.html"] # Other names to look for, in order, such as `{path}.html`
+      fallback: index.html # File to serve in place of missing pages, for a single-page application
+      links: /srv/shared # Another directory in which symbolic links may end
+      precompressed: true # Send the `.br`, `.zst` or `.gz` file beside a file to clients that accept it
+  - match: { path: /invoices }
+    pool: shop
+    accel_redirect: # Let backends respond with a file by naming it in the header X-Accel-Redirect
+      folder: /srv/invoices # Folder whose files the backends may name
+      prefix: /protected # Beginning of the header's path, which the folder replaces
+      pass: false # Pass the header on to an nginx in front of lbd, in place of serving a folder
   # Without this route, the last one would forward the requests for the API that the first one does not match.
   - { match: { path: "~(?i)^/api(/|$)" }, respond: { status: 403 } }
   - pool: shop

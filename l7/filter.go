@@ -160,8 +160,8 @@ type Filter struct {
 	// filter or the pool's balancer selects the backend.
 	//
 	// Take care with Pick in a listener's filter, because it runs before the route's filters. Some routes use their
-	// last filter to serve an http.Handler or a folder. Return nil for such a route, so that its own filter gets the
-	// request.
+	// last filter to serve an http.Handler. Return nil for such a route, so that its own filter gets the request. Pick
+	// does not run if a folder responds.
 	//
 	// The proxy never substitutes another backend for Pick's choice. If the chosen backend has just been drained or
 	// removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.

@@ -84,6 +84,8 @@ type Config struct {
 	// L4 services, by name: the kernel forwards their packets to backends, without a proxy.
 	Services []*Service `yaml:"services" by:"Name"`
 
+	file         string                       // Options.File
+	included     []string                     // the names of the included files
 	files        []fileGroup                  // the files that the document names, for ReadFiles
 	uses         map[string]fileUse           // the files that grant access
 	pieces       map[textDigest]*checkedPiece // checked pools and certificates, which a later parse can reuse

@@ -3,6 +3,7 @@ package config
 import (
 	"io/fs"
 	"path"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -10,19 +11,52 @@ import (
 
 // Folder is the action of a route that serves files.
 type Folder struct {
-	// Absolute path of the folder. It replaces the prefix in `match.path`: with the prefix `/static`, a request for
+	// Path of the folder. It replaces the prefix in `match.path`: with the prefix `/static`, a request for
 	// /static/a.css gets a.css in this folder. Each node needs its own copy, which `workers.user` must be able to read.
-	Root string `yaml:"root" need:"true" short:"true"`
+	Folder string `yaml:"folder" need:"true" short:"true"`
 	// File to serve when a request names a folder. lbd never lists a folder's contents.
 	Index string `yaml:"index" default:"index.html"`
-	// File below `root` to serve in place of missing files, for a single-page application. Default: missing files get a
-	// 404.
+	// Other names to look for, in order, such as `{path}.html`. The requested name comes first, unless the list has
+	// `{path}` in another place. Default: only the requested name.
+	Try []string `yaml:"try" range:"1..8"`
+	// File to serve in place of missing pages, for a single-page application. A browser's request for a missing script,
+	// style sheet or image still gets a 404. Default: missing files get a 404.
 	Fallback string `yaml:"fallback"`
+	// Another directory in which symbolic links may end. Default: links must end in the folder.
+	Links string `yaml:"links"`
+	// Send the `.br`, `.zst` or `.gz` file beside a file to clients that accept it.
+	Precompressed bool `yaml:"precompressed"`
 
-	named fileName // Root and its position in the document
+	named fileName // Folder and its position in the document
 }
 
-// ErrorAt returns an error at the position of Root in the document.
+// AccelRedirect says what a route does with responses that have the header X-Accel-Redirect.
+type AccelRedirect struct {
+	// Folder whose files the backends may name. No route may serve it. Default: none, which requires `pass`.
+	Folder string `yaml:"folder"`
+	// Beginning of the header's path, which the folder replaces.
+	Prefix string `yaml:"prefix" default:"/"`
+	// Pass the header on to an nginx in front of lbd, in place of serving a folder.
+	Pass bool `yaml:"pass"`
+
+	named fileName // Folder and its position in the document
+}
+
+// Files returns the folder that backends may name, or nil if there is none. a may be nil.
+func (a *AccelRedirect) Files() *Folder {
+	if a == nil || a.Pass {
+		return nil
+	}
+	return &Folder{Folder: a.Folder, named: a.named}
+}
+
+// PathPlaceholder stands for the requested name in Folder.Try.
+const PathPlaceholder = "{path}"
+
+// HasPool reports whether the route names a pool, or several.
+func (r *Route) HasPool() bool { return r.Pool != "" || r.Split != nil }
+
+// ErrorAt returns an error at the position of Folder in the document.
 func (f *Folder) ErrorAt(message, hint string) *Error {
 	e := f.named.at
 	e.Code, e.Message, e.Hint = CodeFileRead, message, hint
@@ -59,68 +93,107 @@ func (r *Route) hasRole(role Role) bool {
 	return slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return f.role.Has(role) })
 }
 
-func (v *validator) folder(f *Folder) {
+func (v *validator) folder(r *Route) {
+	f := r.Files
 	if f == nil {
 		return
 	}
-	f.named = v.fileAt(f.Root, &f.Root)
-	if v.has(&f.Root) && (!path.IsAbs(f.Root) || strings.ContainsAny(f.Root, "{\x00")) {
-		v.errorf(&f.Root, CodeRouteAnswer, "such as /srv/www, without placeholders", "%q is not the absolute path of a folder", f.Root)
-	}
-	f.Root = path.Clean(f.Root)
+	f.named = v.fileAt(f.Folder, &f.Folder)
+	v.folderPath(&f.Folder)
+	v.folderPath(&f.Links)
 	if !IsServable(f.Index) || strings.Contains(f.Index, "/") {
 		v.errorf(&f.Index, CodeRouteAnswer, "such as index.html", "%q is not the name of an index file", f.Index)
 	}
-	if v.has(&f.Fallback) && !IsServable(f.Fallback) {
+	for i, try := range f.Try {
+		name := strings.TrimPrefix(strings.Replace(try, PathPlaceholder, "/a", 1), "/")
+		if !IsServable(name) || strings.ContainsAny(name, "{}$") {
+			v.errorf(&f.Try[i], CodeRouteAnswer, `such as "{path}.html" or "{path}/index.html"`, "%q is not a file in the folder", try)
+		}
+	}
+	switch {
+	case !v.has(&f.Fallback):
+	case !IsServable(f.Fallback):
 		v.errorf(&f.Fallback, CodeRouteAnswer, "such as index.html, without a slash or a leading dot",
-			"%q is not a file below root", f.Fallback)
+			"%q is not a file in the folder", f.Fallback)
+	case r.HasPool():
+		v.errorf(&f.Fallback, CodeRouteAnswer, "remove fallback, or give the pool its own route",
+			"the pool of this route gets the requests for missing files")
 	}
 }
 
-// noteOpenFolders warns if one route serves a folder to everybody while another route restricts access to it.
-func (v *validator) noteOpenFolders() {
-	open := map[string][]int{} // route indices, by root folder
-	for i, r := range v.config.Routes {
-		if r.Files != nil && !r.hasRole(Authorizes|RewritesPath) && len(r.Match.Client) == 0 {
-			open[r.Files.Root] = append(open[r.Files.Root], i)
+// folderPath checks the path of a folder, if it is set, and makes it absolute.
+func (v *validator) folderPath(at *string) {
+	if !v.has(at) {
+		return
+	}
+	lacksBase := !path.IsAbs(*at) && v.options.File == ""
+	if *at == "" || lacksBase || strings.ContainsAny(*at, "{\x00") {
+		v.errorf(at, CodeRouteAnswer, "such as /srv/www, without placeholders", "%q is not the path of a folder", *at)
+	}
+	*at = absoluteBeside(v.options.File, *at)
+}
+
+// absoluteBeside resolves a name against the directory of a file.
+func absoluteBeside(file, name string) string {
+	if !filepath.IsAbs(name) {
+		name = filepath.Join(filepath.Dir(file), name)
+	}
+	if absolute, err := filepath.Abs(name); err == nil {
+		return absolute
+	}
+	return name
+}
+
+func (v *validator) accelRedirect(r *Route) {
+	a := r.AccelRedirect
+	if a == nil {
+		return
+	}
+	a.named = v.fileAt(a.Folder, &a.Folder)
+	v.folderPath(&a.Folder)
+	switch {
+	case r.Redirect != nil, r.Respond != nil, r.Files != nil && !r.HasPool():
+		v.errorf(a, CodeRouteAnswer, "move it to the route of the application", "this route has no backend that could send the header")
+	case a.Pass == v.has(&a.Folder):
+		v.errorf(a, CodeRouteAnswer, "such as { prefix: /protected, folder: /srv/private }", "accel_redirect needs either folder or pass")
+	case !strings.HasPrefix(a.Prefix, "/"):
+		v.errorf(&a.Prefix, CodeRouteAnswer, "such as /protected", "%q does not begin with a slash", a.Prefix)
+	}
+}
+
+// privateFolders checks that no route serves a folder which is meant for X-Accel-Redirect.
+func (v *validator) privateFolders() {
+	served := map[string]*Route{}
+	for _, r := range v.config.Routes {
+		if r != nil && r.Files != nil {
+			served[r.Files.Folder] = r
 		}
 	}
-	for i, guarded := range v.config.Routes {
-		if guarded.Files == nil || !guarded.hasRole(Authorizes) || len(guarded.wholeFolderAt()) == 0 {
+	for _, r := range v.config.Routes {
+		if r == nil || r.AccelRedirect.Files() == nil {
 			continue
 		}
-		for root := guarded.Files.Root; root != "/"; root = path.Dir(root) {
-			for _, k := range open[root] {
-				v.noteOpenFolder(v.config.Routes[k], guarded, i < k)
+		f := r.AccelRedirect.Files()
+		for dir := f.Folder; len(dir) > 1; dir = path.Dir(dir) {
+			if open := served[dir]; open != nil {
+				e := f.ErrorAt("the route on line "+LineIn(open.File, open.Line)+" serves this folder without asking a backend",
+					"move the protected files out of "+dir)
+				e.Code = CodeRouteAnswer
+				v.errs = append(v.errs, e)
 			}
 		}
 	}
 }
 
-func (v *validator) noteOpenFolder(open, guarded *Route, isGuardFirst bool) {
-	for _, prefix := range open.wholeFolderAt() {
-		target := path.Join(prefix, guarded.Files.Root[len(open.Files.Root):])
-		takes := func(own string) bool { return strings.HasPrefix(target+"/", strings.TrimSuffix(own, "/")+"/") }
-		if !isGuardFirst || !coversHosts(guarded.Match.Host, open.Match.Host) || !slices.ContainsFunc(guarded.wholeFolderAt(), takes) {
-			v.noteIn(open, wholeRoute, "move that folder out of this one, or add its filters here",
-				"requests for %s get the files in %s without passing the guard of the route in line %d",
-				target, guarded.Files.Root, guarded.Line)
-		}
-	}
-}
-
-// wholeFolderAt returns the paths below which the route serves all of its folder.
-func (r *Route) wholeFolderAt() []string {
-	if len(r.Match.Path) == 0 {
-		return []string{"/"}
-	}
-	return r.FolderPrefixes()
-}
-
-// SecretFiles returns the files and directories that hold keys, passwords or private data, as the document names them.
-// No served folder may contain any of them.
+// SecretFiles returns the absolute paths of the files and directories that hold keys, passwords or private data. The
+// files of the configuration are among them. No served folder may contain any of them.
 func (c *Config) SecretFiles() []string {
 	all := []string{c.Node.DataDir, c.Node.RunDir}
+	for _, name := range append([]string{c.file}, c.included...) {
+		if name != "" {
+			all = append(all, absoluteBeside("", name))
+		}
+	}
 	for _, settings := range []any{c.Cluster, c.ACME, c.Announce} {
 		all = appendSecrets(all, reflect.ValueOf(settings))
 	}
@@ -151,7 +224,11 @@ func (c *Config) SecretFiles() []string {
 			all = append(all, names...)
 		}
 	}
-	return slices.DeleteFunc(all, func(name string) bool { return name == "" })
+	all = slices.DeleteFunc(all, func(name string) bool { return name == "" })
+	for i := range all {
+		all[i] = absoluteBeside(c.file, all[i])
+	}
+	return all
 }
 
 // appendSecrets appends the values of all keys below v whose names end in _file, such as key_file and token_file.

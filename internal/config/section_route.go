@@ -35,8 +35,11 @@ type Route struct {
 	Redirect *Redirect `yaml:"redirect"`
 	// Fixed response without a backend.
 	Respond *Respond `yaml:"respond"`
-	// Folder whose files the route serves. The path alone is enough: `files: /srv/www`.
+	// Folder whose files the route serves. The path alone is enough: `files: /srv/www`. If the route also has a pool,
+	// that gets the requests for missing files, and all methods but GET and HEAD.
 	Files *Folder `yaml:"files" json:",omitzero"`
+	// Let backends respond with a file by naming it in the header X-Accel-Redirect. Default: that header gives a 502.
+	AccelRedirect *AccelRedirect `yaml:"accel_redirect" json:",omitzero"`
 
 	Line int    `yaml:"-"` // where the route begins in the document; its default name in logs
 	File string `yaml:"-"` // the included file that Line refers to; "" for the main file
@@ -45,7 +48,7 @@ type Route struct {
 }
 
 // OnlyPicks reports whether the route names no pool, and relies on a filter to pick the backend. This includes routes
-// that serve files, because a filter does that too. All such routes use DefaultPool.
+// that only serve files, because their cache needs a pool. All such routes use DefaultPool.
 func (r *Route) OnlyPicks() bool {
 	return r.Pool == "" && r.Split == nil && r.Redirect == nil && r.Respond == nil
 }

@@ -66,6 +66,8 @@ func (v *validator) all() {
 	v.discoveredPorts()
 	v.binds()
 	v.fragments()
+	v.privateFolders()
+	v.config.file = v.options.File
 	v.config.files = v.files()
 	v.notes()
 }

@@ -28,7 +28,6 @@ func (v *validator) notes() {
 	v.noteRouted()
 	v.noteTrace()
 	v.noteShadowed()
-	v.noteOpenFolders()
 	v.noteChangedHeaders()
 	for _, r := range v.config.Routes {
 		v.noteRoute(r)

@@ -2,7 +2,6 @@ package config
 
 import (
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 
@@ -75,17 +74,7 @@ func (r *Respond) hasType() bool {
 }
 
 // FileType returns the media type for the name of the file, or "".
-func (r *Respond) FileType() string { return fileTypes[strings.ToLower(path.Ext(r.File))] }
-
-// fileTypes maps extensions to media types. Package mime is not used, because it reads files on the host, and all nodes
-// must send the same type.
-var fileTypes = map[string]string{
-	".html": "text/html; charset=utf-8", ".txt": "text/plain; charset=utf-8", ".css": "text/css; charset=utf-8",
-	".js": "text/javascript; charset=utf-8", ".json": "application/json", ".webmanifest": "application/manifest+json",
-	".xml": "application/xml", ".pdf": "application/pdf", ".woff2": "font/woff2",
-	".ico": "image/x-icon", ".png": "image/png", ".jpg": "image/jpeg", ".jpeg": "image/jpeg", ".gif": "image/gif",
-	".svg": "image/svg+xml", ".webp": "image/webp", ".avif": "image/avif",
-}
+func (r *Respond) FileType() string { return MediaType(r.File) }
 
 // maxResponseFile bounds respond.file, in bytes. Each file stays in the memory of every worker.
 const maxResponseFile = 1 << 20

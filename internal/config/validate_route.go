@@ -30,7 +30,8 @@ func (v *validator) route(r *Route) {
 	v.split(r.Split)
 	v.redirect(r.Redirect, r.Match.Path)
 	v.respond(r)
-	v.folder(r.Files)
+	v.folder(r)
+	v.accelRedirect(r)
 	v.retry(r)
 	v.timeout(&r.Timeout)
 }
@@ -73,11 +74,13 @@ func (v *validator) retry(r *Route) {
 	}
 }
 
-// action checks that a route has exactly one action: pool, split, redirect, respond or files.
+// action checks that a route has exactly one action: pool, split, redirect, respond or files. A pool or a split may
+// have files beside it.
 func (v *validator) action(r *Route) {
-	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond), v.has(&r.Files)); n {
+	onlyFiles := v.has(&r.Files) && !v.has(&r.Pool) && !v.has(&r.Split)
+	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond), onlyFiles); n {
 	case 1:
-		if at := slices.IndexFunc(r.Filters, picks); at >= 0 && (r.Redirect != nil || r.Respond != nil) {
+		if at := slices.IndexFunc(r.Filters, picks); at >= 0 && (r.Redirect != nil || r.Respond != nil || onlyFiles) {
 			v.errorNode(r.Filters[at].place, CodeRouteAction, "reject requests in a Request phase",
 				"this route needs no backend, so %s would never pick one", r.Filters[at].Name)
 		}

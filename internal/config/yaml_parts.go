@@ -62,6 +62,7 @@ func (p *parse) readFiles(files []part, choose func(key string) section) {
 	c := p.config
 	main := p.read(c, files[0], choose)
 	for _, f := range files[1:] {
+		c.included = append(c.included, f.file)
 		var more Config
 		list := p.read(&more, f, func(key string) section {
 			if slices.Contains(includedSections, key) {

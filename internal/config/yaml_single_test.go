@@ -31,6 +31,7 @@ var singles = map[string]string{
 	"listeners.*.tls.alpn":                     `{ pools: { a: { backends: [] } }, listeners: { a: { bind: ":993", protocol: tls, pool: a, tls: { certificates: [{ cert: a.pem, key: a.key }], alpn: %s } } } } | imap`,
 	"listeners.*.proxy_protocol.from":          `{ listeners: { a: { bind: ":80", proxy_protocol: { from: %s } } } } | 10.0.0.0/8`,
 	"routes":                                   `{ routes: %s } | { respond: { status: 204 } }`,
+	"routes.*.files.try":                       `{ routes: [{ files: { folder: /srv/www, try: %s } }] } | "{path}.html"`,
 	"routes.*.match.listener":                  `{ listeners: { a: { bind: ":80" } }, routes: [{ match: { listener: %s }, respond: {} }] } | a`,
 	"routes.*.match.host":                      `{ routes: [{ match: { host: %s }, respond: {} }] } | a.example`,
 	"routes.*.match.sni":                       `{ routes: [{ match: { sni: %s }, respond: {} }] } | a.example`,

@@ -79,7 +79,7 @@ func rootOf(r *config.Route) string {
 	if r.Files == nil {
 		return ""
 	}
-	return r.Files.Root
+	return r.Files.Folder
 }
 
 func sameFilters(a, b []config.FilterSpec) bool {

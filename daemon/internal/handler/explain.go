@@ -399,7 +399,7 @@ func (e *explanation) target(r *config.Route) {
 	e.out.Target = targetText(r, e.s.State.Canaries)
 	at := fmt.Sprintf("route %d (line %s)", e.out.Route, config.LineIn(r.File, r.Line))
 	switch {
-	case r.Redirect != nil || r.Respond != nil || r.Files != nil:
+	case r.Redirect != nil || r.Respond != nil || r.Files != nil && !r.HasPool():
 		e.out.Verdict = fmt.Sprintf("%s responds without a backend: %s", at, e.out.Target)
 		return
 	case r.OnlyPicks():

@@ -153,8 +153,10 @@ func targetText(r *config.Route, canaries map[string]float64) string {
 		return fmt.Sprintf("redirect %d", r.Redirect.Status)
 	case r.Respond != nil:
 		return fmt.Sprintf("respond %d", r.Respond.Status)
+	case r.Files != nil && r.HasPool():
+		return "files " + r.Files.Folder + ", then " + targetText(&config.Route{Pool: r.Pool, Split: r.Split}, nil)
 	case r.Files != nil:
-		return "files " + r.Files.Root
+		return "files " + r.Files.Folder
 	case r.OnlyPicks():
 		return "program"
 	case len(r.Split) > 0:

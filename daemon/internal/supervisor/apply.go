@@ -35,8 +35,9 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 	if err := u.pack(last); err != nil {
 		return err
 	}
-	if err := sv.admitFolders(ctx, &u, last); err != nil {
-		return err
+	if !u.Rehearsal {
+		sv.grantFolders(ctx, &u, last)
+		defer sv.forgetNextFolders()
 	}
 	undo, err := sv.adjust(u.Config)
 	if err != nil {

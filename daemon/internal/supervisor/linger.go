@@ -208,6 +208,9 @@ func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest [
 	})
 	isLate := func(w *worker) bool { return now.After(w.drain.LingerFrom) }
 	lingers := func(w *worker) bool {
+		if w.set.leftForFolders.Load() {
+			return false
+		}
 		h := w.stats.Handover
 		return isLate(w) || h != nil && stats.Total(h.Lingering) > 0
 	}

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
-	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
@@ -35,7 +34,7 @@ type workerRecord struct {
 	Cache     fileID          `json:"cache"`
 	Limits    fileID          `json:"limits"`
 	Disks     []diskRecord    `json:"disks,omitempty"`
-	Folders   []folders.Grant `json:"folders,omitempty"`
+	Trees     []string        `json:"trees,omitempty"`
 	User      *privilege.User `json:"user,omitempty"` // nil if the worker runs as the supervisor's user
 	drainRecord
 }

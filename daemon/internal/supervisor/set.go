@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,9 +26,14 @@ type workerSet struct {
 	threads   int
 	name      string   // argv[0]
 	binary    *os.File // kept open, so that a restart runs the same binary even if the file was replaced
-	cache     *os.File // shared cache memory; if nil, each worker has its own
-	disks     []proxy.CacheDisk
-	limits    *os.File // shared memory for rate limits; if nil, each worker has its own
+
+	// leftForFolders is set if a reload has replaced these workers. A reload must not cut downloads, so they do not count
+	// towards maxLingeringSets.
+	leftForFolders atomic.Bool
+
+	cache  *os.File // shared cache memory; if nil, each worker has its own
+	disks  []proxy.CacheDisk
+	limits *os.File // shared memory for rate limits; if nil, each worker has its own
 
 	positions []*position // Guarded by Supervisor.mu.
 }

@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
-	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
@@ -102,14 +101,14 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	if err != nil {
 		return nil, err
 	}
+	trees := sv.readableTrees()
 	sv.mu.Lock()
-	access, grants := sv.access, sv.folders.grants
+	access := sv.access
 	sv.mu.Unlock()
 
 	cmd, cpus := sv.command(set, index, early, socket, access), sv.cpusOf(set, index)
-	grants = folders.Current(grants)
-	for _, g := range grants {
-		cmd.Args = append(cmd.Args, "--folder", g.Path)
+	for _, tree := range trees {
+		cmd.Args = append(cmd.Args, "--folder", tree)
 	}
 	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
 		early.Close()
@@ -122,7 +121,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 		stateChanged: make(chan struct{}, 1), startLog: early, phase: starting,
 	}
 	w.record = newRecord(w)
-	w.record.Folders, w.record.User = grants, as
+	w.record.Trees, w.record.User = trees, as
 	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the worker process, not with the supervisor
 	return w, nil

@@ -100,9 +100,8 @@ type Update struct {
 	// new workers then get its result instead of Update.State.
 	FullState func() state.State
 
-	folders *folders.Policy
-	packed  control.PackedConfig
-	digest  string // identifies the update in configsFile
+	packed control.PackedConfig
+	digest string // identifies the update in configsFile
 }
 
 // ErrClosed is returned by calls after Close or Shutdown.
@@ -150,10 +149,10 @@ type Supervisor struct {
 	notes        map[string]string
 	access       *os.File // nil without an access log
 	accessName   string
-	accessErr    error    // error from opening accessName; if set, the log goes to /dev/null
-	cache        *os.File // shared cache memory for new workers; nil until created
-	limits       *os.File // shared rate limit memory for new workers; nil until created
-	folders      folderState
+	accessErr    error          // error from opening accessName; if set, the log goes to /dev/null
+	cache        *os.File       // shared cache memory for new workers; nil until created
+	limits       *os.File       // shared rate limit memory for new workers; nil until created
+	nextFolders  folders.Policy // for the update that is being applied
 	lastSet      int
 	dropped      uint64 // events dropped because the queue was full
 	user         string
@@ -223,7 +222,6 @@ func (sv *Supervisor) runAll() {
 	sv.run(sv.runRepair)
 	sv.run(sv.runSave)
 	sv.run(sv.runTickets)
-	go sv.runFolders()
 	wake(sv.reassign)
 }
 

@@ -26,7 +26,7 @@ var systemPaths = []string{
 	// they hold private keys.
 	"/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust", "/etc/ca-certificates",
 	"/var/lib/ca-certificates", "/usr/share/ca-certificates", "/usr/local/share/ca-certificates",
-	// For packages time and mime.
+	// For package time, and for programs whose handlers use package mime.
 	"/usr/share/zoneinfo", "/usr/share/mime", "/etc/mime.types",
 }
 

@@ -52,7 +52,7 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 	guards := guardsOf(c)
 	// The first pass runs the cheap tests on all guards. The second pass compares each guard with the other routes.
 	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition},
-		{s.earlierRoutes, s.rewrites}} {
+		{s.earlierRoutes, s.rewrites, s.otherFolders}} {
 		for _, g := range guards {
 			for _, try := range pass {
 				try(g)
@@ -166,10 +166,7 @@ func (s *search) missedBy(g *guard, o outcome) string {
 	if o.rule == nil || g.stops(o) || g.exceptions != nil && !s.applies(g.exceptions, o) {
 		return ""
 	}
-	pools := poolsOf(o.rule.Config)
-	if g.kind != refuses {
-		pools = slices.DeleteFunc(pools, func(p string) bool { return !slices.Contains(g.pools, p) })
-	}
+	pools := slices.DeleteFunc(poolsOf(o.rule.Config), func(p string) bool { return !s.protects(g, o, p) })
 	if len(pools) == 0 || g.kind == authorizes && len(g.lacking(o)) == 0 {
 		return ""
 	}
@@ -194,9 +191,12 @@ func (s *search) report(g *guard, o outcome, as, hint string) {
 	if g.route != nil && !s.router.Rules[g.position].IsOn(o.listener.Name) {
 		as += fmt.Sprintf(" through listener %q and", o.listener.Name)
 	}
-	by := o.rule.Config
-	s.note(g, hint, fmt.Sprintf("%s reaches pool %q%s by the route on line %s, %s",
-		o.request, s.missedBy(g, o), as, config.LineIn(by.File, by.Line), without))
+	by, noun, reached := o.rule.Config, "pool", s.missedBy(g, o)
+	if isFolder(reached) {
+		noun = "folder"
+	}
+	s.note(g, hint, fmt.Sprintf("%s reaches %s %q%s by the route on line %s, %s",
+		o.request, noun, reached, as, config.LineIn(by.File, by.Line), without))
 }
 
 func (s *search) note(g *guard, hint, message string) {

@@ -168,12 +168,16 @@ func checkOf(f *config.FilterSpec) check {
 	return c
 }
 
+// poolsOf returns the destinations of a route: its pools, and then its folder.
 func poolsOf(r *config.Route) (names []string) {
 	if r.Pool != "" {
-		return []string{r.Pool}
+		names = append(names, r.Pool)
 	}
 	for _, w := range r.Split {
 		names = append(names, w.Pool)
+	}
+	if r.Files != nil {
+		names = append(names, r.Files.Folder)
 	}
 	return names
 }

@@ -17,6 +17,7 @@ type index struct {
 	forwarding map[place][]*route.Rule
 	rewriting  map[place][]*route.Rule // routes that have a rewrite filter, by pool and host
 	hosts      map[string][]string     // up to maxHosts hosts for each pool
+	hasFolders bool
 
 	indexed    map[*config.Listener]bool // listeners whose route table has been built
 	rewriters  map[*config.FilterSpec]l7.Filter
@@ -48,6 +49,7 @@ func (s *search) indexRoutes() {
 		if len(pools) == 0 {
 			continue
 		}
+		s.hasFolders = s.hasFolders || r.Config.Files != nil
 		for _, pool := range append(pools, every) {
 			for _, host := range append(hostKeys(m), every) {
 				for _, segment := range append(segmentKeys(m), every) {
@@ -126,7 +128,7 @@ func (s *search) rewritingFor(g *guard, host string) (all []*route.Rule) {
 }
 
 func (g *guard) poolKeys() []string {
-	if g.kind == refuses || g.route == nil {
+	if g.kind == refuses || g.route == nil || g.route.Files != nil {
 		return []string{every}
 	}
 	return slices.Clip(g.pools)

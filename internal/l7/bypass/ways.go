@@ -35,7 +35,7 @@ func (s *search) similarPaths(g *guard) {
 		similar = append(similar, strings.ToUpper(prefix), strings.ToLower(prefix))
 		for _, r := range s.stopped(g, []string{prefix}) {
 			for _, r.path = range similar {
-				if o := s.send(r); s.missedBy(g, o) != "" && !names(o.rule.Config, r.path) {
+				if o := s.send(r); s.reachesPool(g, o) && !names(o.rule.Config, r.path) {
 					s.report(g, o, "", fmt.Sprintf("write path: '~(?i)^%s'; or '~^%s' if that request may pass", closed, open))
 					return
 				}
@@ -103,7 +103,7 @@ func namesHosts(m *config.Match) bool {
 func (s *search) otherPaths() {
 	tried := map[string]bool{}
 	for _, own := range s.config.Routes {
-		if len(own.Match.Path) == 0 || len(poolsOf(own)) == 0 {
+		if len(own.Match.Path) == 0 || !own.HasPool() {
 			continue
 		}
 		r, ok := s.requestFor(&config.Match{Listener: own.Match.Listener})
@@ -120,7 +120,7 @@ func (s *search) otherPaths() {
 			known := func(pool string) bool {
 				return slices.Contains(poolsOf(own), pool) || len(s.forwarding[place{pool, host, every}]) > 0
 			}
-			if pools := poolsOf(by); len(pools) > 0 && !slices.ContainsFunc(pools, known) {
+			if pools := poolsOf(by); by.HasPool() && !slices.ContainsFunc(pools, known) {
 				s.notes = append(s.notes, s.config.NoteAt(own,
 					fmt.Sprintf("%s reaches pool %q by the route on line %s, because this host has no route for its other paths",
 						r, pools[0], config.LineIn(by.File, by.Line)),
@@ -271,7 +271,7 @@ func (s *search) withoutRewrite(g *guard, target request) (_ outcome, found bool
 	}
 	target.path = guarded.path
 	o := s.send(target)
-	if s.missedBy(g, o) == "" {
+	if !s.reachesPool(g, o) {
 		return outcome{}, false
 	}
 	open, ok := s.upstream(o)
@@ -292,7 +292,7 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 	for _, source := range s.samples(slices.Concat(rule.Config.Match.Paths(), rewrittenPaths(rule.Config))) {
 		for _, r.path = range withTails(source, target.path) {
 			o := s.send(r)
-			if o.rule != rule || s.missedBy(g, o) == "" {
+			if o.rule != rule || !s.reachesPool(g, o) {
 				continue
 			}
 			direct, ok := s.upstream(o)

@@ -163,7 +163,7 @@ func (r *Reader) bypassReason() httpcache.Reason {
 	if !x.RequestComplete || req.Upgrade != "" || grpc.IsNative(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
 		return httpcache.Method
 	}
-	if x.ConnectionAuthenticated() {
+	if x.ConnectionAuthenticated() || x.Route.Folder != nil && x.Route.Folder.HasGuardedNames(x) {
 		return httpcache.Authorization
 	}
 	if httpcache.IsSignedTarget(req.Target) {

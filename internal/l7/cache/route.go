@@ -54,11 +54,11 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	}
 	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate,
 		StaleError: s.StaleError, MaxObject: r.limit,
-		KeyFields: s.Headers, KeyCookies: s.Cookies}
+		KeyFields: s.Headers, KeyCookies: s.Cookies, IgnoresCookies: c.Files != nil && !c.HasPool()}
 	r.partial = r.policy
 	r.partial.MaxObject = s.MaxObject
 	r.rules = rulesOf(s)
-	r.compresses = slices.ContainsFunc(filters[at+1:], func(f engine.Filter) bool { return f.Compresses })
+	r.compresses = slices.ContainsFunc(filters[at+1:], func(f engine.Filter) bool { return f.Compression != nil })
 	r.edits = filters[at].Upstream != nil
 	var shaping []config.FilterSpec // filters that edit what the backend gets, or what is stored
 	for i := range c.Filters {
@@ -79,7 +79,10 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	// All routes that serve files share one pool, so the pool's name does not tell them apart. Add the folder's
 	// settings to the key.
 	if f := c.Files; f != nil {
-		r.shape += fmt.Sprintf("%q %q %q %q", f.Root, f.Index, f.Fallback, c.FolderPrefixes())
+		r.shape += fmt.Sprintf("%q %q %q %q %q %t %q", f.Folder, f.Index, f.Try, f.Fallback, f.Links, f.Precompressed, c.FolderPrefixes())
+	}
+	if a := c.AccelRedirect; a != nil {
+		r.shape += fmt.Sprintf("%q %q", a.Prefix, a.Folder)
 	}
 	return r
 }

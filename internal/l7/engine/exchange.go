@@ -205,6 +205,7 @@ type Exchange struct {
 	affinity    uint64
 	Responder   Responder // nil until a stage sets it
 	attachments []Attachment
+	folder      folderState
 
 	// The response.
 	timesPhases bool // this request is in the sample whose phases are timed
@@ -452,8 +453,10 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	if x.countedInLoad && !x.load.hasHead {
 		x.noteHead(res, end)
 	}
-	if res.Status >= 400 && x.retryStatus(res, end) {
-		return
+	if x.Backend != nil && !x.folder.responds {
+		if res.Status >= 400 && x.retryStatus(res, end) || x.followAccelRedirect(res, end) {
+			return
+		}
 	}
 	if end {
 		x.upstreamDone()
@@ -464,7 +467,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	}
 	x.respondedAt = x.Thread.Loop.Now()
 	x.Session.Response = res
-	if x.Backend != nil { // without a backend, the response came from a Responder
+	if x.Backend != nil { // without a backend, the response came from a Responder or a Folder
 		if x.Responder != nil {
 			x.Responder.Observe(res) // do this first, because a Response phase may fail or the client may leave
 		}
@@ -477,6 +480,8 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 		if x.View.via != nil {
 			res.Header.Add("Via", x.View.via.Of(res.Version))
 		}
+	} else if x.folder.responds && x.Pacer != nil {
+		x.Pacer.credit()
 	}
 	if res.Status == 401 && x.requireHTTP1(res) {
 		return

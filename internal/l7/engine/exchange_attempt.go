@@ -20,8 +20,8 @@ const ReplayLimit = 64 << 10
 // other side.
 const HighWater = 64 << 10
 
-// dispatch runs after the Request phases. It sends the route's redirect or fixed response, or selects a pool and starts
-// the first attempt.
+// dispatch runs after the Request phases. It sends the route's redirect or fixed response, asks its folder, or selects a
+// pool and starts the first attempt.
 func (x *Exchange) dispatch() {
 	route := x.Route
 	switch {
@@ -46,6 +46,8 @@ func (x *Exchange) dispatch() {
 		return
 	case route.rule == nil:
 		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
+		return
+	case route.Folder != nil && x.tryFolder():
 		return
 	}
 	pool := x.ChoosePool()
@@ -291,6 +293,10 @@ func (x *Exchange) sendRequest() {
 	if x.chain.changesIn && !httpmsg.ValidRequestLine(&x.UpstreamRequest) {
 		x.abortAttempt()
 		x.Fail(&l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine})
+		return
+	}
+	if x.folder.responds {
+		x.Upstream.(Download).Start(&x.UpstreamRequest)
 		return
 	}
 	if x.PendingMirror != nil {

@@ -40,7 +40,8 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 var waitNames = map[waitKind]string{
 	waitConnection: "connect", waitQueue: "queue", waitRequestBody: "request body", waitResponseHead: "response",
 	waitFirstByte: "response body", waitResponseBody: "response body", waitResponder: "cache", waitPace: "paced",
-	waitDelay: "delayed",
+	waitFolder: "folder",
+	waitDelay:  "delayed",
 }
 
 // CloseReason returns the reason to log when one of this client's connections is closed by force.

@@ -210,6 +210,10 @@ func (x *Exchange) responsePhases(k int) {
 		}
 		f := &x.chain.Filters[i]
 		x.currentFilter = i
+		if x.folder.encoded && f.Compression != nil && !x.generated {
+			x.skipResponseBody |= 1 << i
+			continue
+		}
 		if f.Response == nil {
 			x.step = k
 			if f.Stage.Response(x) {

@@ -119,6 +119,8 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 	switch {
 	case x.responseHeadSent:
 		x.abort(e)
+	case x.folder.responds:
+		x.Fail(e)
 	case x.foundNoListener(e) && x.surviveOutage():
 	case x.mayRetry(e):
 		x.retryPhases(0, e)

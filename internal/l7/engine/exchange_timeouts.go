@@ -27,6 +27,7 @@ const (
 	waitResponder             // a stage's response; see Await
 	waitPace                  // the end of a pause, see Pacer
 	waitDelay                 // the end of Session.Delay
+	waitFolder                // the response of a Folder
 )
 
 // setTimer records that the exchange is waiting for the event w, and arms the timer. The timer fires after d, or at the
@@ -166,6 +167,8 @@ func (x *Exchange) Expired(*loop.Timer) {
 		x.responseBodyTimedOut()
 	case waitTunnel:
 		x.tunnelTimedOut()
+	case waitFolder:
+		x.failAttempt(&l7.Error{Status: 503, Reason: lb.FolderError, Err: errFolderHangs})
 	case waitResponder:
 		x.Responder.TimedOut()
 	}

@@ -14,6 +14,7 @@ import (
 // Filter is a stock.Filter together with the engine's state for it.
 type Filter struct {
 	stock.Filter
+	settings string // the name and settings as written in the configuration
 	times    *telemetry.PhaseTimes
 	blocking *fairshare.Counter // counts this filter's phases that run off the loop; nil unless it sets MaxBlocking
 	Stage    Stage              // nil for most filters

@@ -28,7 +28,7 @@ func (x *Exchange) describeBody(res *l7.Response, end bool) {
 func (x *Exchange) onlyCompresses() bool {
 	ignored := x.skipResponseBody
 	for _, i := range x.chain.responseBody {
-		if x.chain.Filters[i].Compresses {
+		if x.chain.Filters[i].Compression != nil {
 			ignored |= 1 << i
 		}
 	}

@@ -44,7 +44,7 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 		return handover.Filter, nil
 	case x.Finished:
 		return handover.Busy, nil
-	case x.Responder != nil && (!x.responseHeadSent || x.Upstream == Upstream(x.Responder)):
+	case x.folder.responds, x.Responder != nil && (!x.responseHeadSent || x.Upstream == Upstream(x.Responder)):
 		return handover.Cache, nil
 	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.responseHeadSent:
 		return handover.Busy, nil

@@ -26,6 +26,8 @@ type Route struct {
 	Splits     []Split // the pools that get the requests; empty if the route responds itself
 	retry      retryOn
 	file       *httpmsg.File // the file named by respond.file, or nil
+	Folder     Folder        // nil unless the route has files
+	accel      Folder        // the folder for X-Accel-Redirect, or nil
 }
 
 // Split is one of a route's pools, with its weight.

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"fmt"
-	"log/slog"
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -12,15 +11,14 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
-	"github.com/cirque-lb/lb/l7"
 )
 
 // SnapshotBuilder builds the configurations of an engine.
 type SnapshotBuilder struct {
 	Engine  *Engine
 	Filters map[string]stock.Builder // keyed by the filter's name in the configuration
-	// Folder returns the filter that serves a route's files. That filter comes last in the route's chain.
-	Folder func(*config.Route, *slog.Logger) l7.Filter
+	// Folder builds the stage for a route's files, or for its X-Accel-Redirect.
+	Folder func(*config.Config, *config.Route, *config.Folder) Folder
 	Stages []StageBuilder
 	// ClusterSecret returns a secret that all nodes share. Cluster-wide rate limits derive their counter keys from it,
 	// so that every node computes the same keys. See quota.Table.Counts.
@@ -158,6 +156,12 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 			return nil, fmt.Errorf("file %s was not read", c.Respond.File)
 		}
 		r.file = httpmsg.NewFile(content, m.files.Digest(c.Respond.File))
+	}
+	if c.Files != nil {
+		r.Folder = m.Folder(m.config, c, c.Files)
+	}
+	if f := c.AccelRedirect.Files(); f != nil {
+		r.accel = m.Folder(m.config, c, f)
 	}
 	r.Splits = m.onePool[c.Pool]
 	if r.Splits != nil {

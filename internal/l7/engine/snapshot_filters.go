@@ -29,8 +29,6 @@ type filterBuilder struct {
 	onePool      map[string][]Split // lets all routes to the same single pool share one slice
 
 	config *config.Config
-	// folderRun is the filter whose Run function keeps the shared file server open. See the folder method.
-	folderRun *l7.Filter
 }
 
 func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
@@ -57,7 +55,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 		return &r, nil
 	}
 	r := &Route{Route: stock.Route{Route: l7.Route{Name: c.LogName()}, Config: c}, index: index, retry: newRetryOn(c.Retry)}
-	if len(c.Filters) == 0 && c.Files == nil {
+	if len(c.Filters) == 0 {
 		var err error
 		r.rule, err = route.NewRule(c, index, nil, &b.networks)
 		r.Chain = &noFilters
@@ -93,26 +91,11 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 		}
 		filters[i].marks = spec.Marks(filters[i].Sets, &b.config.Trusted)
 	}
-	if r.Config.Files != nil {
-		filters = append(filters, b.folder(r.Config))
-	}
 	if err = b.addStages(r.Config, filters); err != nil {
 		return err
 	}
 	r.Chain = new(NewChain(filters))
 	return nil
-}
-
-// folder returns the filter that serves a route's files. All routes share one file server, which stays open while the
-// filter's Run function runs. One call of Run is enough, so all these filters share the same Background pointer.
-func (b *filterBuilder) folder(c *config.Route) Filter {
-	f := Filter{Filter: stock.Unpack(b.Folder(c, b.Engine.Log))}
-	if b.folderRun == nil {
-		b.folderRun = new(f.Filter.Filter)
-		b.built = append(b.built, b.folderRun)
-	}
-	f.Background, f.times = b.folderRun, b.Engine.phaseTimes(f.Name)
-	return f
 }
 
 // addStages sets the stage of each filter that needs one.
@@ -135,7 +118,7 @@ func (b *filterBuilder) addStages(c *config.Route, filters []Filter) error {
 // pointer as c, and that no filter's files have changed. Both usually hold after an update that affects only discovered
 // backends or certificates.
 func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
-	if r.Config != c || c.Files != nil || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
+	if r.Config != c || c.MatchesByFile() || len(r.filterKeys) != len(c.Filters) {
 		return false
 	}
 	for i, key := range r.filterKeys {
@@ -181,7 +164,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	if !made.Borrows {
 		made = stock.WithOwnStrings(made)
 	}
-	f := Filter{Filter: stock.Unpack(made)}
+	f := Filter{Filter: stock.Unpack(made), settings: key.text}
 	if f.Name == "" {
 		f.Name = spec.Name
 	}

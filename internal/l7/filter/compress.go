@@ -65,7 +65,7 @@ func compress(n config.Node) (l7.Filter, error) {
 	return stock.Extend(l7.Filter{
 		Name: "compress", AddsNoRights: true, Request: z.request, Response: z.response, ResponseBody: z.body, Log: z.release,
 		Movable: func(s *l7.Session) bool { return s.Response == nil && *z.heldTags.Of(s) == "" },
-	}, stock.Extras{Compresses: true}), nil
+	}, stock.Extras{Compression: z}), nil
 }
 
 // defaultTypes are uncompressed formats that compress well.
@@ -181,63 +181,13 @@ func (z *compressor) selectCoding(h l7.Header) *coding {
 	var best *coding
 	// A coding needs at least the q-value of "identity" (no compression). If the client does not list "identity", any
 	// q-value above 0 will do.
-	bestQ := max(1, quality(h, "identity"))
+	bestQ := max(1, stock.Quality(h, "identity"))
 	for _, c := range z.codings {
-		if q := quality(h, c.name); q > 0 && (best == nil && q >= bestQ || q > bestQ) {
+		if q := stock.Quality(h, c.name); q > 0 && (best == nil && q >= bestQ || q > bestQ) {
 			best, bestQ = c, q
 		}
 	}
 	return best
-}
-
-// quality returns the q-value of a coding in Accept-Encoding, in thousandths (RFC 9110, section 12.5.3), or -1 if the
-// coding is not listed.
-func quality(h l7.Header, name string) int {
-	q, other := -1, -1
-	for _, f := range h {
-		if !strings.EqualFold(f.Name, "accept-encoding") {
-			continue
-		}
-		for list := f.Value; list != ""; {
-			var item string
-			item, list, _ = strings.Cut(list, ",")
-			token, params, _ := strings.Cut(item, ";")
-			token = strings.TrimSpace(token)
-			switch {
-			case strings.EqualFold(token, name), name == "gzip" && strings.EqualFold(token, "x-gzip"):
-				q = parseQuality(params)
-			case token == "*" && name != "identity":
-				other = parseQuality(params)
-			}
-		}
-	}
-	if q < 0 {
-		return other
-	}
-	return q
-}
-
-// parseQuality returns 500 for "q=0.5", 1000 for "", and 0 for an invalid q-value.
-func parseQuality(params string) int {
-	params = strings.TrimSpace(params)
-	if params == "" {
-		return 1000
-	}
-	if len(params) < 3 || params[0]|0x20 != 'q' || params[1] != '=' || params[2] != '0' && params[2] != '1' {
-		return 0
-	}
-	value := params[2:]
-	q, unit := int(value[0]-'0')*1000, 100
-	if len(value) > 1 && value[1] != '.' || len(value) > 5 {
-		return 0
-	}
-	for i := 2; i < len(value); i, unit = i+1, unit/10 {
-		if value[i] < '0' || value[i] > '9' {
-			return 0
-		}
-		q += int(value[i]-'0') * unit
-	}
-	return min(q, 1000)
 }
 
 func (z *compressor) body(s *l7.Session, p []byte, end bool) ([]byte, error) {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -26,7 +27,7 @@ func (z *compressor) request(s *l7.Session) (*l7.Response, error) {
 		sent := f.Value
 		for _, c := range z.codings {
 			// A cache in front of lbd lists all its copies. A 304 must not select one that its client cannot decode.
-			if !asksForChange || quality(req.Header, c.name) > 0 {
+			if !asksForChange || stock.Quality(req.Header, c.name) > 0 {
 				f.Value = httpfield.TagsWithoutCoding(f.Value, c.name)
 			}
 		}
@@ -46,7 +47,7 @@ func (z *compressor) confirmHeldCopy(s *l7.Session, r *l7.Response) bool {
 	for _, c := range z.codings {
 		tag := httpfield.TagWithCoding(opaque, c.name)
 		before, _, found := strings.Cut(held, tag)
-		if !found || quality(s.Request.Header, c.name) <= 0 {
+		if !found || stock.Quality(s.Request.Header, c.name) <= 0 {
 			continue
 		}
 		if strings.HasSuffix(before, "W/") {

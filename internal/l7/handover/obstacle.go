@@ -10,7 +10,7 @@ const (
 	None    Obstacle = iota
 	Busy             // the connection is in a handshake, a queue or another short step, or its group exceeds MaxGroupBytes
 	Filter           // a filter transforms a body, runs off the loop, or has state for a later phase
-	Cache            // the cache sends the response
+	Cache            // the cache or a folder sends the response
 	Shared           // the backend connection is shared with an unmovable request, or uses NTLM or Negotiate
 	Removed          // its backend or its request's route is no longer configured
 	Version          // the receiver cannot read its state

@@ -18,7 +18,7 @@ func (p *Policy) IsPersonal(q *Request) bool {
 	}
 	for i := range q.Fields {
 		name := q.Fields[i].Name
-		personal := namesCredential(name) || equalFold(name, "cookie") && p.hasOtherCookie(q.Fields[i:i+1])
+		personal := namesCredential(name) || equalFold(name, "cookie") && !p.IgnoresCookies && p.hasOtherCookie(q.Fields[i:i+1])
 		if personal && !slices.ContainsFunc(p.KeyFields, func(keyed string) bool { return httpfield.SameName(name, keyed) }) {
 			return true
 		}

@@ -47,6 +47,8 @@ type Policy struct {
 	// KeyFields and KeyCookies name the request fields and cookies whose values are part of the cache key. IsPersonal
 	// ignores them.
 	KeyFields, KeyCookies []string
+	// IgnoresCookies is set if no response can depend on a cookie, because all come from a folder.
+	IgnoresCookies bool
 }
 
 // HasLifetime reports whether the policy gives a lifetime to responses that state none.

@@ -211,7 +211,7 @@ func startDownloadSite(t *testing.T, seed uint64, route string) *downloadSite {
 	s.labH3 = startLabH3(t, labOptions{stock: true}, fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1", protocol: https, keepalive_timeout: 1h, tls: { certificates: [{ cert: a.pem, key: a.key }] } } }
 routes:
-  - { match: { path: ['~\.sql$', /staff] }, respond: { status: 403 } }
+  - { match: { path: ['~\.sql$', =/staff/index.html] }, respond: { status: 403 } }
   - { %s }
 pools: { app: { backends: [%q] } }
 `, strings.ReplaceAll(route, "DIR", strconv.Quote(s.dir)), backend.Listener.Addr()))

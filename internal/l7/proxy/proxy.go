@@ -14,12 +14,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cache"
 	"github.com/cirque-lb/lb/internal/l7/clusterlimit"
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/folder"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/peers"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/internal/static"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -87,7 +87,7 @@ func New(o Options) (*Proxy, error) {
 		limiter: clusterlimit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
 	p.builder = engine.SnapshotBuilder{
-		Engine: en, Filters: o.Filters, Folder: static.Filter,
+		Engine: en, Filters: o.Filters, Folder: folder.New(en).Build,
 		Stages: []engine.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
 	}
 	return p, nil

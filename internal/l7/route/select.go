@@ -203,6 +203,25 @@ func (x *Table) firstUsable(k *lookup) *Rule {
 // respondsItself reports whether the route has a redirect or a fixed response.
 func (r *Rule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
 
+// Governs reports whether r, the route for a file's own path, has a say if the route `serving` finds that file under
+// another path. A later catch-all route has none: `=/` may serve index.html although all other paths need a password.
+func (r *Rule) Governs(serving *Rule) bool {
+	if r.Position <= serving.Position {
+		return r.Position < serving.Position
+	}
+	return len(r.Config.Match.Path) > 0 || len(serving.Config.Match.Not) > 0
+}
+
+// Rejects reports whether the route turns its clients away. A redirect does so only if it applies to some clients, as
+// one to a login page does. One from /index.html to / merely names the preferred URL.
+func (r *Rule) Rejects() bool {
+	c, m := r.Config, &r.Config.Match
+	if c.Respond != nil && c.Respond.Status >= 400 {
+		return true
+	}
+	return c.IsClosed() && len(m.Not)+len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0
+}
+
 // appliedFilter is one of a route's filters, with the filter's settings as text. Routes with equal lists of applied
 // filters protect their pools in the same way.
 type appliedFilter struct {

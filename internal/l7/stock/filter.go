@@ -41,15 +41,15 @@ type Extras struct {
 	// l7.Filter.Identity.
 	ChecksAuthorization bool
 
-	// Compresses declares that the filter changes a body only by a content coding, which it appends to the ETag.
-	Compresses bool
-
 	// PerRequest declares that the filter gives each response a different value, so the filter must precede a cache.
 	PerRequest bool
 
 	// Cache makes the filter the HTTP cache of its route. The only phase that such a filter may have is Upstream. That
 	// phase must not block, and runs before the cache key is built.
 	Cache *CacheSettings
+
+	// Compression is set by the filter that compresses responses.
+	Compression Compression
 
 	// Share receives the counts that this filter has in common with the other workers of the node. Share runs once,
 	// before the first request.

@@ -391,9 +391,9 @@ routes: # Rules that assign HTTP requests to pools
       file: /etc/lbd/favicon.ico # File with the response body, up to 1 MiB
   - match: { path: /app }
     files: # Folder whose files the route serves
-      root: /srv/www # Absolute path of the folder
+      folder: /srv/www # Absolute path of the folder
       index: index.html # File to serve when a request names a folder
-      fallback: index.html # File below `root` to serve in place of missing files, for a single-page application
+      fallback: index.html # File to serve in place of missing files, for a single-page application
   # Without this route, the last one would forward the requests for the API that the first one does not match.
   - { match: { path: "~(?i)^/api(/|$)" }, respond: { status: 403 } }
   - pool: shop

@@ -1,0 +1,149 @@
+package folder
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"strconv"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+)
+
+// codings lists the forms in which a file can be sent. Of the copies beside a file, an earlier one is preferred.
+var codings = [...]struct{ name, extension string }{plain: {"identity", ""}, {"br", ".br"}, {"zstd", ".zst"}, {"gzip", ".gz"}}
+
+const plain = 0
+
+// version identifies the content of a file on this host. It is zero if there is no such file.
+type version struct {
+	device, inode, links uint64
+	size                 int64
+	modified, changed    syscall.Timespec
+}
+
+func versionOf(info fs.FileInfo) version {
+	st := info.Sys().(*syscall.Stat_t)
+	return version{st.Dev, st.Ino, uint64(st.Nlink), st.Size, st.Mtim, st.Ctim}
+}
+
+// hasFixedTime reports whether the time is before 2000. Nix and buildpacks give such a time to every release.
+func (v *version) hasFixedTime() bool { return v.modified.Sec < 946684800 }
+
+// file describes one version of a file.
+type file struct {
+	key
+	versions     [len(codings)]version // of the file, and of the compressed copies beside it
+	mediaType    string
+	lastModified string // "" if the time is fixed
+	isYoung      bool   // it was found in the second of its last change, so another version may get the same second
+
+	tags    atomic.Pointer[tags] // nil until a file with a fixed time has been hashed
+	bodies  [len(codings)]atomic.Pointer[[]byte]
+	checked atomic.Int64 // the loop time at which this was last known to be the current version
+	readers atomic.Int32
+	cost    int64 // bytes; guarded by memory.mu
+}
+
+// tags holds a file's ETag for each coding.
+type tags [len(codings)]string
+
+func newTags(text string) *tags {
+	all := &tags{plain: `"` + text + `"`}
+	for i := plain + 1; i < len(all); i++ {
+		all[i] = `"` + text + "-" + codings[i].name + `"`
+	}
+	return all
+}
+
+func newFile(k key, versions [len(codings)]version, now time.Time) *file {
+	f := &file{key: k, versions: versions, mediaType: cmp.Or(config.MediaType(k.name), "application/octet-stream")}
+	v := &versions[plain]
+	if v.hasFixedTime() {
+		return f
+	}
+	const tick = 20 * time.Millisecond // the clock of file systems lags by less than this
+	second := time.Unix(v.modified.Sec, 0)
+	f.isYoung = now.Sub(second).Abs() < time.Second+tick
+	f.lastModified = second.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")
+	f.tags.Store(v.tags(f.isYoung))
+	return f
+}
+
+// tags returns ETags with whole seconds, which survive tar. A young file needs the fraction too.
+func (v *version) tags(isYoung bool) *tags {
+	text := strconv.AppendInt(make([]byte, 0, 48), v.modified.Sec, 16)
+	if isYoung {
+		text = strconv.AppendInt(append(text, '.'), v.modified.Nsec, 16)
+	}
+	return newTags(string(strconv.AppendInt(append(text, '-'), v.size, 16)))
+}
+
+func (f *file) size() int64 { return f.versions[plain].size }
+
+func (f *file) isOnDisk(coding int) bool { return f.versions[coding] != version{} }
+
+// wish says which codings a request may get.
+type wish struct {
+	compression stock.Compression // nil if the folder does not compress
+	coding      int               // the choice of compression
+	qualities   [len(codings)]int // the client's q-values, for the copies beside a file
+	mediaType   string            // from a backend, or ""
+}
+
+// maxEncoded is the size of the largest file that is compressed.
+const maxEncoded = 32 << 20
+
+func (w *wish) covers(f *file) bool {
+	return w.compression != nil && w.compression.Covers(cmp.Or(w.mediaType, f.mediaType), f.size())
+}
+
+func (w *wish) codingOf(f *file) int {
+	best, needs := plain, max(1, w.qualities[plain])
+	for i := plain + 1; i < len(codings); i++ {
+		if w.qualities[i] >= needs && f.isOnDisk(i) {
+			best, needs = i, w.qualities[i]+1
+		}
+	}
+	if best == plain && f.size() <= maxEncoded && w.covers(f) {
+		return w.coding
+	}
+	return best
+}
+
+var errChanged = errors.New("the file has changed while it was read; deploy by renaming new files into place")
+
+// source is an open regular file. Its methods may wait for the disk.
+type source struct {
+	*os.File
+	version
+}
+
+// read fills p, and then checks that all bytes read so far belong to the version that was opened.
+func (s *source) read(p []byte, offset int64) error {
+	if _, err := s.ReadAt(p, offset); errors.Is(err, io.EOF) {
+		return errChanged
+	} else if err != nil {
+		return err
+	}
+	return s.verify()
+}
+
+func (s *source) verify() error {
+	info, err := s.Stat()
+	if err != nil {
+		return err
+	}
+	now := versionOf(info)
+	// The ctime also moves when a deploy unlinks the file or sets its owner, so it counts only where nothing else helps.
+	isRewritten := s.hasFixedTime() && now.changed != s.changed && now.links == s.links
+	if now.size != s.size || now.modified != s.modified || isRewritten {
+		return errChanged
+	}
+	return nil
+}

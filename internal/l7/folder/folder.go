@@ -1,0 +1,163 @@
+// Package folder serves files from a route's folder, so that a site needs no second server for its style sheets and
+// images. A request passes through these files:
+//
+//	names.go      lists the names under which the file may exist
+//	download.go   finds a busy file in memory (memory.go), or asks the disk; then checks the guards of its name
+//	disk.go       runs the calls that may wait for a disk on goroutines, with separate bounds for each folder
+//	lookup.go     opens the file there, and hashes or compresses it once; root.go keeps links inside the folder
+//	head.go       evaluates conditions and ranges, by the rules of package httpcache
+//	body.go       sends the bytes, and fails if the file has changed meanwhile
+//
+// The daemon's package folders decides what a worker may read.
+package folder
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"weak"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/secretpath"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// Service holds what the folders of a worker share. Its methods may be called concurrently.
+type Service struct {
+	engine      *engine.Engine
+	threads     []*thread
+	memory      memory
+	descriptors int64             // the process's limit of open files
+	open        fairshare.Counter // downloads that hold a descriptor
+	extraCalls  chan struct{}     // see maxExtraCalls
+	encoders    chan struct{}     // bounds the cores that compress files
+
+	mu          sync.Mutex // guards the fields below
+	disks       map[place]weak.Pointer[disk]
+	config      weak.Pointer[config.Config] // the argument of the last Build
+	secretNames []string
+	secrets     func() *secretpath.Set
+}
+
+// thread is the state that belongs to one event loop.
+type thread struct {
+	*engine.Thread
+	downloads freelist.List[download, *download]
+	lookups   map[*disk][]*lookup // collected during this turn of the loop
+	piece     []byte              // see scratch
+}
+
+// New returns the service for the threads of an engine.
+func New(en *engine.Engine) *Service {
+	limit := unix.Rlimit{Cur: 1024}
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) // on failure, the usual limit stays
+	s := &Service{
+		engine: en, descriptors: int64(min(limit.Cur, 1<<30)), disks: map[place]weak.Pointer[disk]{},
+		extraCalls: make(chan struct{}, maxExtraCalls), encoders: make(chan struct{}, len(en.Threads)),
+	}
+	s.memory.files, s.memory.limit = map[key]*file{}, &en.Memory.Limit
+	for _, t := range en.Threads {
+		s.threads = append(s.threads, &thread{Thread: t, lookups: map[*disk][]*lookup{}})
+	}
+	return s
+}
+
+// maxOpen returns the limit for Service.open. Together with the counter's reserve, downloads take at most a quarter of
+// the descriptors, and their buffers about a third of the memory.
+func (s *Service) maxOpen() int {
+	return int(min(s.descriptors/8, s.engine.Memory.Limit.Load()/(512<<10)))
+}
+
+// stage is the folder of one route. It implements engine.Folder.
+type stage struct {
+	*config.Folder
+	disk     *disk
+	secrets  func() *secretpath.Set // may wait for a disk
+	prefixes []string               // the folder replaces these in the path that it gets
+	matched  []string               // the route's prefixes, even if a filter rewrites the path
+	tries    []try
+	hasPool  bool
+}
+
+// Build returns the stage for f, which is either r.Files or the route's folder for X-Accel-Redirect. It does not touch
+// the file system, so no folder can delay or fail a change of the configuration.
+func (s *Service) Build(c *config.Config, r *config.Route, f *config.Folder) engine.Folder {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.config.Value() != c {
+		s.follow(c)
+	}
+	at := place{f.Folder, f.Links, f.Precompressed}
+	d := s.disks[at].Value()
+	if d == nil {
+		d = newDisk(s, at)
+		s.disks[at] = weak.Make(d)
+	}
+	st := &stage{Folder: f, disk: d, secrets: s.secrets, tries: triesOf(f)}
+	if f == r.Files {
+		st.prefixes, st.hasPool = r.FolderPrefixes(), r.HasPool()
+		st.matched = (&config.Route{Match: r.Match}).FolderPrefixes()
+	}
+	return st
+}
+
+// follow prepares for the routes of a new configuration. Disks outlive a configuration, so that a reload neither
+// empties the memory nor gives a hanging folder more threads.
+func (s *Service) follow(c *config.Config) {
+	s.config = weak.Make(c)
+	maps.DeleteFunc(s.disks, func(_ place, d weak.Pointer[disk]) bool { return d.Value() == nil })
+	if names := c.SecretFiles(); s.secrets == nil || !slices.Equal(names, s.secretNames) {
+		s.secretNames, s.secrets = names, sync.OnceValue(func() *secretpath.Set { return secretpath.New(names) })
+	}
+}
+
+func onlyReads(req *l7.Request) bool { return req.Method == "GET" || req.Method == "HEAD" }
+
+func (st *stage) Open(x *engine.Exchange) engine.Download {
+	if req := x.Session.Request; st.hasPool && (!onlyReads(req) || req.Upgrade != "") {
+		return nil
+	}
+	return st.newDownload(x)
+}
+
+func (st *stage) Redirect(x *engine.Exchange, res *l7.Response, value string) engine.Download {
+	// Dot segments are not resolved, so that a name which the application has not checked cannot reach another user's files.
+	path, _, _ := strings.Cut(value, "?")
+	rest, isBelow := strings.CutPrefix(path, strings.TrimSuffix(x.Route.Config.AccelRedirect.Prefix, "/")+"/")
+	c := candidateAt("/" + strings.Clone(rest))
+	if !isBelow || c.name == "" || c.isHidden || c.name == "." {
+		return nil
+	}
+	d := st.newDownload(x)
+	d.isRedirected, d.names = true, append(d.names, c)
+	for _, f := range res.Header {
+		if f.Value != "" && !slices.Contains(replacedFields, strings.ToLower(f.Name)) {
+			d.response.Header.Add(strings.Clone(f.Name), strings.Clone(f.Value))
+		}
+	}
+	return d
+}
+
+// replacedFields are the fields of a response with X-Accel-Redirect that do not apply to the file.
+var replacedFields = []string{"x-accel-redirect", "content-length", "content-encoding", "content-range", "accept-ranges", "etag",
+	"last-modified", "content-md5", "content-digest", "repr-digest", "digest", "trailer", "x-content-type-options"}
+
+func (st *stage) HasGuardedNames(x *engine.Exchange) bool {
+	own := l7.CanonicalPath(x.Session.Request.Target)
+	for i := range st.tries {
+		for _, isIndex := range [...]bool{false, true} { // after a rewrite, any path may name a directory
+			for path := range st.otherPaths(own, candidate{try: &st.tries[i], isIndex: isIndex}) {
+				if missing, isOpen := x.GuardsOf(path); !isOpen || missing != nil {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,144 @@
+package folder
+
+import (
+	"cmp"
+	"iter"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// try is a rule that turns the requested path into the path of a file. Its texts are escaped as in a URL.
+type try struct {
+	before, after string
+	hasPath       bool // the requested path stands between them
+	isFallback    bool
+}
+
+func triesOf(f *config.Folder) (all []try) {
+	if !slices.Contains(f.Try, config.PathPlaceholder) {
+		all = append(all, try{hasPath: true})
+	}
+	for _, text := range f.Try {
+		before, after, hasPath := strings.Cut(text, config.PathPlaceholder)
+		all = append(all, try{before: escape(before), after: escape(after), hasPath: hasPath})
+	}
+	if f.Fallback != "" {
+		all = append(all, try{before: escape(f.Fallback), isFallback: true})
+	}
+	return all
+}
+
+func escape(name string) string { return (&url.URL{Path: name}).EscapedPath() }
+
+func (t *try) isIdentity() bool { return *t == try{hasPath: true} }
+
+// apply takes and returns a canonical path below the route's prefix.
+func (t *try) apply(rest string) string {
+	if t.isIdentity() {
+		return rest
+	}
+	if !t.hasPath {
+		rest = ""
+	}
+	return l7.CanonicalPath("/" + t.before + rest + t.after)
+}
+
+// candidate is a name under which the requested file may exist.
+type candidate struct {
+	name     string // relative to the folder; "" if no file can have this path
+	try      *try
+	isIndex  bool
+	isHidden bool // the file must not be served
+}
+
+// maxDepth bounds the directories in a name, each of which costs system calls.
+const maxDepth = 64
+
+func candidateAt(escaped string) candidate {
+	escaped = strings.Trim(escaped, "/")
+	if escaped == "" {
+		return candidate{name: "."}
+	}
+	name, err := url.PathUnescape(escaped)
+	depth := strings.Count(name, "/")
+	// Routes do not treat an encoded slash (%2F) as a separator, but the file system would.
+	hidesSlash := depth != strings.Count(escaped, "/")
+	if err != nil || hidesSlash || depth > maxDepth || strings.Contains(name, "\x00") {
+		return candidate{}
+	}
+	return candidate{name: name, isHidden: !config.IsServable(name)}
+}
+
+// below returns the part of a canonical path that follows the first matching prefix. It is "" or begins with a slash.
+func below(canonical string, prefixes []string) string {
+	for _, prefix := range prefixes {
+		if rest, ok := l7.CutPrefix(canonical, prefix); ok {
+			if strings.HasSuffix(prefix, "/") {
+				return canonical[len(canonical)-len(rest)-1:]
+			}
+			return rest
+		}
+	}
+	return canonical
+}
+
+// appendCandidates lists the names for a request. All come from the canonical path, which has also selected the route.
+func (st *stage) appendCandidates(all []candidate, req *l7.Request) []candidate {
+	rest := below(l7.CanonicalPath(req.Target), st.prefixes)
+	for i := range st.tries {
+		t := &st.tries[i]
+		if t.isFallback && !mayWantPage(req) {
+			continue
+		}
+		escaped := t.apply(rest)
+		c := candidateAt(escaped)
+		// A hidden file is looked up only to keep the pool from serving it.
+		if c.name == "" || c.isHidden && !st.hasPool {
+			continue
+		}
+		c.try, c.isIndex = t, strings.HasSuffix(escaped, "/")
+		if c.isIndex {
+			c.name = path.Join(c.name, st.Index)
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+// mayWantPage is false if a browser says that it needs a script, an image or the like.
+func mayWantPage(req *l7.Request) bool {
+	switch cmp.Or(req.Header.Get("sec-fetch-dest"), "empty") {
+	case "empty", "document", "frame", "iframe", "fencedframe", "embed", "object":
+		return true
+	}
+	return false
+}
+
+// otherPaths yields the paths whose guards protect a candidate, apart from the request's own canonical path: the one
+// that names the file directly, and that of the original if the file is a compressed copy.
+func (st *stage) otherPaths(own string, c candidate) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		direct := own
+		if !c.try.isIdentity() {
+			rest := below(own, st.matched)
+			direct = strings.TrimSuffix(own, rest) + c.try.apply(rest)
+		}
+		if c.isIndex {
+			direct = strings.TrimSuffix(direct, "/") + "/" + escape(st.Index)
+		}
+		if direct != own && !yield(direct) || !st.Precompressed {
+			return
+		}
+		for _, coding := range codings[plain+1:] {
+			if original, ok := strings.CutSuffix(direct, coding.extension); ok {
+				yield(original)
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,138 @@
+package folder
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/secretpath"
+)
+
+var errLink = errors.New("a link leaves the folder; name the directory of its target in files.links")
+
+// resolved records where the links in a folder's own path lead.
+type resolved struct {
+	path string
+	info fs.FileInfo
+	at   time.Time
+}
+
+// root is an open folder. Its methods may wait for the disk.
+type root struct {
+	*os.Root
+	path string // without links
+}
+
+// openRoot opens the folder anew, so that lookups follow a deploy at once.
+func (d *disk) openRoot() (_ root, err error) {
+	for range 3 { // a deploy may swap the folder between these calls
+		var r *os.Root
+		if r, err = os.OpenRoot(d.folder + "/"); err != nil {
+			break
+		}
+		var path string
+		if path, err = d.pathOf(r); err == nil {
+			return root{r, path}, nil
+		}
+		r.Close()
+	}
+	// The cause is not wrapped, because a missing folder must not count as a missing file.
+	return root{}, fmt.Errorf("%v; run `lbd validate` as root, and if that finds nothing, `lbctl upgrade`", err)
+}
+
+func (d *disk) pathOf(r *os.Root) (string, error) {
+	info, err := r.Stat(".")
+	if err != nil {
+		return "", err
+	}
+	if last := d.resolved.Load(); last != nil && os.SameFile(info, last.info) && time.Since(last.at) < freshFor {
+		return last.path, nil
+	}
+	path := secretpath.Resolve(d.folder)
+	if there, err := os.Lstat(path); err != nil || !os.SameFile(info, there) {
+		return "", errors.New("the folder keeps moving")
+	}
+	d.resolved.Store(&resolved{path, info, time.Now()})
+	return path, nil
+}
+
+func (st *stage) checkSecrets(dir string) error {
+	if secret := st.secrets().ExposedBy(dir); secret != "" {
+		return fmt.Errorf("%s would expose %s; keep public files in a folder of their own", dir, secret)
+	}
+	return nil
+}
+
+// open opens a regular file. os.Root follows only relative links that stay inside it. Other links are resolved here,
+// and the result is opened through an os.Root again, so that a link which changes meanwhile cannot escape.
+func (st *stage) open(r root, name string) (*source, error) {
+	s, err := openIn(r.Root, name)
+	if !escapes(err) {
+		return s, err
+	}
+	target := secretpath.Resolve(filepath.Join(r.path, name))
+	if rest, ok := within(r.path, target); ok {
+		s, err = openIn(r.Root, rest)
+	} else if st.Links != "" {
+		s, err = st.openLinked(target)
+	}
+	if escapes(err) {
+		return nil, fmt.Errorf("%s: %w", name, errLink)
+	}
+	return s, err
+}
+
+func (st *stage) openLinked(target string) (*source, error) {
+	dir := secretpath.Resolve(st.Links)
+	rest, ok := within(dir, target)
+	if !ok || st.checkSecrets(dir) != nil {
+		return nil, errLink
+	}
+	r, err := os.OpenRoot(dir + "/")
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	return openIn(r, rest)
+}
+
+func within(dir, path string) (rest string, ok bool) {
+	rest, err := filepath.Rel(dir, path)
+	return rest, err == nil && filepath.IsLocal(rest)
+}
+
+// escapes reports whether os.Root has refused a link. Package os does not export that error, but all others come from
+// the kernel.
+func escapes(err error) bool {
+	_, fromKernel := errors.AsType[syscall.Errno](err)
+	return err != nil && !fromKernel
+}
+
+func openIn(r *os.Root, name string) (*source, error) {
+	// Without O_NONBLOCK, opening a FIFO would block until it has a writer.
+	f, err := r.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK|syscall.O_NOCTTY, 0)
+	if err != nil {
+		return nil, err
+	}
+	info, err := f.Stat()
+	switch {
+	case err != nil:
+	case info.Mode().IsRegular():
+		return &source{f, versionOf(info)}, nil
+	case info.IsDir():
+		err = syscall.EISDIR
+	default:
+		err = syscall.ENOENT
+	}
+	f.Close()
+	return nil, err
+}
+
+func isMissing(err error) bool {
+	errno, _ := errors.AsType[syscall.Errno](err)
+	return errno == syscall.ENOENT || errno == syscall.ENOTDIR || errno == syscall.EISDIR || errno == syscall.ENAMETOOLONG
+}
