@@ -1,5 +1,5 @@
 // Command programs measures what it costs to write a proxy in Go on Cirque: the CPU time per request of the example tenants,
-// of a handler, a middleware and a file, and the memory for ever new addresses of backends.
+// of a handler and a middleware, and the memory for ever new addresses of backends.
 package main
 
 import (
@@ -61,8 +61,7 @@ func run() error {
 	page, stock, own := strings.Repeat("x", 1024), builds.LBD, site.Dir+"/subject"
 	b := &bench{site: site, origin: "127.0.0.1:1"}
 	defer b.stop()
-	b.err = errors.Join(exec.Command("go", "build", "-o", own, "./bench/programs/subject").Run(),
-		os.Mkdir(site.Dir+"/www", 0o755), os.WriteFile(site.Dir+"/www/index.html", []byte(page), 0o644))
+	b.err = exec.Command("go", "build", "-o", own, "./bench/programs/subject").Run()
 	origin := b.start("origin", rig.Nginx("4096", "server { listen {port} backlog=4096; return 200 "+page+"; }").Pinned(loadCore))
 	b.origin = strings.TrimSuffix(strings.TrimPrefix(origin.url, "http://"), "/")
 	b.table = driver.NewTable("1 KiB over HTTP/1", "µs of CPU per request", "beside", "its µs", "ratio")
@@ -84,11 +83,6 @@ func run() error {
 		if only(row[0]) {
 			b.compare(nil, b.lbd(row[0], own, row[1]), plain)
 		}
-	}
-	if only("a file") {
-		files := b.lbd("a file", stock, "files: "+site.Dir+"/www")
-		b.compare(nil, files,
-			b.start("nginx", rig.Nginx("4096", "server { listen 127.0.0.1:{port}; root "+site.Dir+"/www; }").Pinned(proxyCore)))
 	}
 	tables := []*driver.Table{b.table}
 	if only("memory") {
