@@ -157,7 +157,7 @@ type Compress struct {
 	// From 0B to 1GiB. Default: 1KiB.
 	Min *setting.Bytes `key:"min"`
 	// Media types to compress, such as `text/*`. Default: text, JSON, JavaScript, XML, SVG, Wasm and uncompressed
-	// fonts.
+	// fonts. Event streams are compressed only if `text/event-stream` itself is listed.
 	Types []string `key:"types"`
 }
 
@@ -986,7 +986,7 @@ type BanRule struct {
 	// Duration of the ban.
 	// From 1s to 720h. Default: 10m.
 	For time.Duration `key:"for"`
-	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
+	// Largest share of the site's users that the rule may ban. If more of them than this exceed the rule's limit, the
 	// fault probably lies with the site and not with the clients. The rule then lifts its recent bans and pauses for 10
 	// minutes. At least 5 clients must exceed the limit before the rule pauses. With 100%, it never pauses.
 	// Default: 25%.

@@ -51,7 +51,7 @@ type BanRule struct {
 	Within time.Duration `yaml:"within" default:"1m" range:"1s..1h"`
 	// Duration of the ban.
 	For time.Duration `yaml:"for" default:"10m" range:"1s..720h"`
-	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
+	// Largest share of the site's users that the rule may ban. If more of them than this exceed the rule's limit, the
 	// fault probably lies with the site and not with the clients. The rule then lifts its recent bans and pauses for 10
 	// minutes. At least 5 clients must exceed the limit before the rule pauses. With 100%, it never pauses.
 	MaxBanned Share `yaml:"max_banned" default:"25%"`

@@ -163,6 +163,9 @@ func (l *Values) decodeNode(d *decoder, n ast.Node) {
 		if len(*l) == 0 && !d.failed[n] {
 			d.errorf(n, CodeEmpty, "write false (in Go, config.Absent) for a name that must be absent", "this list has no value")
 		}
+		if slices.Contains(*l, anyValue) {
+			d.errorf(n, CodeEmpty, "write true if any value will do", "the pattern is empty, so it would match every value")
+		}
 	} else if b.Value {
 		*l = Values{anyValue}
 	}

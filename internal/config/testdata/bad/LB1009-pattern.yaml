@@ -1,0 +1,1 @@
+routes: [{ match: { header: { x-token: '~' } }, respond: {} }]
