@@ -25,7 +25,8 @@ type site struct {
 // startSite returns a site that the caller stops, also after an error.
 func startSite() (s *site, err error) {
 	s = new(site)
-	if s.dir, err = os.MkdirTemp("", "files"); err != nil {
+	s.dir, err = os.MkdirTemp("", "files")
+	if err != nil {
 		return s, err
 	}
 	peer := rig.NginxAt(*nginx, nginxConfig)
