@@ -53,7 +53,7 @@ protect: # Block lists and rate limits by source address, for all listeners and 
       responses: 20 # Number of responses with a status in `statuses` after which a client is banned
       within: 1m # Time window in which a client's responses are counted
       for: 10m # Duration of the ban
-      max_banned: 25% # Largest share of the active clients that the rule may ban
+      max_banned: 25% # Largest share of the site's users that the rule may ban
       dry_run: true # Only list the clients in `lbctl ban list`, and continue to serve them
   ipv6_prefix: 56 # Prefix length of the IPv6 networks that count as one client
   packets_per_second: 200000 # Packets per second that one client may send
