@@ -173,7 +173,7 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, isOpen bool) {
 	}
 	chains := []*Chain{x.configuredChain()}
 	if rule != nil && rule.Governs(x.Route.rule) {
-		if rule.Rejects() {
+		if rule.Withholds(&x.Session, x.Route.rule) {
 			return nil, false
 		}
 		chains = append(chains, x.View.Routes[rule.Position].Chain)

@@ -212,14 +212,35 @@ func (r *Rule) Governs(serving *Rule) bool {
 	return len(r.Config.Match.Path) > 0 || len(serving.Config.Match.Not) > 0
 }
 
-// Rejects reports whether the route turns its clients away. A redirect does so only if it applies to some clients, as
-// one to a login page does. One from /index.html to / merely names the preferred URL.
-func (r *Rule) Rejects() bool {
+// Withholds reports whether r, the route for a file's own path, keeps that file from a client of the route `serving`.
+// The session's request must have the file's path.
+func (r *Rule) Withholds(s *l7.Session, serving *Rule) bool {
 	c, m := r.Config, &r.Config.Match
-	if c.Respond != nil && c.Respond.Status >= 400 {
+	isError := c.Respond != nil && c.Respond.Status >= 400
+	selectsClients := len(m.Not)+len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0
+	switch {
+	case !r.respondsItself():
+		return false
+	case isError, selectsClients:
 		return true
 	}
-	return c.IsClosed() && len(m.Not)+len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0
+	// A redirect to a login page needs no condition of its own if an earlier route takes the admitted clients.
+	return r.Position < serving.Position && !r.shortensURL(s, serving.Config.Files)
+}
+
+// shortensURL reports whether the route merely redirects to a file's preferred URL, such as /a/ for /a/index.html, or
+// /b for /b.html.
+func (r *Rule) shortensURL(s *l7.Session, f *config.Folder) bool {
+	if r.Config.Redirect == nil {
+		return false
+	}
+	host, target, err := r.RedirectOf(s)
+	if err != nil || host != "" && !strings.EqualFold(host, s.Request.Host) {
+		return false
+	}
+	dropped, isShorter := strings.CutPrefix(s.Request.Path(), strings.TrimSuffix(l7.CanonicalPath(target), "/"))
+	isExtension := strings.HasPrefix(dropped, ".") && !strings.Contains(dropped, "/")
+	return isShorter && (isExtension || dropped == "/"+f.Index || dropped == "/"+f.Fallback)
 }
 
 // appliedFilter is one of a route's filters, with the filter's settings as text. Routes with equal lists of applied
