@@ -150,10 +150,20 @@ func (d *download) askDisk() {
 // found responds with the content, once the request has passed the guards of the file's own name.
 func (d *download) found() {
 	hasOneName := d.isRedirected || d.try.isIdentity() && !d.isIndex && !d.Precompressed
-	if hasOneName || d.passesGuards() {
-		d.respond()
+	if !hasOneName && !d.passesGuards() {
+		return
 	}
+	if d.upgradesAtPool() {
+		d.Abort()
+		d.x.PassToPool()
+		return
+	}
+	d.respond()
 }
+
+// upgradesAtPool reports whether the pool gets the request even if the file exists. The folder still checks that the
+// file is not denied, because a backend may ignore Upgrade and send it.
+func (d *download) upgradesAtPool() bool { return d.hasPool && d.x.Session.Request.Upgrade != "" }
 
 // passesGuards returns false if it has rejected the request, or has handed it to further guards.
 func (d *download) passesGuards() bool {
@@ -176,7 +186,7 @@ func (d *download) lookupFailed(err error) {
 	const maxAttempts = 3
 	d.release(d.owner)
 	switch {
-	case isMissing(err):
+	case isMissing(err), errors.Is(err, errNeedsSlash) && d.upgradesAtPool():
 		d.missed()
 	case errors.Is(err, errHidden):
 		d.respondWith(404)

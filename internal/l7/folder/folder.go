@@ -120,7 +120,7 @@ func (s *Service) follow(c *config.Config) {
 func onlyReads(req *l7.Request) bool { return req.Method == "GET" || req.Method == "HEAD" }
 
 func (st *stage) Open(x *engine.Exchange) engine.Download {
-	if req := x.Session.Request; st.hasPool && (!onlyReads(req) || req.Upgrade != "") {
+	if st.hasPool && !onlyReads(x.Session.Request) {
 		return nil
 	}
 	return st.newDownload(x)

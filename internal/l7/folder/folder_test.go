@@ -151,8 +151,16 @@ func TestAPoolGetsMissesAndOtherMethodsButNoDeniedFile(t *testing.T) {
 	for _, request := range []string{"GET /none", "GET /empty/", "GET /tags/.net", "GET /a%2Fb", "POST /a.css"} {
 		s.expect(request, "", 200, "<backend>")
 	}
-	s.expect("GET /.env", "", 404, "")
-	s.expect("GET /outer", "", 403, "")
+	const upgrade = "Connection: Upgrade\nUpgrade: websocket"
+	for _, path := range []string{"/", "/", "/", "/docs", "/long.html", "/none"} {
+		s.expect("GET "+path, upgrade, 200, "<backend>")
+	}
+	for _, fields := range []string{"", upgrade} {
+		for _, path := range []string{"/.env", "/.env/", "/.git%2Fconfig", "/docs%2f..%2f.env"} {
+			s.expect("GET "+path, fields, 404, "")
+		}
+		s.expect("GET /outer", fields, 403, "")
+	}
 }
 
 func TestABackendNamesAFileOnlyWhereTheRoutePermits(t *testing.T) {

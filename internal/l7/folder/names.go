@@ -90,6 +90,9 @@ func below(canonical string, prefixes []string) string {
 // appendCandidates lists the names for a request. All come from the canonical path, which has also selected the route.
 func (st *stage) appendCandidates(all []candidate, req *l7.Request) []candidate {
 	rest := below(l7.CanonicalPath(req.Target), st.prefixes)
+	if st.hasPool {
+		all = appendHiddenReading(all, rest)
+	}
 	for i := range st.tries {
 		t := &st.tries[i]
 		if t.isFallback && !mayWantPage(req) {
@@ -106,6 +109,19 @@ func (st *stage) appendCandidates(all []candidate, req *l7.Request) []candidate 
 			c.name = path.Join(c.name, st.Index)
 		}
 		all = append(all, c)
+	}
+	return all
+}
+
+// appendHiddenReading adds the hidden file that a backend might send for a path such as /.git%2Fconfig or /.env/.
+func appendHiddenReading(all []candidate, escaped string) []candidate {
+	decoded, _ := url.PathUnescape(escaped) // the server has rejected invalid escapes
+	if !strings.Contains(decoded, "/.") {
+		return all
+	}
+	if c := candidateAt(escape(path.Clean(decoded))); c.isHidden {
+		c.try = &try{hasPath: true}
+		return append(all, c)
 	}
 	return all
 }
