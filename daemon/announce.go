@@ -36,7 +36,7 @@ func (d *daemon) standing() l2.Standing {
 	r := d.readiness.Faults()
 	s := l2.Standing{Faults: r.Score, Unlinked: r.Link, Peers: map[string]l2.Contact{}}
 	contacts := map[api.PeerState]l2.Contact{api.PeerAlive: l2.Gossips, api.PeerUnresponsive: l2.Unresponsive, api.PeerDead: l2.Dead}
-	for _, p := range d.cluster.Peers() {
+	for _, p := range d.cluster.Roster() { // Peers lacks the nodes that were dead when this process started
 		if contact, isMember := contacts[p.State]; isMember && !p.Self {
 			s.Peers[p.Name] = contact
 		}

@@ -141,6 +141,22 @@ func (c *claims) stand(s Standing, now time.Time) {
 	}
 }
 
+// greet returns the hellos that are due. After a restart, a node lacks the MAC addresses of its dead peers. So while it
+// misses a peer, it also greets the unknown hosts that use its VIPs.
+func (c *claims) greet(now time.Time) []greeting {
+	if now.Before(c.rivals.dueAt) {
+		return nil
+	}
+	macs, missed := map[string]string{}, c.rivals.missedPeer(now)
+	for _, one := range c.byVIP {
+		if one.foreign != "" && missed != "" {
+			macs[one.foreign] = missed
+		}
+	}
+	maps.Copy(macs, c.assignment.Peers)
+	return c.rivals.step(macs, now)
+}
+
 // hearHello handles a hello from the host with this MAC address.
 func (c *claims) hearHello(h hello, mac string, now time.Time) {
 	if yielded := c.rivals.hear(h, mac, now); yielded {

@@ -277,7 +277,7 @@ func (a *Announcer) step() time.Time {
 	}
 	a.tapLinks()
 	// Hellos go first, so that a peer knows this node's faults when it hears an announcement.
-	for _, g := range a.claims.rivals.step(a.claims.assignment.Peers, time.Now()) {
+	for _, g := range a.claims.greet(time.Now()) {
 		for _, l := range a.links {
 			a.send(l, helloFrame(l.mac, g))
 		}

@@ -87,11 +87,8 @@ func (r *rivals) hear(h hello, mac string, now time.Time) (yielded bool) {
 	return h.yields != before.yields
 }
 
-// step returns the hellos that are due. macs maps the MAC addresses that peers have published to their names.
+// step returns the next round of hellos. macs maps the MAC addresses of peers to their names.
 func (r *rivals) step(macs map[string]string, now time.Time) (due []greeting) {
-	if now.Before(r.dueAt) {
-		return nil
-	}
 	r.dueAt = now.Add(helloEvery)
 	// A silent rival stays one until gossip works again, because its supervisor may just be restarting.
 	maps.DeleteFunc(r.byName, func(name string, v rival) bool { return !v.isCurrent(now) && r.standing.Peers[name] == Gossips })
@@ -131,13 +128,16 @@ func (r *rivals) hasLost(name string) bool {
 }
 
 // missesPeer reports whether a lost peer might hold VIPs without this node being able to tell.
-func (r *rivals) missesPeer(now time.Time) bool {
+func (r *rivals) missesPeer(now time.Time) bool { return r.missedPeer(now) != "" }
+
+// missedPeer returns one of the lost peers that send no hellos, or "".
+func (r *rivals) missedPeer(now time.Time) string {
 	for name := range r.standing.Peers {
 		if r.hasLost(name) && !r.byName[name].isCurrent(now) {
-			return true
+			return name
 		}
 	}
-	return false
+	return ""
 }
 
 // isSplit reports whether some peer may be dividing the VIPs on its own.

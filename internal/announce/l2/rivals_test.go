@@ -84,7 +84,7 @@ func (s *segment) run(d time.Duration) {
 		for _, n := range s.nodes {
 			s.receive(n)
 			due, _ := n.step(s.now)
-			for _, g := range n.rivals.step(n.assignment.Peers, s.now) {
+			for _, g := range n.greet(s.now) {
 				s.plant(&g.hello)
 				s.send(n, helloFrame(n.mac, g))
 			}
@@ -242,5 +242,22 @@ func TestADeafStandbyTakesTheVIPOnlyOnce(t *testing.T) {
 		if s.moves != 2 {
 			t.Errorf("seed %d: the VIP moved %d times", seed, s.moves)
 		}
+	}
+}
+
+func TestRivalsFindEachOtherAfterBothHaveRestarted(t *testing.T) {
+	s := newSegment(1, 2)
+	s.nodes[1].group = 1
+	s.inform()
+	s.run(10 * time.Second)
+	s.nodes[0].faults = 1
+	for _, n := range s.nodes {
+		before := n.rivals
+		n.claims, n.inbox = newClaims(Options{Node: before.self, Rank: before.rank, Held: n.replying()}, s.now), nil
+		n.stand(Standing{Faults: n.faults, Peers: before.standing.Peers}, s.now)
+		n.assign(steering.Assignment{VIPs: []netip.Addr{vip}}, s.now) // the records of dead peers are not saved
+	}
+	if err := s.settles(2 * time.Minute); err != nil {
+		t.Error(err)
 	}
 }
