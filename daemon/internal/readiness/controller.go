@@ -201,7 +201,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	view, unused := c.opts.View().inUse()
 	c.opts.Health.Ignore(unused)
 	in := input{standby: view.Standby, excluded: view.Excluded, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
-	in.rivals, in.crashes = view.Rivals, view.Crashes
+	in.members, in.rivals, in.crashes = view.Members, view.Rivals, view.Crashes
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
 	}

@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 // Faults summarises a node's own faults. Nodes that cannot gossip cannot confirm each other's faults, so they compare
@@ -51,9 +53,11 @@ func (s *scorer) score(own report, in input, now time.Time) (f Faults) {
 // about the network stack above it. An excluded node has none, since it leaves the traffic to the majority.
 func (t *tracker) rivalsToBypass(in input) (names []string) {
 	for _, name := range in.rivals {
-		p, isMember := in.peers[name]
+		p, lives := in.peers[name]
+		// A supervisor that has just started creates no epoch yet, so even a dead rival may own rows.
+		isMember := lives || slices.ContainsFunc(in.members, func(m steering.Member) bool { return m.Name == name })
 		// A rival that can still send gossip seems alive from time to time.
-		isCutOff := p.unresponsive || slices.Contains(t.bypassed, name)
+		isCutOff := !lives || p.unresponsive || slices.Contains(t.bypassed, name)
 		if isMember && isCutOff && !in.excluded {
 			names = append(names, name)
 		}

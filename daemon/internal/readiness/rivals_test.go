@@ -3,6 +3,8 @@ package readiness
 import (
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/steering"
 )
 
 func TestOnlyASuccessEndsAFaultOfTrafficWhileTheNodeHasRivals(t *testing.T) {
@@ -35,5 +37,18 @@ func TestAnUnresponsiveRivalGetsNoConnectionsUntilItFindsThisNodeAgain(t *testin
 		if _, s, _ := tr.step(in, now); s.LocalOnly != c.localOnly {
 			t.Errorf("step %d: the state is %+v", i, s)
 		}
+	}
+}
+
+func TestADeadRivalIsBypassedWhileItOwnsRows(t *testing.T) {
+	now := time.Unix(1, 0)
+	tracker := newTracker("a", false, now)
+	in := input{rivals: []string{"b"}, members: []steering.Member{{Name: "a"}, {Name: "b"}}}
+	if _, s, _ := tracker.step(in, now); !s.LocalOnly {
+		t.Error("the node forwards new connections to its rival")
+	}
+	in.members = in.members[:1]
+	if _, s, _ := tracker.step(in, now); s.LocalOnly {
+		t.Error("the node keeps all connections, although its rival has no rows")
 	}
 }

@@ -62,7 +62,8 @@ type input struct {
 	standby      bool
 	vips         []netip.Addr
 	probeTargets []netip.Addr
-	peers        map[string]peer // the other members that are not dead
+	peers        map[string]peer   // the other members that are not dead
+	members      []steering.Member // see View.Members
 	results      map[Check]result
 	rivals       []string // see View.Rivals
 	crashes      int      // see View.Crashes
