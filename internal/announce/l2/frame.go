@@ -12,9 +12,9 @@ import (
 // Protocol constants for ARP (RFC 826) and neighbour discovery (RFC 4861).
 const (
 	arpSize, arpRequest, arpReply = 28, 1, 2
-	// A hello is an ARP message with the operation OP_EXP1 (RFC 5494), which other hosts ignore. As ARP, it needs no IP
+	// A hello is an ARP probe for 0.0.0.0, because a switch may drop an unusual operation. As ARP, it needs no IP
 	// address and passes the host's IP firewall. Flags, yields, faults and the length of the name follow, then the name.
-	arpHello, helloSize   = 24, 11
+	helloSize             = 11
 	helloAsks, helloHears = 1, 2
 
 	solicitation, advertisement     = 135, 136
@@ -78,7 +78,7 @@ func helloFrame(mac net.HardwareAddr, g greeting) []byte {
 	if g.hears {
 		flags |= helloHears
 	}
-	f := arp(arpHello, mac, netip.IPv4Unspecified(), g.to, g.to, netip.IPv4Unspecified())
+	f := arp(arpRequest, mac, netip.IPv4Unspecified(), g.to, g.to, netip.IPv4Unspecified())
 	f = binary.BigEndian.AppendUint64(append(f, flags, g.yields), g.faults)
 	return append(append(f, byte(len(g.from))), g.from...)
 }
@@ -126,7 +126,7 @@ func parseARP(b []byte) (m message, ok bool) {
 	}
 	sender, target := netip.AddrFrom4([4]byte(b[14:18])), netip.AddrFrom4([4]byte(b[24:28]))
 	m = message{vip: sender, sender: sender, mac: bytes.Clone(b[8:14])}
-	if b[7] == arpHello {
+	if b[7] == arpRequest && sender.IsUnspecified() && target.IsUnspecified() {
 		m.hello, m.to = parseHello(b[arpSize:]), bytes.Clone(b[18:24])
 		return m, m.hello != nil
 	}
