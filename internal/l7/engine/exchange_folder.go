@@ -168,7 +168,8 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, isOpen bool) {
 	defer func() { req.Target, x.skipped = target, skipped }()
 	req.Target = path + target[len(req.Path()):]
 	rule, err := l.Index.Select(&x.Session, x.Authority, l.Config.Normalize, new(route.Host))
-	if err != nil {
+	isExcluded := rule == nil && x.Route.rule.ExcludesPaths()
+	if err != nil || isExcluded {
 		return nil, false
 	}
 	chains := []*Chain{x.configuredChain()}

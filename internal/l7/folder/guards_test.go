@@ -22,3 +22,19 @@ routes:
 		s.expect("GET "+path, "", 200, "<page>")
 	}
 }
+
+func TestAFileWhosePathNoFolderGetsHasNoOtherName(t *testing.T) {
+	s := start(t, "mkdir www; cd www; for f in a.html b.html c.html d.php open.html index.html; do printf page >$f; done", `
+routes:
+  - { match: { path: '~[.]php$' }, pool: app }
+  - { match: { path: =/ }, files: DIR/www }
+  - match: { not: { path: [=/a.html, =/b.html, =/c.html, =/index.html] } }
+    files: { folder: DIR/www, try: ["{path}.html", "{path}.php"] }
+  - { match: { path: =/b.html }, redirect: { path: /login } }
+  - { match: { path: [=/c.html, =/index.html] }, pool: app }`)
+	for _, path := range []string{"/a", "/b", "/c", "/d"} {
+		s.expect("GET "+path, "", 403, "")
+	}
+	s.expect("GET /open", "", 200, "<page>")
+	s.expect("GET /", "", 200, "<page>")
+}

@@ -219,13 +219,20 @@ func (r *Rule) Withholds(s *l7.Session, serving *Rule) bool {
 	isError := c.Respond != nil && c.Respond.Status >= 400
 	selectsClients := len(m.Not)+len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0
 	switch {
-	case !r.respondsItself():
+	case c.Files != nil:
 		return false
-	case isError, selectsClients:
+	case isError, selectsClients && r.respondsItself():
 		return true
 	}
-	// A redirect to a login page needs no condition of its own if an earlier route takes the admitted clients.
-	return r.Position < serving.Position && !r.shortensURL(s, serving.Config.Files)
+	// A redirect to a login page needs no condition of its own if an earlier route takes the admitted clients. A pool
+	// may check the client itself, or run the file as a script.
+	takesPathAway := r.Position < serving.Position || serving.ExcludesPaths()
+	return takesPathAway && !r.shortensURL(s, serving.Config.Files)
+}
+
+// ExcludesPaths reports whether the route's `not` names a path.
+func (r *Rule) ExcludesPaths() bool {
+	return slices.ContainsFunc(r.Config.Match.Not, func(c config.Conditions) bool { return len(c.Path) > 0 })
 }
 
 // shortensURL reports whether the route merely redirects to a file's preferred URL, such as /a/ for /a/index.html, or
