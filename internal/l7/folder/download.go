@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -195,7 +196,7 @@ func (d *download) lookupFailed(err error) {
 		req := d.x.Session.Request
 		d.response.Header.Add("Location", "./"+path.Base(req.Path())+"/"+req.Target[len(req.Path()):])
 		d.respondWith(301)
-	case errors.Is(err, fs.ErrPermission), errors.Is(err, errLink):
+	case errors.Is(err, fs.ErrPermission), errors.Is(err, errLink), errors.Is(err, syscall.ELOOP):
 		d.disk.log(err)
 		d.respondWith(403)
 	case errors.Is(err, errChanged) && d.lookups < maxAttempts:

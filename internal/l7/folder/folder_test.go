@@ -278,3 +278,7 @@ func TestAHangingFolderCostsOnlyItsOwnRoute(t *testing.T) {
 	s.Configure(strings.ReplaceAll(routes, "DIR", s.dir))
 	s.expect("GET /a", "", 200, "<ok>")
 }
+
+func TestALoopOfLinksIsForbidden(t *testing.T) {
+	start(t, "mkdir www; ln -s a www/a", "routes: [files: DIR/www]").expect("GET /a", "", 403, "")
+}
