@@ -36,11 +36,13 @@ func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
 	return nil
 }
 
-// forClient maps a backend's URL to the URL that the client must use. It does not change URLs on other hosts, relative
-// paths, or paths that no client request can reach.
+// forClient maps a backend's URL to the URL that the client must use. It does not change URLs on other hosts, most
+// relative paths, or paths that no client request can reach.
 func (w *rewriter) forClient(u *rewritten, text string) string {
 	url, ok := splitURL(text)
 	switch {
+	case !ok && u.addsSlash(url.path):
+		return "./" + lastSegment(u.path) + "/" + url.rest
 	case !ok:
 		return text
 	case url.host == "" || u.isClientHost(url.host):
@@ -60,6 +62,14 @@ func (w *rewriter) forClient(u *rewritten, text string) string {
 	}
 	return url.String()
 }
+
+// addsSlash reports whether a relative path is the rewritten one with a final slash, which the client's path lacks too.
+// A folder behind a cache redirects in this way, because it does not see the client's path.
+func (u *rewritten) addsSlash(relative string) bool {
+	return lastSegment(u.path) != "" && relative == "./"+lastSegment(u.newPath)+"/"
+}
+
+func lastSegment(path string) string { return path[strings.LastIndexByte(path, '/')+1:] }
 
 // reverse undoes the rewrite: given a path on the backend, it returns the path that a client must request.
 func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
