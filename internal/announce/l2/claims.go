@@ -34,6 +34,7 @@ const (
 	// correctAfter is the delay of an announcement that corrects the caches of hosts. It outlasts the first
 	// announcements of a peer that hears nothing, so that the VIP returns only once.
 	correctAfter = 1500 * time.Millisecond
+	correctEvery = time.Second // limits the rate of corrections, because any host can ask for them with a hello
 )
 
 const conflictEvent = "vip.conflict"
@@ -170,9 +171,10 @@ func (c *claims) correctAll(at time.Time) {
 	}
 }
 
-// correct makes sure that a replying node announces the VIP by the given time.
+// correct makes sure that a replying node announces the VIP by the given time, or as soon as correctEvery allows.
 func (one *claim) correct(at time.Time) {
 	if one.state == steering.ClaimReplying {
+		at = later(at, one.announced.Add(correctEvery))
 		one.dueAt, one.owed = earlier(one.dueAt, at), true
 	}
 }

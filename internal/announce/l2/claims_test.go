@@ -197,3 +197,18 @@ func TestAConflictEndsWhenTheHostTurnsOutToBeANode(t *testing.T) {
 		t.Errorf("the node reports %v", l)
 	}
 }
+
+func TestHellosDrawAnnouncementsAtALimitedRate(t *testing.T) {
+	r := newTrial()
+	r.rivals.rank = func(string, netip.Addr) uint64 { return 0 }
+	r.stand(Standing{Peers: map[string]Contact{"edge-2": Gossips}}, r.now)
+	r.assigned(1, vip)
+	r.run(20*time.Second, nil)
+	r.log = nil
+	for i := range uint8(15) {
+		r.hearHello(hello{from: "edge-2", yields: i + 1}, peer.String(), r.now)
+		r.run(100*time.Millisecond, nil)
+	}
+	r.run(10*time.Second, nil)
+	r.expect(t, "20s announce", "21s announce", "22s announce")
+}
