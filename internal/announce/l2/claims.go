@@ -298,15 +298,14 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 		pause = pauses[one.sent]
 	}
 	// A missing peer may hold the VIP unheard. Each routine announcement would then move the VIP, perhaps to a node that
-	// receives nothing.
+	// receives nothing. A probe is safe, and finds a second holder even if neither knows the other's MAC address.
 	isDispensable := one.sent > len(pauses) || c.rivals.standing.Unlinked
-	skips := !one.owed && isDispensable && c.rivals.missesPeer(now)
+	onlyProbes := !one.owed && isDispensable && c.rivals.missesPeer(now)
 	one.sent, one.dueAt, one.owed = one.sent+1, now.Add(pause), false
-	if skips {
-		return nil
+	if !onlyProbes {
+		one.announced = now
 	}
-	one.announced = now
-	return []output{{vip, false}}
+	return []output{{vip, onlyProbes}}
 }
 
 // replying returns the VIPs for which this node replies.

@@ -127,6 +127,16 @@ func (s *segment) send(from *station, f []byte) {
 	}
 }
 
+// restart replaces the process of each node during a partition.
+func (s *segment) restart() {
+	for _, n := range s.nodes {
+		before := n.rivals
+		n.claims, n.inbox = newClaims(Options{Node: before.self, Rank: before.rank, Held: n.replying()}, s.now), nil
+		n.stand(Standing{Faults: n.faults, Peers: before.standing.Peers}, s.now)
+		n.assign(steering.Assignment{VIPs: []netip.Addr{vip}}, s.now) // the records of dead peers are not saved
+	}
+}
+
 // disturb changes one node at random, or heals the partition. One node always keeps its link.
 func (s *segment) disturb() {
 	n := s.nodes[s.random.IntN(len(s.nodes))]
@@ -251,12 +261,22 @@ func TestRivalsFindEachOtherAfterBothHaveRestarted(t *testing.T) {
 	s.inform()
 	s.run(10 * time.Second)
 	s.nodes[0].faults = 1
-	for _, n := range s.nodes {
-		before := n.rivals
-		n.claims, n.inbox = newClaims(Options{Node: before.self, Rank: before.rank, Held: n.replying()}, s.now), nil
-		n.stand(Standing{Faults: n.faults, Peers: before.standing.Peers}, s.now)
-		n.assign(steering.Assignment{VIPs: []netip.Addr{vip}}, s.now) // the records of dead peers are not saved
+	s.restart()
+	if err := s.settles(2 * time.Minute); err != nil {
+		t.Error(err)
 	}
+}
+
+func TestTwoHoldersThatRestartedUnheardFindEachOther(t *testing.T) {
+	s := newSegment(1, 2)
+	s.loss, s.nodes[1].group = 1, 1
+	s.inform()
+	s.run(10 * time.Second)
+	s.nodes[0].faults = 1
+	s.restart()
+	s.run(3 * announceEvery)
+	s.loss = 0 // frames pass again, but gossip does not
+	s.run(announceEvery)
 	if err := s.settles(2 * time.Minute); err != nil {
 		t.Error(err)
 	}
