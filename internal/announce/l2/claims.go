@@ -308,10 +308,15 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	return []output{{vip, onlyProbes}}
 }
 
+func (c *claims) repliesFor(vip netip.Addr) bool {
+	one := c.byVIP[vip]
+	return one != nil && (one.state == steering.ClaimReplying || one.state == steering.ClaimYielding)
+}
+
 // replying returns the VIPs for which this node replies.
 func (c *claims) replying() (vips []netip.Addr) {
-	for vip, one := range c.byVIP {
-		if one.state == steering.ClaimReplying || one.state == steering.ClaimYielding {
+	for vip := range c.byVIP {
+		if c.repliesFor(vip) {
 			vips = append(vips, vip)
 		}
 	}

@@ -66,9 +66,14 @@ type received struct {
 // refreshEvery is how often the interfaces are reread even if the kernel has reported no change.
 const refreshEvery = 5 * time.Second
 
+// maxReceived is how many messages can wait for Run. They come in bursts: a peer answers the probes for all VIPs at once,
+// and announces each VIP with two frames.
+const maxReceived = 2048
+
 // Open opens sockets on the interfaces, in the network namespace of the caller.
 func Open(o Options) *Announcer {
-	a := &Announcer{options: o, received: make(chan received, 64), wake: make(chan struct{}, 1), claims: newClaims(o, time.Now())}
+	a := &Announcer{options: o, received: make(chan received, maxReceived), wake: make(chan struct{}, 1)}
+	a.claims = newClaims(o, time.Now())
 	for _, name := range o.Interfaces {
 		a.links = append(a.links, &link{name: name, missing: true})
 	}
@@ -122,6 +127,10 @@ func (a *Announcer) Run(ctx context.Context) error {
 		case <-ticker.C:
 			a.refresh()
 		case <-timer.C:
+		}
+		// A probe must not count as unanswered while its answer is in the queue.
+		for range len(a.received) {
+			a.handle(<-a.received)
 		}
 		if !time.Now().Before(a.claims.rivals.dueAt) {
 			a.stand()
@@ -262,7 +271,7 @@ func (a *Announcer) handle(r received) {
 	case !slices.Contains(a.homes(r.vip), r.on):
 	case !r.asks:
 		a.claims.hear(r.message, time.Now())
-	case slices.Contains(a.claims.replying(), r.vip):
+	case a.claims.repliesFor(r.vip):
 		a.send(r.on, reply(r.on.mac, r.message))
 	}
 }

@@ -87,12 +87,21 @@ var onlyAdvertisements = []unix.SockFilter{
 
 const maxFrame = 512 // longer frames are truncated
 
+// enlargeBuffer makes room for a burst of maxReceived frames. The default size holds about 250.
+func enlargeBuffer(fd int) {
+	const size = maxReceived * 1024 // the kernel also counts its own data about each frame
+	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, size) != nil {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, size) // a smaller buffer suffices for few VIPs
+	}
+}
+
 // openFrames opens a packet socket that receives only one protocol, so it adds no cost to other packets.
 func openFrames(index int, protocol uint16, filter []unix.SockFilter) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
+	enlargeBuffer(fd)
 	if filter != nil {
 		err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
 			&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
@@ -114,6 +123,7 @@ func openICMP(index int) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+	enlargeBuffer(fd)
 	err = errors.Join(
 		netdev.PassICMPv6(fd, solicitation, advertisement),
 		unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_RECVHOPLIMIT, 1),
