@@ -26,7 +26,7 @@ type CRLs struct {
 
 type certificateID struct{ issuer, serial string }
 
-//lint:ignore SA1019 version 1, see add
+// crl is a parsed revocation list; see CRLs.add.
 type crl = pkix.CertificateList
 
 // ParseCRLs reads any number of revocation lists in PEM, or a single one in DER. The second argument holds the
