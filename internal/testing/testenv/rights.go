@@ -87,7 +87,7 @@ var probes = []struct {
 	{Sysctls, "sysctls", inChild(newNetwork, "echo 1 >/proc/sys/net/ipv4/ip_forward")},
 	{OtherUsers, "other users", inChild(otherUser, "true")},
 	{OtherProcesses, "other processes", sync.OnceValue(inspectChild)},
-	{NamespaceIPv6, "IPv6 in namespaces", inChild(newNetwork, "read off </proc/sys/net/ipv6/conf/default/disable_ipv6 && [ $off = 0 ]")},
+	{NamespaceIPv6, "IPv6 in namespaces", inChild(newNetwork, "grep -qx 0 /proc/sys/net/ipv6/conf/default/disable_ipv6")},
 	{IPv6, "IPv6", sync.OnceValue(listenIPv6)},
 }
 
