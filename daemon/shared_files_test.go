@@ -157,7 +157,7 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out := s.edit(one, 3, one.ctl(0, "config", "show")); !strings.Contains(out, "older than the one in use") {
+	if out := s.edit(one, 5, one.ctl(0, "config", "show")); !strings.Contains(out, "older than the one in use") {
 		t.Errorf("the edit does not report the outdated files: %s", out)
 	}
 	one.ctl(0, "config", "reload")
