@@ -395,40 +395,31 @@ func TestH2SlowReadersPauseTheBackend(t *testing.T) {
 	}
 }
 
-// Responses from before a drain also reach slow clients.
+// A drained connection stays open while the kernel still holds a part of its last response. A closed socket would
+// answer the client's next frame with a reset, and discard that part.
 func TestH2SlowClientsGetEverythingBeforeTheClose(t *testing.T) {
-	const size = 4 << 20
+	const size = 3 << 10 // more than the client's buffer takes, and too little for the proxy to hold back
 	o := startOrigin(t, func(c *peer) {
 		c.request()
-		c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", size))
-		c.SetWriteDeadline(time.Now().Add(patience))
-		c.Write(make([]byte, size))
+		c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size)))
 		c.readAll()
 	})
 	l := startLab(t, labOptions{}, pool(o.addr))
-	r := l.rawSlow()
-	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: size})
-	r.fr.WriteWindowUpdate(0, size)
+	r := newRaw(t, dialWithBuffer(t, l.addr, 1))
 	r.head(1, true, request("GET", "/")...)
 	if got := r.next(); !strings.HasPrefix(got, "HEADERS 1 :status=200") {
 		t.Fatal(got)
 	}
-	l.drainUntil(time.Now().Add(patience))
-	got := 0
-	for got < size {
-		l.advance(100 * time.Millisecond) // a slow client
+	runOnLoop(l, func() { l.proxy.server.Threads[0].Drain(time.Second) })
+	l.advance(20 * time.Second)
+	r.fr.WriteWindowUpdate(0, size)
+	for got := 0; got < size; {
 		f, err := r.fr.ReadFrame()
 		if err != nil {
 			t.Fatalf("%v after %d bytes", err, got)
 		}
-		switch f := f.(type) {
-		case *http2.DataFrame:
-			got += len(f.Data())
-		case *http2.PingFrame:
-			r.fr.WritePing(true, f.Data)
+		if data, ok := f.(*http2.DataFrame); ok {
+			got += len(data.Data())
 		}
-	}
-	l.advance(patience)
-	for r.next() != "EOF" {
 	}
 }
