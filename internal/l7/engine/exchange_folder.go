@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -23,6 +24,8 @@ type Folder interface {
 	// HasGuardedNames reports whether the request might get a file whose guards it has not passed yet. Such a request
 	// must bypass the cache, because a fetch has no client to which guards could apply.
 	HasGuardedNames(*Exchange) bool
+	// FileAt returns the file that a target names, and the one that the folder tries first. It does not read the disk.
+	FileAt(target string) (named, first string)
 }
 
 // Download is one request to a Folder.
@@ -45,7 +48,16 @@ var (
 	errFolderHangs = errors.New("the folder's file system has not responded within timeout.request")
 	errAccelUnset  = errors.New("the backend sent X-Accel-Redirect; add accel_redirect to the route")
 	errAccelName   = errors.New("X-Accel-Redirect names a hidden file, or one outside accel_redirect.prefix")
+	errExcluded    = errors.New("the route's `not` excludes that path; add a route that serves it")
+	errSuspended   = errors.New("its guards cannot run while a filter works on the request")
 )
+
+// withheldError names the route that gets a file's own path, but does not send that file.
+type withheldError struct{ by *Route }
+
+func (e withheldError) Error() string {
+	return "that path goes to " + e.by.Name + ", which does not send this file; if it is public, rename it or narrow that route"
+}
 
 // tryFolder reports whether the route's folder has taken the request.
 func (x *Exchange) tryFolder() bool {
@@ -153,44 +165,100 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 	return true
 }
 
-// GuardsOf returns the guards that this request has not passed, but would meet if it asked for another path. A folder
-// asks before it responds to /a/ with /a/index.html, for example. isOpen is false if the request would be rejected.
-func (x *Exchange) GuardsOf(path string) (missing []Filter, isOpen bool) {
-	req := x.Session.Request
+// GuardsOf returns the guards that this request has not passed, but would meet if it asked for a file's own path. A
+// folder asks before it responds to /a/ with /a/index.html, for example. An error says why the client must not get it.
+//
+// It does not try to recognise the routes that are meant to keep a client out, because any route can be. Only a route
+// that sends the same file ends the search in the client's favour, so a neutral route cannot hide a guard behind it.
+func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
+	req, serving := x.Session.Request, x.Route.rule
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
 	switch {
 	case x.kind != KindClient:
-		return nil, true // see Folder.HasGuardedNames
+		return nil, nil // see Folder.HasGuardedNames
 	case x.suspension.active:
-		return nil, false // a filter is reading the request on another goroutine
+		return nil, errSuspended
 	}
-	target, skipped := req.Target, x.skipped
-	defer func() { req.Target, x.skipped = target, skipped }()
-	req.Target = path + target[len(req.Path()):]
-	rule, err := l.Index.Select(&x.Session, x.Authority, l.Config.Normalize, new(route.Host))
-	isExcluded := rule == nil && x.Route.rule.ExcludesPaths()
-	if err != nil || isExcluded {
-		return nil, false
+	asked, skipped := req.Target, x.skipped
+	defer func() { req.Target, x.skipped = asked, skipped }()
+	direct := path + asked[len(req.Path()):]
+	filtersAt := func(target string, c *Chain) []Filter {
+		req.Target = target
+		applied, unclear := x.selectFilters(c)
+		err = cmp.Or(err, unclear)
+		return applied.Filters
 	}
-	chains := []*Chain{x.configuredChain()}
-	if rule != nil && rule.Governs(x.Route.rule) {
-		if rule.Withholds(&x.Session, x.Route.rule) {
-			return nil, false
+	missing = x.appendGuards(nil, filtersAt(direct, x.configuredChain()), nil)
+	for rule := (*route.Rule)(nil); err == nil; {
+		if rule, err = l.Index.SelectAfter(rule, &x.Session, x.Authority, l.Config.Normalize); rule == nil || err != nil {
+			break
 		}
-		chains = append(chains, x.View.Routes[rule.Position].Chain)
-	}
-	for _, all := range chains {
-		applied, err := x.selectFilters(all)
-		if err != nil {
-			return nil, false
+		r := x.View.Routes[rule.Position]
+		var waived []Filter
+		if rule.TakesTheRest(serving) {
+			waived = filtersAt(asked, r.Chain)
 		}
-		for i := range applied.Filters {
-			if f := &applied.Filters[i]; f.mayReject() && !f.isAmong(x.chain.Filters) && !f.isAmong(missing) {
-				missing = append(missing, *f)
-			}
+		applied := filtersAt(direct, r.Chain)
+		missing = x.appendGuards(missing, applied, waived)
+		if x.sendsSameFile(r, applied) {
+			return missing, err
+		}
+		if !rule.IsNeutral(&x.Session, serving) {
+			return nil, withheldError{r}
 		}
 	}
-	return missing, true
+	if err == nil && serving.ExcludesPaths() {
+		err = errExcluded
+	}
+	return missing, err
+}
+
+func (x *Exchange) appendGuards(missing, applied, waived []Filter) []Filter {
+	for i := range applied {
+		if f := &applied[i]; f.mayReject() && !f.isAmong(x.chain.Filters) && !f.isAmong(missing) && !f.isAmong(waived) {
+			missing = append(missing, *f)
+		}
+	}
+	return missing
+}
+
+// sendsSameFile reports whether r, with these filters, maps the request's target to the same file as x.Route does.
+func (x *Exchange) sendsSameFile(r *Route, applied []Filter) bool {
+	addsRewrite := false
+	for i := range applied {
+		addsRewrite = addsRewrite || applied[i].RewritesPath && !applied[i].isAmong(x.chain.Filters)
+	}
+	if r == x.Route && !addsRewrite {
+		return true
+	}
+	named, first := r.fileFor(x.Session.Request, applied)
+	if named == "" {
+		return false
+	}
+	ownNamed, ownFirst := x.Route.fileFor(x.Session.Request, x.chain.Filters)
+	return named == ownNamed && (first == named || first == ownFirst)
+}
+
+// fileFor is Folder.FileAt after the rewrites among the filters. Its results are empty if it cannot tell.
+func (r *Route) fileFor(req *l7.Request, filters []Filter) (named, first string) {
+	if r.Folder == nil {
+		return "", ""
+	}
+	target := req.Target
+	for i := range filters {
+		f := &filters[i]
+		if !f.RewritesPath {
+			continue
+		}
+		// The trial must leave no state in the client's session. Custom filters may have other effects, so none runs.
+		trial, sent := &l7.Session{Request: req}, &l7.Request{Host: req.Host, Target: target}
+		stock.Of(trial).Route = &r.Route
+		if f.Name != "rewrite" || f.Upstream(trial, sent) != nil {
+			return "", ""
+		}
+		target = sent.Target
+	}
+	return r.Folder.FileAt(target)
 }
 
 func (f *Filter) mayReject() bool {

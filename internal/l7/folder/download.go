@@ -1,7 +1,9 @@
 package folder
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
 	"path"
 	"slices"
@@ -170,13 +172,14 @@ func (d *download) upgradesAtPool() bool { return d.hasPool && d.x.Session.Reque
 func (d *download) passesGuards() bool {
 	x := d.x
 	for other := range d.otherPaths(l7.CanonicalPath(x.Session.Request.Target), d.candidate) {
-		missing, isOpen := x.GuardsOf(other)
-		if isOpen && missing == nil {
+		missing, err := x.GuardsOf(other)
+		if err == nil && missing == nil {
 			continue
 		}
 		d.Abort()
-		if !isOpen || !x.RunGuards(missing, other) {
-			x.UpstreamFailed(&l7.Error{Status: 403, Reason: lb.AccessDenied})
+		if err != nil || !x.RunGuards(missing, other) {
+			err = fmt.Errorf("the file's own path is %s, and %w", other, cmp.Or(err, errHasBody))
+			x.UpstreamFailed(&l7.Error{Status: 403, Reason: lb.AccessDenied, Err: err})
 		}
 		return false
 	}

@@ -153,7 +153,7 @@ func (st *stage) HasGuardedNames(x *engine.Exchange) bool {
 	for i := range st.tries {
 		for _, isIndex := range [...]bool{false, true} { // after a rewrite, any path may name a directory
 			for path := range st.otherPaths(own, candidate{try: &st.tries[i], isIndex: isIndex}) {
-				if missing, isOpen := x.GuardsOf(path); !isOpen || missing != nil {
+				if missing, err := x.GuardsOf(path); err != nil || missing != nil {
 					return true
 				}
 			}

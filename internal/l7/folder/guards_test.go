@@ -1,6 +1,9 @@
 package folder_test
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestALoginPageGuardsAFileButAShorterURLDoesNot(t *testing.T) {
 	s := start(t, `mkdir -p www/a www/b www/open
@@ -37,4 +40,56 @@ routes:
 	}
 	s.expect("GET /open", "", 200, "<page>")
 	s.expect("GET /", "", 200, "<page>")
+}
+
+// Each way to keep outsiders from /admin/ is combined with each way to give its index another name.
+func TestAnotherNameGivesAFileOnlyToClientsThatItsOwnPathAdmits(t *testing.T) {
+	const outsiders = "{ path: /admin/, not: { header: { x-inside: true } } }"
+	const folder = `files: { folder: DIR/www, try: ["{path}/index.html"] }, filters: [cache: { ttl: 1h }]`
+	const tidy = `{ match: { path: '~^/(.*/)index[.]html$' }, redirect: { path: "/{1}" } }`
+	guards := []string{
+		"match: " + outsiders + ", respond: { status: 404 }",
+		"match: " + outsiders + ", redirect: { path: /login/ }",
+		"match: " + outsiders + ", pool: app",
+		"match: " + outsiders + ", files: DIR/www/login",
+		"match: " + outsiders + `, files: { folder: DIR/www/admin, try: [login.html, "{path}"] }`,
+		"match: " + outsiders + ", files: DIR/www, filters: [rewrite: { to: /login/ }]",
+		"match: " + outsiders + ", files: DIR/www/admin, filters: [access: { allow: [10.0.0.0/8] }]",
+	}
+	sites := []string{
+		"{ match: { path: '~^/[a-z]+$' }, " + folder + " }, " +
+			"{ files: DIR/www, filters: [{ access: { allow: [10.0.0.0/8] }, when: " + outsiders + " }] }",
+		"{ " + strings.Replace(folder, "[cache", "[{ rewrite: { to: /login/ }, when: "+outsiders+" }, cache", 1) + " }",
+	}
+	for _, guard := range guards {
+		sites = append(sites, "{ "+guard+" }, { "+folder+" }", "{ match: { path: '~^/[a-z]+$' }, "+folder+" }, { "+guard+" }")
+	}
+	for _, site := range sites {
+		for _, routes := range []string{site, tidy + ", " + site} {
+			t.Run("", func(t *testing.T) {
+				t.Log(routes)
+				s := start(t, "mkdir -p www/admin www/login; printf page | tee www/admin/index.html www/login/index.html", "routes: ["+routes+"]")
+				s.expect("GET /admin", "X-Inside: 1", 200, "<page>")
+				s.expect("GET /admin", "", 403, "")
+				s.expect("GET /login", "", 200, "<page>")
+			})
+		}
+	}
+}
+
+func TestOrdinaryRoutesDoNotWithholdAPublicIndex(t *testing.T) {
+	const page = "{ match: { path: =/app/ }, files: DIR/www }, "
+	for _, routes := range []string{
+		page + "{ match: { path: / }, respond: { status: 404 } }",
+		page + "{ match: { path: / }, pool: app, filters: [basic_auth: { file: users }] }",
+		page + "{ pool: app, filters: [{ basic_auth: { file: users }, when: { not: { path: /health } } }] }",
+		page + "{ match: { path: /app }, pool: app }",
+		"{ match: { path: =/app/index.html }, files: DIR/www }, { match: { path: /app }, files: DIR/www/app }",
+		`{ match: { path: '~^/app/(.*[.]html)$' }, filters: [rewrite: { to: "/{1}" }], files: DIR/www/app }, files: DIR/www`,
+	} {
+		t.Run("", func(t *testing.T) {
+			t.Log(routes)
+			start(t, "mkdir -p www/app; printf page >www/app/index.html", "routes: ["+routes+"]").expect("GET /app/", "", 200, "<page>")
+		})
+	}
 }

@@ -19,6 +19,7 @@ import (
 var (
 	errNeedsSlash = errors.New("the URL of a folder ends with a slash")
 	errHidden     = errors.New("the name begins with a dot")
+	errHasBody    = errors.New("its guards cannot run for a request with a body")
 	errBusy       = errors.New("too many requests wait for this folder, or hold files open")
 )
 

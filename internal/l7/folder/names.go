@@ -87,6 +87,12 @@ func below(canonical string, prefixes []string) string {
 	return canonical
 }
 
+func (st *stage) FileAt(target string) (named, first string) {
+	rest := below(l7.CanonicalPath(target), st.prefixes)
+	at := func(escaped string) string { return path.Join(st.Folder.Folder, candidateAt(escaped).name) }
+	return at(rest), at(st.tries[0].apply(rest))
+}
+
 // appendCandidates lists the names for a request. All come from the canonical path, which has also selected the route.
 func (st *stage) appendCandidates(all []candidate, req *l7.Request) []candidate {
 	rest := below(l7.CanonicalPath(req.Target), st.prefixes)

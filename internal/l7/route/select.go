@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -18,6 +19,7 @@ type lookup struct {
 	host      string // canonical, as in h1.Authority.Name
 	port      uint16 // 0 if the client sent none
 	path      string // canonical, or as some backend reads it
+	from      int    // index of the first route that may match
 	values    valueReading
 	repeats   bool      // a header, parameter or cookie that a condition tests occurs more than once
 	spellings spellings // how tested names are spelt if only some backends accept them, such as X.Role for X-Role
@@ -64,8 +66,21 @@ var (
 // host is the request's parsed Host field, and normalize is the listener's normalize setting. Select stores the
 // matching host in named, even if no route matches.
 func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *Host) (*Rule, error) {
+	return x.selectFrom(0, s, host, normalize, named)
+}
+
+// SelectAfter is like Select, but ignores all routes up to and including last, which may be nil.
+func (x *Table) SelectAfter(last *Rule, s *l7.Session, host h1.Authority, normalize bool) (*Rule, error) {
+	from := 0
+	if last != nil {
+		from = sort.Search(len(x.Routes), func(i int) bool { return x.Routes[i].Position > last.Position })
+	}
+	return x.selectFrom(from, s, host, normalize, new(Host))
+}
+
+func (x *Table) selectFrom(from int, s *l7.Session, host h1.Authority, normalize bool, named *Host) (*Rule, error) {
 	path, unambiguous := urlpath.OfTarget(s.Request.Target)
-	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
+	k := lookup{session: s, host: host.Name, port: host.Port, path: path, from: from}
 	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
 	if !unambiguous {
 		k.path = l7.CanonicalPath(path)
@@ -192,7 +207,7 @@ func (r *Rule) hasFiltersOf(other *Rule, further config.Role) bool {
 // firstUsable returns the first route that matches, skipping any that would redirect the request to the request's own
 // URL.
 func (x *Table) firstUsable(k *lookup) *Rule {
-	for i := x.firstMatch(k, 0); i < len(x.Routes); i = x.firstMatch(k, i+1) {
+	for i := x.firstMatch(k, k.from); i < len(x.Routes); i = x.firstMatch(k, i+1) {
 		if route := x.Routes[i]; !route.redirectsToItself(k) {
 			return route
 		}
@@ -203,31 +218,29 @@ func (x *Table) firstUsable(k *lookup) *Rule {
 // respondsItself reports whether the route has a redirect or a fixed response.
 func (r *Rule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
 
-// Governs reports whether r, the route for a file's own path, has a say if the route `serving` finds that file under
-// another path. A later catch-all route has none: `=/` may serve index.html although all other paths need a password.
-func (r *Rule) Governs(serving *Rule) bool {
-	if r.Position <= serving.Position {
-		return r.Position < serving.Position
-	}
-	return len(r.Config.Match.Path) > 0 || len(serving.Config.Match.Not) > 0
+// follows reports whether r gets only what the route `serving` has left over without excluding it.
+func (r *Rule) follows(serving *Rule) bool {
+	return r.Position > serving.Position && !serving.ExcludesPaths()
 }
 
-// Withholds reports whether r, the route for a file's own path, keeps that file from a client of the route `serving`.
-// The session's request must have the file's path.
-func (r *Rule) Withholds(s *l7.Session, serving *Rule) bool {
-	c, m := r.Config, &r.Config.Match
-	isError := c.Respond != nil && c.Respond.Status >= 400
-	selectsClients := len(m.Not)+len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0
-	switch {
-	case c.Files != nil:
-		return false
-	case isError, selectsClients && r.respondsItself():
+// TakesTheRest reports whether r is a later route for all paths, to which the route `serving` is an exception. For
+// example, `=/` may serve index.html although all other paths need a password.
+func (r *Rule) TakesTheRest(serving *Rule) bool {
+	paths := r.Config.Match.Path
+	return r.follows(serving) && (len(paths) == 0 || slices.Contains(paths, "/"))
+}
+
+// IsNeutral reports whether r, which matches a file's own path but does not send that file, leaves it to the next
+// matching route whether the route `serving` may send it. The session's request must have the file's path.
+func (r *Rule) IsNeutral(s *l7.Session, serving *Rule) bool {
+	if r.TakesTheRest(serving) {
 		return true
 	}
-	// A redirect to a login page needs no condition of its own if an earlier route takes the admitted clients. A pool
-	// may check the client itself, or run the file as a script.
-	takesPathAway := r.Position < serving.Position || serving.ExcludesPaths()
-	return takesPathAway && !r.shortensURL(s, serving.Config.Files)
+	if r.respondsItself() {
+		return r.shortensURL(s, serving.Config.Files)
+	}
+	namesItsPages := !slices.ContainsFunc(serving.Config.Match.Paths(), func(p string) bool { return !strings.HasPrefix(p, "=") })
+	return r.follows(serving) && namesItsPages
 }
 
 // ExcludesPaths reports whether the route's `not` names a path.
@@ -238,7 +251,9 @@ func (r *Rule) ExcludesPaths() bool {
 // shortensURL reports whether the route merely redirects to a file's preferred URL, such as /a/ for /a/index.html, or
 // /b for /b.html.
 func (r *Rule) shortensURL(s *l7.Session, f *config.Folder) bool {
-	if r.Config.Redirect == nil {
+	m := &r.Config.Match
+	selectsClients := len(m.Not)+len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0
+	if r.Config.Redirect == nil || selectsClients {
 		return false
 	}
 	host, target, err := r.RedirectOf(s)
