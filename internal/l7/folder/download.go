@@ -29,7 +29,7 @@ type download struct {
 	thread       *thread
 	x            *engine.Exchange
 	request      *l7.Request
-	owner        fairshare.Client // set once the request needs the disk
+	owner        fairshare.Client // set once the request needs the disk or a pin
 	names        []candidate
 	wish         wish
 	isRedirected bool    // a backend has named the file
@@ -129,7 +129,12 @@ func (d *download) findInMemory() bool {
 	if body == nil {
 		return false
 	}
-	f.readers.Add(1)
+	if needsPin(*body) {
+		d.owner = d.x.ShareOwner()
+		if !d.disk.service.memory.pin(f, d.owner) {
+			return false
+		}
+	}
 	d.content = content{candidate: d.names[0], file: f, coding: coding, body: *body}
 	return true
 }

@@ -46,8 +46,9 @@ type file struct {
 	tags    atomic.Pointer[tags] // nil until a file with a fixed time has been hashed
 	bodies  [len(codings)]atomic.Pointer[[]byte]
 	checked atomic.Int64 // the loop time at which this was last known to be the current version
-	readers atomic.Int32
-	cost    int64 // bytes; guarded by memory.mu
+	users   atomic.Int32 // goroutines that may be adding to it
+	cost    int64        // bytes; guarded by memory.mu
+	pins    int          // see memory.pin; guarded by memory.mu
 }
 
 // tags holds a file's ETag for each coding.

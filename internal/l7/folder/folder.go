@@ -13,6 +13,7 @@ package folder
 
 import (
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -62,6 +63,7 @@ func New(en *engine.Engine) *Service {
 		extraCalls: make(chan struct{}, maxExtraCalls), encoders: make(chan struct{}, len(en.Threads)),
 	}
 	s.memory.files, s.memory.limit = map[key]*file{}, &en.Memory.Limit
+	s.memory.pins, s.memory.shares = map[pin]int{}, map[netip.Addr]int64{}
 	for _, t := range en.Threads {
 		s.threads = append(s.threads, &thread{Thread: t, lookups: map[*disk][]*lookup{}})
 	}

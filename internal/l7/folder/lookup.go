@@ -28,15 +28,18 @@ const (
 	encodeWait = 2 * time.Second // after this time in the queue, a request gets the plain file
 )
 
-// content is a file in the form in which a request gets it. It counts in file.readers.
+// content is a file in the form in which a request gets it.
 type content struct {
 	candidate
 	file    *file
 	coding  int
-	body    []byte
+	body    []byte  // see needsPin
 	source  *source // nil if the bytes are in body
 	isLocal bool    // see readsWithoutWaiting
 }
+
+// needsPin reports whether a content with this body holds a pin. A short body is sent in one piece.
+func needsPin(body []byte) bool { return len(body) > minPiece }
 
 // lookup finds the content for a request, off the loop. It shares no memory with the request, which may end first.
 type lookup struct {
@@ -111,7 +114,7 @@ func (l *lookup) describe(r root, original *source, now time.Time) {
 	if isCostly || m.isBusy(k) || m.find(k) != nil {
 		l.file = m.keep(l.file)
 	}
-	l.file.readers.Add(1)
+	l.file.users.Add(1) // until complete ends
 	l.file.checked.Store(int64(l.asked))
 	l.source = original
 	if l.file.isOnDisk(l.coding) {
@@ -137,6 +140,9 @@ func (l *lookup) isSlow() bool {
 
 // complete gets the tags and the bytes of the file that was found. Only a source that the download reads stays open.
 func (l *lookup) complete() {
+	if l.file != nil {
+		defer l.file.users.Add(-1)
+	}
 	if l.unhashed != nil {
 		l.err = l.hash()
 		if l.unhashed != l.source {
@@ -213,27 +219,42 @@ func (l *lookup) encode() error {
 
 // load sets l.body, or else takes a share of the descriptors for l.source.
 func (l *lookup) load() error {
-	s, kept, size := l.disk.service, &l.file.bodies[l.coding], l.source.size
-	if body := kept.Load(); body != nil {
-		l.body = *body
+	s := l.disk.service
+	body, err := l.readWhole()
+	if err != nil {
+		return err
+	}
+	if body != nil && (!needsPin(body) || s.memory.pin(l.file, l.owner)) {
+		l.body = body
 		return nil
 	}
-	keeps := size <= maxKept && s.memory.grow(l.file, size)
+	if !l.file.isOnDisk(l.coding) {
+		l.coding = plain
+	}
+	if !s.open.Acquire(l.owner, s.maxOpen()) {
+		return errBusy
+	}
+	l.isLocal = readsWithoutWaiting(l.source)
+	return nil
+}
+
+// readWhole returns the body if it is short or can stay in memory, and otherwise nil.
+func (l *lookup) readWhole() ([]byte, error) {
+	m, kept, size := &l.disk.service.memory, &l.file.bodies[l.coding], l.source.size
+	if body := kept.Load(); body != nil {
+		return *body, nil
+	}
+	keeps := size <= maxKept && m.grow(l.file, size)
 	if !keeps && size > minPiece {
-		if !s.open.Acquire(l.owner, s.maxOpen()) {
-			return errBusy
-		}
-		l.isLocal = readsWithoutWaiting(l.source)
-		return nil
+		return nil, nil
 	}
 	body := make([]byte, size)
 	err := l.source.read(body, 0)
 	isKept := keeps && err == nil && kept.CompareAndSwap(nil, &body)
 	if keeps && !isKept {
-		s.memory.grow(l.file, -size)
+		m.grow(l.file, -size)
 	}
-	l.body = *cmp.Or(kept.Load(), &body)
-	return err
+	return *cmp.Or(kept.Load(), &body), err
 }
 
 // readsWithoutWaiting reports whether the loop can rely on RWF_NOWAIT. A network file system may still ask its server.
@@ -269,8 +290,8 @@ func (c *content) release(owner fairshare.Client) {
 	if c.source != nil {
 		c.file.disk.close(c.source, owner)
 	}
-	if c.file != nil {
-		c.file.readers.Add(-1)
+	if needsPin(c.body) {
+		c.file.disk.service.memory.unpin(c.file, owner)
 	}
 	*c = content{}
 }

@@ -2,9 +2,12 @@ package folder
 
 import (
 	"hash/maphash"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
 const (
@@ -25,9 +28,17 @@ type memory struct {
 	limit  *atomic.Int64 // limits.memory
 	recent [4096]atomic.Uint64
 
-	mu    sync.RWMutex // guards the fields below
-	files map[key]*file
-	used  int64
+	mu     sync.RWMutex // guards the fields below
+	files  map[key]*file
+	used   int64
+	pinned int64                // the cost of all files with pins
+	pins   map[pin]int          // counts downloads
+	shares map[netip.Addr]int64 // the size of the files that each site has pinned
+}
+
+type pin struct {
+	file *file
+	site netip.Addr
 }
 
 var seed = maphash.MakeSeed()
@@ -70,8 +81,10 @@ func (m *memory) grow(f *file, n int64) bool {
 	return m.files[f.key] == f && m.charge(f, n)
 }
 
+func (m *memory) budget() int64 { return min(maxMemory, m.limit.Load()/8) }
+
 func (m *memory) charge(f *file, n int64) bool {
-	budget := min(maxMemory, m.limit.Load()/8)
+	budget := m.budget()
 	for n > 0 && m.used+n > budget {
 		if n > budget/2 || !m.evict() {
 			return false
@@ -79,16 +92,61 @@ func (m *memory) charge(f *file, n int64) bool {
 	}
 	m.used += n
 	f.cost += n
+	if f.pins > 0 {
+		m.pinned += n
+	}
 	return true
 }
 
-// evict removes the least recently used of a few random files. It spares files with readers, because their memory would
-// stay in use.
+// pin reports whether a client may keep f in memory for the time of a download. Once half of the memory is pinned, the
+// rest is for clients that hold little. Otherwise one client's unread downloads would end compression for everyone.
+func (m *memory) pin(f *file, owner fairshare.Client) bool {
+	p := pin{f, fairshare.Site(owner.Network)}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.pins[p] == 0 {
+		free := max(0, m.budget()-m.pinned)
+		isScarce := free < m.pinned+f.cost
+		holdsMuch := m.shares[p.site] > free/16
+		if isScarce && holdsMuch {
+			return false
+		}
+		m.shares[p.site] += f.size()
+	}
+	if f.pins == 0 {
+		m.pinned += f.cost
+	}
+	m.pins[p]++
+	f.pins++
+	return true
+}
+
+func (m *memory) unpin(f *file, owner fairshare.Client) {
+	p := pin{f, fairshare.Site(owner.Network)}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.pins[p]--
+	f.pins--
+	if f.pins == 0 {
+		m.pinned -= f.cost
+	}
+	if m.pins[p] == 0 {
+		delete(m.pins, p)
+		m.shares[p.site] -= f.size()
+	}
+	if m.shares[p.site] == 0 {
+		delete(m.shares, p.site)
+	}
+}
+
+// evict removes the least recently used of a few random files. It spares files in use, because their memory would not
+// be freed.
 func (m *memory) evict() bool {
 	var oldest *file
 	samples := 16
 	for _, f := range m.files {
-		if f.readers.Load() == 0 && (oldest == nil || f.checked.Load() < oldest.checked.Load()) {
+		isIdle := f.pins == 0 && f.users.Load() == 0
+		if isIdle && (oldest == nil || f.checked.Load() < oldest.checked.Load()) {
 			oldest = f
 		}
 		samples--
