@@ -8,9 +8,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// Files are copied, and not passed to sendfile. With sendfile the loop could wait for the disk. And the socket would
-// refer to the file's pages, so an overwrite after the last check would reach the client in a complete response.
-
 const (
 	minPiece    = 16 << 10
 	maxPiece    = loop.MaxIO
@@ -25,7 +22,9 @@ func (d *download) send() {
 			d.schedule()
 			return
 		}
-		if piece := d.nextPiece(); piece != nil {
+		if n := d.sendSnapshot(); n > 0 || d.isPaused {
+			sent += n / 4 // sendfile takes about a quarter of the time
+		} else if piece := d.nextPiece(); piece != nil {
 			sent += len(piece)
 			d.forward(piece)
 		}
@@ -90,6 +89,9 @@ func (d *download) forward(piece []byte) {
 	if p.text != nil {
 		p.text = nil
 	} else {
+		if d.canSendFile(len(piece)) {
+			d.file.copied.Add(int64(len(piece)))
+		}
 		p.Offset += int64(len(piece))
 		p.Length -= int64(len(piece))
 	}

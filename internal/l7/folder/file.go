@@ -49,6 +49,9 @@ type file struct {
 	users   atomic.Int32 // goroutines that may be adding to it
 	cost    int64        // bytes; guarded by memory.mu
 	pins    int          // see memory.pin; guarded by memory.mu
+
+	snapshot atomic.Pointer[os.File] // see snapshot.go
+	copied   atomic.Int64            // bytes that a snapshot would have sent
 }
 
 // tags holds a file's ETag for each coding.

@@ -6,7 +6,7 @@
 //	disk.go       runs the calls that may wait for a disk on goroutines, with separate bounds for each folder
 //	lookup.go     opens the file there, and hashes or compresses it once; root.go keeps links inside the folder
 //	head.go       evaluates conditions and ranges, by the rules of package httpcache
-//	body.go       sends the bytes, and fails if the file has changed meanwhile
+//	body.go       sends the bytes, and fails if the file has changed meanwhile; snapshot.go lets it use sendfile
 //
 // The daemon's package folders decides what a worker may read.
 package folder

@@ -235,6 +235,7 @@ func (l *lookup) load() error {
 		return errBusy
 	}
 	l.isLocal = readsWithoutWaiting(l.source)
+	l.considerSnapshot()
 	return nil
 }
 

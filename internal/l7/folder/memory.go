@@ -163,4 +163,7 @@ func (m *memory) evict() bool {
 func (m *memory) remove(f *file) {
 	m.used -= f.cost
 	delete(m.files, f.key)
+	if s := f.snapshot.Swap(nil); s != nil {
+		go s.Close() // freeing its pages takes too long for the lock
+	}
 }
