@@ -75,20 +75,20 @@ func bodyFields(r *http.Response) string {
 }
 
 func TestGetHeadAndNotModifiedAgreeOnAChangedBody(t *testing.T) {
-	const plain, coded = `"v1" Accept-Encoding bytes`, `"v1-gzip" gzip Accept-Encoding`
+	const plain, coded = `"v1" Accept-Encoding bytes`, `"v1~gzip" gzip Accept-Encoding`
 	for _, c := range []struct {
 		filter, path, accept string
 		status               int
 		get, notModified     string // bodyFields of the responses
 	}{
-		{"compress", "/text", "gzip", 200, coded, `"v1-gzip" Accept-Encoding`},
-		{"compress", "/typed-304", "gzip", 200, coded, `"v1-gzip" Accept-Encoding`},
+		{"compress", "/text", "gzip", 200, coded, `"v1~gzip" Accept-Encoding`},
+		{"compress", "/typed-304", "gzip", 200, coded, `"v1~gzip" Accept-Encoding`},
 		{"compress", "/text", "", 200, plain, plain},
 		{"compress", "/image", "gzip", 200, `"v1" bytes`, plain},
 		{"compress", "/checksum", "gzip", 200, `"v1" bytes x sha-256=:eA==:`, `"v1" bytes x sha-256=:eA==:`},
 		{"compress: { min: 0B }", "/nothing", "gzip", 204, `"v1" bytes`, ""},
 		{"compress: { min: 0B }", "/empty", "gzip", 200, `"v1" bytes`, ""},
-		{"compress, upper", "/text", "gzip", 200, "W/" + coded, `W/"v1-gzip" Accept-Encoding`},
+		{"compress, upper", "/text", "gzip", 200, "W/" + coded, `W/"v1~gzip" Accept-Encoding`},
 		{"upper", "/text", "", 200, `W/"v1"`, `W/"v1"`},
 		{"upper", "/checksum", "", 200, `W/"v1"`, `W/"v1"`},
 		{"upper", "/image", "", 200, `"v1" bytes`, `"v1" bytes`},

@@ -13,10 +13,12 @@ func TestConditionsReachTheBackendWithItsOwnTags(t *testing.T) {
 	})))
 	client := transportFor(false)
 	for want, fields := range map[string][]string{
-		`"1", W/"2", "3-x"`: {"If-Match", `"1-gzip", W/"2-br", "3-x"`},
-		`(["1"])`:           {"If", `(["1-zstd"])`},
-		`"1-gzip"`:          {"If-Match", `"1-gzip"`, "Range", "bytes=100-"},
-		`"1", "1-br"`:       {"If-None-Match", `"1-gzip", "1-br"`, "Accept-Encoding", "gzip"},
+		`"1", W/"2", "3-x"`: {"If-Match", `"1~gzip", W/"2~br", "3-x"`},
+		`(["1"])`:           {"If", `(["1~zstd"])`},
+		`"1~gzip"`:          {"If-Match", `"1~gzip"`, "Range", "bytes=100-"},
+		`"1", "1~br"`:       {"If-None-Match", `"1~gzip", "1~br"`, "Accept-Encoding", "gzip"},
+		`"4-gzip"`:          {"If-Match", `"4-gzip"`},
+		`"5-gzip", "6-br"`:  {"If-None-Match", `"5-gzip", "6-br~gzip"`, "Accept-Encoding", "gzip, br"},
 		"*":                 {"If-Match", "*"},
 	} {
 		if got := request(t, client, "GET", p.URL, fields...).Header.Get("Got"); got != want {

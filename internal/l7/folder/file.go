@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
@@ -60,7 +61,7 @@ type tags [len(codings)]string
 func newTags(text string) *tags {
 	all := &tags{plain: `"` + text + `"`}
 	for i := plain + 1; i < len(all); i++ {
-		all[i] = `"` + text + "-" + codings[i].name + `"`
+		all[i] = httpfield.TagWithCoding(all[plain], codings[i].name)
 	}
 	return all
 }

@@ -194,12 +194,12 @@ touch -d @1700000000.5 *; touch -d @1600000000 a.js.gz`, "routes: [{ filters: [c
 		s.expect("GET /a.js", "Accept-Encoding: gzip, br", 200, "<beside>")
 		s.expect("GET /a.js", "", 200, "\n9999\n>") // net/http asks for gzip, and decodes it
 		s.expect("GET /a.js", "Accept-Encoding: zstd", 200, "Content-Encoding:[zstd] Content-Length:")
-		s.expect("GET /a.js", "Accept-Encoding: gzip", 200, "Etag:["+tag+`-gzip"]`)
+		s.expect("GET /a.js", "Accept-Encoding: gzip", 200, "Etag:["+tag+`~gzip"]`)
 		s.expect("GET /a.js", "Accept-Encoding: identity", 200, "Vary:[Accept-Encoding]")
-		s.expect("GET /a.js", "If-None-Match: "+tag+`-gzip"`, 304, tag+`-gzip"`)
+		s.expect("GET /a.js", "If-None-Match: "+tag+`~gzip"`, 304, tag+`~gzip"`)
 		s.expect("GET /a.js", "Accept-Encoding: br\nRange: bytes=2-2\nIf-Range: "+tag+`"`, 206, "<2>")
-		s.expect("GET /a.js", "Accept-Encoding: br\nRange: bytes=2-2\nIf-Range: "+tag+`-br"`, 200, "\n9999\n>")
-		s.expect("GET /a.js", "Range: bytes=2-2\nIf-Match: "+tag+`-br"`, 412, "")
+		s.expect("GET /a.js", "Accept-Encoding: br\nRange: bytes=2-2\nIf-Range: "+tag+`~br"`, 200, "\n9999\n>")
+		s.expect("GET /a.js", "Range: bytes=2-2\nIf-Match: "+tag+`~br"`, 412, "")
 		s.expect("GET /a.js", "Range: bytes=2-2,4-4", 206, "bytes 4-4/48888\r\n\r\n3\r\n")
 		s.expect("GET /a.js", "Range: bytes=48888-", 416, "*/48888")
 	}

@@ -116,7 +116,7 @@ func matches(list, etag string) bool {
 	return false
 }
 
-// plainTag returns the entity tag of a stored response without the content coding that a compressor has appended.
+// plainTag returns the entity tag of a stored response without the content coding that the proxy has appended.
 func plainTag(stored []h1.Field) string {
 	etag, _ := lookup(stored, "etag")
 	if coding, ok := lookup(stored, "content-encoding"); ok {

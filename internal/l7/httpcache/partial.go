@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
 // Part is the range of a body that a 206 carries.
@@ -156,7 +157,9 @@ func (q *Request) FirstByte() int64 {
 // uncompressed. The server must also offer ranges for it, which is a sign that it sends the file unchanged.
 func (o *Object) validator(stored []h1.Field) string {
 	if etag, ok := lookup(stored, "etag"); ok {
-		if strings.HasPrefix(etag, `"`) && etag == plainTag(stored) {
+		coding, isCoded := lookup(stored, "content-encoding")
+		isFromCompressor := isCoded && httpfield.TagHasCoding(etag, coding)
+		if strings.HasPrefix(etag, `"`) && !isFromCompressor {
 			return etag
 		}
 		return ""
