@@ -2,6 +2,7 @@ package filter
 
 import (
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
@@ -35,12 +36,43 @@ func (z *compressor) request(s *l7.Session) (*l7.Response, error) {
 			*z.heldTags.Of(s) += sent
 		}
 	}
+	if *z.heldTags.Of(s) != "" {
+		restoreDate(req)
+	}
 	return nil, nil
+}
+
+// A response with Last-Modified and no ETag may be resumed by its date, which would join compressed and plain bytes. Any
+// tag forbids that (RFC 9110, section 13.1.5), so such a response gets a weak one that holds the date.
+const (
+	dateTagLayout = `W/"modified~20060102T150405"`
+	dateLayout    = "Mon, 02 Jan 2006 15:04:05 GMT"
+)
+
+// tagOf returns the backend's tag, or else one for its date, or "".
+func tagOf(r *l7.Response) string {
+	tag, date := r.Header.Get("etag"), r.Header.Get("last-modified")
+	if tag != "" || date == "" {
+		return tag
+	}
+	modified, err := time.Parse(dateLayout, date)
+	if err != nil {
+		return ""
+	}
+	return modified.Format(dateTagLayout)
+}
+
+// restoreDate turns a tag that tagOf has made up into the condition that the backend knows.
+func restoreDate(req *l7.Request) {
+	if modified, err := time.Parse(dateTagLayout, req.Header.Get("if-none-match")); err == nil {
+		req.Header.Del("if-none-match")
+		req.Header.Set("If-Modified-Since", modified.Format(dateLayout))
+	}
 }
 
 // confirmHeldCopy gives a 304 the tag of the compressed copy that the client holds, and reports whether there is one.
 func (z *compressor) confirmHeldCopy(s *l7.Session, r *l7.Response) bool {
-	held, opaque := *z.heldTags.Of(s), strings.TrimPrefix(r.Header.Get("etag"), "W/")
+	held, opaque := *z.heldTags.Of(s), strings.TrimPrefix(tagOf(r), "W/")
 	if held == "" || opaque == "" {
 		return false
 	}
@@ -62,7 +94,7 @@ func (z *compressor) confirmHeldCopy(s *l7.Session, r *l7.Response) bool {
 // describe sets the fields of a response that is compressed with c.
 func (c *coding) describe(r *l7.Response) {
 	r.Header.Set("Content-Encoding", c.name)
-	if tag := r.Header.Get("etag"); tag != "" {
+	if tag := tagOf(r); tag != "" {
 		r.Header.Set("ETag", httpfield.TagWithCoding(tag, c.name))
 	}
 }

@@ -2,7 +2,10 @@ package filter
 
 import (
 	"net/http"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 )
@@ -24,5 +27,30 @@ func TestConditionsReachTheBackendWithItsOwnTags(t *testing.T) {
 		if got := request(t, client, "GET", p.URL, fields...).Header.Get("Got"); got != want {
 			t.Errorf("%s: the backend got %s, want %s", fields, got, want)
 		}
+	}
+}
+
+func TestACompressedResponseWithOnlyADateGetsATag(t *testing.T) {
+	var modified atomic.Int64
+	backend := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=0")
+		http.ServeContent(w, r, "a.html", time.Unix(1700000000+modified.Load(), 0), strings.NewReader(strings.Repeat("a", 9999)))
+	})
+	for _, filters := range []string{"compress", "cache, compress", "compress, cache"} {
+		p, client := proxytest.Start(t, All, through(filters, backend)), transportFor(false)
+		get := func(status int, fields ...string) string {
+			res := request(t, client, "GET", p.URL, append(fields, "Accept-Encoding", "gzip")...)
+			if res.StatusCode != status {
+				t.Errorf("%s, %s: status %d, want %d", filters, fields, res.StatusCode, status)
+			}
+			return res.Header.Get("Etag")
+		}
+		tag := get(200)
+		if again := get(304, "If-None-Match", tag); tag == "" || again != tag {
+			t.Errorf("%s: the tag is %q, and then %q", filters, tag, again)
+		}
+		get(200, "Range", "bytes=10-", "If-Range", tag)
+		modified.Add(1)
+		get(200, "If-None-Match", tag)
 	}
 }
