@@ -14,7 +14,7 @@ import (
 //
 // A strong validator proves that the copy has the same bytes. Without a validator, the cache hashes the bytes that the
 // client has received and compares them with the beginning of the copy. If the hashes are equal, the client ends up
-// with exactly the copy's body.
+// with exactly the copy's body. A compressed response is never continued in that way.
 //
 // If no copy can be stored, the request fetches the rest for itself (direct.go). In all other cases the client is cut
 // off.

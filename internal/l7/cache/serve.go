@@ -136,7 +136,8 @@ func (r *Reader) begin(now time.Time) {
 func (r *Reader) readAlong() {
 	r.join(r.key)
 	r.signalFetch()
-	if r.Body.offset == 0 && r.stored.Lifetime > 0 && !r.combinable() {
+	needsHash := !r.combinable() && !l7.Header(r.fields).Has("content-encoding")
+	if r.Body.offset == 0 && r.stored.Lifetime > 0 && needsHash {
 		r.Body.sent.start()
 	}
 }

@@ -213,3 +213,17 @@ func TestClientsGetTheWholeBodyIfTheWorkerThatFetchesItIsKilled(t *testing.T) {
 		})
 	}
 }
+
+func TestACompressedCopyIsNotContinuedByComparison(t *testing.T) {
+	t.Parallel()
+	const head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 8\r\nContent-Encoding: gzip\r\nVary: Accept-Encoding\r\n"
+	for _, tag := range []string{"", "ETag: \"1~gzip\"\r\n", "ETag: \"1-gzip\"\r\n"} {
+		o := startStepped(t)
+		c := cached(t, labOptions{}, []string{"cache"}, o.addr).dial().send(asking[:len(asking)-2] + "Accept-Encoding: gzip\r\n\r\n")
+		o.say <- head + tag + "\r\nabc"
+		c.head()
+		c.body(3)
+		o.say <- ""
+		c.wantClosed(t) // it would stay open while it waited for a second fetch
+	}
+}
