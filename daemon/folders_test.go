@@ -118,3 +118,50 @@ routes: [ files: DIR/tls/www, files: ./gossip/www, files: DIR/tls, files: DIR/go
 		t.Errorf("trees %v, problems %v", trees, problems)
 	}
 }
+
+func TestARecreatedFolderBesideTheConfigurationHealsByItself(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t)
+	_, sh := publicDir(t)
+	deploy := func(body string) {
+		sh("cd " + s.dir + "; chmod 755 .; rm -rf public; mkdir public; printf " + body + " >public/a")
+	}
+	await := func(want string) {
+		s.until("the file is "+want, func() bool { return strings.Contains(text(http.DefaultClient, s.url()+"static/a"), want) })
+	}
+	isNamed := func() bool {
+		return strings.Contains(text(s.admin(), "http://lbd/v1/status"), "cannot read the folder "+s.dir+"/public")
+	}
+	deploy("first")
+	s.configure("  - { match: { path: /static }, files: ./public }")
+	s.start()
+	await("first")
+	sh("rm -r " + s.dir + "/public")
+	await("folder_error")
+	s.until("the status names the folder", isNamed)
+	deploy("second")
+	await("second")
+	s.until("the status is clean", func() bool { return !isNamed() })
+}
+
+func TestOnlyAConfiguredTreeIsRestored(t *testing.T) {
+	dir, sh := publicDir(t)
+	c, err := parse(filepath.Join(dir, "lbd.yaml"), []byte(`{ listeners: { web: { bind: ":80" } }, routes: [files: ./public] }`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		script string
+		want   bool
+	}{
+		{"mkdir public", true}, {"touch public/a", false}, {"mv public old; mkdir public", true},
+		{"rmdir public; ln -s old public", false}, {"ln -sfn . public", false},
+	} {
+		held := folders.NewPolicy(c).Grant()
+		sh(step.script)
+		if got := folders.NewPolicy(c).Grant().Restores(held.Trees, held.IDs); got != step.want {
+			t.Errorf("%s: new workers: %t", step.script, got)
+		}
+	}
+}

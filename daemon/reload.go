@@ -105,6 +105,7 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 	case err != nil || a.DryRun:
 		return done, err
 	case done.Upgrade == nil:
+		d.supervisor.RecheckFolders()
 		d.setLogLevel(d.node.Snapshot().Config)
 		return done, nil
 	}

@@ -5,6 +5,7 @@ package secretpath
 import (
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"os"
 	"path/filepath"
@@ -12,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Patience is how long a file system may take to resolve a path before it counts as hanging.
@@ -89,14 +92,30 @@ type visit struct {
 	deadline time.Time
 	done     chan struct{}
 	target   string
+	id       string
 	err      error
 }
 
 // Visit is like Resolve, but gives up with ErrHangs and the unchanged path after Patience, or when ctx ends. Other
 // errors come from os.Stat.
 func Visit(ctx context.Context, path string) (string, error) {
+	target, _, err := Identify(ctx, path)
+	return target, err
+}
+
+// idOf includes the time of creation, because file systems reuse the numbers of inodes.
+func idOf(path string) string {
+	var x unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &x) != nil {
+		return ""
+	}
+	return fmt.Sprint(x.Dev_major, x.Dev_minor, x.Ino, x.Btime.Sec, x.Btime.Nsec)
+}
+
+// Identify is like Visit, and also returns a text that changes when the target is replaced.
+func Identify(ctx context.Context, path string) (target, id string, _ error) {
 	if ctx.Err() != nil {
-		return path, ErrHangs
+		return path, "", ErrHangs
 	}
 	stored, isRunning := visits.LoadOrStore(path, &visit{deadline: time.Now().Add(Patience), done: make(chan struct{})})
 	v := stored.(*visit)
@@ -104,6 +123,7 @@ func Visit(ctx context.Context, path string) (string, error) {
 		go func() { // nobody waits for it, because it may never end
 			v.target = Resolve(path)
 			_, v.err = os.Stat(v.target)
+			v.id = idOf(v.target)
 			visits.Delete(path)
 			close(v.done)
 		}()
@@ -116,8 +136,8 @@ func Visit(ctx context.Context, path string) (string, error) {
 	}
 	select {
 	case <-v.done: // also if this process was so slow that the time has passed too
-		return v.target, v.err
+		return v.target, v.id, v.err
 	default:
-		return path, ErrHangs
+		return path, "", ErrHangs
 	}
 }

@@ -79,7 +79,9 @@ func union(lists ...[]string) []string {
 
 // Grant is what a worker that starts now may read.
 type Grant struct {
-	Trees   []string // with symbolic links resolved
+	Trees   []string          // with symbolic links resolved
+	IDs     map[string]string // of each tree; see secretpath.Identify
+	served  []string
 	secrets *secretpath.Set
 }
 
@@ -89,7 +91,7 @@ func (p Policy) Grant() Grant {
 	if len(p.served) == 0 {
 		return Grant{}
 	}
-	g := Grant{secrets: secretpath.New(p.secrets)}
+	g := Grant{IDs: map[string]string{}, served: p.served, secrets: secretpath.New(p.secrets)}
 	byTree := map[string][]string{}
 	for _, dir := range p.served {
 		tree := g.treeOf(dir)
@@ -97,13 +99,16 @@ func (p Policy) Grant() Grant {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*secretpath.Patience)
 	defer cancel()
-	found := make([][]string, len(byTree))
+	found := make([]map[string]string, len(byTree))
 	var visits sync.WaitGroup
 	for i, tree := range slices.Collect(maps.Keys(byTree)) {
 		visits.Go(func() { found[i] = g.visit(ctx, tree, byTree[tree]) })
 	}
 	visits.Wait()
-	g.Trees = union(found...)
+	for _, ids := range found {
+		maps.Copy(g.IDs, ids)
+	}
+	g.Trees = slices.Sorted(maps.Keys(g.IDs))
 	return g
 }
 
@@ -121,10 +126,12 @@ func (g Grant) treeOf(dir string) string {
 	return tree
 }
 
-func (g Grant) visit(ctx context.Context, tree string, dirs []string) (trees []string) {
+func (g Grant) visit(ctx context.Context, tree string, dirs []string) map[string]string {
+	var trees []string
+	ids := map[string]string{}
 	add := func(tree string) {
-		if target, err := secretpath.Visit(ctx, tree); err == nil && g.secrets.ExposedBy(target) == "" {
-			trees = append(trees, target)
+		if target, id, err := secretpath.Identify(ctx, tree); err == nil && g.secrets.ExposedBy(target) == "" {
+			trees, ids[target] = append(trees, target), id
 		}
 	}
 	add(tree)
@@ -133,7 +140,7 @@ func (g Grant) visit(ctx context.Context, tree string, dirs []string) (trees []s
 			add(g.treeOf(target))
 		}
 	}
-	return trees
+	return ids
 }
 
 func isBelow(path string, trees []string) bool {
@@ -150,6 +157,18 @@ func (g Grant) Fits(held []string) bool {
 	exposes := func(tree string) bool { return g.secrets != nil && g.secrets.ExposedBy(tree) != "" }
 	isLacking := func(tree string) bool { return !isBelow(tree, held) }
 	return !slices.ContainsFunc(held, exposes) && !slices.ContainsFunc(g.Trees, isLacking)
+}
+
+// Restores reports whether g has a tree that was created or replaced after a worker got its own trees. A place to which
+// only a new link leads does not count, because a deploy must not widen what workers may read.
+func (g Grant) Restores(held []string, ids map[string]string) bool {
+	return slices.ContainsFunc(g.Trees, func(tree string) bool {
+		if id, isHeld := ids[tree]; isHeld {
+			return id != g.IDs[tree]
+		}
+		isInside := func(dir string) bool { return isBelow(dir, []string{tree}) }
+		return !isBelow(tree, held) && slices.ContainsFunc(g.served, isInside)
+	})
 }
 
 // Problem is a folder that workers cannot or must not serve.

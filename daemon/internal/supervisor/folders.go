@@ -36,7 +36,6 @@ func (sv *Supervisor) grantFolders(ctx context.Context, u, last *Update) {
 	if before.Includes(wanted) {
 		return
 	}
-	go sv.logBadFolders(u.Config) // Close does not wait for it, because a file system may hang
 	// Replacements start with the previous configuration, which is unknown for some adopted workers.
 	if getsNewWorkers || last == nil {
 		return
@@ -45,6 +44,10 @@ func (sv *Supervisor) grantFolders(ctx context.Context, u, last *Update) {
 	if !slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Trees) }) {
 		return
 	}
+	sv.leaveForFolders(ctx, set)
+}
+
+func (sv *Supervisor) leaveForFolders(ctx context.Context, set *workerSet) {
 	set.leftForFolders.Store(true)
 	if err := sv.renewWorkers(ctx); err != nil {
 		set.leftForFolders.Store(false)
@@ -52,23 +55,15 @@ func (sv *Supervisor) grantFolders(ctx context.Context, u, last *Update) {
 	}
 }
 
-func (sv *Supervisor) logBadFolders(c *config.Config) {
-	const maxLines = 10
-	problems := CheckFolders(c)
-	for _, p := range problems[:min(len(problems), maxLines)] {
-		sv.options.Log.Error(p.Err.Message, "fix", p.Err.Hint)
-	}
-}
-
 // readableTrees returns the directories that a new worker may read, for the running configuration and the next one.
-func (sv *Supervisor) readableTrees() []string {
+func (sv *Supervisor) readableTrees() folders.Grant {
 	sv.mu.Lock()
 	u, policy := sv.update, sv.nextFolders
 	sv.mu.Unlock()
 	if u != nil {
 		policy = policy.With(folders.NewPolicy(u.Config))
 	}
-	return policy.Grant().Trees
+	return policy.Grant()
 }
 
 func (sv *Supervisor) forgetNextFolders() {
@@ -91,13 +86,13 @@ func (sv *Supervisor) renewWorkers(ctx context.Context) error {
 	return nil
 }
 
-// PathProblems reports an access log that cannot be written.
+// PathProblems reports bad folders, and an access log that cannot be written.
 func (sv *Supervisor) PathProblems() []api.Problem {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if sv.accessErr == nil {
-		return nil
+		return sv.badFolders
 	}
-	return []api.Problem{{Subject: "access log", Text: "is not written: " + sv.accessErr.Error(),
-		Do: "create its directory or correct the permissions, then send USR1 to lbd"}}
+	return append(slices.Clone(sv.badFolders), api.Problem{Subject: "access log", Text: "is not written: " + sv.accessErr.Error(),
+		Do: "create its directory or correct the permissions, then send USR1 to lbd"})
 }

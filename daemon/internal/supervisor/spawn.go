@@ -101,13 +101,13 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	if err != nil {
 		return nil, err
 	}
-	trees := sv.readableTrees()
+	grant := sv.readableTrees()
 	sv.mu.Lock()
 	access := sv.access
 	sv.mu.Unlock()
 
 	cmd, cpus := sv.command(set, index, early, socket, access), sv.cpusOf(set, index)
-	for _, tree := range trees {
+	for _, tree := range grant.Trees {
 		cmd.Args = append(cmd.Args, "--folder", tree)
 	}
 	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
@@ -121,7 +121,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 		stateChanged: make(chan struct{}, 1), startLog: early, phase: starting,
 	}
 	w.record = newRecord(w)
-	w.record.Trees, w.record.User = trees, as
+	w.record.Trees, w.record.TreeIDs, w.record.User = grant.Trees, grant.IDs, as
 	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the worker process, not with the supervisor
 	return w, nil

@@ -127,6 +127,7 @@ type Supervisor struct {
 	assignRequests chan chan struct{}
 	changed        chan struct{}
 	requested      chan struct{} // see CertificateRequested
+	reloaded       chan struct{} // see RecheckFolders
 	banReports     chan stats.BanReport
 	events         chan lb.Event
 
@@ -153,6 +154,7 @@ type Supervisor struct {
 	cache        *os.File       // shared cache memory for new workers; nil until created
 	limits       *os.File       // shared rate limit memory for new workers; nil until created
 	nextFolders  folders.Policy // for the update that is being applied
+	badFolders   []api.Problem  // see runFolders
 	lastSet      int
 	dropped      uint64 // events dropped because the queue was full
 	user         string
@@ -209,8 +211,8 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
 		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256),
-		banReports: make(chan stats.BanReport, 64),
-		notes:      map[string]string{}, state: versionedState{progress: make(chan struct{})},
+		banReports: make(chan stats.BanReport, 64), reloaded: make(chan struct{}, 1),
+		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
 	sv.ctx, sv.cancel = context.WithCancel(context.Background())
 	return sv, nil
@@ -219,6 +221,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 // runAll starts the goroutines of the supervisor.
 func (sv *Supervisor) runAll() {
 	sv.run(sv.runAssign)
+	sv.run(sv.runFolders)
 	sv.run(sv.runRepair)
 	sv.run(sv.runSave)
 	sv.run(sv.runTickets)

@@ -41,7 +41,7 @@ func (d *disk) openRoot() (_ root, err error) {
 		r.Close()
 	}
 	// The cause is not wrapped, because a missing folder must not count as a missing file.
-	return root{}, fmt.Errorf("%v; run `lbd validate` as root, and if that finds nothing, `lbctl upgrade`", err)
+	return root{}, fmt.Errorf("%v; if this lasts, `lbctl status` names the fix", err)
 }
 
 func (d *disk) pathOf(r *os.Root) (string, error) {
