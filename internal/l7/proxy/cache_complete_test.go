@@ -243,11 +243,7 @@ func TestCompressedCopiesAreNotJoined(t *testing.T) {
 		c.head()
 		c.body(len("3\r\nabc\r\n"))
 		o.say <- ""
-		o.say <- head + validator + "6\r\nuvwxyz\r\n0\r\n\r\n"
-		c.Conn.SetReadDeadline(time.Now().Add(patience))
-		if got := c.body(len("3\r\nxyz")); strings.Contains(got, "xyz") {
-			t.Errorf("%q: the client got the end of another compression", validator)
-		}
+		c.wantClosed(t)
 	}
 }
 
