@@ -92,16 +92,12 @@ type BasicAuth struct {
 func (BasicAuth) FilterName() string { return "basic_auth" }
 
 // Body is the stock filter `body`.
-// Limit the size of request bodies, and read them before a backend is selected.
+// Limit the size of request bodies.
 type Body struct {
 	// Maximum size of a request body. A larger request gets a 413. The limit does not apply to WebSockets or to calls
-	// to `grpc` pools. Default: no limit.
-	// From 1B to 1TiB.
+	// to `grpc` pools.
+	// Required. From 1B to 1TiB.
 	Max setting.Bytes `key:"max"`
-	// How much of a request body lbd reads before it selects a backend, so that slow uploads do not occupy a backend.
-	// These bytes are held in memory, and the rest is streamed. Default: no buffering.
-	// From 1B to 64MiB.
-	Buffer setting.Bytes `key:"buffer"`
 }
 
 // FilterName implements Filter.
@@ -599,6 +595,10 @@ type Limits struct {
 	// of the host's or control group's memory among the workers.
 	// From 0B to 1TiB. 0B means `auto`.
 	Memory setting.Bytes `key:"memory"`
+	// Disk space in `node.data_dir` for the bodies of pools with `buffer`. Each worker process gets an equal part, of
+	// which one client can take a third, and one body a quarter. lbd streams what does not fit.
+	// From 1MiB to 1TiB. Default: 8GiB.
+	Buffer setting.Bytes `key:"buffer"`
 	// Maximum size of the headers of a request or response, including the first line.
 	// From 1KiB to 1MiB. Default: 64KiB.
 	Head setting.Bytes `key:"head"`
@@ -820,6 +820,10 @@ type Pool struct {
 	Sticky *Sticky `key:"sticky"`
 	// Limits and timeouts for connections to the backends.
 	Connections PoolLimits `key:"connections"`
+	// Keep slow clients away from the backends. lbd reads a request's whole body before it selects a backend, and reads
+	// the response as fast as the backend sends it. Long bodies go to the disk; see `limits.buffer`. gRPC calls and
+	// WebSockets are never buffered.
+	Buffer bool `key:"buffer"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	// From 0s to 1h.
 	SlowStart time.Duration `key:"slow_start"`

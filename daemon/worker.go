@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/spool"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -38,7 +39,7 @@ func newProxy(s worker.Start) (worker.Server, error) {
 	spans := otlp.New(s.Log)
 	p, err := proxy.New(proxy.Options{
 		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,
-		Disks: s.Disks, Limits: s.Limits,
+		Disks: s.Disks, Limits: s.Limits, Spool: spool.OnDisk(s.Spool),
 		Span: spans.Add, Start: thisProgram.Start,
 	})
 	// Remove Prometheus's default go_* and process_* metrics. They are costly to collect, and on /metrics those names

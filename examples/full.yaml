@@ -288,7 +288,6 @@ routes: # Rules that assign HTTP requests to pools
           max_age: 10m # How long browsers may cache the response to a preflight request
       - body: # Limit the size of request bodies, and read them before a backend is selected
           max: 50MiB # Maximum size of a request body
-          buffer: 1MiB # How much of a request body lbd reads before it selects a backend, so that slow uploads do not occupy a backend
       - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
       - cache: # Store responses and reuse them for later requests (HTTP cache)
           ttl: 10m # How long a response stays fresh if its headers specify no lifetime

@@ -141,9 +141,6 @@ type Filter struct {
 	// see Session.Body. No backend is selected in the meantime, so the proxy itself answers Expect: 100-continue.
 	// Retries can resend the buffered bytes. A client gets a 503 if the bytes exceed its share of limits.memory, and a
 	// 408 if it sends too slowly.
-	//
-	// A filter without a Request phase can set ReadBody just to buffer the body. The proxy skips such buffering for a
-	// gRPC stream to an http2 pool, because the client may need a response before it sends more.
 	ReadBody int64
 
 	// Request runs once, after the request head has arrived. If Request returns a response, the client gets that

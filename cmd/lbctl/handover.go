@@ -109,6 +109,7 @@ var handoverReasons = map[string]string{
 	"tls":                "the TLS state cannot move",
 	"filter":             "a filter transforms the body or has not finished",
 	"cache":              "the cache stores or serves the response",
+	"buffer":             "the old worker holds a buffered body",
 	"backend_connection": "the backend connection is shared with a request that cannot move, or bound by NTLM",
 	"backend_removed":    "the backend or the route was removed from the configuration",
 	"listener_changed":   "the listener was changed or removed, or no longer accepts the certificate",

@@ -16,7 +16,7 @@ listeners:
 routes:
   - { match: { listener: plain }, redirect: { scheme: https, status: 301 } }
   - { match: { path: /websocket }, pool: chat }
-  - { filters: [body: { buffer: 1MiB }], pool: odoo } # a slow client occupies no worker process
+  - pool: odoo
 pools:
-  odoo: { backends: ["127.0.0.1:8069"] }
+  odoo: { backends: ["127.0.0.1:8069"], buffer: true } # a slow client occupies no worker process
   chat: { backends: ["127.0.0.1:8072"] }

@@ -213,6 +213,8 @@ var helps = map[string]string{
 	"lbd_filter_events_total":           "Events that filters count, such as rejected requests and cache hits.",
 	"lbd_filter_state":                  "Current values that your own filters report, by worker process.",
 	"lbd_filter_values":                 "Values that your own filters observe.",
+	"lbd_buffer_disk_bytes":             "Bytes of buffered bodies on the disk.",
+	"lbd_buffer_overflows_total":        "Bodies that could not be buffered completely, because of the quota or the disk.",
 	"lbd_mirrored_requests_total":       "Copies of requests that were sent to a mirror pool, by result.",
 	"lbd_pool_fallbacks_total":          "Requests and connections that a pool without a healthy backend passed to its fallback.",
 	"lbd_pool_panic_requests_total":     "Requests sent to unhealthy backends because too few backends are healthy.",

@@ -275,6 +275,9 @@ type Limits struct {
 	// limit, it rejects the clients that use the most memory, and at 125 % it rejects all clients. `auto` divides 70 %
 	// of the host's or control group's memory among the workers.
 	Memory Bytes `yaml:"memory" words:"auto=0B" range:"0B..1TiB"`
+	// Disk space in `node.data_dir` for the bodies of pools with `buffer`. Each worker process gets an equal part, of
+	// which one client can take a third, and one body a quarter. lbd streams what does not fit.
+	Buffer Bytes `yaml:"buffer" default:"8GiB" range:"1MiB..1TiB"`
 	// Maximum size of the headers of a request or response, including the first line.
 	Head Bytes `yaml:"head" default:"64KiB" range:"1KiB..1MiB"`
 	// Maximum number of headers in a request or response.

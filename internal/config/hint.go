@@ -129,6 +129,7 @@ var keyHints = map[string]string{
 	"routes.*.deny":                    "write filters: [access: { deny: [NETWORK] }]",
 	"routes.*.access":                  "write filters: [access: { allow: [NETWORK] }]",
 	"routes.*.cors":                    "write filters: [cors: { origins: [ORIGIN] }]",
+	"routes.*.buffer":                  "write buffer: true in the pool",
 	"routes.*.gzip":                    "write filters: [compress]",
 	"routes.*.encode":                  "write filters: [compress]",
 	"routes.*.compress":                "write filters: [compress]",
@@ -430,7 +431,8 @@ var valueHints = []struct{ At, Text, write string }{
 	{"filter", `(?i)auth|auth_basic|password`, "write basic_auth: { users: { NAME: HASH } }"},
 	{"filter", `(?i)redirect(_?scheme|_?regex)?|redir`, "write redirect in place of the route's pool"},
 	{"filter", `(?i)retry|circuit_?breaker`, "retry belongs in the route; outlier and connections belong in the pool"},
-	{"filter", `(?i)buffering|(client_)?max_body(_size)?`, "write body: { max: 50MiB, buffer: 1MiB }"},
+	{"filter", `(?i)(client_)?max_body(_size)?`, "write body: { max: 50MiB }"},
+	{"filter", `(?i)buffer(ing)?`, "write buffer: true in the pool"},
 	{"filter", `(?i)add_header|set_header|proxy_set_header|custom_?headers|response_?headers|request_?headers`,
 		"write headers: { request: { set: { NAME: VALUE } } }"},
 }

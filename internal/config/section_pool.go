@@ -44,6 +44,10 @@ type Pool struct {
 	Sticky *Sticky `yaml:"sticky"`
 	// Limits and timeouts for connections to the backends.
 	Connections PoolLimits `yaml:"connections"`
+	// Keep slow clients away from the backends. lbd reads a request's whole body before it selects a backend, and reads
+	// the response as fast as the backend sends it. Long bodies go to the disk; see `limits.buffer`. gRPC calls and
+	// WebSockets are never buffered.
+	Buffer bool `yaml:"buffer"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	SlowStart time.Duration `yaml:"slow_start" range:"0s..1h"`
 	// If the share of healthy backends falls below this value, lbd spreads the traffic over more backends. For example,

@@ -113,7 +113,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"", "entryPoints: { web: {} }", "write listeners"},
 		{"", "vrrp_instance: web", "write announce: { l2: { interfaces: [eth0] } }, and the VIP in the bind of a listener"},
 		{"", "gzip: on", "write filters: [compress] in a listener or a route"},
-		{"filter", "buffering", "write body: { max: 50MiB, buffer: 1MiB }"},
+		{"filter", "buffering", "write buffer: true in the pool"},
 		{"", "worker_processes: auto", "write workers: { processes: 2 }"},
 		{"", "log: debug", "write log: { level: debug }"},
 		{"", "forward: { via: edge }", "write proxy_headers"},

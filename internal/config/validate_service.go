@@ -106,7 +106,7 @@ func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	keys := []proxyKey{
 		{"hash", &p.Hash, affinity}, {"sticky", &p.Sticky, affinity}, {"bounded_load", &p.BoundedLoad, listener},
 		{"connections", &p.Connections, listener}, {"slow_start", &p.SlowStart, listener}, {"outlier", &p.Outlier, listener},
-		{"proxy_protocol", &p.ProxyProtocol, listener},
+		{"proxy_protocol", &p.ProxyProtocol, listener}, {"buffer", &p.Buffer, "remove it; it applies only to HTTP"},
 	}
 	if p.Balance != "maglev" {
 		keys = append(keys, proxyKey{"balance", &p.Balance, listener})

@@ -19,3 +19,6 @@ const (
 // All workers share this memory, including those of the next worker set, so that an upgrade neither resets nor doubles
 // a limit. It is passed on in the same way as the cache's memory.
 const LimitsVariable = "LBD_WORKER_LIMITS"
+
+// SpoolVariable likewise gives a worker the descriptor of its own unlinked file for buffered bodies.
+const SpoolVariable = "LBD_WORKER_SPOOL"

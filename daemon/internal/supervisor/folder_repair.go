@@ -117,7 +117,7 @@ func (sv *Supervisor) renewAfterDeploy(set *workerSet) bool {
 	mayRenew := sv.current == set && len(draining) < maxDrainingSets/4
 	sv.mu.Unlock()
 	if mayRenew {
-		sv.leaveForFolders(sv.ctx, set)
+		sv.replaceForAccess(sv.ctx, set)
 	}
 	return mayRenew
 }

@@ -44,13 +44,13 @@ func (sv *Supervisor) grantFolders(ctx context.Context, u, last *Update) {
 	if !slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Trees) }) {
 		return
 	}
-	sv.leaveForFolders(ctx, set)
+	sv.replaceForAccess(ctx, set)
 }
 
-func (sv *Supervisor) leaveForFolders(ctx context.Context, set *workerSet) {
-	set.leftForFolders.Store(true)
+func (sv *Supervisor) replaceForAccess(ctx context.Context, set *workerSet) {
+	set.replacedForAccess.Store(true)
 	if err := sv.renewWorkers(ctx); err != nil {
-		set.leftForFolders.Store(false)
+		set.replacedForAccess.Store(false)
 		sv.options.Log.Error(api.Public(err), "fix", "run `lbctl upgrade`")
 	}
 }
@@ -80,9 +80,9 @@ func (sv *Supervisor) renewWorkers(ctx context.Context) error {
 	title := binaryName(binary)
 	if err := sv.upgrade(ctx, binary); err != nil {
 		sv.sendEvent(eventOf("workers.upgrade-failed", title, api.Public(err)))
-		return fmt.Errorf("start workers that can read the folders: %w", err)
+		return fmt.Errorf("start workers with access to other files: %w", err)
 	}
-	sv.sendEvent(eventOf("workers.upgrade", title, "the folders of the routes need other permissions"))
+	sv.sendEvent(eventOf("workers.upgrade", title, "the workers need access to other files"))
 	return nil
 }
 

@@ -208,7 +208,7 @@ func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest [
 	})
 	isLate := func(w *worker) bool { return now.After(w.drain.LingerFrom) }
 	lingers := func(w *worker) bool {
-		if w.set.leftForFolders.Load() {
+		if w.set.replacedForAccess.Load() {
 			return false
 		}
 		h := w.stats.Handover

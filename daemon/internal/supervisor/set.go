@@ -27,9 +27,9 @@ type workerSet struct {
 	name      string   // argv[0]
 	binary    *os.File // kept open, so that a restart runs the same binary even if the file was replaced
 
-	// leftForFolders is set if a reload or a deploy has replaced these workers. Neither may cut downloads, so they do
+	// replacedForAccess is set if a reload or a deploy has replaced these workers. Neither may cut downloads, so they do
 	// not count towards maxLingeringSets.
-	leftForFolders atomic.Bool
+	replacedForAccess atomic.Bool
 
 	cache  *os.File // shared cache memory; if nil, each worker has its own
 	disks  []proxy.CacheDisk

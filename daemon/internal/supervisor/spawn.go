@@ -110,6 +110,12 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	for _, tree := range grant.Trees {
 		cmd.Args = append(cmd.Args, "--folder", tree)
 	}
+	spool, buffers := sv.newSpool()
+	if spool != nil {
+		defer spool.Close()
+		cmd.Env = append(cmd.Env, control.SpoolVariable+"="+strconv.Itoa(control.FDControl+len(cmd.ExtraFiles)))
+		cmd.ExtraFiles = append(cmd.ExtraFiles, spool)
+	}
 	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
 		early.Close()
 		os.Remove(path)
@@ -122,6 +128,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	}
 	w.record = newRecord(w)
 	w.record.Trees, w.record.TreeIDs, w.record.User = grant.Trees, grant.IDs, as
+	w.record.Buffers = buffers
 	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the worker process, not with the supervisor
 	return w, nil

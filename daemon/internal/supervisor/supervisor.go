@@ -118,10 +118,11 @@ type Supervisor struct {
 	cancel  context.CancelFunc
 	work    sync.WaitGroup
 
-	changing  chan struct{}          // semaphore held during a change of workers, sockets or configuration
-	held      atomic.Bool            // see Hold
-	launching atomic.Pointer[Launch] // overrides Options.Launch if set
-	reassign  chan struct{}          // signals runAssign that slots may need reassigning
+	changing    chan struct{}          // semaphore held during a change of workers, sockets or configuration
+	held        atomic.Bool            // see Hold
+	launching   atomic.Pointer[Launch] // overrides Options.Launch if set
+	nextBuffers atomic.Bool            // the update that is being applied has a pool that buffers
+	reassign    chan struct{}          // signals runAssign that slots may need reassigning
 	// assignRequests is for callers that must wait until the slots are reassigned. The caller sends a channel, and
 	// runAssign closes that channel when it has finished.
 	assignRequests chan chan struct{}

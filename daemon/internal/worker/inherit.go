@@ -58,14 +58,14 @@ func inheritedDisks() (disks []proxy.CacheDisk, description string) {
 	return disks, description
 }
 
-// inheritedLimits returns the shared rate limit memory that the supervisor passed to this process, and the memory's
-// descriptor. The file is nil if the supervisor passed no such memory.
-func inheritedLimits() (*os.File, int) {
-	fd, err := strconv.Atoi(os.Getenv(control.LimitsVariable))
-	os.Unsetenv(control.LimitsVariable)
+// inheritedFile returns the file whose descriptor the supervisor passed in an environment variable, and that descriptor.
+// The file is nil if the variable is not set.
+func inheritedFile(variable, name string) (*os.File, int) {
+	fd, err := strconv.Atoi(os.Getenv(variable))
+	os.Unsetenv(variable)
 	if err != nil {
 		return nil, 0
 	}
 	unix.CloseOnExec(fd)
-	return os.NewFile(uintptr(fd), "limits"), fd
+	return os.NewFile(uintptr(fd), name), fd
 }

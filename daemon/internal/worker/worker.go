@@ -72,6 +72,7 @@ type Start struct {
 	Cache   *os.File          // cache memory shared by all workers, or nil
 	Disks   []proxy.CacheDisk // the disks that extend Cache
 	Limits  *os.File          // rate limit memory shared by all workers, or nil
+	Spool   *os.File          // the file for buffered bodies, or nil
 	Log     *slog.Logger
 }
 
@@ -246,7 +247,8 @@ func (pr Program) newProcess(id arguments) (*process, error) {
 		p.args.cache = control.FDCache
 		start.Disks, p.args.disks = inheritedDisks()
 	}
-	start.Limits, p.args.limits = inheritedLimits()
+	start.Limits, p.args.limits = inheritedFile(control.LimitsVariable, "limits")
+	start.Spool, _ = inheritedFile(control.SpoolVariable, "buffer")
 	if id.access {
 		unix.CloseOnExec(control.FDAccess)
 		start.Access = os.NewFile(control.FDAccess, "access log")

@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 	"github.com/cirque-lb/lb/internal/l7/quota"
+	"github.com/cirque-lb/lb/internal/l7/spool"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/internal/state"
@@ -32,6 +33,7 @@ type Options struct {
 	Log     *slog.Logger
 	Flight  []byte
 	Limits  *os.File
+	Spool   spool.Disk
 	Span    func([]byte)
 	Spoil   bool
 	Clock   func() time.Time
@@ -57,18 +59,21 @@ type Engine struct {
 	poolWaiters  atomic.Int64 // number of requests waiting in any pool's queue
 	// graceUntil is the loop time until which silent clients get extra time, because of a network partition; see
 	// Thread.ExcusesSilence.
-	graceUntil   atomic.Int64
-	Memory       memlimit.Watcher
-	Bans         Bans
-	Handshakes   *tlsconn.Gates
-	Certificates certs.Store
-	Blocking     fairshare.Counter    // counts the filter phases that are running off the event loops
-	Delayed      fairshare.Counter    // counts the requests that are waiting because of Session.Delay
-	Access       *telemetry.AccessLog // nil if the access log is off
-	unlisted     unlistedTable
-	breakdowns   telemetry.Breakdowns
-	failures     telemetry.Failures
-	attempts     attemptBatches // counts attempts for the retry budgets
+	graceUntil atomic.Int64
+	Memory     memlimit.Watcher
+	Spool      *spool.File
+	// overflowLogged numbers the period in which reportOverflow last wrote to the log.
+	overflowLogged atomic.Int64
+	Bans           Bans
+	Handshakes     *tlsconn.Gates
+	Certificates   certs.Store
+	Blocking       fairshare.Counter    // counts the filter phases that are running off the event loops
+	Delayed        fairshare.Counter    // counts the requests that are waiting because of Session.Delay
+	Access         *telemetry.AccessLog // nil if the access log is off
+	unlisted       unlistedTable
+	breakdowns     telemetry.Breakdowns
+	failures       telemetry.Failures
+	attempts       attemptBatches // counts attempts for the retry budgets
 
 	mu           sync.Mutex // guards the fields below
 	Snapshot     *Snapshot
@@ -103,7 +108,7 @@ func New(o Options) (*Engine, error) {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	p := &Engine{
-		options: o, Log: o.Log,
+		options: o, Log: o.Log, Spool: spool.NewFile(o.Spool),
 		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, pools: map[string]*poolState{},
 		filterTimes: map[string]*telemetry.PhaseTimes{},
 		slowStarts:  slowStarts{}, Handshakes: tlsconn.NewGates(o.Threads), attempts: make(attemptBatches, o.Threads),
@@ -126,6 +131,7 @@ func New(o Options) (*Engine, error) {
 		t.recorder = recorders[i]
 		p.Threads = append(p.Threads, t)
 	}
+	p.Threads[0].OnSweep(p.Spool.Trim)
 	if o.Access != nil {
 		p.Access = telemetry.NewAccessLog(o.Access, o.Threads, p.Log)
 	}
@@ -162,6 +168,7 @@ func (en *Engine) Commit(s *Snapshot) {
 	en.markDrained(unchanged)
 	en.replaceView(true)
 
+	en.Spool.SetQuota(int64(s.Config.Limits.Buffer) / int64(max(1, s.Config.Workers.Processes)))
 	rate := int64(s.Config.Limits.BodyRate)
 	en.onEachThread(func(t *Thread) { t.Loop.SetMinRate(rate) })
 	if en.Access != nil {

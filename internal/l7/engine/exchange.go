@@ -98,7 +98,8 @@ type Upstream interface {
 //	Begin                         selects the route                exchange.go
 //	requestPhases                 runs the filters                 exchange_phases.go
 //	dispatch                      selects the pool                 exchange_attempt.go
-//	attempt, connect, connected   get a connection to a backend
+//	beginUpload                   collects the body, if buffered   exchange_buffer.go
+//	attempt, connect, connected   get a connection to a backend    exchange_attempt.go
 //	upstreamPhases, sendRequest   send the head
 //	RequestBody                   sends the body, meanwhile        exchange.go
 //	endAttempt                    reports the outcome              exchange_outcome.go
@@ -175,6 +176,7 @@ type Exchange struct {
 	RequestComplete bool // the last byte of the request has arrived
 	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
 	buffer          retryBuffer
+	upload          upload
 	body            *heldBody  // nil unless a filter has waited for the body
 	readAhead       *readAhead // nil unless a large body has arrived while the request was queued
 	maxBody         int64      // the smallest Filter.MaxBody so far; 0 means no limit
@@ -229,6 +231,8 @@ type Exchange struct {
 	responseComplete   bool   // the backend sent its last byte, or the response is generated
 	headOnly           bool   // the backend's response has no body
 	responsePaused     bool
+	readsAhead         bool // the pool buffers the response; see mayReadAhead
+	backlog            backlog
 	tunnel             bool           // a 101 has arrived, so bytes flow both ways and bypass the filters
 	responseH1         *responseState // storage for a response from an HTTP/1 backend
 	responseH2         l7.Response    // storage for a response from an HTTP/2 backend
@@ -422,7 +426,17 @@ func (x *Exchange) ClientFailed(e *l7.Error) {
 // ClientWritable resumes the response after Downstream.Buffered has fallen below the mark at which the response was
 // paused.
 func (x *Exchange) ClientWritable() {
-	if x.Finished || x.suspension.active || !x.responsePaused {
+	switch {
+	case x.Finished || x.suspension.active:
+	case x.backlog.spool != nil:
+		x.backlog.spool.Yield()
+	default:
+		x.resumeResponseBody()
+	}
+}
+
+func (x *Exchange) resumeResponseBody() {
+	if !x.responsePaused {
 		return
 	}
 	x.responsePaused, x.progressAt = false, x.Thread.Loop.Now()
@@ -468,6 +482,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	x.respondedAt = x.Thread.Loop.Now()
 	x.Session.Response = res
 	if x.Backend != nil { // without a backend, the response came from a Responder or a Folder
+		x.readsAhead = !end && x.mayReadAhead(res)
 		if x.Responder != nil {
 			x.Responder.Observe(res) // do this first, because a Response phase may fail or the client may leave
 		}
@@ -602,6 +617,7 @@ func (x *Exchange) Finish(e *l7.Error) {
 		x.Responder.Unanswered()
 	}
 	x.abortAttempt()
+	x.dropBacklog()
 	x.logPhases(0)
 }
 

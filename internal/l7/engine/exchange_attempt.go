@@ -13,7 +13,7 @@ import (
 )
 
 // ReplayLimit is the longest request body, in bytes, that a retry can send again. A larger Filter.ReadBody raises the
-// limit.
+// limit, and a pool that buffers lifts it.
 const ReplayLimit = 64 << 10
 
 // HighWater is the number of unsent bytes at which the exchange stops reading from the
@@ -55,6 +55,10 @@ func (x *Exchange) dispatch() {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
 	}
+	if !x.RequestComplete && (x.buffers(pool) || x.buffers(x.View.serving(pool))) {
+		x.beginUpload(pool)
+		return
+	}
 	x.dispatchTo(pool)
 }
 
@@ -84,6 +88,9 @@ func (x *Exchange) ChoosePool() *Pool {
 // x.UpstreamFailed on an error, or in x.Expired on a timeout.
 func (x *Exchange) attempt() {
 	x.Session.Attempt++
+	if x.upload.spool != nil {
+		x.rewindUpload()
+	}
 	x.setBackend(nil)
 	x.pickedByBalancer, x.load = false, attemptLoad{}
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.followsReload(p) && !x.hasEjectedSession() {
@@ -313,6 +320,10 @@ func (x *Exchange) sendRequest() {
 	if bodyless {
 		return
 	}
+	if x.upload.spool != nil {
+		x.sendUpload()
+		return
+	}
 	x.sendUpstream(x.buffer.data)
 	if !x.needsReplayBuffer() {
 		x.buffer.drop(x.Thread.Loop)
@@ -376,6 +387,10 @@ func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e 
 	if x.responseComplete {
 		return // the backend needs no more of the request
 	}
+	if x.upload.collects || x.upload.spool != nil {
+		x.addToUpload(p, end)
+		return
+	}
 	if x.buffer.fromStart && (!x.requestHeadSent || x.needsReplayBuffer() && x.buffer.fits(len(p), x.replayLimit())) {
 		x.buffer.add(x.Thread.Loop, p)
 	} else {
@@ -402,6 +417,14 @@ func (x *Exchange) pauseRequestBody() {
 }
 
 func (x *Exchange) resumeRequestBody() {
+	if x.upload.spool != nil {
+		x.upload.spool.Yield()
+	} else {
+		x.resumeClient()
+	}
+}
+
+func (x *Exchange) resumeClient() {
 	x.requestPaused = false
 	x.bodyDeadline = 0
 	if x.requestHeadSent {
@@ -438,12 +461,12 @@ func (x *Exchange) DetachUpstream() {
 func (x *Exchange) upstreamDone() {
 	x.DetachUpstream()
 	x.Thread.Loop.Disarm(&x.Timer)
-	x.buffer.drop(x.Thread.Loop)
+	x.dropRequestBody()
 	x.responseComplete = true
 }
 
 // abortAttempt ends the attempt early, if there is one, and drops the buffered body.
 func (x *Exchange) abortAttempt() {
 	x.endAttempt(errAbandoned)
-	x.buffer.drop(x.Thread.Loop)
+	x.dropRequestBody()
 }

@@ -85,7 +85,7 @@ func errorBodyTooLarge() *l7.Error {
 // the request has failed or must wait for its body.
 func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	req := x.Session.Request
-	if x.RequestComplete || x.isCallTo(config.GRPC) {
+	if x.RequestComplete || x.isGRPCStream() {
 		return false
 	}
 	if f.MaxBody > 0 {
@@ -94,23 +94,24 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
-	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.hasEnough(x.readBody(f), req.Length) ||
-		// Normally a gRPC stream is exempt from waiting only if it goes to a gRPC pool. If the filter merely buffers
-		// the body, an HTTP/2 pool is enough. Such a filter makes no security decision, so a client gains nothing by
-		// posing as gRPC.
-		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) {
+	if x.body.hasEnough(x.readBody(f), req.Length) {
 		return false
 	}
 	if x.body == nil {
 		x.body = &heldBody{owner: x.usageClient()}
-		if x.acceptsInterim(100) {
-			x.Downstream.SendInterim(100, nil)
-		}
-		req.Header.Del("expect") // the client must get only one 100 (RFC 9110, section 10.1.1)
+		x.askForBody()
 	}
 	x.step, x.turnaround = k, x.currentFilter
 	x.waitForResponse()
 	return true
+}
+
+// askForBody responds to Expect: 100-continue in place of the backend.
+func (x *Exchange) askForBody() {
+	if x.acceptsInterim(100) {
+		x.Downstream.SendInterim(100, nil)
+	}
+	x.Session.Request.Header.Del("expect") // the client must get only one 100 (RFC 9110, section 10.1.1)
 }
 
 // readBody returns how many bytes of the body the current filter gets in its Request phase.
@@ -121,11 +122,11 @@ func (x *Exchange) readBody(f *Filter) int64 {
 	return f.ReadBody
 }
 
-// isCallTo reports whether the request looks like a gRPC stream and goes to a pool with one of the given protocols. The
+// isGRPCStream reports whether the request looks like a gRPC stream and goes to a pool with `protocol: grpc`. The
 // proxy must not wait for the body of a gRPC stream, because the client may need a response before it sends more. The
 // Content-Type alone is not proof, since any client can forge it. That is why the pool's protocol must match too.
-func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
-	req, isOther := x.Session.Request, func(s Split) bool { return !slices.Contains(protocols, s.Pool.Config.Protocol) }
+func (x *Exchange) isGRPCStream() bool {
+	req, isOther := x.Session.Request, func(s Split) bool { return s.Pool.Config.Protocol != config.GRPC }
 	if req.Length >= 0 || req.Version < l7.HTTP20 || !grpc.IsNative(req) {
 		return false
 	}

@@ -152,6 +152,7 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 		x.Upstream = nil
 	}
 	x.endAttempt(nil)
+	x.dropRequestBody()
 	x.history.maybeProcessed, x.responseComplete, x.folder.responds = true, true, true
 	if d == nil {
 		x.failAttempt(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.AccelRedirect, Sent: true, Err: cause})

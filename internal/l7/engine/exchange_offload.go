@@ -82,6 +82,7 @@ const (
 	eventRequestTrailers
 	eventReject
 	eventClientGone
+	eventBodyLost
 	eventUpstreamHead // this kind and those below concern the current attempt at a backend
 	eventUpstreamBody
 	eventUpstreamTrailers
@@ -260,6 +261,10 @@ func (x *Exchange) resume(res *l7.Response, err error, then func(*l7.Response, e
 		x.Finish(events[i].err)
 		return
 	}
+	if i := slices.IndexFunc(events, func(e deferredEvent) bool { return e.kind == eventBodyLost }); i >= 0 && !x.Finished {
+		x.Fail(events[i].err) // the phase's result must not follow a gap
+		return
+	}
 	serial := x.Serial
 	then(res, err)
 	x.replayEvents(serial, events)
@@ -282,10 +287,12 @@ func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 	if x.Serial != serial || x.Finished || x.suspension.active {
 		return
 	}
-	if x.responsePaused && x.Downstream.Buffered() <= HighWater {
+	if x.backlog.spool != nil || x.responsePaused && x.Downstream.Buffered() <= HighWater {
 		x.ClientWritable()
 	}
-	if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && x.mayBufferMore()) {
+	if x.upload.spool != nil {
+		x.upload.spool.Yield()
+	} else if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && x.mayBufferMore()) {
 		x.resumeRequestBody()
 	}
 }

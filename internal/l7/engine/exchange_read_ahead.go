@@ -34,7 +34,7 @@ func (x *Exchange) isHeld() bool { return x.QueueEntry.Queue != nil && x.QueueEn
 
 // mayBufferMore reports whether to read more of a body that cannot be sent yet.
 func (x *Exchange) mayBufferMore() bool {
-	if len(x.buffer.data) < HighWater || x.isHeld() {
+	if len(x.buffer.data) < HighWater || x.isHeld() || x.upload.collects {
 		return true
 	}
 	hidesFIN := x.QueueEntry.Queue != nil && x.Session.Request.Version < l7.HTTP20

@@ -75,17 +75,7 @@ func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
 func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	trailers := res.Trailer
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
-		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
-		x.wait = waitNothing
-		// Re-arm the timer only if the deadline is still ahead. If it has passed, this body may be the error page for
-		// that very timeout, and must not be cut off.
-		if x.Deadline > 0 && !x.pastDeadline() {
-			x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
-		}
-		if x.requestPaused {
-			// Resume reading the upload, because many clients read the response only after they have finished sending.
-			x.resumeRequestBody()
-		}
+		x.awaitClient()
 		x.sendInPieces(res.Body)
 		return
 	}
@@ -100,6 +90,21 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 		}
 	}
 	x.UpstreamTrailers(trailers)
+}
+
+// awaitClient prepares for the rest of a response to wait in the proxy until the client reads it.
+func (x *Exchange) awaitClient() {
+	x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
+	x.wait = waitNothing
+	// Re-arm the timer only if the deadline is still ahead. If it has passed, this body may be the error page for that
+	// very timeout, and must not be cut off.
+	if x.Deadline > 0 && !x.pastDeadline() {
+		x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
+	}
+	if x.requestPaused {
+		// Resume reading the upload, because many clients read the response only after they have finished sending.
+		x.resumeClient()
+	}
 }
 
 // maySendInPieces reports whether the exchange may stay open until the client has read a generated body.
@@ -131,8 +136,8 @@ func (x *Exchange) sendInPieces(body []byte) {
 	x.filterResponseBody(body, true)
 }
 
-// HasUnsentBody reports whether the rest of a generated response waits for the client to read.
-func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil }
+// HasUnsentBody reports whether the rest of a generated or buffered response waits for the client to read.
+func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil || x.backlog.ended }
 
 // filterResponseBody runs the ResponseBody phases on a piece of the body and passes the result to forwardResponseBody.
 func (x *Exchange) filterResponseBody(p []byte, end bool) {
@@ -164,6 +169,10 @@ func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
 		x.abort(e)
 		return
 	}
+	if x.backlog.spool != nil {
+		x.addToBacklog(p, end)
+		return
+	}
 	x.bytesOut += int64(len(p))
 	if end && len(x.Session.Trailer) > 0 {
 		if len(p) > 0 {
@@ -180,9 +189,19 @@ func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
 	x.applyBackpressure()
 }
 
-// applyBackpressure stops reading from the backend while the client does not read.
+// applyBackpressure stops reading from the backend while the client does not read, unless the pool buffers.
 func (x *Exchange) applyBackpressure() {
-	if !x.responsePaused && x.Upstream != nil && x.Downstream.Buffered() > HighWater {
+	switch {
+	case x.Upstream == nil || x.Downstream.Buffered() <= HighWater:
+	case x.readsAhead:
+		x.backlog.spool = x.newSpool(false)
+	default:
+		x.pauseResponseBody()
+	}
+}
+
+func (x *Exchange) pauseResponseBody() {
+	if !x.responsePaused {
 		x.responsePaused, x.progressAt = true, x.Thread.Loop.Now()
 		x.Upstream.PauseBody()
 	}
@@ -216,6 +235,7 @@ func (x *Exchange) Fail(e *l7.Error) {
 		return
 	}
 	x.Thread.Loop.Disarm(&x.Timer)
+	x.dropRequestBody()
 	x.failPhases(0)
 }
 

@@ -117,6 +117,8 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 	}
 	x.history.failed(e)
 	switch {
+	case x.backlog.spool != nil && e.Source == l7.FromUpstream:
+		x.endBacklog(e)
 	case x.responseHeadSent:
 		x.abort(e)
 	case x.folder.responds:

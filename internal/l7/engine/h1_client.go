@@ -282,7 +282,7 @@ func (c *ClientH1) afterInput(n int) {
 	}
 	c.noteLongLived()
 	if n >= LargeRead {
-		c.Transport.SetReadSize(c.exchange.Downstream.Room())
+		c.Transport.SetReadSize(c.exchange.responseRoom())
 	}
 }
 

@@ -46,6 +46,8 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 		return handover.Busy, nil
 	case x.folder.responds, x.Responder != nil && (!x.responseHeadSent || x.Upstream == Upstream(x.Responder)):
 		return handover.Cache, nil
+	case x.upload.collects, x.upload.spool.Unread() > 0, x.backlog.spool != nil:
+		return handover.Buffer, nil
 	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.responseHeadSent:
 		return handover.Busy, nil
 	case x.needsFilters():
@@ -189,7 +191,7 @@ func (x *Exchange) continuingFilters() (names []string) {
 func (x *Exchange) exportAttempt() handover.Attempt {
 	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.history.unprocessed, MaybeProcessed: x.history.maybeProcessed,
 		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.ownHash}
-	if !x.responseHeadSent && x.buffer.fromStart && !x.filtersRequestBody() {
+	if !x.responseHeadSent && x.buffer.fromStart && x.upload.spool == nil && !x.filtersRequestBody() {
 		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.buffer.data), handover.FieldsOf(x.trailers)
 	}
 	switch up := x.Upstream.(type) {

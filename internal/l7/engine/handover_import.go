@@ -128,6 +128,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	if res := s.Response; res != nil {
 		x.Session.Response = &l7.Response{Status: res.Status, Version: res.Version, Header: res.Header.Header(), Length: res.Length}
 		x.status, x.responseHeadSent, x.tunnel, x.responseComplete = res.Status, true, s.IsTunnel(), res.Complete
+		x.readsAhead = x.mayReadAhead(x.Session.Response)
 	}
 	x.importTimes(&s.Times)
 	x.beginLoad()

@@ -80,6 +80,7 @@ func requestStats(en *Engine) (s stats.Stats) {
 	s.Samples = append(slices.Concat(telemetry.Samples(tallies), phases, telemetry.CachedSamples(tallies)),
 		stats.Sample{Name: "lbd_worker_memory_bytes", Gauge: true, Value: float64(en.Memory.Used.Load())},
 		stats.Sample{Name: "lbd_worker_memory_pressure", Gauge: true, Value: float64(en.Memory.Level.Load())},
+		stats.Sample{Name: "lbd_buffer_disk_bytes", Gauge: true, Value: float64(en.Spool.Used())},
 		telemetry.Counter("lbd_upstream_connections_opened_total", dials),
 		telemetry.Counter("lbd_upstream_connections_reused_total", reuses),
 		telemetry.Counter("lbd_upstream_connections_taken_over_total", takeovers),

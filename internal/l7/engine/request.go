@@ -79,6 +79,9 @@ func (x *Exchange) BuildUpstreamRequest() {
 	if x.changesLength(x.chain.requestBody, x.skipRequestBody, x.keepRequestLength) && !(x.RequestComplete && in.Length == 0) {
 		out.Length = -1
 	}
+	if x.upload.ended && len(x.trailers) == 0 {
+		out.Length = x.uploadLength()
+	}
 	f := httpmsg.ForwardedFields{By: x.View.Config.ProxyHeaders.ForwardedBy}
 	header = f.Separate(header, &x.Session, &x.View.Cleaner)
 	if x.View.guards != nil && x.kind == KindClient {

@@ -140,6 +140,7 @@ func (x *Exchange) estimateMemory() int64 {
 	if x.body != nil {
 		n = RequestBytes + x.body.memory() + x.unsentBytes()
 	}
+	n += x.upload.spool.Memory() + x.backlog.spool.Memory()
 	if x.requestPaused {
 		n += pausedBytes
 	}
@@ -179,10 +180,10 @@ func (x *Exchange) usageClient() fairshare.Client {
 }
 
 // PreemptRequests aborts requests from the given clients to free memory. It affects only requests that are waiting for
-// their body, queued for a backend, or in progress at one.
+// their body, queued for a backend, in progress at one, or holding a buffered response.
 func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
-		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
+		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody && !x.isBuffering() || x.internal != nil {
 			continue // this also skips a request that has ended meanwhile
 		}
 		if network := x.usageNetwork(); network.IsValid() &&

@@ -23,7 +23,7 @@ func TestCurlGetsThe413OfTheFilterBody(t *testing.T) {
 		fmt.Fprintln(w, n)
 	}))
 	defer backend.Close()
-	p := proxytest.Start(t, filter.All, fmt.Sprintf(`routes: [ { filters: [ body: { max: 2MiB, buffer: 1MiB } ], pool: app } ]
+	p := proxytest.Start(t, filter.All, fmt.Sprintf(`routes: [ { filters: [ body: { max: 2MiB } ], pool: app } ]
 pools: { app: { backends: [%q] } }`, backend.Listener.Addr()))
 	for _, flags := range []string{"--data-binary @-", "--data-binary @- -H Expect:", "-T -", "-T - -H Expect:"} {
 		for size, want := range map[int]string{2 << 20: "2097152\n", 8 << 20: "413 Content Too Large: body_too_large\n"} {

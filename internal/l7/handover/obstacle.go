@@ -11,6 +11,7 @@ const (
 	Busy             // the connection is in a handshake, a queue or another short step, or its group exceeds MaxGroupBytes
 	Filter           // a filter transforms a body, runs off the loop, or has state for a later phase
 	Cache            // the cache or a folder sends the response
+	Buffer           // a part of a body is in the worker's spool
 	Shared           // the backend connection is shared with an unmovable request, or uses NTLM or Negotiate
 	Removed          // its backend or its request's route is no longer configured
 	Version          // the receiver cannot read its state
@@ -23,7 +24,7 @@ const (
 	NoWorker        // there is no receiver
 )
 
-var obstacleNames = [...]string{"", "busy", "filter", "cache", "backend_connection", "backend_removed", "version",
+var obstacleNames = [...]string{"", "busy", "filter", "cache", "buffer", "backend_connection", "backend_removed", "version",
 	"http3", "tls", "cache", "listener_changed", "rejected", stats.NoWorker}
 
 // String returns the reason code for operators.

@@ -75,6 +75,19 @@ func wantForBody(filters []bodyFilter, body string) (seen []string, forwarded st
 	return seen, forwarded, tooLarge
 }
 
+// clientsOfAllVersions returns the clients h1, h2 and h3.
+func (l *labH3) clientsOfAllVersions() map[string]*http.Client {
+	clients := map[string]*http.Client{"h3": l.client()}
+	for _, name := range []string{"h1", "h2"} {
+		secure := l.tlsConfig()
+		secure.NextProtos = nil
+		tr := &http.Transport{TLSClientConfig: secure, ForceAttemptHTTP2: name == "h2"}
+		l.t.Cleanup(tr.CloseIdleConnections)
+		clients[name] = &http.Client{Transport: tr, Timeout: patience}
+	}
+	return clients
+}
+
 func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
 	t.Parallel()
 	s := httptest.NewUnstartedServer(http.HandlerFunc(echoWholeBody))
@@ -93,14 +106,7 @@ func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
 		}
 	}
 	l := startLabH3(t, labOptions{filters: filters}, listenerTLS("", backend))
-	clients := map[string]*http.Client{"h3": l.client()}
-	for _, name := range []string{"h1", "h2"} {
-		secure := l.tlsConfig()
-		secure.NextProtos = nil
-		tr := &http.Transport{TLSClientConfig: secure, ForceAttemptHTTP2: name == "h2"}
-		t.Cleanup(tr.CloseIdleConnections)
-		clients[name] = &http.Client{Transport: tr, Timeout: patience}
-	}
+	clients := l.clientsOfAllVersions()
 	rapid.Check(t, func(t *rapid.T) {
 		var chain []bodyFilter
 		var names []string
@@ -304,9 +310,9 @@ func TestABufferDoesNotStallAGRPCStreamToAnHTTP2Pool(t *testing.T) {
 		return nil, &l7.Error{Status: 403, Header: l7.Header{{Name: "x-seen", Value: string(body)}}}
 	}}
 	with := func(filter string) string {
-		return withPoolKeys("protocol: http2", routeWithFilters([]string{filter}, s.Listener.Addr().String()))
+		return withPoolKeys("protocol: http2, buffer: true", routeWithFilters([]string{filter}, s.Listener.Addr().String()))
 	}
-	l := startLab(t, labOptions{filters: map[string]l7.Filter{"buffers": {ReadBody: 100}, "checks": checks}}, with("buffers"))
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"limits": {MaxBody: 100}, "checks": checks}}, with("limits"))
 	body, more := io.Pipe()
 	defer more.Close()
 	r, _ := http.NewRequest("POST", "http://"+l.addr+"/p.S/M", body)

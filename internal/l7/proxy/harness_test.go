@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/l7/spool"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -60,6 +61,7 @@ type labOptions struct {
 	log     *slog.Logger
 	access  *os.File
 	span    func([]byte)
+	spool   spool.Disk
 }
 
 // startLab runs a proxy with a configuration. Its clock stands still; see testClock.
@@ -74,7 +76,7 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 	}
 	options := Options{
 		Threads: max(1, o.threads), Filters: filters, Log: o.log, Access: o.access, Span: o.span,
-		Flight: o.flight, Cache: o.cache, Disks: o.disks, Limits: o.limits,
+		Flight: o.flight, Cache: o.cache, Disks: o.disks, Limits: o.limits, Spool: o.spool,
 	}
 	clock := clockOf(t)
 	if clock != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/peers"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/l7/spool"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -41,6 +42,8 @@ type Options struct {
 	// Limits is the memory in which limits are counted, from LimitsMemory. Other processes may share it. If it is nil,
 	// the limits apply to this proxy alone.
 	Limits *os.File
+	// Spool stores the bodies of pools that buffer. If it is nil, long bodies are streamed.
+	Spool spool.Disk
 	// Span receives each sampled span as an OTLP JSON object, which is valid only during the call. It runs on the loops
 	// and must not block. If it is nil, traces are only propagated.
 	Span func([]byte)
@@ -76,7 +79,7 @@ type Proxy struct {
 func New(o Options) (*Proxy, error) {
 	en, err := engine.New(engine.Options{
 		Threads: o.Threads, Access: o.Access, Log: o.Log, Flight: o.Flight, Limits: o.Limits, Span: o.Span, Spoil: o.Spoil,
-		Clock: o.Clock,
+		Clock: o.Clock, Spool: o.Spool,
 	})
 	if err != nil {
 		return nil, err

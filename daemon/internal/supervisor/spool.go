@@ -1,0 +1,78 @@
+package supervisor
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+)
+
+// A worker may not create files, so it inherits the one in which it buffers bodies. It gets none unless a pool buffers,
+// because an open file would tie its exit to the health of the disk.
+
+// spoolTimeout bounds how long a hanging disk delays the start of a worker.
+const spoolTimeout = 2 * time.Second
+
+var errSpoolHangs = errors.New("the disk does not respond")
+
+func buffersBodies(u *Update) bool {
+	return u != nil && u.Config != nil && slices.ContainsFunc(u.Config.Pools, func(p *config.Pool) bool { return p.Buffer })
+}
+
+// grantSpools replaces workers that were started without a file, if u needs one.
+func (sv *Supervisor) grantSpools(ctx context.Context, u, last *Update) {
+	sv.mu.Lock()
+	set, getsNewWorkers := sv.current, sv.current == nil || sv.mustReplace(u)
+	sv.mu.Unlock()
+	if !buffersBodies(u) || getsNewWorkers || last == nil {
+		return
+	}
+	if slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !w.record.Buffers }) {
+		sv.replaceForAccess(ctx, set)
+	}
+}
+
+// newSpool returns the file for a new worker, and whether the worker needs one. If the file cannot be created, the
+// worker streams long bodies, and the status says so.
+func (sv *Supervisor) newSpool() (_ *os.File, isNeeded bool) {
+	sv.mu.Lock()
+	isNeeded = sv.nextBuffers.Load() || buffersBodies(sv.update)
+	sv.mu.Unlock()
+	sv.note("buffer", "")
+	if !isNeeded {
+		return nil, false
+	}
+	f, err := createUnlinked(sv.options.DataDir)
+	if err != nil {
+		sv.note("buffer", "workers cannot buffer long bodies in node.data_dir: "+err.Error()+"; repair that, and run `lbctl upgrade`")
+	}
+	return f, true
+}
+
+func createUnlinked(dir string) (*os.File, error) {
+	type result struct {
+		file *os.File
+		err  error
+	}
+	done := make(chan result, 1)
+	go func() { // if nobody receives the file, the garbage collector closes it
+		f, err := os.CreateTemp(dir, "buffer-")
+		if err == nil {
+			err = os.Remove(f.Name())
+		}
+		if err != nil {
+			f.Close()
+			f = nil
+		}
+		done <- result{f, err}
+	}()
+	select {
+	case r := <-done:
+		return r.file, r.err
+	case <-time.After(spoolTimeout):
+		return nil, errSpoolHangs
+	}
+}

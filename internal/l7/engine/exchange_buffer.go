@@ -1,0 +1,307 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/spool"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A pool with `buffer: true` keeps slow clients away from its backends. The exchange collects the request's body before
+// the first attempt, and reads the response as fast as the backend sends it. Both happen after the body's filters.
+
+// bytesAtOnce bounds how long one buffered body keeps the loop busy.
+const bytesAtOnce = 2 * loop.MaxIO
+
+// upload is a request body that is collected for a buffering pool. A short body fits into Exchange.buffer.
+//
+// A longer one goes to a spool, which then stands in for the client: until an attempt has sent all of the spool,
+// Exchange.requestPaused is set and Exchange.RequestComplete is not. So timeouts, the balancer and fences treat the
+// request like any other whose backend has yet to read it.
+type upload struct {
+	spool    *spool.Body
+	collects bool // no attempt has begun
+	ended    bool // the whole body was collected
+}
+
+// backlog is the part of a response that its client has had no room for. It exists only while the client is behind.
+type backlog struct {
+	spool    *spool.Body
+	failure  *l7.Error // not nil if the backend broke off after these bytes
+	ended    bool      // no more bytes will be added
+	reported bool      // an overflow has been counted
+}
+
+// buffers reports whether p buffers this request. A gRPC client may need a response before it sends more. A client can
+// pose as one, but not before an HTTP/1 pool, whose backends are the ones that slow clients exhaust.
+func (x *Exchange) buffers(p *Pool) bool {
+	return p.Config.Buffer && (p.Config.Protocol == config.HTTP1 || !grpc.IsNative(x.Session.Request))
+}
+
+func (x *Exchange) newSpool(rewinds bool) *spool.Body {
+	return x.Thread.Engine.Spool.NewBody(spool.Options{
+		Loop: x.Thread.Loop, User: (*spoolUser)(x), Client: fairshare.Site(x.ShareOwner().Network),
+		ReadTimeout: x.Timeout.Idle, Rewinds: rewinds,
+	})
+}
+
+// spoolUser is an Exchange as its spools see it. The exchange closes them before it is reused.
+type spoolUser Exchange
+
+func (u *spoolUser) Continue() {
+	x, serial := (*Exchange)(u), u.Serial
+	if x.upload.spool != nil && !x.suspension.active {
+		x.continueUpload()
+	}
+	if x.Serial == serial && x.backlog.spool != nil && !x.suspension.active {
+		x.sendBacklog()
+	}
+}
+
+func (u *spoolUser) Lost(err error) {
+	x := (*Exchange)(u)
+	x.reportOverflow(err)
+	e := &l7.Error{Status: 502, Reason: lb.BufferError, Sent: true, Err: err}
+	x.abortAttempt()
+	x.dropBacklog()
+	if !x.suspension.deferEvent(deferredEvent{kind: eventBodyLost, err: e}) {
+		x.Fail(e)
+	}
+}
+
+// beginUpload delays the first attempt at a pool until the request's body is complete.
+func (x *Exchange) beginUpload(p *Pool) {
+	x.SetPool(p)
+	x.upload.collects = true
+	x.askForBody()
+	x.continueUpload()
+}
+
+// addToUpload takes a filtered piece of the body while the body is collected, or while earlier pieces wait in the spool.
+func (x *Exchange) addToUpload(p []byte, end bool) {
+	u, l := &x.upload, x.Thread.Loop
+	if u.spool == nil && len(x.buffer.data)+len(p) >= ReplayLimit {
+		u.spool = x.newSpool(true)
+		u.spool.Write(x.buffer.data)
+		l.Recycle(x.buffer.data[:0])
+		x.buffer.data = nil
+	}
+	if u.spool == nil {
+		x.buffer.add(l, p)
+	} else {
+		u.spool.Write(p)
+		x.RequestComplete = false
+	}
+	if end && x.requestPaused {
+		x.Downstream.ResumeBody() // otherwise an HTTP/1 connection would not notice that its client leaves
+	}
+	u.ended, x.progressAt = end, l.Now()
+	x.extendBodyDeadline(len(p))
+	x.continueUpload()
+}
+
+// continueUpload runs whenever the client, the spool or the backend has made progress.
+func (x *Exchange) continueUpload() {
+	u := &x.upload
+	isFull := u.spool != nil && u.spool.IsFull()
+	switch {
+	case !u.collects:
+		if x.requestHeadSent && !x.RequestComplete {
+			x.sendUpload()
+		}
+	case u.ended:
+		x.requestPaused = u.spool != nil
+		x.dispatchUpload()
+	case x.Thread.Engine.Memory.Rejects(x.Session.Client()):
+		x.preempt(lb.MemoryLimit)
+	case isFull && u.spool.Refusal() != nil:
+		x.streamUpload(u.spool.Refusal())
+	case isFull:
+		x.pauseRequestBody()
+	default:
+		if x.requestPaused {
+			x.resumeClient()
+		}
+		x.waitForResponse()
+	}
+}
+
+// streamUpload gives up on a body that does not fit. One of unknown length must not be streamed, because the backend
+// may rely on getting a length: a WSGI application would take the body for empty.
+func (x *Exchange) streamUpload(why error) {
+	x.reportOverflow(why)
+	if x.Session.Request.Length < 0 || x.changesLength(x.chain.requestBody, x.skipRequestBody, x.keepRequestLength) {
+		x.abortAttempt()
+		x.Fail(&l7.Error{Status: 503, Reason: lb.BufferError, Err: fmt.Errorf("the body has no length, and %w", why)})
+		return
+	}
+	x.pauseRequestBody()
+	x.dispatchUpload()
+}
+
+func (x *Exchange) dispatchUpload() {
+	x.upload.collects, x.bodyDeadline, x.wait = false, 0, waitNothing
+	x.Thread.Loop.Disarm(&x.Timer)
+	x.useState(x.Thread.Engine.View.Load())
+	x.dispatchTo(x.Pool())
+}
+
+// uploadLength returns the length of a body that has been collected.
+func (x *Exchange) uploadLength() int64 {
+	if x.upload.spool != nil {
+		return x.upload.spool.Size()
+	}
+	return int64(len(x.buffer.data))
+}
+
+// rewindUpload prepares the spool for a new attempt.
+func (x *Exchange) rewindUpload() {
+	x.upload.spool.Rewind()
+	x.RequestComplete, x.requestPaused = false, true
+}
+
+// sendUpload sends from the spool until the backend or the disk makes it wait.
+func (x *Exchange) sendUpload() {
+	u, l := &x.upload, x.Thread.Loop
+	piece := l.Buffer(loop.MaxIO / 2)[:loop.MaxIO/2]
+	defer l.Recycle(piece)
+	for sent := 0; u.spool.Unread() > 0; {
+		if x.Upstream.Buffered() > HighWater {
+			return
+		}
+		if sent >= bytesAtOnce {
+			u.spool.Yield()
+			return
+		}
+		n := u.spool.Read(piece)
+		if n == 0 {
+			return
+		}
+		sent += n
+		x.RequestComplete, x.progressAt = u.ended && u.spool.Unread() == 0, l.Now()
+		x.sendUpstream(piece[:n])
+	}
+	if !u.ended || !x.needsReplayBuffer() {
+		x.dropRequestBody()
+	}
+	x.resumeClient()
+	x.waitForResponse()
+}
+
+// dropRequestBody frees what is buffered of the request's body. Later attempts cannot send the body.
+func (x *Exchange) dropRequestBody() {
+	x.buffer.drop(x.Thread.Loop)
+	if u := &x.upload; u.collects || u.spool != nil {
+		u.spool.Close()
+		x.RequestComplete = x.RequestComplete || u.ended
+		*u = upload{}
+	}
+}
+
+// mayReadAhead reports whether the proxy reads a backend's response faster than the client does.
+func (x *Exchange) mayReadAhead(res *l7.Response) bool {
+	return x.buffers(x.Backend.Pool) && res.Status != 101 && !x.folder.responds &&
+		!httpfield.EqualFold(res.Header.Get("x-accel-buffering"), "no")
+}
+
+// addToBacklog takes a filtered piece of the response's body.
+func (x *Exchange) addToBacklog(p []byte, end bool) {
+	x.backlog.spool.Write(p)
+	if end {
+		x.Session.Trailer = x.Session.Trailer.Clone()
+		x.endBacklog(nil)
+		return
+	}
+	x.sendBacklog()
+}
+
+// endBacklog runs when the backend is done. If it has failed, the client still gets the bytes before the failure.
+func (x *Exchange) endBacklog(failure *l7.Error) {
+	x.backlog.ended, x.backlog.failure, x.responsePaused = true, failure, true
+	x.dropRequestBody()
+	x.awaitClient()
+	x.sendBacklog()
+}
+
+// sendBacklog sends as much as the client has room for, and pauses the backend while the spool is full.
+func (x *Exchange) sendBacklog() {
+	b, l := &x.backlog, x.Thread.Loop
+	for sent := 0; b.spool.Unread() > 0 && x.Downstream.Buffered() <= HighWater; {
+		if sent >= bytesAtOnce {
+			b.spool.Yield()
+			break
+		}
+		room := min(max(x.Downstream.Room(), LargeRead), loop.MaxIO)
+		piece := l.Buffer(room)[:room]
+		n := b.spool.Read(piece)
+		if n > 0 {
+			x.Downstream.SendBody(piece[:n], false)
+		}
+		l.Recycle(piece)
+		if n == 0 {
+			break
+		}
+		sent += n
+		x.bytesOut, x.progressAt = x.bytesOut+int64(n), l.Now()
+	}
+	isEmpty, clientHasRoom := b.spool.Unread() == 0, x.Downstream.Buffered() <= HighWater
+	switch failure := b.failure; {
+	case isEmpty && failure != nil && clientHasRoom:
+		x.abort(failure)
+	case isEmpty && failure == nil && b.ended:
+		x.dropBacklog()
+		x.forwardResponseBody(nil, true, nil)
+	case x.Upstream == nil:
+	case b.spool.IsFull():
+		if why := b.spool.Refusal(); why != nil && !b.reported {
+			b.reported = true
+			x.reportOverflow(why)
+		}
+		x.pauseResponseBody()
+	default:
+		if isEmpty && clientHasRoom {
+			x.dropBacklog()
+		}
+		x.resumeResponseBody()
+	}
+}
+
+func (x *Exchange) dropBacklog() {
+	x.backlog.spool.Close()
+	x.backlog.spool, x.backlog.ended = nil, false
+}
+
+// responseRoom returns how many bytes of the response are worth reading at once.
+func (x *Exchange) responseRoom() int {
+	if x.backlog.spool != nil {
+		return spool.MaxMemory / 2
+	}
+	return x.Downstream.Room()
+}
+
+// isBuffering reports whether the exchange holds a body for its client while no backend takes part.
+func (x *Exchange) isBuffering() bool { return x.upload.collects || x.backlog.ended }
+
+// overflowLogEvery limits the log lines about bodies that did not fit.
+const overflowLogEvery = time.Minute
+
+// reportOverflow counts a body that could not be buffered.
+func (x *Exchange) reportOverflow(why error) {
+	cause, fix := "disk", "make room on that disk, or repair it"
+	if errors.Is(why, spool.ErrQuota) || errors.Is(why, spool.ErrTooLarge) {
+		cause, fix = "quota", "raise limits.buffer"
+	}
+	t, pool := x.Thread, x.lastPool.Name
+	t.Tally.Event("lbd_buffer_overflows_total", "pool", pool, "cause", cause)
+	if period := int64(t.Loop.Now()/overflowLogEvery) + 1; t.Engine.overflowLogged.Swap(period) != period {
+		t.Engine.Log.Warn("cannot buffer a body", "pool", pool, "err", why, "fix", fix)
+	}
+}
