@@ -15,4 +15,10 @@ type Overload struct {
 	Adaptive   bool               `json:"adaptive,omitempty"`    // the pool sets `adaptive` and has no explicit limit
 	Requests   int                `json:"requests"`              // requests that arrived recently
 	Clients    map[netip.Addr]int `json:"clients,omitempty"`     // request counts of the busiest client networks
+
+	// Of the attempts that have lasted for a second, SlowClients wait for their client to send or read. Unanswered
+	// ones wait for a backend that has not responded to any later request either.
+	SlowClients int  `json:"slow_clients,omitempty"`
+	Unanswered  int  `json:"unanswered,omitempty"`
+	Buffers     bool `json:"buffers,omitempty"` // the pool sets `buffer`
 }

@@ -82,6 +82,9 @@ func (r *Report) slowBackends() (all []api.Problem) {
 				"or as those of most of its pool; some took more than %s",
 				b.Slowness, seconds(b.Slowest))}
 		p.PartOf = append([]string{p.Subject}, r.slowSubjectsIn(id.Pool)[0])
+		if r.isHeldBySlowClients(id.Pool) {
+			p.PartOf = []string{"pool " + id.Pool}
+		}
 		all = append(all, p)
 	}
 	return all

@@ -27,10 +27,13 @@ type Queue struct {
 	Active  int `json:"active"` // requests at the backends at the end of the window
 
 	// These are as in stats.Overload.
-	InBackends bool               `json:"in_backends,omitempty"`
-	Adaptive   bool               `json:"adaptive,omitempty"`
-	Requests   int                `json:"requests,omitempty"`
-	Clients    map[netip.Addr]int `json:"clients,omitempty"`
+	InBackends  bool               `json:"in_backends,omitempty"`
+	Adaptive    bool               `json:"adaptive,omitempty"`
+	Requests    int                `json:"requests,omitempty"`
+	Clients     map[netip.Addr]int `json:"clients,omitempty"`
+	SlowClients int                `json:"slow_clients,omitempty"`
+	Unanswered  int                `json:"unanswered,omitempty"`
+	Buffers     bool               `json:"buffers,omitempty"`
 }
 
 func (q *Queue) add(more Queue) {
@@ -41,6 +44,7 @@ func (q *Queue) add(more Queue) {
 	q.Active += more.Active
 	q.Requests += more.Requests
 	q.InBackends, q.Adaptive = q.InBackends || more.InBackends, q.Adaptive || more.Adaptive
+	q.SlowClients, q.Unanswered, q.Buffers = q.SlowClients+more.SlowClients, q.Unanswered+more.Unanswered, q.Buffers || more.Buffers
 	merge(&q.Clients, more.Clients, func(sum *int, n int) { *sum += n })
 }
 
@@ -57,7 +61,8 @@ func queuesOf(now, then stats.Stats) map[string]Queue {
 		all[pool] = q
 	}
 	for _, o := range now.Overloads {
-		add(o.Pool, Queue{InBackends: o.InBackends, Adaptive: o.Adaptive, Requests: o.Requests, Clients: o.Clients})
+		add(o.Pool, Queue{InBackends: o.InBackends, Adaptive: o.Adaptive, Requests: o.Requests, Clients: o.Clients,
+			SlowClients: o.SlowClients, Unanswered: o.Unanswered, Buffers: o.Buffers})
 	}
 	for labels, n := range samplesSince(now, then, "lbd_upstream_queued_requests_total", "pool", "outcome") {
 		switch labels[1] {
@@ -91,6 +96,10 @@ func waitingIn(s stats.Stats) map[string]int {
 func (r *Report) overloadedPools() (all []api.Problem) {
 	for _, pool := range sortedKeys(r.Short.Queues) {
 		q, seconds := r.Short.Queues[pool], r.Short.Length.Seconds()
+		if r.isHeldBySlowClients(pool) {
+			all = append(all, q.slowClients(pool))
+			continue
+		}
 		// By Little's law, requests wait a second or more if the queue holds at least as many as the pool serves in a
 		// second.
 		isLong := func(queue int) bool { return queue >= minFailures && float64(queue) >= q.Served/seconds }
@@ -115,6 +124,24 @@ func (r *Report) overloadedPools() (all []api.Problem) {
 		all = append(all, api.Problem{Subject: "pool " + pool, Kind: KindOverload, Text: text + q.heaviestClients(), Do: do})
 	}
 	return all
+}
+
+// isHeldBySlowClients reports whether other requests wait behind slow transfers. If the pool still completes more
+// requests in a second than it has slow clients, those clients occupy only a part of it.
+func (r *Report) isHeldBySlowClients(pool string) bool {
+	q := r.Short.Queues[pool]
+	othersWait := q.Unanswered+q.Waiting > 0
+	return q.SlowClients > 0 && othersWait && float64(q.SlowClients) >= q.Served/r.Short.Length.Seconds()
+}
+
+func (q *Queue) slowClients(pool string) api.Problem {
+	do := "set `buffer: true` in the pool, so that lbd waits for these clients instead"
+	if q.Buffers {
+		do = "the log says if bodies do not fit into the buffer; otherwise add backends"
+	}
+	return api.Problem{Subject: "pool " + pool, Kind: kindSlow, Do: do,
+		Text: fmt.Sprintf("is held by slow clients: its backends wait for %s, and have not answered %s",
+			words.Plural(q.SlowClients, "slow transfer"), words.Plural(q.Unanswered+q.Waiting, "other request"))}
 }
 
 func (q *Queue) heaviestClients() string {

@@ -23,6 +23,9 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 			500, "240 requests a second arrive, and it serves 120; 1000 wait in the backends", "adaptive: true"},
 		{stats.Overload{Waiting: 40, Adaptive: true}, 300, 20, "", ""}, // a short queue
 		{stats.Overload{InBackends: true}, 300, 3, "", ""},             // it has drained
+		{stats.Overload{SlowClients: 70, Unanswered: 1}, 300, 71, "held by slow clients: its backends wait for 140 slow", "buffer: true"},
+		{stats.Overload{SlowClients: 70}, 300, 70, "", ""}, // they delay nobody
+		{stats.Overload{SlowClients: 2, Unanswered: 498, InBackends: true}, 600, 500, "is overloaded", "add backends"},
 	} {
 		o := c.overload
 		o.Pool, o.Clients, o.Requests = "app", clients, 100

@@ -285,6 +285,8 @@ func (x *Exchange) noteCallStatus(h l7.Header) {
 // running.
 func (t *Thread) sweepAttempts() {
 	now := t.Loop.Now()
+	var waits map[string]waitCounts
+	defer func() { t.waits.Store(waits) }()
 	for left := min(len(t.Active), sweepAtOnce); left > 0 && len(t.Active) > 0; left-- {
 		t.nextAttempt = (t.nextAttempt + 1) % len(t.Active)
 		x := t.Active[t.nextAttempt]
@@ -293,6 +295,7 @@ func (t *Thread) sweepAttempts() {
 		}
 		x.followUpload()
 		x.watchConnection()
+		waits = x.countWait(waits)
 		switch {
 		case !x.countedInLoad:
 		case x.load.answeredAt > 0:

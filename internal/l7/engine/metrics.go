@@ -48,8 +48,10 @@ func (en *Engine) overloads(backends []stats.BackendLoad) (all []stats.Overload)
 		for rank := range p.byRank {
 			o.Waiting += int(p.byRank[rank].Load())
 		}
-		if (o.Waiting > 0 || o.InBackends || atBackend[name]) && len(all) < stats.MaxOverloads {
-			o.Adaptive = p.current.Load().hasAdaptiveLimit()
+		o.SlowClients, o.Unanswered = en.waitsOf(name)
+		if (o.Waiting+o.SlowClients+o.Unanswered > 0 || o.InBackends || atBackend[name]) && len(all) < stats.MaxOverloads {
+			current := p.current.Load()
+			o.Adaptive, o.Buffers = current.hasAdaptiveLimit(), current != nil && current.Config.Buffer
 			o.Clients, o.Requests = p.demand.Heaviest(stats.MaxHeavyClients, now)
 			all = append(all, o)
 		}

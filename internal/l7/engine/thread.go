@@ -42,9 +42,10 @@ type Thread struct {
 	arrivals       uint64 // counts the requests
 	admissions     admissionTimer
 	sweeper        loop.Timer
-	sweepNext      int      // index of the next endpoint to sweep
-	nextAttempt    int      // index in Active, for sweepAttempts
-	sweepers       []func() // see OnSweep
+	sweepNext      int          // index of the next endpoint to sweep
+	nextAttempt    int          // index in Active, for sweepAttempts
+	waits          atomic.Value // the result of countWait in the last sweep
+	sweepers       []func()     // see OnSweep
 	date           httpmsg.DateCache
 	Draining       bool // the proxy is draining
 	OperatorCloses bool // set while ForceClose runs on behalf of an operator

@@ -253,9 +253,8 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	if x.kind == KindFetch {
 		h.Network = fairshare.Network(x.causedBy)
 	}
-	waitsForClient := x.responsePaused || x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence()
 	switch {
-	case waitsForClient && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
+	case x.waitsForClient() && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
 		// This applies to a cache fetch too. A fetch keeps pace with its fastest reader, so if it stalls, no client is
 		// reading.
 		h.Loss = LossOfStalled

@@ -22,27 +22,27 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// faultyDisk is a real file that can pretend to be full, broken, hanging or absent from the page cache.
-type faultyDisk struct {
+// faultySpool is a real file that can pretend to be full, broken, hanging or absent from the page cache.
+type faultySpool struct {
 	spool.Disk
 	writesLeft       atomic.Int64
 	isCold, isBroken atomic.Bool
 	hang             sync.RWMutex // writes wait while a test holds it
 }
 
-func newFaultyDisk(t *testing.T) *faultyDisk {
+func newFaultySpool(t *testing.T) *faultySpool {
 	f, err := os.CreateTemp(t.TempDir(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &faultyDisk{Disk: spool.OnDisk(f)}
+	d := &faultySpool{Disk: spool.OnDisk(f)}
 	d.writesLeft.Store(1 << 30)
 	return d
 }
 
-func (d *faultyDisk) HasRoom() bool { return true }
+func (d *faultySpool) HasRoom() bool { return true }
 
-func (d *faultyDisk) WriteAt(p []byte, at int64) (int, error) {
+func (d *faultySpool) WriteAt(p []byte, at int64) (int, error) {
 	d.hang.RLock()
 	defer d.hang.RUnlock()
 	if d.writesLeft.Add(-1) < 0 {
@@ -51,14 +51,14 @@ func (d *faultyDisk) WriteAt(p []byte, at int64) (int, error) {
 	return d.Disk.WriteAt(p, at)
 }
 
-func (d *faultyDisk) ReadCached(p []byte, at int64) int {
+func (d *faultySpool) ReadCached(p []byte, at int64) int {
 	if d.isCold.Load() || d.isBroken.Load() {
 		return 0
 	}
 	return d.Disk.ReadCached(p, at)
 }
 
-func (d *faultyDisk) ReadAt(p []byte, at int64) (int, error) {
+func (d *faultySpool) ReadAt(p []byte, at int64) (int, error) {
 	if d.isBroken.Load() {
 		return 0, errors.New("bad sector")
 	}
@@ -72,8 +72,8 @@ var noiseBytes = sync.OnceValue(func() []byte {
 	return p
 })
 
-func startBuffering(t *testing.T, backends ...string) (*lab, *faultyDisk) {
-	d := newFaultyDisk(t)
+func startBuffering(t *testing.T, backends ...string) (*lab, *faultySpool) {
+	d := newFaultySpool(t)
 	return startLab(t, labOptions{spool: d}, withPoolKeys("buffer: true", pool(backends...))), d
 }
 
@@ -230,7 +230,7 @@ func TestBuffersPassEveryByteWhateverTheDiskDoes(t *testing.T) {
 	s.Start()
 	t.Cleanup(s.Close)
 	pass := func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { return p, nil }
-	d, document := newFaultyDisk(t), listenerTLS("", s.Listener.Addr().String())
+	d, document := newFaultySpool(t), listenerTLS("", s.Listener.Addr().String())
 	l := startLabH3(t, labOptions{spool: d, stock: true, filters: map[string]l7.Filter{
 		"blocks": {Blocking: true, RequestBody: pass, ResponseBody: pass}, "reads": {ReadBody: 100_000},
 		"again": {Cacheable: true, RetryStatus: func(*l7.Session, *l7.Response) bool { return true }},
@@ -303,5 +303,18 @@ func (c *transfer) check(t *rapid.T, l *lab, client *http.Client, r *http.Reques
 		t.Fatal("the trailer is lost")
 	case fits && l.count("lbd_buffer_overflows_total") != overflowed:
 		t.Fatal("an overflow was counted")
+	}
+}
+
+func TestTheStatisticsTellSlowClientsFromSlowBackends(t *testing.T) {
+	t.Parallel()
+	l := startLab(t, labOptions{}, pool(startOrigin(t, func(c *peer) { c.readAll() }).addr))
+	for _, sent := range []string{"", "a", "ab"} {
+		l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n" + sent)
+	}
+	l.await(func() bool { return l.active() == 3 })
+	l.advance(3 * time.Second)
+	if got := l.proxy.Stats().Overloads; len(got) != 1 || got[0].SlowClients != 2 || got[0].Unanswered != 1 {
+		t.Errorf("got %+v, want two slow clients and one unanswered request", got)
 	}
 }
