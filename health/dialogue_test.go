@@ -2,6 +2,7 @@ package health
 
 import (
 	"bufio"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -126,4 +127,20 @@ func TestACheckThatOnlyConnectsDoesNotReachTheServerProgram(t *testing.T) {
 		}
 	}
 	t.Errorf("the server has accepted all %d probes", probes)
+}
+
+// A new replica of Valkey 9.1 or Redis 7.0 reports its role at once, and responds to every read with "no such key"
+// until its first copy has arrived.
+func TestAReplicaWithoutDataFailsItsCheck(t *testing.T) {
+	downSince := func(seconds string) string {
+		info := "# Replication\r\nrole:slave\r\nmaster_link_status:down\r\nmaster_link_down_since_seconds:" + seconds + "\r\n"
+		return serveLines(t, "", map[string]string{"PING": "+PONG\r\n", "replication": fmt.Sprintf("$%d\r\n%s\r\n", len(info), info)})
+	}
+	check := func(t *Target) {
+		t.Check = config.Check{Redis: &config.RedisCheck{Role: config.Replica}, Timeout: time.Minute}
+	}
+	runProbes(t, []probeTest{
+		{"a new replica", downSince("-1"), check, "", "redis: the replica has not received its first copy"},
+		{"a replica that has lost its primary", downSince("12"), check, "replica", ""},
+	})
 }

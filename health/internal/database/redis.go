@@ -13,7 +13,7 @@ import (
 
 // Redis checks a Redis or Valkey server, using the RESP2 protocol.
 func Redis(conn net.Conn, c *config.RedisCheck) (detail string, err error) {
-	r := redis{newSession(conn, "Redis")}
+	r := redis{session: newSession(conn, "Redis")}
 	if c.Password != "" {
 		words := []string{"AUTH", c.Password}
 		if c.User != "" {
@@ -30,10 +30,17 @@ func Redis(conn net.Conn, c *config.RedisCheck) (detail string, err error) {
 	if reply != "PONG" {
 		return "", r.malformed
 	}
-	return compareRole(c.Role, r.isPrimary)
+	detail, err = compareRole(c.Role, r.isPrimary)
+	if err == nil && r.awaitsFirstCopy {
+		return "", errors.New("the replica has not received its first copy of the data")
+	}
+	return detail, err
 }
 
-type redis struct{ session }
+type redis struct {
+	session
+	awaitsFirstCopy bool // set by isPrimary
+}
 
 func (r *redis) isPrimary() (bool, error) {
 	info, err := r.call("INFO", "replication")
@@ -41,6 +48,8 @@ func (r *redis) isPrimary() (bool, error) {
 	if err == nil && !primary && !strings.Contains(info, "\nrole:slave\r") {
 		err = errors.New("INFO reports no role")
 	}
+	// -1 means that the link has never been up. A replica that has only lost its primary still has data to serve.
+	r.awaitsFirstCopy = strings.Contains(info, "\nmaster_link_down_since_seconds:-1\r")
 	return primary, err
 }
 
