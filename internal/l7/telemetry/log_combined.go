@@ -2,6 +2,8 @@ package telemetry
 
 import (
 	"strconv"
+
+	"github.com/cirque-lb/lb/l7"
 )
 
 // appendCombined appends a line in the combined format of Apache and nginx.
@@ -24,12 +26,25 @@ func (b *buffer) appendCombined(dst []byte, o *Record) []byte {
 		dst = append(dst, '-')
 	}
 	dst = append(dst, `" `...)
-	dst = strconv.AppendInt(dst, int64(o.Status), 10)
+	dst = strconv.AppendInt(dst, int64(combinedStatus(o)), 10)
 	dst = append(dst, ' ')
 	dst = strconv.AppendInt(dst, o.BytesOut, 10)
 	dst = appendOptional(append(dst, ` "`...), b.mask(o, o.Referer))
 	dst = appendOptional(append(dst, `" "`...), o.UserAgent)
 	return append(dst, "\"\n"...)
+}
+
+// combinedStatus returns the status that nginx would log, because log analysers reject a line with the status 0.
+func combinedStatus(o *Record) int {
+	switch {
+	case o.Status != 0:
+		return o.Status
+	case o.Reason == "": // a TCP connection that has not failed
+		return 200
+	case o.Source == l7.FromUpstream:
+		return 502
+	}
+	return 499
 }
 
 func appendOptional(dst []byte, s string) []byte {

@@ -67,6 +67,9 @@ func TestCombinedLinesEqualThoseOfNginx(t *testing.T) {
 	}{
 		{o, `192.0.2.1 - - [01/Mar/2026:12:00:00 +0000] "GET /a?b=c HTTP/1.1" 200 1024 "https://shop.example/" "curl/8 \x22x\x22\x0A"` +
 			"\n"},
+		// GoAccess 1.7 rejects a line with the status 0.
+		{&Record{Start: time.Unix(0, 0), Reason: "client_abort"}, `- - - [01/Jan/1970:00:00:00 +0000] "-" 499 0 "-" "-"` + "\n"},
+		{&Record{Start: time.Unix(0, 0)}, `- - - [01/Jan/1970:00:00:00 +0000] "-" 200 0 "-" "-"` + "\n"},
 		{&Record{Start: time.Unix(0, 0), Status: 400}, `- - - [01/Jan/1970:00:00:00 +0000] "-" 400 0 "-" "-"` + "\n"},
 	} {
 		var b buffer
