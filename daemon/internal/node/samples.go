@@ -3,9 +3,12 @@ package node
 import (
 	"cmp"
 	"slices"
+	"strings"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -13,7 +16,7 @@ import (
 func (n *Node) Samples() []stats.Sample {
 	s := n.Snapshot()
 	workers := n.Stats()
-	all := slices.Concat(workers.Samples,
+	all := slices.Concat(workers.Samples, zeroSamples(s.Config, workers.Samples),
 		workers.Routes.Samples("lbd_route_requests_total", "lbd_route_request_duration_seconds", "route"),
 		workers.Hosts.Samples("lbd_host_requests_total", "lbd_host_request_duration_seconds", "host"))
 	all = append(all, n.Packets()...)
@@ -38,6 +41,44 @@ func (n *Node) Samples() []stats.Sample {
 	}
 	all = append(all, clusterSamples(s)...)
 	return append(all, modeSamples(s)...)
+}
+
+// maxZeroPairs bounds the pairs of a listener and a pool that get a series before their first request.
+const maxZeroPairs = 1000
+
+// zeroSamples returns the error counters that the packaged alerts use and that have not counted anything yet.
+// Prometheus sees no increase in a series that begins above zero, so the alerts would miss a first burst of errors.
+func zeroSamples(c *config.Config, counted []stats.Sample) (zeros []stats.Sample) {
+	const requests, rejected = "lbd_requests_total", "lbd_rejected_connections_total"
+	exists := map[string]bool{}
+	for _, s := range counted {
+		if s.Name == requests || s.Name == rejected {
+			exists[strings.Join(s.Labels, "\x00")] = true
+		}
+	}
+	add := func(name string, labels ...string) {
+		if key := strings.Join(labels, "\x00"); !exists[key] {
+			exists[key], zeros = true, append(zeros, stats.Sample{Name: name, Labels: labels})
+		}
+	}
+	addErrors := func(listener, pool string) { add(requests, "listener", listener, "pool", pool, "code_class", "5xx") }
+	for _, s := range counted {
+		if s.Name == requests {
+			addErrors(s.Label("listener"), s.Label("pool"))
+		}
+	}
+	for _, l := range c.Listeners {
+		for _, reason := range []lb.Reason{lb.ConnectionLimit, lb.MemoryLimit, lb.NoDescriptors} {
+			add(rejected, "listener", l.Name, "reason", string(reason))
+		}
+		addErrors(l.Name, l.Pool)
+		if l.Pool == "" && len(c.Listeners)*len(c.Pools) <= maxZeroPairs {
+			for _, p := range c.Pools {
+				addErrors(l.Name, p.Name)
+			}
+		}
+	}
+	return zeros
 }
 
 func gauge(name string, v float64, labels ...string) stats.Sample {
