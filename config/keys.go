@@ -1185,7 +1185,7 @@ type Retry struct {
 	Status string `key:"status"`
 	// Methods that are safe to send to a second backend. List only idempotent ones. Requests with other methods are
 	// retried only if no backend can have processed them.
-	// Default: GET,HEAD,OPTIONS,PUT,DELETE.
+	// Default: GET,HEAD,OPTIONS,PUT,DELETE,QUERY.
 	Methods []string `key:"methods"`
 	// Maximum share of the pool's requests that may be retries, measured over 10 s. Ten retries are always allowed.
 	// Default: 20%.

@@ -97,7 +97,7 @@ func TestTheSchemaHasDefaultsAndSettingsOfFilters(t *testing.T) {
 		{"$defs.Limits.properties.memory", "size, 0B to 1TiB, or auto", `"auto"`},
 		{"$defs.ProtectSettings.properties.unknown_flows_per_second", "integer, 0 to 100000000", "1000000"},
 		{"$defs.Retry.properties.on", "list of connect, reset, refused, timeout", `["connect","reset","refused","timeout"]`},
-		{"$defs.Retry.properties.methods", "list", `["GET","HEAD","OPTIONS","PUT","DELETE"]`},
+		{"$defs.Retry.properties.methods", "list", `["GET","HEAD","OPTIONS","PUT","DELETE","QUERY"]`},
 		{"$defs.Check.properties.expect", "status codes", `"200-299"`},
 		{"$defs.PoolLimits.properties.min_idle", "integer, 0 to 1000", "0"},
 		{"$defs.Backend.anyOf.1.properties.address", "text", ""},

@@ -264,7 +264,7 @@ type Retry struct {
 	Status Statuses `yaml:"status"`
 	// Methods that are safe to send to a second backend. List only idempotent ones. Requests with other methods are
 	// retried only if no backend can have processed them.
-	Methods []string `yaml:"methods" default:"GET,HEAD,OPTIONS,PUT,DELETE"`
+	Methods []string `yaml:"methods" default:"GET,HEAD,OPTIONS,PUT,DELETE,QUERY"`
 	// Maximum share of the pool's requests that may be retries, measured over 10 s. Ten retries are always allowed.
 	Budget Share `yaml:"budget" default:"20%"`
 }

@@ -64,7 +64,7 @@ func (x *Exchange) isMultiplexedWrite() bool {
 
 func (x *Exchange) isWrite() bool {
 	method := x.Session.Request.Method
-	return method != "GET" && method != "HEAD" && method != "OPTIONS"
+	return method != "GET" && method != "HEAD" && method != "OPTIONS" && method != "QUERY"
 }
 
 // keepsOrder reports whether the request stays behind those of its connection even in an overload. gRPC calls do not:

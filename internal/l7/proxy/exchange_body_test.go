@@ -372,3 +372,18 @@ func TestARejectedBodyIsNotHeldWhileTheClientIgnoresTheResponse(t *testing.T) {
 	}
 	l.wantLongBody(res.Body)
 }
+
+// QUERY is safe although it has a body (RFC 10008).
+func TestAQueryIsRetriedWithItsBody(t *testing.T) {
+	t.Parallel()
+	var attempts atomic.Int32
+	failsOnce := func(w http.ResponseWriter, r *http.Request) {
+		if attempts.Add(1) == 1 {
+			io.ReadAll(r.Body)
+			panic(http.ErrAbortHandler)
+		}
+		echoWholeBody(w, r)
+	}
+	l := startLab(t, labOptions{}, pool(startBackend(t, failsOnce), startBackend(t, failsOnce)))
+	l.dial().send("QUERY / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nq=1").response().want(t, "200", "q=1")
+}
