@@ -109,6 +109,7 @@ limits: # Limits on the resources that clients can use
   connections: 100000 # Maximum number of open client connections on this node
   per_client: 10000 # Maximum number of open connections per client on this node
   memory: auto # Maximum memory of each worker process
+  buffer: 8GiB # Disk space in `node.data_dir` for the bodies of pools with `buffer`
   head: 64KiB # Maximum size of the headers of a request or response, including the first line
   fields: 100 # Maximum number of headers in a request or response
   uri: 16KiB # Maximum length of a request's URI
@@ -286,7 +287,7 @@ routes: # Rules that assign HTTP requests to pools
           expose: [x-request-id] # Response headers that pages from the allowed origins may read, in addition to those that CORS always exposes
           credentials: true # Allow requests with cookies and other credentials
           max_age: 10m # How long browsers may cache the response to a preflight request
-      - body: # Limit the size of request bodies, and read them before a backend is selected
+      - body: # Limit the size of request bodies
           max: 50MiB # Maximum size of a request body
       - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
       - cache: # Store responses and reuse them for later requests (HTTP cache)
@@ -346,7 +347,7 @@ routes: # Rules that assign HTTP requests to pools
       attempts: 2 # Maximum number of attempts, including the first
       on: [connect, reset, refused, timeout] # Failures after which a request is retried
       status: "502-504" # Status codes after which a request is retried on another backend, such as `503` or `"502-504"`
-      methods: [GET, HEAD, OPTIONS, PUT, DELETE] # Methods that are safe to send to a second backend
+      methods: [GET, HEAD, OPTIONS, PUT, DELETE, QUERY] # Methods that are safe to send to a second backend
       budget: 20% # Maximum share of the pool's requests that may be retries, measured over 10 s
     pool: shop # Pool that receives the requests
   - match: { host: shop.example, path: /user }
@@ -427,6 +428,7 @@ pools: # Groups of backends, by name
       max_age: 5m # Age after which a connection gets no new requests, shortened at random by up to 10 %
       connect_timeout: 2s # Timeout for opening a connection, including the TLS handshake
     bind: "10.0.1.254" # Source address for connections and checks to the backends
+    buffer: true # Keep slow clients away from the backends
     slow_start: 30s # Time over which a recovered backend's share of requests rises from 10 % to its full weight
     panic: 50% # If the share of healthy backends falls below this value, lbd spreads the traffic over more backends
     check: # Active health check
