@@ -355,9 +355,7 @@ func TestTheNumberOfRequestsThatWaitForAResponseIsCounted(t *testing.T) {
 	clients := []*peer{l.dial().send(asking), l.dial().send(asking), l.dial().send(asking)}
 	<-o.requests
 	l.waiting(4)
-	if n := waiting(); n != 3 {
-		t.Errorf("%v requests wait, want 3", n)
-	}
+	l.await(func() bool { return waiting() == 3 }) // a request counts as active just before it begins to wait
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 6\r\n\r\nabc"
 	for _, c := range clients {
 		c.head()
