@@ -160,6 +160,9 @@ type Filter struct {
 	// last filter to serve an http.Handler. Return nil for such a route, so that its own filter gets the request. Pick
 	// does not run if a folder responds.
 	//
+	// Pick runs again for each retry; see Session.Attempt. The route's retry and timeout.attempt apply as for a pool,
+	// except that retry.budget does not limit these retries.
+	//
 	// The proxy never substitutes another backend for Pick's choice. If the chosen backend has just been drained or
 	// removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.
 	Pick func(*Session) (*Backend, error)

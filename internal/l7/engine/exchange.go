@@ -199,6 +199,7 @@ type Exchange struct {
 	ownHash          uint64        // the hash set by Session.SetHashKey, or 0
 	dispatchedAt     time.Duration // loop time at which the pool was selected
 	pickedByBalancer bool          // the balancer, not a filter, selected the backend
+	pickedByFilter   bool          // a Pick phase selected it, and can select another one for a retry
 	PendingMirror    *MirrorCopy   // the copy being collected for a mirror pool, or nil
 
 	// Internal requests and stages.

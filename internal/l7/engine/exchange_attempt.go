@@ -92,7 +92,7 @@ func (x *Exchange) attempt() {
 		x.rewindUpload()
 	}
 	x.setBackend(nil)
-	x.pickedByBalancer, x.load = false, attemptLoad{}
+	x.pickedByBalancer, x.pickedByFilter, x.load = false, false, attemptLoad{}
 	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.followsReload(p) && !x.hasEjectedSession() {
 		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
 			x.fallBackTo(to)
@@ -143,7 +143,7 @@ func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 
 // pickByBalancer selects the backend if no filter did.
 func (x *Exchange) pickByBalancer() {
-	x.pickedByBalancer = true
+	x.pickedByBalancer, x.pickedByFilter = true, false
 	if !x.admit(x.Pool()) {
 		return
 	}

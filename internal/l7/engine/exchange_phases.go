@@ -117,6 +117,7 @@ func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
 	case b == nil:
 		return true
 	default:
+		x.pickedByFilter = true
 		x.followPick(b)
 	}
 	return false

@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -48,6 +50,7 @@ type attemptHistory struct {
 	// isolated is set if the backend closed an HTTP/2 connection during this request. The next attempt then gets a
 	// dedicated connection.
 	isolated     bool
+	overBudget   bool  // retry.budget has denied the last retry
 	pickedAgain  bool  // a filter has selected a backend that was drained or removed
 	fellBackFrom *Pool // the first pool, if the request has gone to its fallback
 
@@ -148,9 +151,24 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 		x.history.unprocessed++ // counts neither in retry.attempts nor in the budget
 		return true
 	}
+	// The budget keeps retries from overloading the rest of a pool. A filter's backends need not share a load at all: if
+	// one of two providers is down, half of the requests must go on to the other.
+	if !x.attemptsLeft() || x.pickedByFilter {
+		return x.attemptsLeft()
+	}
 	t, share := x.Thread, float64(x.Route.Config.Retry.Budget)
-	return x.attemptsLeft() &&
-		t.Engine.attempts.retry(t.Index, &x.Pool().budget, t.Loop.Now(), stock.Of(&x.Session).ShareOwner().Network, share)
+	x.history.overBudget = !t.Engine.attempts.retry(t.Index, &x.Pool().budget, t.Loop.Now(), stock.Of(&x.Session).ShareOwner().Network, share)
+	return !x.history.overBudget
+}
+
+var errOverBudget = errors.New("not retried, because the pool has used up retry.budget")
+
+// withDeniedRetry adds to a request's error, which may be nil, that the retry budget has prevented another attempt.
+func withDeniedRetry(err error) error {
+	if err == nil {
+		return errOverBudget
+	}
+	return fmt.Errorf("%w; %w", err, errOverBudget)
 }
 
 // maxUnprocessed is the maximum number of free retries per request; see retryIsFree.
@@ -169,9 +187,11 @@ func (x *Exchange) retryIsFree(e *l7.Error) bool {
 	return x.pickedByBalancer && x.View.Candidates(x.Pool()) > len(x.history.tried)
 }
 
-// hasUntriedBackend reports whether the balancer has a backend that this request did not
-// try.
+// hasUntriedBackend reports whether the next attempt may get a backend that this request did not try.
 func (x *Exchange) hasUntriedBackend() bool {
+	if x.pickedByFilter && x.Backend != nil && x.Backend.isUnlisted() {
+		return true // only the filter knows its other choices
+	}
 	c := &x.View.PoolViews[x.Pool().Index]
 	return len(c.Backends)+c.backups > len(x.history.tried)
 }

@@ -112,6 +112,9 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	case x.generated && !(x.Route != nil && (x.Route.Config.Redirect != nil || x.Route.Config.Respond != nil)):
 		o.Reason = lb.FilterAnswer
 	}
+	if x.history.overBudget && x.status >= 400 {
+		o.Err = withDeniedRetry(o.Err)
+	}
 	return o
 }
 

@@ -105,7 +105,9 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 			x.connect(known.backendIn(pool))
 		default:
 			x.Thread.Engine.unlisted.forget(key, x.Thread.Loop.Now())
-			x.failPick(err)
+			e := errorPick(err)
+			e.Failure = l7.FailedConnect
+			x.attemptFailed(e)
 		}
 	})
 }
@@ -152,8 +154,10 @@ func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 }
 
 // failPick fails a request because the backend that a filter selected cannot be used.
-func (x *Exchange) failPick(err error) {
-	x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: fmt.Errorf("the backend that a filter picked: %w", err)})
+func (x *Exchange) failPick(err error) { x.Fail(errorPick(err)) }
+
+func errorPick(err error) *l7.Error {
+	return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: fmt.Errorf("the backend that a filter picked: %w", err)}
 }
 
 func (b *Backend) isUnlisted() bool { return b.PoolName == "" }
