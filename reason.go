@@ -51,6 +51,7 @@ const (
 	NotCached       Reason = "not_cached"       // 504: the client wants a stored response only, and none is usable
 	FolderError     Reason = "folder_error"     // 503: a folder cannot be read now; or a file changed while it was sent
 	BufferError     Reason = "buffer_error"     // 503: a body without a length does not fit into the buffer; 502: the disk lost a body
+	ProxyLoop       Reason = "proxy_loop"       // 508: the address that a filter picked leads back to the proxy
 	AccelRedirect   Reason = "accel_redirect"   // 502: a backend sent an X-Accel-Redirect that the route does not permit
 	Draining        Reason = "draining"         // lbd closed the connection or stream because it drains
 	OperatorClosed  Reason = "operator_closed"  // an operator closed the client connection

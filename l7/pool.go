@@ -21,12 +21,19 @@ type Pool struct {
 // the metrics of its route and pool. A worker remembers up to 32768 unlisted backends, and forgets unused ones first.
 // If the pool lists a backend with the same address, draining the listed backend affects the unlisted one too.
 //
+// Each request to an unlisted backend gets an entry in its CDN-Loop field (RFC 8586). A request with 8 such entries gets
+// a 508, which ends the loop if an address leads back to the proxy.
+//
 // In an upgrade, requests and WebSockets to an unlisted backend stay in the old worker, which ends them after drain.linger.
 type Backend struct {
-	// Address is IP:PORT, NAME:PORT or unix:PATH. The worker resolves a name off the loop, and caches the result for 10
-	// s. The proxy connects to any address that it is given, so never take an address from a client without checking
-	// it.
+	// Address is IP:PORT or NAME:PORT. The worker resolves a name off the loop, and caches the result for 10 s. Only in
+	// the members of a pool can Address be unix:PATH.
 	Address string
+	// Socket is the path of a Unix socket, in place of Address. Never take it from a client or a tenant.
+	Socket string
+	// PublicOnly refuses all addresses that are private, reserved or this host's own, after the lookup of a name. The
+	// client then gets a 503. Set it if a client or a tenant has supplied Address.
+	PublicOnly bool
 	// ServerName turns TLS on, and is the name that the backend's certificate must have. If ServerName is empty, the
 	// pool's settings decide.
 	ServerName string

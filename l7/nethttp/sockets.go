@@ -91,7 +91,7 @@ func openSocket() (*socket, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &socket{backend: l7.Backend{Address: "unix:" + name}, server: http.Server{
+	s := &socket{backend: l7.Backend{Socket: name}, server: http.Server{
 		Handler:                      http.HandlerFunc(serveTicket),
 		ErrorLog:                     slog.NewLogLogger(slog.Default().Handler(), slog.LevelWarn),
 		DisableGeneralOptionsHandler: true,

@@ -306,6 +306,9 @@ func (x *Exchange) sendRequest() {
 		x.Upstream.(Download).Start(&x.UpstreamRequest)
 		return
 	}
+	if x.pickedByFilter && x.Backend.isUnlisted() && x.Backend.Socket == "" {
+		x.addHop()
+	}
 	if x.PendingMirror != nil {
 		x.mirrorHead()
 	}

@@ -137,11 +137,16 @@ func (x *Exchange) followPick(b *l7.Backend) {
 	// Use the original pool even after a fallback, because the fallback pool may have different TLS settings.
 	pool := cmp.Or(x.history.fellBackFrom, x.Pool())
 	x.SetPool(pool)
-	switch member := pool.memberAt(b.Address); {
-	case member != nil && (b.ServerName == "" || member.Load.drained.Load()):
+	address, err := addressOf(b)
+	switch member := pool.memberAt(address); {
+	case err != nil:
+		x.failPick(err)
+	case member != nil && (b.ServerName == "" && !b.PublicOnly || member.Load.drained.Load()):
 		x.connect(member)
+	case countHops(x.Session.Request.Header) >= maxHops:
+		x.Fail(&l7.Error{Status: 508, Reason: lb.ProxyLoop})
 	default:
-		x.connectUnlisted(pool, b.Address, b.ServerName)
+		x.connectUnlisted(pool, unlistedKey{pool.poolState, pool.settings, address, b.ServerName, b.PublicOnly})
 	}
 }
 

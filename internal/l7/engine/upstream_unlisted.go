@@ -49,6 +49,7 @@ type unlistedKey struct {
 	pool                *poolState
 	settings            unique.Handle[endpointKey]
 	address, serverName string
+	publicOnly          bool
 }
 
 type unlistedEntry struct {
@@ -60,16 +61,16 @@ type unlistedEntry struct {
 
 // connectUnlisted continues an attempt by connecting to an address that a filter picked and that the pool does not
 // list.
-func (x *Exchange) connectUnlisted(pool *Pool, address, serverName string) {
+func (x *Exchange) connectUnlisted(pool *Pool, key unlistedKey) {
 	table, now := &x.Thread.Engine.unlisted, x.Thread.Loop.Now()
-	known := table.find(unlistedKey{pool.poolState, pool.settings, address, serverName}, now)
+	known := table.find(key, now)
 	if known != nil && !known.claimLookup(now) {
 		x.connect(known.backendIn(pool))
 		return
 	}
-	key := unlistedKey{pool.poolState, pool.settings, strings.Clone(address), strings.Clone(serverName)}
-	_, notIP := netip.ParseAddrPort(address)
-	if notIP == nil || strings.HasPrefix(address, "unix:") {
+	key.address, key.serverName = strings.Clone(key.address), strings.Clone(key.serverName)
+	_, notIP := netip.ParseAddrPort(key.address)
+	if notIP == nil && !key.publicOnly || strings.HasPrefix(key.address, "unix:") {
 		x.connectNew(pool, key, config.Backend{Address: key.address})
 		return
 	}
@@ -82,7 +83,7 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 	host, service, _ := net.SplitHostPort(key.address)
 	port, err := strconv.ParseUint(service, 10, 16)
 	if err != nil || host == "" {
-		x.failPick(fmt.Errorf("%q is neither HOST:PORT nor unix:PATH", key.address))
+		x.failPick(fmt.Errorf("%q is not HOST:PORT", key.address))
 		return
 	}
 	var found []netip.Addr
@@ -90,6 +91,9 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 		ctx, cancel := context.WithTimeout(x.Session.Context(), pool.Config.Connections.ConnectTimeout)
 		defer cancel()
 		found, err = net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		if err == nil && key.publicOnly {
+			found, err = keepPublic(found)
+		}
 		return nil, err
 	}
 	x.offloadWithin(&x.Thread.Engine.unlisted.lookups, maxLookups, lookUp, func(_ *l7.Response, err error) {
@@ -98,10 +102,11 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 			previous = known.backend.Load().Endpoint
 		}
 		dns, isDNS := errors.AsType[*net.DNSError](err)
+		isGone := isDNS && dns.IsNotFound || errors.Is(err, errNotPublic)
 		switch {
 		case err == nil:
 			x.connectNew(pool, key, selectAddress(found, uint16(port), previous))
-		case known != nil && !(isDNS && dns.IsNotFound): // DNS is failing, but the backend may be fine, so keep the old address
+		case known != nil && !isGone: // DNS is failing, but the backend may be fine, so keep the old address
 			x.connect(known.backendIn(pool))
 		default:
 			x.Thread.Engine.unlisted.forget(key, x.Thread.Loop.Now())
@@ -146,10 +151,11 @@ func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 		e.secure.config.ServerName = cmp.Or(key.serverName, settings.tls.ServerName, host)
 	}
 	entry := &unlistedEntry{isName: c.Address != key.address}
-	entry.backend.Store(&Backend{
-		Backend: l7.Backend{Address: key.address, ServerName: key.serverName},
-		Config:  &c, Pool: pool, Endpoint: e, Load: new(load),
-	})
+	picked := l7.Backend{Address: key.address, ServerName: key.serverName, PublicOnly: key.publicOnly}
+	if path, isUnix := strings.CutPrefix(key.address, "unix:"); isUnix {
+		picked.Socket = path
+	}
+	entry.backend.Store(&Backend{Backend: picked, Config: &c, Pool: pool, Endpoint: e, Load: new(load)})
 	x.connect(x.Thread.Engine.unlisted.add(key, entry, x.Thread.Loop.Now()).backendIn(pool))
 }
 

@@ -2,8 +2,12 @@ package proxy
 
 import (
 	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -50,4 +54,28 @@ func TestARetryThatTheBudgetDeniesIsListed(t *testing.T) {
 	if got := fmt.Sprint(l.proxy.FailedRequests()); !strings.Contains(got, "retry.budget") {
 		t.Errorf("no failure names the budget: %s", got)
 	}
+}
+
+func TestATenantReachesNoSocketNoPrivateServiceAndNoLoop(t *testing.T) {
+	t.Parallel()
+	socket, private := fmt.Sprint("@tenant-", rand.Uint64()), startNamedHTTP(t, "private", nil)
+	ln, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	go http.Serve(ln, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "private") }))
+	var choice atomic.Pointer[l7.Backend]
+	l := startLab(t, withF(l7.Filter{
+		Pick:     func(*l7.Session) (*l7.Backend, error) { return choice.Load(), nil },
+		Upstream: func(_ *l7.Session, r *l7.Request) error { r.Header = nil; return nil },
+	}), routed("filters: [f]", private))
+	get := func(b l7.Backend) response { choice.Store(&b); return l.dial().get("/") }
+	for _, b := range []l7.Backend{{Socket: socket}, {Address: private}, {Address: strings.Replace(private, "127.0.0.1", "localhost", 1)}} {
+		get(b).want(t, "200", "private") // this leaves a connection that the next request must not get
+		b.PublicOnly = true
+		get(b).want(t, "503", notFollowed)
+	}
+	get(l7.Backend{Address: "unix:" + socket}).want(t, "503", notFollowed)
+	get(l7.Backend{Address: l.addr}).want(t, "508", "508 Loop Detected: proxy_loop\n")
 }
