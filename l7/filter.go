@@ -163,6 +163,10 @@ type Filter struct {
 	// Pick runs again for each retry; see Session.Attempt. The route's retry and timeout.attempt apply as for a pool,
 	// except that retry.budget does not limit these retries.
 	//
+	// Before `cache`, Pick runs for every request, and its backend is a part of the cache key. A fetch then tries only
+	// that backend, and is not shared with other nodes. To choose among backends with the same content, put the filter
+	// after `cache`, and set Cacheable.
+	//
 	// The proxy never substitutes another backend for Pick's choice. If the chosen backend has just been drained or
 	// removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.
 	Pick func(*Session) (*Backend, error)

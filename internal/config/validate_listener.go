@@ -44,11 +44,11 @@ func (v *validator) listenerFilters(l *Listener) {
 }
 
 // listenerTemplates checks that each listener's filters are safe for the routes that have a cache. A filter can be
-// unsafe if it uses placeholders or picks the backend. The check covers all routes, even those reused from the previous
+// unsafe if it uses placeholders. The check covers all routes, even those reused from the previous
 // configuration. For each listener, it stops at the first route with a conflict.
 func (v *validator) listenerTemplates() {
 	for _, l := range v.config.Listeners {
-		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 || picks(f) }) {
+		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 }) {
 			continue
 		}
 		for _, r := range v.config.Routes {
@@ -61,11 +61,6 @@ func (v *validator) listenerTemplates() {
 
 func (v *validator) fitsCache(l *Listener, r *Route, keyed []string) bool {
 	for _, f := range l.Filters {
-		if picks(f) {
-			v.errorNode(f.place, CodeFilterOrder, pickBeforeCacheHint,
-				"%s would not pick the backends from which the cache fetches", f.Name)
-			return false
-		}
 		for _, t := range f.templates {
 			if problem, hint := t.CacheProblem(keyed, false); problem != "" {
 				v.errorNode(t.at, CodeFilterOrder, hint, "the route in line %s has a cache: %s", LineIn(r.File, r.Line), problem)

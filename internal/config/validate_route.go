@@ -119,19 +119,12 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 // MaxConditional bounds the number of filters with conditions on one listener, and on one route.
 const MaxConditional = 32
 
-const pickBeforeCacheHint = "if it picks only by the URL and the cache's key, move it after the cache and set Cacheable; " +
-	"otherwise remove the cache"
-
 // filterOrder checks the order of filters relative to the cache. For example, a filter that can reject clients must
 // come before the cache, or cache hits would bypass it.
 func (v *validator) filterOrder(filters []FilterSpec) {
 	cache := slices.IndexFunc(filters, isCache)
 	if cache < 0 {
 		return
-	}
-	if at := slices.IndexFunc(filters[:cache], picks); at >= 0 {
-		v.errorNode(filters[at].place, CodeFilterOrder, pickBeforeCacheHint,
-			"%s would not pick the backends from which the cache fetches", filters[at].Name)
 	}
 	for _, f := range filters[cache+1:] {
 		switch {

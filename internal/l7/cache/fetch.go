@@ -26,6 +26,7 @@ type fetch struct {
 	cache  *RouteCache
 	route  *engine.Route
 	pool   *engine.Pool
+	picked *l7.Backend // see Exchange.PickedBackend
 	mirror *engine.MirrorCopy
 	parent engine.Parent // the request that caused the fetch
 
@@ -168,7 +169,7 @@ func (r *Reader) newFetch() *fetch {
 	x, t := r.x, r.thread
 	f := t.fetches.Get()
 	f.thread, f.cache, f.route, f.pool = t, r.cache, x.Route, x.Pool()
-	f.since, f.parent = t.Loop.Time(), x.AsParent()
+	f.since, f.parent, f.picked = t.Loop.Time(), x.AsParent(), x.PickedBackend()
 	r.compose()
 	f.query = r.query
 	f.query.Method, f.query.Fields = "GET", r.request.Header
@@ -229,6 +230,7 @@ func (f *fetch) begin() {
 	t := f.thread
 	r := engine.Internal{
 		Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total,
+		Picked: f.picked,
 	}
 	f.owner.node = f.selectOwner()
 	if f.owner.node != nil {

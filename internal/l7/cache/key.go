@@ -24,6 +24,7 @@ import (
 // A cache key consists of these parts, separated by zero bytes:
 //   - the URL as the backend gets it: scheme, host without the default port, path and query
 //   - the pool, and a digest of the key settings, the filters after the cache and the filters that edit requests
+//   - the backend, if a filter before the cache has picked one
 //   - the filters that the request has skipped, see selectsResponse
 //   - X-Forwarded-Host and -Port if they differ from the URL, and a digest of other forwarding fields, see
 //     forwarding.go
@@ -39,6 +40,12 @@ func (r *Reader) makeKey() {
 	r.key = r.appendURL(r.key[:0], r.target())
 	r.key = append(append(r.key, 0), r.x.Pool().Name...)
 	r.key = append(append(r.key, 0), r.cache.shape...)
+	if b := r.x.PickedBackend(); b != nil {
+		r.key = strconv.AppendBool(append(r.key, "\x00backend="...), b.PublicOnly)
+		for _, part := range [...]string{b.Address, b.Socket, b.ServerName, b.PoolName} {
+			r.key = strconv.AppendQuote(r.key, part)
+		}
+	}
 	for n, i := range r.cache.selecting {
 		if r.x.Filters()[i].Skipped {
 			r.key = strconv.AppendInt(append(r.key, "\x00skipped="...), int64(n), 10)

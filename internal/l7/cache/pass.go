@@ -85,12 +85,12 @@ var passStatus = func() (texts [32]string) {
 }()
 
 // cacheKeyEnds lists the suffixes that can follow the URL in a cache key, across all routes and pools. If a route adds
-// header fields or cookies to its keys, its suffix is not known in advance, and is listed as "".
+// header fields, cookies or backends to its keys, its suffix is not known in advance, and is listed as "".
 func (x *index) cacheKeyEnds() (ends []string) {
 	for r, c := range x.all {
 		for _, s := range r.Splits {
 			end := "\x00" + c.keySpace(s.Pool)
-			if len(c.settings.Headers)+len(c.settings.Cookies) > 0 {
+			if len(c.settings.Headers)+len(c.settings.Cookies) > 0 || c.picks {
 				end = ""
 			}
 			if !slices.Contains(ends, end) {

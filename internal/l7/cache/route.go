@@ -28,6 +28,7 @@ type RouteCache struct {
 
 	filterIndex int          // index of the cache filter in the route's chain
 	edits       bool         // the cache filter or an earlier one has an Upstream phase
+	picks       bool         // an earlier filter has a Pick phase
 	identifies  []int        // indexes of earlier filters that identify the user
 	selecting   []int        // indexes of earlier conditional filters; a request that skips one gets another key
 	inner       engine.Chain // the filters after the cache
@@ -64,6 +65,7 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	for i := range c.Filters {
 		if i < at {
 			r.edits = r.edits || filters[i].Upstream != nil
+			r.picks = r.picks || filters[i].Pick != nil
 			if filters[i].Role().Has(config.Identifies) {
 				r.identifies = append(r.identifies, i)
 			}
@@ -102,9 +104,6 @@ func (ca *Cache) BuildStage(
 		return nil, nil
 	}
 	for i := range at {
-		if filters[i].Pick != nil {
-			return nil, fmt.Errorf("filters[%d]: %s picks backends, so it must be after cache", i, filters[i].Name)
-		}
 		if filters[i].Blocking && filters[i].Upstream != nil {
 			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache",
 				i, filters[i].Name)

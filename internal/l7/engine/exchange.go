@@ -200,7 +200,8 @@ type Exchange struct {
 	dispatchedAt     time.Duration // loop time at which the pool was selected
 	pickedByBalancer bool          // the balancer, not a filter, selected the backend
 	pickedByFilter   bool          // a Pick phase selected it, and can select another one for a retry
-	PendingMirror    *MirrorCopy   // the copy being collected for a mirror pool, or nil
+	early            earlyPick
+	PendingMirror    *MirrorCopy // the copy being collected for a mirror pool, or nil
 
 	// Internal requests and stages.
 	internal    InternalClient // the Downstream, if the proxy itself made the request; otherwise nil

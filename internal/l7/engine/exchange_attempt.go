@@ -98,7 +98,7 @@ func (x *Exchange) attempt() {
 			x.fallBackTo(to)
 		}
 	}
-	x.pickPhases(0)
+	x.pick()
 }
 
 func (x *Exchange) fallBackTo(p *Pool) {
@@ -306,7 +306,7 @@ func (x *Exchange) sendRequest() {
 		x.Upstream.(Download).Start(&x.UpstreamRequest)
 		return
 	}
-	if x.pickedByFilter && x.Backend.isUnlisted() && x.Backend.Socket == "" {
+	if (x.pickedByFilter || x.early.backend != nil) && x.Backend.isUnlisted() && x.Backend.Socket == "" {
 		x.addHop()
 	}
 	if x.PendingMirror != nil {

@@ -36,6 +36,7 @@ type Internal struct {
 	// Backend, if set, is where the request goes. The proxy then makes a single attempt and runs no filters. If Backend
 	// is nil, the balancer selects one.
 	Backend  *Backend
+	Picked   *l7.Backend   // for a fetch, the parent's PickedBackend
 	Affinity uint64        // balance.Hash of a preferred backend's address, or 0
 	Filters  *Chain        // may be nil
 	Parent   Parent        // zero if no request caused this one
@@ -85,7 +86,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.SetPool(r.Pool)
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
-	x.admission.hasFallback = r.HasFallback
+	x.admission.hasFallback, x.early.backend = r.HasFallback, r.Picked
 	x.RequestComplete, x.buffer.fromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {
 		x.buffer.data, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))

@@ -29,6 +29,10 @@ func (x *Exchange) requestPhases(k int) {
 		if (f.MaxBody|f.ReadBody != 0 || x.needsBody) && x.awaitBody(f, k) {
 			return
 		}
+		if f.Cache != nil && x.picksBefore(i) && len(x.Route.Splits) > 0 {
+			x.pickEarly(k)
+			return
+		}
 		x.enteredFilters = i + 1
 		if f.Stage != nil {
 			x.step, x.turnaround = k, i
@@ -154,7 +158,7 @@ func (x *Exchange) followPick(b *l7.Backend) {
 // the filter saw it, so the Pick phases run once more before the request fails.
 func (x *Exchange) pickAgain(why error) {
 	x.setBackend(nil)
-	if x.history.pickedAgain {
+	if isPartOfKey := x.kind == KindFetch && x.early.backend != nil; isPartOfKey || x.history.pickedAgain {
 		x.failPick(why)
 		return
 	}

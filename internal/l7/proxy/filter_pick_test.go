@@ -79,3 +79,35 @@ func TestATenantReachesNoSocketNoPrivateServiceAndNoLoop(t *testing.T) {
 	get(l7.Backend{Address: "unix:" + socket}).want(t, "503", notFollowed)
 	get(l7.Backend{Address: l.addr}).want(t, "508", "508 Loop Detected: proxy_loop\n")
 }
+
+func TestTenantsShareNoCachedResponse(t *testing.T) {
+	t.Parallel()
+	for _, blocking := range []bool{false, true} {
+		origins := map[string]*l7.Backend{}
+		for _, tenant := range []string{"a", "b", "default"} {
+			var served atomic.Int32
+			origins[tenant] = &l7.Backend{Address: startBackend(t, func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Cache-Control", "max-age=600")
+				fmt.Fprint(w, tenant, served.Add(1))
+			})}
+		}
+		document := routed("filters: [f, cache]", origins["default"].Address)
+		if blocking { // also try the filter on the listener
+			document = strings.NewReplacer("f, cache", "cache", "bind:", "filters: [f], bind:").Replace(document)
+		}
+		l := startLab(t, withF(l7.Filter{Blocking: blocking, Pick: func(s *l7.Session) (*l7.Backend, error) {
+			return origins[s.Request.Header.Get("x-tenant")], nil
+		}}), document)
+		c := l.dial()
+		ask := func(method, tenant string) response {
+			return c.send(method + " / HTTP/1.1\r\nHost: a\r\nX-Tenant: " + tenant + "\r\n\r\n").response()
+		}
+		for range 2 {
+			ask("GET", "a").want(t, "200", "a1")
+			ask("GET", "b").want(t, "200", "b1")
+			ask("GET", "none").want(t, "200", "default1")
+		}
+		ask("DELETE", "a").want(t, "200", "a2")
+		ask("GET", "a").want(t, "200", "a3")
+	}
+}

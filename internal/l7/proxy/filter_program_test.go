@@ -186,7 +186,7 @@ func TestAnOwnFilterAfterTheCacheMustBeCacheable(t *testing.T) {
 		{l7.Filter{Request: request, Cacheable: true}, "cache, f", "<nil>"},
 		{l7.Filter{Request: request, Cacheable: true, Authorizes: true}, "cache, f", "without passing f"},
 		{pickByTarget, "cache, f", "without passing f"},
-		{pickByTarget, "f, cache", "would not pick"},
+		{pickByTarget, "f, cache", "<nil>"},
 	} {
 		filters := filter.With(map[string]l7.Builder{"f": func(l7.Settings) (l7.Filter, error) { return c.f, nil }})
 		_, err := config.Parse([]byte(routed("filters: ["+c.order+"]", "192.0.2.1:80")), config.Options{Filters: stock.Check(filters)})
