@@ -114,8 +114,12 @@ type Request struct {
 	Target  string // path and query exactly as sent, or "*"
 	Version Version
 	Header  Header // end-to-end fields: without Host, Content-Length and hop-by-hop fields
-	// Length is the body length in bytes, or -1 if it is not known in advance.
+	// Length is the body length in bytes, or -1 if it is not known in advance. A filter that rewrites the body can
+	// announce the new length in its Upstream phase. If the body has another length, the client gets a 500.
 	Length int64
+	// Body, if an Upstream phase sets it, is sent in that attempt instead of the client's body, and determines Length.
+	// The client's body must be complete by then; see Filter.ReadBody. To read that body, call Session.Body.
+	Body []byte
 	// Upgrade is the protocol to which the client wants to switch, such as "websocket",
 	// or "".
 	Upgrade string
@@ -168,7 +172,8 @@ type Response struct {
 	Header  Header  // end-to-end fields, as in Request
 	// Length is the length of a backend's body in bytes, or -1 if it is not known in advance.
 	Length int64
-	// Body is the complete body of a generated response.
+	// Body is the complete body of a generated response. If a Response phase sets it in a backend's response, it replaces
+	// the backend's body, and the proxy removes the fields that describe that body, such as Content-Encoding and ETag.
 	Body []byte
 	// Trailer holds the trailers of a generated response.
 	Trailer Header

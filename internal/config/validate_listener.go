@@ -27,6 +27,9 @@ func (v *validator) listenerFilters(l *Listener) {
 			if valid && f.checked && !f.role.Has(Connects) {
 				v.errorNode(f.place, CodeOtherSetting, "remove it; access is the only stock filter that applies to connections",
 					"%s applies only to requests; listener %q has protocol %s", f.Name, l.Name, l.Protocol)
+			} else if valid && picks(f) {
+				v.errorNode(f.place, CodeOtherSetting, "remove Pick; the listener's pool selects the backend of a connection",
+					"the Pick phase of %s applies only to requests; listener %q has protocol %s", f.Name, l.Name, l.Protocol)
 			}
 			for m := range f.matches {
 				if m.NeedsRequest() {

@@ -372,6 +372,10 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 		if c := s.challenges.configFor(h); c != nil {
 			return c, nil
 		}
+		// A program's GetCertificate may answer its own challenges. Such a connection ends after the handshake.
+		if len(s.sources) > 0 && slices.Equal(h.SupportedProtos, []string{ACMETLS}) {
+			return &tls.Config{GetCertificate: s.certificateFor, NextProtos: []string{ACMETLS}, SessionTicketsDisabled: true}, nil
+		}
 		return s.serverFor(w, h.ServerName).config, nil
 	}}
 	if len(t.keys) > 0 {

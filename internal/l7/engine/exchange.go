@@ -176,6 +176,7 @@ type Exchange struct {
 	RequestComplete bool // the last byte of the request has arrived
 	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
 	buffer          retryBuffer
+	length          lengthCheck
 	upload          upload
 	body            *heldBody  // nil unless a filter has waited for the body
 	readAhead       *readAhead // nil unless a large body has arrived while the request was queued

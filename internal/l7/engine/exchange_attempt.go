@@ -299,12 +299,19 @@ func (x *Exchange) sendRequest() {
 	}
 	if x.chain.changesIn && !httpmsg.ValidRequestLine(&x.UpstreamRequest) {
 		x.abortAttempt()
-		x.Fail(&l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine})
+		x.Fail(errorOfFilter(httpmsg.ErrRequestLine))
 		return
 	}
 	if x.folder.responds {
 		x.Upstream.(Download).Start(&x.UpstreamRequest)
 		return
+	}
+	if x.chain.changesIn {
+		if err := x.checkBody(); err != nil {
+			x.abortAttempt()
+			x.Fail(errorOfFilter(err))
+			return
+		}
 	}
 	if (x.pickedByFilter || x.early.backend != nil) && x.Backend.isUnlisted() && x.Backend.Socket == "" {
 		x.addHop()
@@ -317,17 +324,21 @@ func (x *Exchange) sendRequest() {
 	if x.writeQueue != nil {
 		x.writeQueue.noteSent()
 	}
-	bodyless := x.RequestComplete && len(x.buffer.data) == 0 && len(x.trailers) == 0
+	body, isReplaced := x.buffer.data, x.UpstreamRequest.Body != nil
+	if isReplaced {
+		body = x.UpstreamRequest.Body
+	}
+	bodyless := x.RequestComplete && len(body) == 0 && len(x.trailers) == 0
 	x.Upstream.SendHead(&x.UpstreamRequest, bodyless)
 	x.waitForResponse()
 	if bodyless {
 		return
 	}
-	if x.upload.spool != nil {
+	if x.upload.spool != nil && !isReplaced {
 		x.sendUpload()
 		return
 	}
-	x.sendUpstream(x.buffer.data)
+	x.sendUpstream(body)
 	if !x.needsReplayBuffer() {
 		x.buffer.drop(x.Thread.Loop)
 	}
@@ -378,6 +389,9 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 // forwardRequestBody sends a filtered piece of the body to the backend. It buffers the piece while there is no
 // connection, or while a retry may need the piece. e is the error that a filter returned, if any.
 func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e *l7.Error) {
+	if e == nil && x.requestHeadSent && !x.length.admits(int64(len(p)), end) {
+		e = errorOfFilter(errWrongLength)
+	}
 	if e != nil {
 		x.abortAttempt()
 		x.Fail(e)

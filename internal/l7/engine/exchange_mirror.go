@@ -33,7 +33,10 @@ func (x *Exchange) mirrorHead() {
 	if x.View.guards != nil && x.kind == KindClient {
 		c.request.Header = x.withoutUnverified(c.request.Header, x.View.guards.byPool[c.pool.Name])
 	}
-	x.mirrorBody(nil)
+	if c.request.Body != nil {
+		c.body, c.request.Body = nil, nil
+	}
+	x.mirrorBody(x.UpstreamRequest.Body)
 }
 
 // mirrorBody copies a filtered piece of the body, and sends the copy when it is complete.

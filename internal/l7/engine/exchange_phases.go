@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/private"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
@@ -246,6 +247,10 @@ func (x *Exchange) responsePhases(k int) {
 // response and passes through the filters before i.
 func (x *Exchange) afterResponsePhase(i int, err error) bool {
 	if err == nil {
+		if res := x.Session.Response; res.Body != nil && !x.generated {
+			(*filterView)(x).DiscardBody()
+			httpmsg.DescribeReplaced(res)
+		}
 		return true
 	}
 	x.turnaround = i

@@ -162,7 +162,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 		return Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
 	}
 	if !made.Borrows {
-		made = stock.WithOwnStrings(made)
+		made = stock.WithOwnStrings(stock.WithCheckedEdits(made))
 	}
 	f := Filter{Filter: stock.Unpack(made), settings: key.text}
 	if f.Name == "" {

@@ -67,16 +67,22 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.isCollecting() ||
 		x.filtersRequestBody() || c.res.chunkedRequest:
 		return nil, 0
-	case x.maxBody > 0:
-		return c.Transport, x.maxBody - x.BytesIn
 	}
-	return c.Transport, math.MaxInt64
+	limit = math.MaxInt64
+	if x.length.isOn {
+		limit = x.length.left
+	}
+	if x.maxBody > 0 {
+		limit = min(limit, x.maxBody-x.BytesIn)
+	}
+	return c.Transport, limit
 }
 
 // RequestSpliced takes the place of RequestBody for n bytes that were spliced to the target.
 func (x *Exchange) RequestSpliced(n int, end bool) {
 	x.BytesIn += int64(n)
 	if !x.tunnel {
+		x.length.left -= int64(n)
 		x.extendBodyDeadline(n)
 	}
 	x.RequestBody(nil, end)

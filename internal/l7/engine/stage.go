@@ -114,6 +114,9 @@ func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 			return x.filterError(i, err)
 		}
 	}
+	if x.UpstreamRequest.Body != nil {
+		return errorOfFilter(errCachedBody)
+	}
 	return nil
 }
 

@@ -257,6 +257,10 @@ routes: [ { respond: { body: ok } } ]`)
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+	challenge := tls.Client(l.dial().Conn, &tls.Config{ServerName: "a.example", RootCAs: ca.Pool(), NextProtos: []string{"acme-tls/1"}})
+	if got, err := io.ReadAll(challenge); len(got) > 0 || challenge.ConnectionState().NegotiatedProtocol != "acme-tls/1" {
+		t.Errorf("a TLS-ALPN-01 challenge got %q, %v", got, err)
+	}
 	l.proxy.Drain(time.Now(), time.Now())
 	for range slow {
 		<-released
