@@ -30,7 +30,7 @@ import "context"
 // Filter is an element of Route.Filters or Listener.Filters: an l7.Filter with your own functions, the settings of a
 // stock filter such as [Compress] or [RateLimit], or a [Conditional]. Other types are errors.
 //
-// If several routes share one l7.Filter value, each worker runs that filter's Start, Run and Gauges only once, for the
+// If several routes share one l7.Filter value, each worker runs that filter's Start and Run only once, for the
 // first route.
 type Filter interface {
 	// FilterName returns the name of the filter in logs and metrics.

@@ -23,7 +23,7 @@
 //	reject an HTTP or TCP connection     Filter.Connect
 //	steer one request                    Session.SetTimeout, Session.Delay, Session.SetHashKey, Session.Backends, Filter.RetryStatus
 //	inspect TLS details and the outcome  Session.TLS, Session.Result
-//	add metrics and log fields           Session.Count, Session.Observe, Session.LogField
+//	add metrics and log fields           Prometheus's default registry, Session.LogField
 //
 // # Rules
 //

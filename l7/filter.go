@@ -106,15 +106,6 @@ type Filter struct {
 	// starts are not recovered.
 	Run func(context.Context) error
 
-	// Gauges reports the filter's current values, such as the length of a list, by calling its argument once for each
-	// value. The values appear as lbd_filter_state with the labels name and pid. The proxy does not sum them across
-	// workers, because only you know whether a sum makes sense. Within one worker, values with the same name are
-	// summed. Names and values have the same limits as in Session.Observe.
-	//
-	// Gauges runs off the loop whenever a worker reports its metrics. It may run concurrently with itself and with all
-	// other functions, and must not block.
-	Gauges func(set func(name string, v float64))
-
 	// Connect accepts or rejects each new connection to a listener that has the filter. Connect does not run for a
 	// filter on a route, and is the only phase that runs on tcp and tls listeners. It runs after the PROXY header and
 	// before the TLS handshake (with QUIC, after the handshake). An error or a panic resets the connection; return an

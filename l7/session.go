@@ -44,7 +44,6 @@ type sessionProxy interface {
 	FromBackend() bool
 	PoolNamed(name string) *Pool
 	Count(filter, event string)
-	Observe(name string, v float64) (kept bool)
 	LogField(name, text string) (kept bool)
 	TLS() *tls.ConnectionState
 	Result() Result
@@ -170,34 +169,15 @@ func (s *Session) Backends(pool *Pool) iter.Seq2[*Backend, int] {
 	}
 }
 
-// Count counts an event in the metric lbd_filter_events_total. Each pair of names creates a time series, so prefer
-// constant names. The proxy keeps the first 128 bytes of each name. After 4096 distinct pairs, new pairs are counted as
-// event_dropped.
-func (s *Session) Count(filter, event string) {
-	if s.proxy != nil {
-		s.proxy.Count(filter, event)
-	}
-}
-
-// Observe adds a value to the histogram lbd_filter_values, with the given name as a label. The bucket bounds are 0,
-// 0.0001, 0.0003, 0.001, 0.003 and so on, up to 1e9.
-//
-// A name may have up to 64 characters, which must be lower-case letters, digits or underscores. All filters together
-// may use 64 different names. The value must be within ±1e15. If a call breaks one of these rules, the proxy drops the
-// value, and counts the drop in lbd_filter_events_total.
-func (s *Session) Observe(name string, v float64) {
-	if s.proxy != nil && !s.proxy.Observe(name, v) {
-		s.Count("lbd", "value_dropped")
-	}
-}
-
 // LogField adds a custom field to this request's JSON access log entry, inside the "fields" object. A field with empty
-// text is omitted. The proxy copies the first 1 KiB of the text. A request can have up to 16 fields, whose names follow
-// the rules of Observe. A field of the same name in log.fields takes precedence. In a filter after `cache`, LogField
+// text is omitted. The proxy copies the first 1 KiB of the text. A request can have up to 16 fields, whose names have
+// up to 64 lower-case letters, digits or underscores.
+//
+// A field of the same name in log.fields takes precedence. In a filter after `cache`, LogField
 // has no effect while the cache fetches a response.
 func (s *Session) LogField(name, text string) {
 	if s.proxy != nil && !s.proxy.LogField(name, text) {
-		s.Count("lbd", "log_field_dropped")
+		s.proxy.Count("lbd", "log_field_dropped")
 	}
 }
 

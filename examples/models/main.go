@@ -47,7 +47,6 @@ func models(n l7.Settings) (l7.Filter, error) {
 			if json.Unmarshal(members["user"], &user) == nil {
 				s.SetHashKey(user) // with balance: maglev, the backend has the user's earlier prompts in its cache
 			}
-			s.Observe("prompt_bytes", float64(len(body)))
 			return nil, nil
 		},
 

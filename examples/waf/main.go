@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"time"
 
 	crs "github.com/corazawaf/coraza-coreruleset/v4"
 	"github.com/corazawaf/coraza/v3"
@@ -47,10 +46,9 @@ func waf(n l7.Settings) (l7.Filter, error) {
 		Authorizes: true, AddsNoRights: true, ReadOnly: true,
 		MaxBody: int64(c.MaxBody), ReadBody: int64(c.MaxBody), // so no byte passes unchecked
 		Request: func(s *l7.Session) (*l7.Response, error) {
-			start, tx := time.Now(), engine.NewTransaction()
+			tx := engine.NewTransaction()
 			defer tx.Close()
 			stop, err := inspect(tx, s)
-			s.Observe("waf_seconds", time.Since(start).Seconds())
 			if stop == nil {
 				return nil, err
 			}

@@ -211,8 +211,6 @@ var helps = map[string]string{
 	"lbd_ejections_total":               "Ejections of backends because their requests failed.",
 	"lbd_file_renewals_total":           "Changes of certificates, keys and other referenced files on disk, by result.",
 	"lbd_filter_events_total":           "Events that filters count, such as rejected requests and cache hits.",
-	"lbd_filter_state":                  "Current values that your own filters report, by worker process.",
-	"lbd_filter_values":                 "Values that your own filters observe.",
 	"lbd_buffer_disk_bytes":             "Bytes of buffered bodies on the disk.",
 	"lbd_buffer_overflows_total":        "Bodies that could not be buffered completely, because of the quota or the disk.",
 	"lbd_mirrored_requests_total":       "Copies of requests that were sent to a mirror pool, by result.",

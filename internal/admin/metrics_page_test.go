@@ -84,7 +84,7 @@ func metricLabels(t *testing.T) map[string][]string {
 
 func kindOf(name string) string {
 	switch {
-	case strings.HasSuffix(name, "_request_duration_seconds"), strings.HasSuffix(name, "_first_byte_seconds"), name == "lbd_filter_values":
+	case strings.HasSuffix(name, "_request_duration_seconds"), strings.HasSuffix(name, "_first_byte_seconds"):
 		return "histogram"
 	case strings.HasSuffix(name, "_total"):
 		return "counter"

@@ -113,7 +113,6 @@ func (w *writer) reference(indent, place string, f l7.Filter) {
 	f.Name = cmp.Or(f.Name, functionName(f))
 	keepFirst(w.seen, "Start", &f.Start)
 	keepFirst(w.seen, "Run", &f.Run)
-	keepFirst(w.seen, "Gauges", &f.Gauges)
 	digest := sha256.Sum256([]byte(w.owner))
 	w.counts[digest]++
 	id := fmt.Sprintf("%x-%d", digest[:8], w.counts[digest])

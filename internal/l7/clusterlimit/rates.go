@@ -166,7 +166,7 @@ func (q *rateCheck) withoutAnswer(n *peers.Node) time.Duration {
 	return q.takeHere(shareOf(q.rate, q.nodes))
 }
 
-func (q *rateCheck) report(event string) { q.x.Session.Count(q.filter, event) }
+func (q *rateCheck) report(event string) { stock.Of(&q.x.Session).Count(q.filter, event) }
 
 // takeUnusedShare counts the request against this node's share, but only if no other recent request has used the share.
 // It reports whether it did.

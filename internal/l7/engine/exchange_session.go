@@ -100,8 +100,7 @@ func (x *filterView) Count(filter, event string) {
 	x.Thread.Tally.FilterEvent(filter, event)
 }
 
-func (x *filterView) Observe(name string, v float64) bool { return x.Thread.Tally.Observe(name, v) }
-func (x *filterView) LogField(name, text string) bool     { return x.ownFields.Set(name, text) }
+func (x *filterView) LogField(name, text string) bool { return x.ownFields.Set(name, text) }
 
 func (x *filterView) TLS() *tls.ConnectionState {
 	if d, ok := x.Downstream.(interface{ TLS() *tls.ConnectionState }); ok {

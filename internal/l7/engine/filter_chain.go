@@ -18,7 +18,7 @@ type Filter struct {
 	times    *telemetry.PhaseTimes
 	blocking *fairshare.Counter // counts this filter's phases that run off the loop; nil unless it sets MaxBlocking
 	Stage    Stage              // nil for most filters
-	// Background is set only if the filter has a Run or Gauges function. All copies of this struct share the pointer,
+	// Background is set only if the filter has a Run function. All copies of this struct share the pointer,
 	// so it serves as the filter's identity.
 	Background *l7.Filter
 

@@ -21,7 +21,7 @@ type filterBuilder struct {
 	files    *certs.Files
 	networks netlist.Files
 	old, new map[filterKey]Filter
-	// built lists the newly built filters that have a Run or Gauges function, including those that have no filterKey.
+	// built lists the newly built filters that have a Run function, including those that have no filterKey.
 	built        []*l7.Filter
 	unstarted    []*l7.Filter // newly built filters that have a Start function
 	oldRoutes    []*Route
@@ -185,7 +185,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	if f.Start != nil {
 		b.unstarted = append(b.unstarted, new(f.Filter.Filter))
 	}
-	if f.Run != nil || f.Gauges != nil {
+	if f.Run != nil {
 		f.Background = new(f.Filter.Filter)
 		b.built = append(b.built, f.Background)
 	}
@@ -193,7 +193,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	return f, nil
 }
 
-// background returns the filters that have a Run or Gauges function. Call it after all filters have been built.
+// background returns the filters that have a Run function. Call it after all filters have been built.
 func (b *filterBuilder) background() []*l7.Filter {
 	all := b.built
 	for _, f := range b.new {

@@ -110,7 +110,7 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 	owner := z.owners.Of(s)
 	*owner = stock.Of(s).ShareOwner()
 	if !z.active.Acquire(*owner, maxStreams) {
-		s.Count("compress", "busy")
+		stock.Of(s).Count("compress", "busy")
 		s.SkipBody()
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// This file runs the filters' Run functions and reads their gauges. A Run function starts when its configuration is
+// This file runs the filters' Run functions. A Run function starts when its configuration is
 // committed. It is stopped once the filter has been replaced and its last request has ended. All methods may be called
 // concurrently. Start at backgroundRunner.Commit.
 
@@ -56,9 +56,7 @@ func (r *backgroundRunner) Commit(s *engine.Snapshot) {
 		if r.running[f] == nil {
 			ctx, cancel := context.WithCancel(context.Background())
 			r.running[f] = &task{cancel: cancel}
-			if f.Run != nil {
-				r.tasks.Go(func() { r.runFilter(ctx, f) })
-			}
+			r.tasks.Go(func() { r.runFilter(ctx, f) })
 		}
 		r.running[f].commit = r.commits
 	}

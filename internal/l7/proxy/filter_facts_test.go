@@ -3,9 +3,7 @@ package proxy
 import (
 	"crypto/tls"
 	"fmt"
-	"math"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 
@@ -13,7 +11,6 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -42,31 +39,6 @@ func TestFiltersAddBoundedLogFields(t *testing.T) {
 	}
 	if n := l.proxy.count("lbd_filter_events_total", "filter", "lbd", "event", "log_field_dropped"); n != 104-telemetry.MaxOwnFields {
 		t.Errorf("%v dropped fields are counted", n)
-	}
-}
-
-func TestFiltersObserveValuesUnderBoundedNames(t *testing.T) {
-	t.Parallel()
-	l := bodyLab(t, l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
-		for _, v := range []float64{1, 2, 2e9, math.NaN(), math.Inf(1)} {
-			s.Observe(s.Request.Target[1:], v)
-		}
-		s.Observe("Not valid", 1)
-		for i := range 100 {
-			s.Observe(fmt.Sprint("z", i), 1)
-		}
-		return nil, nil
-	}}, startOrigin(t, respondWith(ok)).addr)
-	c := l.dial()
-	c.get("/score").want(t, "200", "ok")
-	c.get("/other").want(t, "200", "ok") // overwrites the memory of the name
-	all := slices.DeleteFunc(l.proxy.Stats().Samples, func(s stats.Sample) bool { return s.Name != "lbd_filter_values" })
-	if len(all) != telemetry.MaxValueNames {
-		t.Fatalf("%d histograms", len(all))
-	}
-	if s := all[0]; s.Labels[1] != "score" || s.Count != 3 || s.Value != 2e9+3 ||
-		!slices.Contains(s.Buckets, stats.Bucket{Le: 1, N: 1}) || !slices.Contains(s.Buckets, stats.Bucket{Le: 1e9, N: 2}) {
-		t.Errorf("got %+v", s)
 	}
 }
 

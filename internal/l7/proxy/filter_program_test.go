@@ -82,7 +82,7 @@ func TestCountCopiesItsLabels(t *testing.T) {
 	t.Parallel()
 	l := startLab(t, withF(l7.Filter{Borrows: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		if tenant := s.Request.Header.Get("x-tenant"); tenant != "" {
-			s.Count("tenant", tenant)
+			stock.Of(s).Count("tenant", tenant)
 		}
 		return &l7.Response{Status: 200}, nil
 	}}), routed("filters: [f]", closedPort(t)))

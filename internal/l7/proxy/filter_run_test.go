@@ -3,14 +3,11 @@ package proxy
 import (
 	"context"
 	"errors"
-	"math"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -90,30 +87,4 @@ func TestRunStartsAgainAfterAPanicOrAnError(t *testing.T) {
 	if l.count("lbd_filter_panics_total") != 1 || l.proxy.count("lbd_filter_events_total", "filter", "fails", "event", "run_failed") < 1 {
 		t.Error("the panic or the error is not counted")
 	}
-}
-
-func TestGaugesAreThoseOfTheRunningFilters(t *testing.T) {
-	t.Parallel()
-	var length atomic.Int64
-	backend := closedPort(t)
-	l := startLab(t, labOptions{filters: map[string]l7.Filter{
-		"list": {Gauges: func(set func(string, float64)) {
-			set("entries", float64(length.Load()))
-			set("entries", math.NaN())
-			set("Not valid", 1)
-		}},
-		"other": {Gauges: func(set func(string, float64)) { set("entries", 10); panic("always") }},
-	}}, routeWithFilters([]string{"list", "other"}, backend))
-	want := func(v float64) {
-		t.Helper()
-		all := slices.DeleteFunc(l.proxy.Stats().Samples, func(s stats.Sample) bool { return s.Name != "lbd_filter_state" })
-		if len(all) != 1 || !all[0].Gauge || all[0].Value != v || all[0].Labels[1] != "entries" {
-			t.Errorf("got %+v, want entries with %v", all, v)
-		}
-	}
-	length.Store(3)
-	want(13)
-	length.Store(2)
-	l.configure(routeWithFilters([]string{"list"}, backend))
-	want(2)
 }

@@ -197,7 +197,6 @@ func (p *Proxy) Stats() stats.Stats {
 	s := engine.CollectMetrics(p.engine)
 	p.server.AddStats(&s)
 	s.Samples = append(s.Samples, p.cache.Samples()...)
-	s.Samples = append(s.Samples, p.filters.Samples()...)
 	return s
 }
 

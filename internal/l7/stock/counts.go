@@ -34,7 +34,7 @@ func (r *Rate) Enforce(s *l7.Session, filter string, delay time.Duration, reject
 		if rejection != nil {
 			event = "would_reject"
 		}
-		s.Count(filter, event)
+		Of(s).Count(filter, event)
 		s.LogField(filter, event)
 	case rejection != nil:
 		r.noteLimit(s)
@@ -43,7 +43,7 @@ func (r *Rate) Enforce(s *l7.Session, filter string, delay time.Duration, reject
 		// The proxy may still reject the request instead of delaying it. It then needs to know whether the key is
 		// shared.
 		r.noteLimit(s)
-		s.Count(filter, "delayed")
+		Of(s).Count(filter, "delayed")
 		s.Delay(delay)
 	}
 	return nil

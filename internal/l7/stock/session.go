@@ -42,6 +42,7 @@ type Route struct {
 // Proxy implements the methods of a Session that need the state of the proxy.
 type Proxy interface {
 	NodeName() string
+	Count(filter, event string)
 	ConfigOf(*l7.Pool) *config.Pool
 	HasDefaultBody() bool
 	DiscardBody()
@@ -147,4 +148,11 @@ func (s *Session) Mirror(pool *l7.Pool) {
 // Call Fetch in a phase that runs on the loop, such as Inline.
 func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*l7.Response, error) error) {
 	s.proxy.Fetch(r, limit, then)
+}
+
+// Count counts an event in the metric lbd_filter_events_total.
+func (s *Session) Count(filter, event string) {
+	if s.proxy != nil {
+		s.proxy.Count(filter, event)
+	}
 }

@@ -25,7 +25,6 @@ type Tally struct {
 	series       map[seriesKey]*series
 	events       map[eventKey]uint64              // guarded by mu
 	filterEvents map[[2]string]*uint64            // by filter and event; guarded by mu
-	values       map[string]*values               // histograms recorded by filters; guarded by mu
 	canaries     map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
 	routes       slots[config.Route]
 	hosts        slots[route.HostID]
@@ -143,7 +142,7 @@ func (t *Tally) Event(name, label, value, label2, value2 string) {
 	t.events[key]++
 }
 
-// FilterEvent implements l7.Session.Count. It copies the names, because they may point into a request. A client may
+// FilterEvent implements stock.Session.Count. It copies the names, because they may point into a request. A client may
 // have chosen the names, so the number of these counters has its own limit.
 func (t *Tally) FilterEvent(filter, event string) {
 	key := [2]string{asLabel(filter), asLabel(event)}
@@ -272,7 +271,7 @@ func Samples(tallies []*Tally) []stats.Sample {
 	for _, key := range slices.SortedFunc(maps.Keys(events), compareEvents) {
 		out = append(out, key.sample(events[key]))
 	}
-	return append(out, valueSamples(tallies)...)
+	return out
 }
 
 // Entry returns the value of a key, and first creates the value if the key is missing.
