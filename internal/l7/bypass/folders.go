@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/internal/secretpath"
-	"github.com/cirque-lb/lb/l7"
 )
 
 // A folder is a destination like a pool, and its path stands in for the pool's name. But unlike pools, folders can
@@ -25,7 +25,7 @@ func (s *search) fileOf(o outcome) string {
 		return ""
 	}
 	for _, prefix := range o.rule.Config.FolderPrefixes() {
-		if rest, ok := l7.CutPrefix(sent.path, prefix); ok {
+		if rest, ok := urlpath.CutPrefix(sent.path, prefix); ok {
 			sent.path = rest
 			break
 		}

@@ -6,6 +6,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -96,7 +97,7 @@ func (r *Reader) invalidateLocations(h l7.Header) {
 	l := r.thread.ListenerOf(x.View.Snapshot, req.Listener)
 	for _, target := range targets {
 		if l != nil && l.Config.Normalize {
-			target = l7.Normal(target)
+			target = urlpath.Normal(target)
 		}
 		r.invalidateTarget(target)
 	}

@@ -190,7 +190,7 @@ func (r *Reader) target() string {
 		return r.request.Target
 	}
 	if l := r.thread.ListenerOf(x.View.Snapshot, r.request.Listener); l != nil && l.Config.Normalize {
-		return l7.Normal(r.request.Target)
+		return urlpath.Normal(r.request.Target)
 	}
 	return r.request.Target
 }

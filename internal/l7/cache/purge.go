@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
-	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
 // Purge implements proxy.Proxy.Purge.
@@ -186,7 +186,7 @@ func (x *index) keyURLs(u keyURL) []string {
 	targets := []string{u.target}
 	for _, l := range x.snapshot.Listeners {
 		if l.Config.Normalize {
-			targets = httpfield.Union(targets, []string{l7.Normal(u.target)})
+			targets = httpfield.Union(targets, []string{urlpath.Normal(u.target)})
 			break
 		}
 	}

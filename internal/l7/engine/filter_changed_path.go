@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -21,7 +22,7 @@ func checkPath(r *l7.Request, targetBefore string, err *error) {
 	}
 	before, _, _ := strings.Cut(targetBefore, "?")
 	switch path := r.Path(); {
-	case path == before || l7.IsResolved(path):
+	case path == before || urlpath.IsResolved(path):
 	case !httpmsg.ValidRequestLine(r):
 		*err = &l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine}
 	default:

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -73,7 +74,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 		return
 	}
 	if l := x.Thread.ListenerOf(x.View.Snapshot, in.Listener); l != nil && l.Config.Normalize {
-		out.Target = l7.Normal(in.Target)
+		out.Target = urlpath.Normal(in.Target)
 	}
 	out.Host = in.HostOrLocal()
 	if x.changesLength(x.chain.requestBody, x.skipRequestBody, x.keepRequestLength) && !(x.RequestComplete && in.Length == 0) {

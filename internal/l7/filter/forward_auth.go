@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -195,8 +196,8 @@ func (g *gateway) subrequest(s *l7.Session) (*stock.Subrequest, error) {
 	if q.allowed > 0 {
 		return g.nextReading(s, q)
 	}
-	target, ok := l7.Resolve(s.Request.Target)
-	paths, err := l7.Readings(target)
+	target, ok := urlpath.Resolve(s.Request.Target)
+	paths, err := urlpath.CanonicalReadings(target)
 	if !ok || err != nil || len(paths) > maxReadings {
 		return nil, &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errUnclearPath}
 	}

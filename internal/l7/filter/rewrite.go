@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -210,7 +211,7 @@ func compileRegex(n config.Node, regex string) (*regexp.Regexp, error) {
 
 // replacePrefix replaces the path's prefix with the parameter "to", and puts one slash before the rest of the path.
 func replacePrefix(path, prefix, to string) string {
-	rest, ok := l7.CutPrefix(path, prefix)
+	rest, ok := urlpath.CutPrefix(path, prefix)
 	if !ok {
 		return path
 	}
@@ -224,9 +225,9 @@ func replacePrefix(path, prefix, to string) string {
 }
 
 // replaceRegex replaces each match of re in a path. It tries two spellings of the path, and uses the first that
-// matches. The first (l7.Normal) leaves reserved characters escaped. The second (l7.CanonicalPath) decodes them too.
+// matches. The first (urlpath.Normal) leaves reserved characters escaped. The second (l7.CanonicalPath) decodes them too.
 func replaceRegex(path string, re *regexp.Regexp, to string) string {
-	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
+	for _, spelling := range [2]string{urlpath.Normal(path), l7.CanonicalPath(path)} {
 		if re.MatchString(spelling) { // test first, because replacing allocates even without a match
 			return re.ReplaceAllString(spelling, to)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/internal/urlquery"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -77,7 +78,7 @@ func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bo
 	case q.pattern == nil:
 		return "", nil, isBelow(path, q.prefix)
 	}
-	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
+	for _, spelling := range [2]string{urlpath.Normal(path), l7.CanonicalPath(path)} {
 		groups = q.pattern.FindStringSubmatchIndex(spelling)
 		if groups != nil {
 			return spelling, groups, true

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -113,7 +114,7 @@ func cutFolder(path, folder string) (rest string, ok bool) {
 	if folder == "" {
 		return path, true
 	}
-	return l7.CutPrefix(path, folder)
+	return urlpath.CutPrefix(path, folder)
 }
 
 func isBelow(path, folder string) bool {
@@ -152,9 +153,9 @@ func (w *rewriter) forBackend(u *rewritten, text string) (_ string, ok bool) {
 		return text, true
 	}
 	if u.newPath != u.path {
-		resolved, clear := l7.Resolve(url.path)
+		resolved, clear := urlpath.Resolve(url.path)
 		url.path = w.forward(u, resolved)
-		if !ok || !clear || url.path == resolved || !l7.IsResolved(url.path) {
+		if !ok || !clear || url.path == resolved || !urlpath.IsResolved(url.path) {
 			return text, false
 		}
 	}

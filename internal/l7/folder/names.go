@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -77,7 +78,7 @@ func candidateAt(escaped string) candidate {
 // below returns the part of a canonical path that follows the first matching prefix. It is "" or begins with a slash.
 func below(canonical string, prefixes []string) string {
 	for _, prefix := range prefixes {
-		if rest, ok := l7.CutPrefix(canonical, prefix); ok {
+		if rest, ok := urlpath.CutPrefix(canonical, prefix); ok {
 			if strings.HasSuffix(prefix, "/") {
 				return canonical[len(canonical)-len(rest)-1:]
 			}

@@ -118,7 +118,7 @@ func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	}
 	r.path = l7.CanonicalPath(path)
 	if normalize {
-		path = l7.Normal(path)
+		path = urlpath.Normal(path)
 	}
 	all, err := urlpath.Readings(path)
 	for i := range all {

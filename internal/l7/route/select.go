@@ -97,7 +97,7 @@ func (x *Table) selectFrom(from int, s *l7.Session, host h1.Authority, normalize
 		}
 	}
 	rewritesPath := x.RewritesPath || route.Role.Has(config.RewritesPath)
-	if !unambiguous && rewritesPath && urlpath.HasDotSegments(l7.Normal(path)) {
+	if !unambiguous && rewritesPath && urlpath.HasDotSegments(urlpath.Normal(path)) {
 		return route, errUnclearDots
 	}
 	return route, nil
@@ -116,7 +116,7 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	}
 	path := k.session.Request.Path()
 	if normalize {
-		path = l7.Normal(path)
+		path = urlpath.Normal(path)
 	}
 	all, err := urlpath.Readings(path)
 	if err != nil {

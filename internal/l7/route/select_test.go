@@ -75,7 +75,7 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 		}
 		served++
 		if l.normalize {
-			target = l7.Normal(target)
+			target = urlpath.Normal(target)
 		}
 		for server, resourceOf := range resources {
 			resource := resourceOf(target)

@@ -181,7 +181,7 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	case into == placeholder.Key:
 		return l7.CanonicalPath(path)
 	case into.IsPath():
-		path, _ = l7.Resolve(path) // finish() rejects any remaining dot segments later
+		path, _ = urlpath.Resolve(path) // finish() rejects any remaining dot segments later
 	}
 	return path
 }
@@ -241,7 +241,7 @@ func (s *Session) group(name string, into placeholder.Destination) (string, erro
 	if s.Route == nil {
 		return "", nil
 	}
-	spellings := [2]string{l7.Normal(s.Request.Path()), l7.CanonicalPath(s.Request.Target)}
+	spellings := [2]string{urlpath.Normal(s.Request.Path()), l7.CanonicalPath(s.Request.Target)}
 	if into == placeholder.Key {
 		spellings[0] = spellings[1]
 	}

@@ -1,4 +1,4 @@
-package l7
+package urlpath
 
 import (
 	"strings"
@@ -49,7 +49,7 @@ func TestCanonicalPaths(t *testing.T) {
 		"/.well-known/x":       "/.well-known/x",
 		"/..x/.%61/a..b/..%20": "/..x/.a/a..b/..%20",
 	} {
-		if got := CanonicalPath(target); got != want {
+		if got := Canonical(target); got != want {
 			t.Errorf("%q: got %q, want %q", target, got, want)
 		}
 	}
