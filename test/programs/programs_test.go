@@ -47,6 +47,7 @@ func TestProgramsOfAnotherModule(t *testing.T) {
 	must(t, err)
 	defer site.Close()
 	t.Run("balancer", func(t *testing.T) { testBalancer(t, site) })
+	t.Run("gateway", func(t *testing.T) { testGateway(t, site) })
 	t.Run("tenants", func(t *testing.T) { testTenants(t, site) })
 	t.Run("middleware", func(t *testing.T) { testMiddleware(t, site) })
 	t.Run("tutorial", func(t *testing.T) { testTutorial(t, site) })
