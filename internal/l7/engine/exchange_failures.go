@@ -49,8 +49,7 @@ func (x *Exchange) recordRetry(e *l7.Error) {
 	if x.Backend == nil || x.isRoutine(e) {
 		return
 	}
-	id := x.Backend.ID()
-	entry := x.failedRequest(stats.Cause{Pool: id.Pool, Backend: id.Address, Status: e.Status, Reason: e.Reason})
+	entry := x.failedRequest(stats.Cause{Pool: x.Backend.Pool.Name, Backend: x.Backend.Address, Status: e.Status, Reason: e.Reason})
 	entry.Retried = true
 	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, e.Err)
 }

@@ -3,10 +3,12 @@ package engine
 import (
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/l7"
@@ -34,21 +36,18 @@ var errNotPublic = errors.New("refused by Backend.PublicOnly")
 
 // keepPublic removes all but the public addresses of other hosts, and fails if none is left. It may block.
 func keepPublic(all []netip.Addr) ([]netip.Addr, error) {
-	own, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil, err
-	}
 	first := all[0].Unmap()
-	all = slices.DeleteFunc(all, func(a netip.Addr) bool {
-		return !isPublic(a) || slices.ContainsFunc(own, func(o net.Addr) bool {
-			network, ok := o.(*net.IPNet)
-			return ok && network.IP.Equal(a.AsSlice())
-		})
-	})
+	all = slices.DeleteFunc(all, func(a netip.Addr) bool { return !isPublic(a) || !leavesHost(a) })
 	if len(all) == 0 {
-		return nil, fmt.Errorf("%v is private or local: %w", first, errNotPublic)
+		return nil, fmt.Errorf("%v is private, local or without a route: %w", first, errNotPublic)
 	}
 	return all, nil
+}
+
+// leavesHost asks the kernel for the route, because a VIP is local although no interface has it as an address.
+func leavesHost(a netip.Addr) bool {
+	routes, err := netlink.RouteGet(a.Unmap().AsSlice())
+	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_UNICAST
 }
 
 var (

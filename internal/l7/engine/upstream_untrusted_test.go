@@ -19,3 +19,9 @@ func TestOnlyGlobalAddressesArePublic(t *testing.T) {
 		}
 	}
 }
+
+func TestAnAddressWithOnlyALocalRouteDoesNotLeaveTheHost(t *testing.T) {
+	if leavesHost(netip.MustParseAddr("127.1.2.3")) {
+		t.Error("an address that no interface has counts as another host's")
+	}
+}

@@ -6,17 +6,19 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
 func TestEveryRequestFailsOverToTheNextPick(t *testing.T) {
 	t.Parallel()
-	good := startNamedHTTP(t, "good", nil)
+	good := startNamedHTTP(t, "g", nil)
 	first := map[string]string{
 		"/dead":    "127.0.0.1:1",
 		"/unknown": "no..name:80",
@@ -33,13 +35,13 @@ func TestEveryRequestFailsOverToTheNextPick(t *testing.T) {
 	c := l.dial()
 	for range 15 { // more than the budget would allow
 		for _, path := range []string{"/dead", "/unknown", "/resets", "/503"} {
-			c.get(path).want(t, "200", "good")
+			c.get(path).want(t, "200", "g")
 		}
 	}
 	c.send("GET /hangs HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
 	l.outlast(3 * time.Second)
-	c.response().want(t, "200", "good")
+	c.response().want(t, "200", "g")
 }
 
 func TestARetryThatTheBudgetDeniesIsListed(t *testing.T) {
@@ -47,24 +49,25 @@ func TestARetryThatTheBudgetDeniesIsListed(t *testing.T) {
 	fails := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(503) }
 	l := startLab(t, labOptions{}, routed("retry: { status: 503 }", startBackend(t, fails), startBackend(t, fails)))
 	c := l.dial()
-	for range 30 {
+	for range 32 {
 		l.advance(100 * time.Millisecond)
 		c.get("/").want(t, "503", "")
 	}
-	if got := fmt.Sprint(l.proxy.FailedRequests()); !strings.Contains(got, "retry.budget") {
-		t.Errorf("no failure names the budget: %s", got)
+	l.finishTurn()
+	if !slices.ContainsFunc(l.proxy.FailedRequests(), func(f stats.FailedRequest) bool { return strings.Contains(f.Error, "retry.budget") }) {
+		t.Error("no failure names the budget")
 	}
 }
 
 func TestATenantReachesNoSocketNoPrivateServiceAndNoLoop(t *testing.T) {
 	t.Parallel()
-	socket, private := fmt.Sprint("@tenant-", rand.Uint64()), startNamedHTTP(t, "private", nil)
+	socket, private := fmt.Sprint("@tenant-", rand.Uint64()), startNamedHTTP(t, "p", nil)
 	ln, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	go http.Serve(ln, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "private") }))
+	go http.Serve(ln, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "p") }))
 	var choice atomic.Pointer[l7.Backend]
 	l := startLab(t, withF(l7.Filter{
 		Pick:     func(*l7.Session) (*l7.Backend, error) { return choice.Load(), nil },
@@ -72,7 +75,7 @@ func TestATenantReachesNoSocketNoPrivateServiceAndNoLoop(t *testing.T) {
 	}), routed("filters: [f]", private))
 	get := func(b l7.Backend) response { choice.Store(&b); return l.dial().get("/") }
 	for _, b := range []l7.Backend{{Socket: socket}, {Address: private}, {Address: strings.Replace(private, "127.0.0.1", "localhost", 1)}} {
-		get(b).want(t, "200", "private") // this leaves a connection that the next request must not get
+		get(b).want(t, "200", "p") // this leaves a connection that the next request must not get
 		b.PublicOnly = true
 		get(b).want(t, "503", notFollowed)
 	}
