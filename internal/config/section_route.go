@@ -214,8 +214,8 @@ type RouteTimeout struct {
 	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
 	// still be retried and `retry.on` contains `timeout`. Default: same as `request`.
 	Attempt time.Duration `yaml:"attempt" range:"1ms..24h"`
-	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
-	// stream, can pause for 10m.
+	// Longest pause in a request or response body, by its sender or its reader. If you omit the key, a reader can pause
+	// for 60s, and the sender of a response of unknown length, such as an event stream, for 10m.
 	Idle time.Duration `yaml:"idle" default:"30s" range:"1ms..24h"`
 	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
 	Tunnel time.Duration `yaml:"tunnel" default:"1h" range:"1s..720h"`

@@ -60,8 +60,10 @@ type Engine struct {
 	// graceUntil is the loop time until which silent clients get extra time, because of a network partition; see
 	// Thread.ExcusesSilence.
 	graceUntil atomic.Int64
-	Memory     memlimit.Watcher
-	Spool      *spool.File
+	// fewDescriptorsUntil is the loop time until which file descriptors count as short.
+	fewDescriptorsUntil atomic.Int64
+	Memory              memlimit.Watcher
+	Spool               *spool.File
 	// overflowLogged numbers the period in which reportOverflow last wrote to the log.
 	overflowLogged atomic.Int64
 	Bans           Bans

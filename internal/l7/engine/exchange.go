@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"errors"
 	"net/netip"
 	"time"
 
@@ -405,18 +404,7 @@ func (x *Exchange) RequestTrailers(h l7.Header) {
 }
 
 // ClientGone ends the exchange because its client connection ended with err.
-func (x *Exchange) ClientGone(err error) {
-	e := &l7.Error{Status: 499, Source: l7.FromClient, Reason: lb.ClientAbort, Err: err}
-	switch {
-	case errors.Is(err, loop.ErrStalled):
-		e.Status, e.Reason = 408, lb.ClientTimeout
-	case errors.Is(err, loop.ErrSlow):
-		e.Status, e.Reason = 408, lb.SlowClient
-	case errors.Is(err, loop.ErrMemoryPressure):
-		e.Status, e.Reason = 408, lb.MemoryLimit
-	}
-	x.ClientFailed(e)
-}
+func (x *Exchange) ClientGone(err error) { x.ClientFailed(ClientError(err)) }
 
 // ClientFailed ends the exchange with e. It sends no response, because the client cannot receive one.
 func (x *Exchange) ClientFailed(e *l7.Error) {

@@ -215,7 +215,8 @@ func (t *Thread) ExcusesSilence() bool { return int64(t.Loop.Now()) < t.Engine.g
 
 // requestBodyTimedOut responds with 408, unless the proxy itself has paused the client.
 func (x *Exchange) requestBodyTimedOut() {
-	if x.requestPaused || x.Thread.ExcusesSilence() {
+	justResumed := x.bodyDeadline == 0
+	if x.requestPaused || justResumed || x.Thread.ExcusesSilence() {
 		x.bodyDeadline = 0
 		x.waitForResponse()
 		return

@@ -78,11 +78,11 @@ func (x *Exchange) tunnelToClient(p []byte, end bool) {
 	x.applyBackpressure()
 }
 
-// tunnelTimedOut ends an idle tunnel, unless the client is still reading earlier bytes. A client that reads too slowly
-// is handled by other timeouts.
+// tunnelTimedOut ends an idle tunnel, unless a side has yet to read earlier bytes. If that side reads nothing, its
+// blocked write times out, and the tunnel ends with an error.
 func (x *Exchange) tunnelTimedOut() {
 	var left time.Duration
-	if x.responsePaused {
+	if x.responsePaused || x.Upstream != nil && x.Upstream.Buffered() > 0 {
 		left = x.Timeout.Tunnel
 	} else if d, ok := x.Downstream.(spliceDownstream); ok {
 		if transport, _ := d.ResponseTarget(); transport != nil {

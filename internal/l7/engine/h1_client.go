@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
@@ -44,6 +43,7 @@ type ClientH1 struct {
 	keepAliveTimeout    time.Duration // the idle timeout that the backend announced, or 0
 	maxRequests         int           // requests per connection that the backend announced; 0 means no limit
 	scope               connectionScope
+	lastTimeout         loop.Timeout // for the output that remains when a tunnel has ended
 }
 
 type clientState uint8
@@ -240,6 +240,7 @@ func (c *ClientH1) Buffered() int { return c.Transport.Buffered() }
 // case it writes the buffered bytes before closing.
 func (c *ClientH1) Abort() {
 	ended := c.State == clientTunnel && c.exchange.RequestComplete && c.exchange.responseComplete
+	c.lastTimeout = c.WriteTimeout()
 	c.detach()
 	if ended {
 		c.State = clientClosed
@@ -543,7 +544,7 @@ func (c *ClientH1) bodyEnded(err error) {
 		c.finishResponse(false, func(x *Exchange) { x.UpstreamBody(nil, true) })
 		return
 	}
-	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
+	c.fail(BackendError(err))
 }
 
 func (c *ClientH1) tunnelEnded(err error) {
@@ -551,15 +552,15 @@ func (c *ClientH1) tunnelEnded(err error) {
 		c.exchange.UpstreamBody(nil, true)
 		return
 	}
-	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
+	c.fail(BackendError(err))
 }
 
 // closeError returns the error of an attempt whose connection closed before the response
 // began.
 func (c *ClientH1) closeError(err error) *l7.Error {
-	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
-	if errors.Is(err, loop.ErrStalled) || errors.Is(err, loop.ErrSlow) {
-		e.Status, e.Reason, e.Failure = 504, lb.UpstreamTimeout, l7.FailedTimeout
+	e := BackendError(err)
+	if loop.GaveUp(err) {
+		e.Failure = l7.FailedTimeout
 	} else if !c.res.started {
 		e.Failure = l7.FailedNoResponse
 		e.Sent = c.res.interimBytes > 0 || c.Endpoint.bytesReadByBackend(&c.Conn, err) > c.res.requestOffset

@@ -42,6 +42,7 @@ type clientH2 struct {
 	busySince      time.Duration // when the connection went from idle to having a stream
 	lastReceived   time.Duration // time of the last input
 	pingSentAt     time.Duration // when the last PING was sent, or 0
+	pingHeldAt     time.Duration // when a PING was last seen waiting behind unread output
 	pings          pingBudget
 	Solo           bool // carries only one request
 	flushScheduled bool
@@ -414,7 +415,7 @@ func (c *clientH2) setTimer() {
 }
 
 // errPingTimeout ends a connection whose backend does not respond to a PING.
-var errPingTimeout = errors.New("backend does not respond to PING")
+var errPingTimeout = errors.New("lbd closed the connection: the backend does not respond to PING")
 
 // Expired implements loop.Expirer. It closes a connection that was not established in time, so that new requests do not
 // keep queueing for it. On an established connection, Expired enforces the timeouts.
@@ -427,7 +428,7 @@ func (c *clientH2) Expired(*loop.Timer) {
 	if now-c.openedAt >= c.maxAge || c.conn.Streams() == 0 && now-c.idleSince >= c.limits.IdleTimeout {
 		c.conn.Drain() // accept no new requests; conn is Done after the last response
 	}
-	c.dropStalled(now)
+	c.dropStalled()
 	if !c.checkAlive(now) {
 		c.close()
 		c.conn.Fail(errPingTimeout)
@@ -442,7 +443,10 @@ func (c *clientH2) Expired(*loop.Timer) {
 func (c *clientH2) checkAlive(now time.Duration) bool {
 	limit := c.thread.H2.Timeouts.PingAfter
 	if c.awaitsPong() {
-		return now-c.pingSentAt < limit
+		if c.conn.Streams() > 0 && c.socket.WindowClosed() {
+			c.pingHeldAt = now // the backend is pausing, so the timeouts of its requests apply
+		}
+		return now-max(c.pingSentAt, c.pingHeldAt) < limit
 	}
 	if c.conn.Streams() > 0 && now-max(c.lastReceived, c.busySince) >= limit {
 		c.ping(now)
@@ -477,20 +481,21 @@ func (c *clientH2) ping(now time.Duration) {
 func (c *clientH2) awaitsPong() bool { return c.pingSentAt > c.lastReceived }
 
 // dropStalled ends the requests whose bodies the backend does not read.
-func (c *clientH2) dropStalled(now time.Duration) {
+func (c *clientH2) dropStalled() {
 	c.conn.Each(func(s *h2.Stream) {
 		r := s.Owner.(*RequestH2)
-		if s.Buffered() == 0 || s.Sent() != r.lastSent {
-			r.lastSent, r.stalledSince = s.Sent(), now
+		if s.Buffered() == 0 {
+			r.progress = loop.Progress{}
 			return
 		}
-		if now-r.stalledSince < c.thread.H2.Timeouts.Stall {
+		err := r.progress.CheckBackend(c.thread.Loop, s.Sent(), r)
+		if err == nil {
 			return
 		}
 		x := r.detach()
 		r.resetStream(h2.Cancel)
 		if x != nil {
-			x.UpstreamFailed(r.closeError(loop.ErrStalled))
+			x.UpstreamFailed(r.closeError(err))
 		}
 		r.recycle()
 	})

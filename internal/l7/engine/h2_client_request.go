@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/grpc"
@@ -27,9 +26,9 @@ type RequestH2 struct {
 	failure      *l7.Error // to be reported to the exchange later in this loop iteration
 
 	requestOffset uint64 // bytes written to the socket before the head
-	lastSent      int64  // stream.Sent() at the last check for a stall
-	stalledSince  time.Duration
-	interimBytes  int // size of the interim heads so far
+	progress      loop.Progress
+	lastTimeout   loop.Timeout // for the output that remains when the exchange has ended
+	interimBytes  int          // size of the interim heads so far
 	tunnel        httpmsg.TunnelH2
 	webSocketKey  string // the Sec-WebSocket-Key from an HTTP/1 client
 }
@@ -80,6 +79,7 @@ func (r *RequestH2) unreserve() {
 
 // detach unlinks the request and its exchange from each other. It returns the exchange, or nil if there was none.
 func (r *RequestH2) detach() *Exchange {
+	r.lastTimeout = r.WriteTimeout()
 	x := r.exchange
 	if x != nil {
 		x.Upstream = nil
@@ -140,7 +140,6 @@ func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 	}
 	r.stream = s
 	r.requestOffset = c.socket.Written() + uint64(c.socket.Buffered())
-	r.stalledSince = c.thread.Loop.Now()
 	conn := c.conn
 	if req.Upgrade != "" && conn.ExtendedConnect() && httpfield.EqualFold(req.Upgrade, "websocket") {
 		r.writeConnect(req)
@@ -304,7 +303,7 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 		}
 	case errors.As(err, &conn):
 		e.Reason = lb.UpstreamProtocol
-	case errors.Is(err, loop.ErrStalled), errors.Is(err, loop.ErrSlow), errors.Is(err, errPingTimeout):
+	case loop.GaveUp(err), errors.Is(err, errPingTimeout):
 		e.Status, e.Reason = 504, lb.UpstreamTimeout
 		if !r.headReceived {
 			e.Failure = l7.FailedTimeout

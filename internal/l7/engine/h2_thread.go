@@ -28,8 +28,6 @@ type TimeoutsH2 struct {
 	// LingerSilence applies when the response has been sent but the client has not finished its upload. If the client
 	// sends nothing for this long, the stream is reset.
 	LingerSilence time.Duration
-	// Stall is how long output may wait for the peer's flow-control window without making progress.
-	Stall time.Duration
 	// GoawayDelay is the time between the first GOAWAY, which still allows new streams, and the final one.
 	GoawayDelay time.Duration
 	// A draining connection may hold back the ends of its responses, so that the client starts no new requests before
@@ -47,7 +45,6 @@ var DefaultTimeoutsH2 = TimeoutsH2{
 	Idle:          5 * time.Minute,
 	Check:         5 * time.Second,
 	LingerSilence: 250 * time.Millisecond,
-	Stall:         30 * time.Second,
 	GoawayDelay:   time.Second,
 	EndDelay:      time.Second,
 	Priority:      20 * time.Second,

@@ -189,7 +189,7 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 	c.conn.Drain()
 	for i, x := range all {
 		r, a := c.newRequest(x), &states[i].Attempt
-		r.stream, r.headReceived, r.stalledSince = c.conn.Stream(states[i].BackendStream), x.responseHeadSent, now
+		r.stream, r.headReceived = c.conn.Stream(states[i].BackendStream), x.responseHeadSent
 		r.stream.Owner, x.Upstream = r, r
 		r.requestOffset, r.interimBytes, r.webSocketKey = a.Offset, a.InterimBytes, string(a.WebSocketKey)
 		if x.tunnel {

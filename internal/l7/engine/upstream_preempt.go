@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
 // A fair queue does not help if one client's requests fill a backend and never end. So if one client network holds more
@@ -14,6 +16,9 @@ import (
 //
 // A request is aborted straight away if its client has made no progress for preemptAfter. Any other request may be
 // doing useful work, and is aborted only if the waiter is about to time out.
+//
+// Before all these go the clients that have not read for loop.ShedClientAfter, whatever their share. Their timeouts may
+// be hours long.
 const (
 	preemptInterval = 250 * time.Millisecond
 	preemptAfter    = time.Second // how long a waiter must have queued; capped at half of connections.wait
@@ -60,9 +65,15 @@ func preemptForWaiters(ctx context.Context, threads []*Thread) {
 	}
 }
 
-// matchWaiters decides which requests to abort. It finds the client network with the most permits, and pairs that
-// network's requests with the waiters that should replace them. It calls preempt for each pair.
+// matchWaiters decides which requests to abort. It pairs the waiters with clients that have stopped reading, and then
+// with the requests of the network that has the most permits. It calls preempt for each pair.
 func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func(starvedWaiter, scannedHolder)) {
+	slices.SortFunc(waiters, func(a, b starvedWaiter) int { return cmp.Compare(a.since, b.since) })
+	slices.SortStableFunc(holders, func(a, b scannedHolder) int { return cmp.Compare(b.Stalled, a.Stalled) })
+	for len(waiters) > 0 && len(holders) > 0 && holders[0].Stalled >= loop.ShedClientAfter {
+		preempt(waiters[0], holders[0])
+		waiters, holders = waiters[1:], holders[1:]
+	}
 	permits, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {
@@ -75,7 +86,6 @@ func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func
 	slices.SortFunc(holders, func(a, b scannedHolder) int {
 		return cmp.Or(cmp.Compare(a.Loss, b.Loss), cmp.Compare(b.Since, a.Since))
 	})
-	slices.SortFunc(waiters, func(a, b starvedWaiter) int { return cmp.Compare(a.since, b.since) })
 	for _, w := range waiters {
 		if len(holders) == 0 || !largest.IsValid() || 2*permits[largest] <= total {
 			return

@@ -228,8 +228,12 @@ type PermitHolder struct {
 	Network netip.Addr
 	Since   time.Duration
 	Loss    Loss
-	Preempt func() // must be called on the holder's own loop
+	Stalled time.Duration // how long the client has left output unread
+	Preempt func()        // must be called on the holder's own loop
 }
+
+// StalledClient is a connection or stream that knows how long its client has left output unread.
+type StalledClient interface{ Stalled() time.Duration }
 
 // eachPermitHolder calls add for each holder of a permit at an endpoint that is full. A request counts as stalled once
 // it has made no progress for stalledAfter.
@@ -252,6 +256,9 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	h, serial := PermitHolder{Network: x.usageNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
 	if x.kind == KindFetch {
 		h.Network = fairshare.Network(x.causedBy)
+	}
+	if d, ok := x.Downstream.(StalledClient); ok {
+		h.Stalled = d.Stalled()
 	}
 	switch {
 	case x.waitsForClient() && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:

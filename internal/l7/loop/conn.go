@@ -1,23 +1,13 @@
 package loop
 
 import (
-	"errors"
 	"io"
 	"os"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// ErrStalled ends a connection whose peer reads nothing while output waits.
-var ErrStalled = errors.New("peer is not reading")
-
-// ErrSlow ends a connection whose peer reads more slowly than Loop.SetMinRate demands.
-var ErrSlow = errors.New("peer reads too slowly")
-
 const (
-	// stallTimeout is how long a write may be blocked without progress.
-	stallTimeout = 30 * time.Second
 	// Writes of at least directWrite bytes go straight to the kernel. Smaller writes are collected in a buffer, which
 	// is sent at the end of the turn or when it exceeds maxCollected. The threshold is just above 16 KiB, the usual
 	// size of an HTTP/2 frame. One read can yield many such frames, and they should be forwarded with one write.

@@ -35,8 +35,17 @@ func (c *Conn) LimitUnacked(limit time.Duration) {
 	if !rawTCPInfo(int(c.fd), &info) || info.Total_retrans == 0 {
 		return
 	}
-	if info.Retransmits < 3 {
+	if info.Retransmits < 3 || info.Snd_wnd == 0 { // a full receiver may also drop segments that it had made room for
 		limit = 0
 	}
 	_ = unix.SetsockoptInt(int(c.fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
+}
+
+// WindowClosed reports whether output waits because the peer is not reading, while its kernel still answers probes.
+func (c *Conn) WindowClosed() bool {
+	var info unix.TCPInfo
+	if c.closed || !rawTCPInfo(int(c.fd), &info) {
+		return false
+	}
+	return info.Notsent_bytes > 0 && info.Snd_wnd < info.Snd_mss && info.Probes < 3 && info.Retransmits < 3
 }

@@ -63,8 +63,7 @@ type Loop struct {
 	slept     bool // the loop has slept since the last turn
 	stopped   bool
 
-	stallTimeout time.Duration // the constant stallTimeout; only tests change it
-	minRate      int64         // bytes per second that the peer of a blocked write has to read
+	minRate int64 // bytes per second that the peer of a blocked write has to read
 
 	wheel    wheel
 	dirty    []*Conn  // connections with output to flush in this turn
@@ -140,7 +139,7 @@ func New() (*Loop, error) {
 		unix.Close(epoll)
 		return nil, fmt.Errorf("create eventfd: %w", err)
 	}
-	l := &Loop{epoll: epoll, wake: wake, start: epoch, stallTimeout: stallTimeout, input: make([]byte, MaxIO)}
+	l := &Loop{epoll: epoll, wake: wake, start: epoch, input: make([]byte, MaxIO)}
 	l.memoryPressure.loop, l.memoryPressure.readKernel = l, kernelPressure()
 	l.wheel.init()
 	l.startClock()
@@ -392,12 +391,9 @@ func goroutine() (n int64) {
 	return n
 }
 
-// SetMinRate sets how fast a peer must read while writes to it are blocked. Slower connections are closed with ErrSlow.
+// SetMinRate sets how fast a client must read while writes to it are blocked. Slower connections are closed with ErrSlow.
 // If the rate is 0, any progress is enough.
 func (l *Loop) SetMinRate(bytesPerSecond int64) { l.minRate = bytesPerSecond }
-
-// StallTimeout returns how long a write may be blocked without progress.
-func (l *Loop) StallTimeout() time.Duration { return l.stallTimeout }
 
 // MinBytes returns how many bytes a peer must read within d to meet SetMinRate. It is at least 1.
 func (l *Loop) MinBytes(d time.Duration) int64 { return max(1, int64(float64(l.minRate)*d.Seconds())) }

@@ -244,11 +244,14 @@ func TestBlockedOutputLeavesABufferThatIsThreeQuartersEmpty(t *testing.T) {
 }
 
 func TestPeersThatReadNothingAreClosed(t *testing.T) {
-	l := startLoop(t)
+	l, advance := startFrozenLoop(t)
 	r := new(recorder)
 	pair(t, l, r)
-	runOn(t, l, func() { l.stallTimeout = 2 * Tick; r.conn.Write(make([]byte, 10<<20)) })
-	r.want(t, ErrStalled.Error())
+	runOn(t, l, func() { r.conn.Write(make([]byte, 10<<20)) })
+	for range 10 { // a late acknowledgement restarts the timeout
+		advance(time.Minute)
+	}
+	r.want(t, ErrStalled.Error()+" for 1m0s (timeout.idle)")
 	runOn(t, l, r.conn.Close)
 }
 
@@ -362,7 +365,7 @@ func TestPeersThatReadTooSlowlyAreClosed(t *testing.T) {
 	})
 	for range 4 {
 		read(t, c, 256<<10) // more than the socket holds
-		advance(stallTimeout/4 + Tick)
+		advance(RateWindow/4 + Tick)
 	}
 	r.want(t, ErrSlow.Error())
 	runOn(t, l, r.conn.Close)

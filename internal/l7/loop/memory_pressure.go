@@ -2,22 +2,23 @@ package loop
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/cirque-lb/lb"
 )
 
 // ErrMemoryPressure ends a connection whose peer reads nothing while the kernel is short of
 // memory for TCP.
-var ErrMemoryPressure = errors.New("peer is not reading, and kernel TCP memory is short")
+var ErrMemoryPressure = &Shortage{lb.MemoryLimit, "net.ipv4.tcp_mem"}
 
 // All sockets of a host share the kernel's memory for TCP. When that memory is used up, the kernel drops segments of
 // any connection. With a single packet, a peer can request a large response and then read nothing. The unread response
 // occupies up to 3 MiB, most of it in the backend's socket if the backend runs on the same host.
 //
 // So if a loop has many stalled connections and kernel memory is short, it closes some of
-// them before stallTimeout. Meanwhile it also begins new connections to backends slowly,
+// them before their timeout. Meanwhile it also begins new connections to backends slowly,
 // because they would add to the problem.
 const (
 	minBlocked         = 32 // fewer stalled connections than this are harmless
@@ -93,17 +94,22 @@ func (s *memoryPressure) level() pressureLevel {
 		return pressureNone
 	}
 	now := s.loop.now
-	if now-s.readAt >= kernelReadInterval {
-		s.readAt, s.kernelLevel = now, s.readKernel()
-	}
-	switch {
-	case s.kernelLevel == pressureHigh, s.kernelLevel == pressureModerate && s.stalled >= minBlocked:
+	switch level := s.kernel(); {
+	case level == pressureHigh, level == pressureModerate && s.stalled >= minBlocked:
 		s.lastPressure = now
-		return s.kernelLevel
+		return level
 	case s.lastPressure > 0 && now-s.lastPressure < recentPeriod:
 		return pressureRecent
 	}
 	return pressureNone
+}
+
+// kernel returns a recent result of readKernel.
+func (s *memoryPressure) kernel() pressureLevel {
+	if now := s.loop.now; now-s.readAt >= kernelReadInterval {
+		s.readAt, s.kernelLevel = now, s.readKernel()
+	}
+	return s.kernelLevel
 }
 
 // mayDial reports whether a connection to a backend may begin now.

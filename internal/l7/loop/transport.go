@@ -20,6 +20,8 @@ type Transport interface {
 	Buffered() int
 	// Blocked reports that the kernel accepts no more bytes for now. The user will get Writable later.
 	Blocked() bool
+	// Stalled returns how long the peer has read nothing while output was blocked.
+	Stalled() time.Duration
 	// Unacked returns how many written bytes the peer's kernel has not acknowledged.
 	Unacked() int
 	// RTT returns the shortest recent round-trip time, or 0 if it is unknown. It costs a system call.
@@ -49,8 +51,8 @@ type Transport interface {
 	Probe()
 	// CloseWrite sends FIN after all output; over TLS, close_notify and FIN.
 	CloseWrite()
-	// Finish closes the connection once all output is written, or has stopped making progress. The user is not called
-	// again.
+	// Finish closes the connection once all output is written, or has stopped making progress. The user gets no more
+	// events.
 	Finish()
 	// ResetOnClose makes Close send RST instead of FIN.
 	ResetOnClose()
@@ -64,8 +66,8 @@ var _ Transport = (*Conn)(nil)
 
 // IdleLeft returns how much longer to wait before treating t as idle. Call it once nothing has been written to t for
 // the length of the timeout. The kernel may have kept sending to a slow peer long after the last write, so IdleLeft
-// counts from when the kernel last sent data. If t is blocked, IdleLeft returns the full timeout, because blocked
-// writes have a separate time limit.
+// counts from when the kernel last sent data. If t is blocked, IdleLeft returns the full timeout, because the loop
+// times a blocked write itself, and reports an error.
 func IdleLeft(t Transport, timeout time.Duration) time.Duration {
 	if t.Blocked() {
 		return timeout

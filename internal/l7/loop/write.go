@@ -199,10 +199,10 @@ func (c *Conn) block() {
 	}
 	if c.stall == nil {
 		c.stall = c.loop.newStall()
-		c.stall.acked = c.acked()
-		c.stall.ackedMark, c.stall.markedAt = c.stall.acked, c.loop.now
+		c.stall.ackedMark, c.stall.markedAt = c.acked(), c.loop.now
+		c.stall.progress.start(c.loop.now, int64(c.stall.ackedMark))
 		c.loop.memoryPressure.add(c)
-		c.loop.Set(&c.stall.Timer, c.loop.stallTimeout, c)
+		c.loop.Set(&c.stall.Timer, stallCheck, c)
 	}
 }
 
@@ -215,10 +215,16 @@ func (c *Conn) shrink() {
 	}
 }
 
+// A blocked write is checked every stallCheck, and less often once its peer has paused for longStallCheck.
+const (
+	stallCheck     = time.Second
+	longStallCheck = 5 * time.Second
+)
+
 // stall measures the progress of a blocked write.
 type stall struct {
 	Timer
-	acked uint64 // acked bytes at the last check
+	progress Progress
 
 	listIndex int           // in memoryPressure.blocked
 	ackedMark uint64        // the result of Conn.acked when the peer was last seen to read fast enough
@@ -228,20 +234,34 @@ type stall struct {
 // acked returns how many bytes the peer's kernel has acknowledged.
 func (c *Conn) acked() uint64 { return c.written + uint64(c.Buffered()) - uint64(c.Unacked()) }
 
-// Expired implements Expirer. It fails a blocked write if the peer has acknowledged too few bytes since the last check.
+// Expired implements Expirer. It fails a blocked write if the peer has acknowledged too few bytes; see Progress.
 // The bytes that the kernel accepts would be a poor measure of progress. The kernel may accept megabytes although the
 // peer reads nothing. It may also accept nothing until the peer has read a third of the buffer.
 func (c *Conn) Expired(*Timer) {
-	progress := c.acked() - c.stall.acked
-	switch {
-	case progress == 0:
-		c.failWrite(ErrStalled)
-	case progress < uint64(c.loop.MinBytes(c.loop.stallTimeout)):
-		c.failWrite(ErrSlow)
-	default:
-		c.stall.acked += progress
-		c.loop.Set(&c.stall.Timer, c.loop.stallTimeout, c)
+	p := &c.stall.progress
+	check := p.CheckBackend
+	if c.origin == accepted {
+		check = p.CheckClient
 	}
+	switch err := check(c.loop, int64(c.acked()), LimitsOf(c.user)); {
+	case err != nil:
+		c.failWrite(err)
+	case p.Paused() < longStallCheck:
+		c.loop.Set(&c.stall.Timer, stallCheck, c)
+	default:
+		if c.WindowClosed() {
+			c.LimitUnacked(0) // an earlier request may have left a limit, which would also end this pause
+		}
+		c.loop.Set(&c.stall.Timer, longStallCheck, c)
+	}
+}
+
+// Stalled implements Transport.
+func (c *Conn) Stalled() time.Duration {
+	if c.stall == nil {
+		return 0
+	}
+	return c.stall.progress.Paused()
 }
 
 // releaseStall stops measuring the progress of a blocked write.
@@ -291,7 +311,7 @@ func (c *Conn) flushed() {
 // failWrite ends the output after an error. Reading continues until it fails too, because the peer may have sent data
 // earlier. If reading has already ended or is paused, the connection fails at once.
 func (c *Conn) failWrite(err error) {
-	timedOut := errors.Is(err, ErrStalled) || errors.Is(err, ErrSlow) || errors.Is(err, ErrMemoryPressure)
+	timedOut := GaveUp(err)
 	if timedOut {
 		c.ResetOnClose() // otherwise the kernel keeps the unread data for minutes
 	}
@@ -384,8 +404,7 @@ func (c *Conn) CloseWrite() {
 	c.scheduleFlush()
 }
 
-// Finish closes the connection after all output is written. The user is not called any
-// more.
+// Finish closes the connection after all output is written. The user gets no more events.
 func (c *Conn) Finish() {
 	if c.closed || c.closePending {
 		return

@@ -19,6 +19,7 @@ import (
 const (
 	requestTimeout   = time.Minute      // timeout.request
 	idleTimeout      = 30 * time.Second // timeout.idle
+	writeTimeout     = time.Minute      // timeout.idle, for a reader
 	totalTimeout     = 24 * time.Hour   // timeout.total
 	connectTimeout   = 2 * time.Second  // connections.connect_timeout
 	queueTimeout     = 10 * time.Second // connections.wait

@@ -115,7 +115,7 @@ func TestH2StreamsWithoutAWindowTimeOut(t *testing.T) {
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0})
 	r.head(1, true, request("GET", "/")...)
 	r.want("HEADERS 1 :status=200 content-length=100000000")
-	l.advance(timeoutsH2.Stall - timeoutsH2.Check)
+	l.advance(writeTimeout - timeoutsH2.Check)
 	r.wantSilence()
 	l.outlast(3 * timeoutsH2.Check)
 	r.want("RST 1 CANCEL")
@@ -141,7 +141,7 @@ func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 	r.head(1, true, request("GET", "/")...)
 	for read := 0; read < size; {
 		if fast <= read && read < fast+400<<10 {
-			l.advance(timeoutsH2.Stall / 16)
+			l.advance(writeTimeout / 16)
 		}
 		f, err := r.fr.ReadFrame()
 		if err != nil || f.Header().Type == http2.FrameRSTStream {
@@ -161,7 +161,7 @@ func TestH2StalledEndsOfResponsesTimeOut(t *testing.T) {
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1})
 	r.head(1, true, request("GET", "/")...)
 	r.want("HEADERS 1 :status=200 content-length=2", `DATA 1 "o"`)
-	l.advance(timeoutsH2.Stall - timeoutsH2.Check)
+	l.advance(writeTimeout - timeoutsH2.Check)
 	r.wantSilence()
 	l.outlast(3 * timeoutsH2.Check)
 	r.want("RST 1 CANCEL")
@@ -179,7 +179,7 @@ func TestUploadsToABackendWithoutAWindowFail(t *testing.T) {
 			window -= f.Header().Length
 		}
 	}
-	for range timeoutsH2.Stall/timeoutsH2.Check + 3 {
+	for range writeTimeout/timeoutsH2.Check + 3 {
 		backend.fr.WritePing(false, [8]byte{}) // the backend is alive
 		l.outlast(timeoutsH2.Check)
 	}

@@ -414,7 +414,7 @@ func TestHTTP3ClientsWithStalledStreamsGetNoMore(t *testing.T) {
 		})
 	}
 	l.setTimeouts(func(to *server.TimeoutsH3) {
-		to.Check, to.Stall = 10*time.Millisecond, time.Hour
+		to.Check = 10 * time.Millisecond
 		l.proxy.server.Threads[0].StalledStreams = others
 	})
 	greedy := l.rawWith(&quicgo.Config{InitialStreamReceiveWindow: 1000})

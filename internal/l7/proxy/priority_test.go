@@ -144,8 +144,8 @@ func (l *logLines) awaitLines(t *testing.T, n int) {
 // Stream 5 has no window, so its timeout shows that stream 3 has waited for as long.
 func TestAnHTTP2StreamBehindAMoreUrgentOneIsNotStalled(t *testing.T) {
 	testenv.SkipIfShort(t)
-	l := startLab(t, labOptions{}, pool(startSizedOrigin(t)))
-	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.Stall = time.Second })
+	l := startLab(t, labOptions{}, routed("timeout: { idle: 1s }", startSizedOrigin(t)))
+	l.setTimeoutsH2(func(*engine.TimeoutsH2) {})
 	r := l.raw()
 	r.fr.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
 	r.head(1, true, request("GET", endlessPath, "priority", "u=0")...)
@@ -212,9 +212,9 @@ func TestPrioritiesOrderHTTP3Responses(t *testing.T) {
 
 // The test runs alone, because a client that waits a second for the CPU has really stalled.
 func TestAnHTTP3StreamBehindMoreUrgentOnesIsNeitherStalledNorStarved(t *testing.T) {
-	l := startLabH3(t, labOptions{}, listenerTLS("", startSizedOrigin(t)))
+	l := startLabH3(t, labOptions{}, listening("timeout: { idle: 1s }", listenerTLS("", startSizedOrigin(t))))
 	l.letTimeFlow() // the client reads at quic-go's pace
-	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check, to.Stall = 20*time.Millisecond, time.Second })
+	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check = 20 * time.Millisecond })
 	r := l.rawNarrow()
 	for _, priority := range []string{"u=2", "u=1", "u=0"} {
 		urgent := r.getWithPriority(endlessPath, priority)

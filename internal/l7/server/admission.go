@@ -37,6 +37,9 @@ func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.
 			return connectionUses{}, reason
 		}
 	}
+	if isNear(fd, int(p.BackendDescriptor.Load())) {
+		a.thread.NoteFewDescriptors()
+	}
 	switch {
 	case v.ListenerDrains(a.listener):
 		return connectionUses{}, lb.Draining

@@ -65,7 +65,7 @@ func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connectio
 	t.OperatorCloses = true
 	for _, c := range closing {
 		// Closing an earlier connection may already have closed this one.
-		if i := *c.index(); i < t.Clients.Length && *t.Clients.At(i) == c {
+		if i := int(*c.index()); i < t.Clients.Length && *t.Clients.At(i) == c {
 			c.ForceClose()
 		}
 	}

@@ -18,11 +18,6 @@ func TestDefaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	route, limits, connections := c.Routes[0], c.Limits, c.Pools[0].Connections
-	l, err := loop.New()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
 	for what, d := range map[string][2]time.Duration{
 		"TLS handshake":       {DefaultClientTimeouts.Handshake, 10 * time.Second},
 		"a request's head":    {DefaultClientTimeouts.Head, 10 * time.Second},
@@ -33,8 +28,7 @@ func TestDefaults(t *testing.T) {
 		"keep-alive":          {DefaultClientTimeouts.KeepAlive, 75 * time.Second},
 		"HTTP/2 idle":         {engine.DefaultTimeoutsH2.Idle, 5 * time.Minute},
 		"silence in a tunnel": {route.Timeout.Tunnel, time.Hour},
-		"blocked write":       {l.StallTimeout(), 30 * time.Second},
-		"HTTP/2 blocked":      {engine.DefaultTimeoutsH2.Stall, 30 * time.Second},
+		"blocked write":       {loop.DefaultWriteTimeout.After, time.Minute},
 		"pool, room":          {connections.Wait, 10 * time.Second},
 		"pool, idle":          {connections.IdleTimeout, time.Minute},
 		"pool, age":           {connections.MaxAge, 5 * time.Minute},

@@ -25,7 +25,9 @@ type ServerH1 struct {
 	Req       *requestState // nil while idle
 	pipeline  *[]byte       // input that follows the current request, in a buffer from the loop's pool; may be nil
 	timer     loop.Timer
-	listIndex int // position in Thread.Clients
+	listIndex int32 // position in Thread.Clients
+	// writeTimeoutMs is the write timeout of the latest response, in milliseconds to keep idle connections small.
+	writeTimeoutMs uint32
 
 	lingerBudget *lingerBudget // nil until lingering begins
 	RequestCount uint32
@@ -360,7 +362,7 @@ func (s *ServerH1) Done() {
 		s.Reset()
 	case tunnel || s.truncated:
 		s.finish()
-	case s.closeAfterResponse && requestComplete && s.pipeline == nil && !s.mustLinger:
+	case s.closeAfterResponse && requestComplete && s.pipeline == nil && !s.mustLinger && !s.outwaitsKernel():
 		s.finish()
 	case s.closeAfterResponse || !requestComplete:
 		s.startLinger()
@@ -371,7 +373,7 @@ func (s *ServerH1) Done() {
 
 // awaitRequest prepares for the next request.
 func (s *ServerH1) awaitRequest() {
-	s.state = serverHead
+	s.state, s.lingerRounds = serverHead, 0
 	s.thread.Loop.Set(&s.timer, s.idleTimeout(), s)
 	if s.thread.scan.give != nil || s.finReceived || s.pipeline != nil && !s.consuming {
 		s.thread.Loop.Later(s)
@@ -422,6 +424,6 @@ func (s *ServerH1) Drain() {
 
 func (s *ServerH1) clientAddr() netip.AddrPort { return s.client.peer() }
 
-func (s *ServerH1) index() *int { return &s.listIndex }
+func (s *ServerH1) index() *int32 { return &s.listIndex }
 
 func (s *ServerH1) clientInfo() *Client { return s.client }

@@ -16,7 +16,7 @@ import (
 
 // startLinger sends FIN and then discards what the client still sends.
 func (s *ServerH1) startLinger() {
-	s.state = serverLinger
+	s.state, s.lingerRounds = serverLinger, 0
 	s.lingerBudget = s.thread.newLingerBudget()
 	s.releasePipeline()
 	s.pipelineFull = false
@@ -24,6 +24,12 @@ func (s *ServerH1) startLinger() {
 	s.Transport.CloseWrite()
 	s.thread.Loop.Stop(&s.timer)
 	s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
+}
+
+// outwaitsKernel reports whether the socket has to stay open for the output that the kernel holds. After a close, the
+// kernel waits only a few minutes for a client that does not read, which may be less than the configured timeout.
+func (s *ServerH1) outwaitsKernel() bool {
+	return s.WriteTimeout().After > loop.DefaultWriteTimeout.After && s.Transport.Unacked() > s.Transport.Buffered()
 }
 
 // dropInput counts n discarded bytes.
@@ -165,7 +171,7 @@ func (s *ServerH1) Expired(*loop.Timer) {
 		s.reject(&l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout})
 	case s.Transport.Buffered() > 0: // the client is still reading; the loop closes the connection if the client is too slow
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
-	case s.state == serverLinger && s.thread.keepLingering(s.Transport, &s.lingerRounds):
+	case (s.state == serverLinger || s.outwaitsKernel()) && s.thread.keepLingering(s.Transport, s, &s.lingerRounds):
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 	case s.state == serverHead && s.Transport.HasInput(): // the request arrived in time, but is still unread
 		s.thread.Loop.Set(&s.timer, loop.Tick, s)

@@ -16,6 +16,7 @@ func (s *ServerH1) SendInterim(status int, h l7.Header) {
 
 func (s *ServerH1) SendHead(res *l7.Response, end bool) {
 	req := s.Req
+	s.setWriteTimeout(req.exchange.WriteTimeout())
 	out := h1.EncodeOptions{Length: -1, Upgrade: res.Upgrade, Parsed: req.exchange.CheckedResponse(res)}
 	if res.Status != 101 {
 		s.chooseFraming(&out, res, end)

@@ -23,7 +23,7 @@ type ServerH2 struct {
 	conn      *h2.Conn
 	timer     loop.Timer
 	pacer     engine.Pacer
-	listIndex int // position in Thread.Clients
+	listIndex int32 // position in Thread.Clients
 
 	state          serverState // serverOpen, serverLinger or serverClosed
 	flushScheduled bool        // a call to RunLater is already scheduled
@@ -52,6 +52,8 @@ type ServerH2 struct {
 	responseRead     bool // the client has received a whole response
 	activeRequests   int  // requests still in progress, including those running filters' Log phases
 	unreportedResets int  // cancelled requests not yet counted against the codec's limit on resets
+	// writeTimeout is the longest timeout of all responses so far, because any of them may still be in the socket.
+	writeTimeout loop.Timeout
 }
 
 // maxActiveRequests keeps exchanges from piling up on a connection. An exchange outlives its stream while filters run
@@ -349,13 +351,13 @@ func (c *ServerH2) Expired(*loop.Timer) {
 	case c.state == serverLinger && c.transport.Buffered() > 0:
 		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
 		return
-	case c.state == serverLinger && (c.thread.keepLingering(c.transport, &c.lingerRounds) || c.awaitsClose() || c.stillReads()):
+	case c.state == serverLinger && (c.thread.keepLingering(c.transport, c, &c.lingerRounds) || c.awaitsClose() || c.stillReads()):
 		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
 		return
 	case c.state == serverLinger:
 		c.closeNow()
 		return
-	case c.partialSince >= 0 && now-c.partialSince >= c.thread.headTimeout(c.client) && c.thread.ExcusesSilence():
+	case c.partialSince >= 0 && now-c.partialSince >= c.thread.headTimeout(c.client) && (c.readPaused || c.thread.ExcusesSilence()):
 		c.partialSince = now
 	case c.partialSince >= 0 && now-c.partialSince >= c.thread.headTimeout(c.client),
 		c.conn.Streams() == 0 && now-c.idleSince >= c.thread.keepAliveTimeout(c.client, c.thread.H2.Timeouts.Idle):
@@ -411,13 +413,12 @@ func (c *ServerH2) shares() (sentShare, ackedShare int64) {
 	return sent / waiting, max(0, c.newlyAcked()-sent) / waiting
 }
 
-// dropStalled ends the streams whose clients read less than limits.body_rate.
+// dropStalled ends the streams whose clients pause for too long, or read less than limits.body_rate.
 func (c *ServerH2) dropStalled(now time.Duration) {
-	stall := c.thread.H2.Timeouts.Stall
-	minProgress := c.thread.Loop.MinBytes(stall)
 	c.stalledStreams = 0
 	sentShare, ackedShare := c.shares()
 	c.conn.ExpirePriorities(now - c.thread.H2.Timeouts.Priority)
+	shed := false
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
 		share := ackedShare
@@ -426,28 +427,27 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 			// connection sent.
 			share += max(0, sentShare-(s.Sent()-st.lastSent))
 		}
-		st.progressMark -= share
-		progress := s.Sent() - st.progressMark
+		st.credit += share
 		active := s.Sent() != st.lastSent || share > 0
 		st.lastSent = s.Sent()
 		if st.lingerBudget != nil && s.Buffered() == 0 {
 			st.endLinger(now)
 			return
 		}
-		if s.Buffered() == 0 || progress >= minProgress {
-			st.progressMark, st.stalledSince = s.Sent(), now
+		if s.Buffered() == 0 {
+			st.progress, st.stalledSince = loop.Progress{}, now
 			return
 		}
-		if !active && now-st.stalledSince >= c.thread.H2.Timeouts.Check {
+		if active {
+			st.stalledSince = now
+		} else if now-st.stalledSince >= c.thread.H2.Timeouts.Check {
 			c.stalledStreams++
 		}
-		if now-st.stalledSince < stall {
+		cause := st.progress.CheckClient(c.thread.Loop, s.Sent()+st.credit, st)
+		if cause == nil {
 			return
 		}
-		cause := loop.ErrStalled
-		if progress > 0 {
-			cause = loop.ErrSlow
-		}
+		_, shed = errors.AsType[*loop.Shortage](cause)
 		st.resetStream(h2.Cancel)
 		if st.exchange == nil {
 			c.recycle(st)
@@ -455,6 +455,9 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 		}
 		st.exchange.ClientFailed(streamError(cause))
 	})
+	if shed && c.conn.Streams() == 0 {
+		c.conn.Close(h2.NoError) // the connection itself may be what others need
+	}
 	c.reportStalled()
 }
 
@@ -515,6 +518,6 @@ func (c *ServerH2) unregister() {
 	c.thread.Clients.remove(c)
 }
 
-func (c *ServerH2) index() *int { return &c.listIndex }
+func (c *ServerH2) index() *int32 { return &c.listIndex }
 
 func (c *ServerH2) clientInfo() *Client { return c.client }

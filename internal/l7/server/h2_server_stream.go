@@ -20,7 +20,6 @@ type StreamH2 struct {
 	exchange *engine.Exchange // nil after the exchange has ended
 	streamRequest
 
-	progressMark int64 // stream.Sent() when the client last met the minimum read rate
 	lastSent     int64 // stream.Sent() at the last check
 	stalledSince time.Duration
 	noWindow     bool // the stream began without a flow control window
@@ -62,6 +61,7 @@ func (st *StreamH2) SendHead(res *l7.Response, end bool) {
 		return
 	}
 	conn := st.Conn.conn
+	st.setWriteTimeout(st.exchange.WriteTimeout())
 	conn.SetPriority(st.stream, responsePriority(st.stream.Priority(), res))
 	if st.tunnel == httpmsg.TunnelRequested {
 		st.sendTunnelHead(res, end)
@@ -207,7 +207,7 @@ func (st *StreamH2) Done() {
 // streamError returns the error of a request whose stream ended early. It distinguishes
 // clients that cancelled or disconnected from those that violated the protocol.
 func streamError(err error) *l7.Error {
-	e := &l7.Error{Status: 499, Source: l7.FromClient, Reason: lb.ClientAbort, Err: err}
+	e := engine.ClientError(err)
 	var stream *h2.StreamError
 	var conn *h2.ConnError
 	switch {
@@ -224,12 +224,6 @@ func streamError(err error) *l7.Error {
 		case h2.NoError: // the proxy closed the connection after a timeout
 			e.Status, e.Reason = 408, lb.ClientTimeout
 		}
-	case errors.Is(err, loop.ErrSlow):
-		e.Status, e.Reason = 408, lb.SlowClient
-	case errors.Is(err, loop.ErrStalled):
-		e.Status, e.Reason = 408, lb.ClientTimeout
-	case errors.Is(err, loop.ErrMemoryPressure):
-		e.Status, e.Reason = 408, lb.MemoryLimit
 	}
 	return e
 }

@@ -24,7 +24,7 @@ type ServerH3 struct {
 	client    *Client
 	control   *quic.Stream // the server's control stream
 	timer     loop.Timer
-	listIndex int // position in Thread.Clients
+	listIndex int32 // position in Thread.Clients
 
 	Streams          []*streamH3
 	nextID           uint64 // greater than the stream ID of every request so far
@@ -416,7 +416,7 @@ func (c *ServerH3) Closed(err error) {
 
 func (c *ServerH3) clientAddr() netip.AddrPort { return c.client.peer() }
 
-func (c *ServerH3) index() *int { return &c.listIndex }
+func (c *ServerH3) index() *int32 { return &c.listIndex }
 
 func (c *ServerH3) clientInfo() *Client { return c.client }
 

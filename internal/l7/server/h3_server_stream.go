@@ -39,11 +39,9 @@ type streamH3 struct {
 
 	timer    loop.Timer // runs while Delayed is set
 	openedAt time.Duration
-	// checkedAt is when the current measurement of the client's read rate began. While the stream lingers, checkedAt is
-	// the time of the last input instead.
-	checkedAt    time.Duration
-	progressMark int64 // stream.Sent() at checkedAt
-	lastSent     int64 // stream.Sent() at the last check
+	// checkedAt is when the stream was opened or, while it lingers, when its last input arrived.
+	checkedAt time.Duration
+	lastSent  int64 // stream.Sent() at the last check
 
 	lingerBudget *lingerBudget // non-nil while the rest of the request is being discarded
 }
@@ -344,7 +342,7 @@ func (st *streamH3) check(now time.Duration, share int64) {
 	sent := st.stream.Sent() - st.lastSent
 	st.lastSent += sent
 	if sent < share && st.stream.MayBeOvertaken() {
-		st.progressMark -= share - sent
+		st.credit += share - sent
 		sent = share
 	}
 	t := st.conn.thread
@@ -362,20 +360,19 @@ func (st *streamH3) check(now time.Duration, share int64) {
 		return
 	}
 	st.checkStalled(sent)
-	progress, stall := st.stream.Sent()-st.progressMark, t.H3.Timeouts.Stall
-	if st.stream.Buffered() == 0 || progress >= t.Loop.MinBytes(stall) {
-		st.checkedAt, st.progressMark = now, st.stream.Sent()
+	if st.stream.Buffered() == 0 {
+		st.progress = loop.Progress{}
 		return
 	}
-	if waited < stall {
+	cause := st.progress.CheckClient(t.Loop, st.stream.Sent()+st.credit, st)
+	if cause == nil {
 		return
-	}
-	cause := loop.ErrStalled
-	if progress > 0 {
-		cause = loop.ErrSlow
 	}
 	st.reset(h3.RequestCancelled)
 	st.fail(streamError(cause))
+	if _, shed := errors.AsType[*loop.Shortage](cause); shed && len(st.conn.Streams) == 0 {
+		st.conn.Drain() // the connection itself may be what others need
+	}
 }
 
 // checkStalled marks the stream as stalled if it had output waiting at both this check and the last, and sent nothing
@@ -412,6 +409,7 @@ func (st *streamH3) SendHead(res *l7.Response, end bool) {
 		return
 	}
 	encoder := st.conn.thread.H3.encoder
+	st.writeTimeout = st.exchange.WriteTimeout()
 	st.setPriority(responsePriority(st.priority, res))
 	status := res.Status
 	if st.tunnel == httpmsg.TunnelRequested {

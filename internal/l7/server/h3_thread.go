@@ -50,8 +50,6 @@ type TimeoutsH3 struct {
 	Unused time.Duration
 	// Check is the interval between checks on a connection.
 	Check time.Duration
-	// Stall is the time within which a client must read some of the output that is waiting for it.
-	Stall time.Duration
 	// LateEnd is how long to hold back a request without a Content-Length, to see whether a body follows its head.
 	LateEnd time.Duration
 	// GoawayDelay is the time between the first GOAWAY, which still allows new requests, and the final one.
@@ -66,7 +64,6 @@ var defaultTimeoutsH3 = TimeoutsH3{
 	idle:        time.Minute,
 	Unused:      engine.DefaultTimeoutsH2.Idle,
 	Check:       5 * time.Second,
-	Stall:       30 * time.Second,
 	LateEnd:     200 * time.Millisecond,
 	GoawayDelay: time.Second,
 	Leave:       5 * time.Second,

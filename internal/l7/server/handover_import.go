@@ -193,6 +193,7 @@ func (t *Thread) adoptH1(from *handover.Client, c *Client) *ServerH1 {
 	h := from.H1
 	s := &ServerH1{thread: t, client: c, RequestCount: h.Requests, noPreface: h.Requests > 0 || c.security != nil && c.security.ALPN != ""}
 	s.Transport = from.Socket.AttachClient(t.Loop, &s.conn, s)
+	s.setWriteTimeout(t.adoptedWriteTimeout())
 	t.Loop.Set(&s.timer, cmp.Or(h.IdleLeft, s.idleTimeout()), s)
 	if len(h.Unread) > 0 {
 		s.queueInput(h.Unread)
@@ -228,10 +229,11 @@ func (t *Thread) adoptH2(from *handover.Client, cl *Client) *ServerH2 {
 	c.conn = h2.Import(h.Conn, c, now)
 	c.conn.UseSpares(&c.thread.SparesH2)
 	c.conn.Allow(0)
+	c.writeTimeout = t.adoptedWriteTimeout()
 	c.conn.Each(func(s *h2.Stream) {
 		st := c.newStream()
 		st.link(s)
-		st.stalledSince, st.progressMark, st.lastSent = now, s.Sent(), s.Sent()
+		st.stalledSince, st.lastSent, st.writeTimeout = now, s.Sent(), c.writeTimeout
 	})
 	return c
 }
@@ -290,6 +292,7 @@ func (s *ServerH1) adoptExchange(from *handover.Exchange, p *engine.Place) *engi
 	req.request = s.client.requestOf(from)
 	req.exchange = s.thread.ImportExchange(s, &req.request, from, p)
 	req.exchange.Owner = &s.owner
+	s.setWriteTimeout(req.exchange.WriteTimeout())
 	if from.IsTunnel() {
 		s.state, s.closeAfterResponse = serverTunnel, true
 		if from.Response.Complete {
@@ -309,5 +312,6 @@ func (st *StreamH2) adoptExchange(from *handover.Exchange, p *engine.Place) *eng
 	}
 	st.exchange = st.Conn.thread.ImportExchange(st, &st.request, from, p)
 	st.exchange.Pacer = &st.Conn.pacer
+	st.setWriteTimeout(st.exchange.WriteTimeout())
 	return st.exchange
 }

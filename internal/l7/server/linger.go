@@ -1,10 +1,10 @@
 package server
 
 import (
+	"math"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/loop"
-	"github.com/cirque-lb/lb/internal/l7/memlimit"
 )
 
 // lingerBudget limits how long the proxy keeps reading a request after the response is complete. The proxy keeps
@@ -42,33 +42,19 @@ func (l *lingerBudget) spend(t *Thread, c *Client, n int) bool {
 		l.spanStart, l.spanBytes = now, 0
 	}
 	limit := t.Engine.View.Load().Config.Limits.Linger
-	if c.nearLimit() {
+	if t.shortageFor(c) != nil {
 		limit = min(limit, shortLinger)
 	}
 	return now-l.startedAt >= limit
 }
 
-// nearLimit reports whether new clients may soon be rejected. That is the case if memory is short, or if usage has
-// reached 7/8 of a limit. The limits are limits.connections, the listener's connection limit and the number of file
-// descriptors.
-func (c *Client) nearLimit() bool {
-	p := c.Server
-	v := p.View.Load()
-	descriptors, all := p.BackendDescriptor.Load(), v.Config.Limits.Connections
-	if p.Memory.Level.Load() > memlimit.Normal || p.Connections.Load() >= descriptors-descriptors/8 ||
-		p.Limits.Count(c.total) >= all-all/8 {
-		return true
-	}
-	l := v.Listeners[c.Listener]
-	if l == nil || l.Config.Connections == 0 {
-		return false
-	}
-	return p.Limits.Count(c.ofListener) >= l.Config.Connections-l.Config.Connections/8
-}
-
 // keepLingering reports whether a silent connection stays open because its peer has not acknowledged all output yet.
 // Closing a socket with unread input would discard the unacknowledged output.
-func (t *Thread) keepLingering(tr loop.Transport, rounds *uint16) bool {
+func (t *Thread) keepLingering(tr loop.Transport, limits loop.WriteLimits, rounds *uint16) bool {
 	*rounds++
-	return tr.Unacked() > 0 && time.Duration(*rounds)*t.Server.Timeouts.Linger <= lingerLongest
+	longest := lingerLongest
+	if limits.Shortage() == nil {
+		longest = max(longest, limits.WriteTimeout().After)
+	}
+	return tr.Unacked() > 0 && *rounds < math.MaxUint16 && time.Duration(*rounds)*t.Server.Timeouts.Linger <= longest
 }

@@ -246,9 +246,9 @@ func (srv *Server) OpenCounter(listener string) *atomic.Int64 {
 
 // ClientConn is a client connection of any protocol.
 type ClientConn interface {
-	Drain()      // ask the client to leave; close the connection when it is idle
-	ForceClose() // end its requests and close it now
-	index() *int // position in Thread.Clients
+	Drain()        // ask the client to leave; close the connection when it is idle
+	ForceClose()   // end its requests and close it now
+	index() *int32 // position in Thread.Clients
 	clientAddr() netip.AddrPort
 	clientInfo() *Client
 }
@@ -268,18 +268,18 @@ func (l *clientList) add(c ClientConn) {
 	if l.Length == len(l.pages)*clientPage {
 		l.pages = append(l.pages, new([clientPage]ClientConn))
 	}
-	*c.index() = l.Length
+	*c.index() = int32(l.Length)
 	*l.At(l.Length) = c
 	l.Length++
 }
 
 func (l *clientList) remove(c ClientConn) {
-	i, last := *c.index(), l.Length-1
+	i, last := int(*c.index()), l.Length-1
 	if i > last || *l.At(i) != c {
 		return
 	}
 	lastConn := *l.At(last)
-	*l.At(i), *lastConn.index() = lastConn, i
+	*l.At(i), *lastConn.index() = lastConn, int32(i)
 	*l.At(last) = nil
 	l.Length--
 }

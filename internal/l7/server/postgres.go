@@ -28,7 +28,7 @@ type postgresConn struct {
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // position in Thread.Clients
+	listIndex int32 // position in Thread.Clients
 	closed    bool
 
 	declinedGSS bool
@@ -235,7 +235,7 @@ func (p *postgresConn) Drain() {} // nothing to do: the connection is about to b
 
 func (p *postgresConn) clientAddr() netip.AddrPort { return p.client.peer() }
 
-func (p *postgresConn) index() *int { return &p.listIndex }
+func (p *postgresConn) index() *int32 { return &p.listIndex }
 
 func (p *postgresConn) clientInfo() *Client { return p.client }
 

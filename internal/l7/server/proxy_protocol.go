@@ -20,7 +20,7 @@ type proxyHeaderConn struct {
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // position in Thread.Clients
+	listIndex int32 // position in Thread.Clients
 }
 
 // readProxyHeader reads a connection's PROXY header, and then serves the connection.
@@ -103,7 +103,7 @@ func (p *proxyHeaderConn) ForceClose() {
 	p.client.closed()
 }
 
-func (p *proxyHeaderConn) index() *int { return &p.listIndex }
+func (p *proxyHeaderConn) index() *int32 { return &p.listIndex }
 
 func (p *proxyHeaderConn) clientInfo() *Client { return p.client }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -18,6 +19,10 @@ type streamRequest struct {
 	authority    h1.Authority
 	tunnel       httpmsg.TunnelH2
 	generatedKey bool // the client sent no Sec-WebSocket-Key
+
+	writeTimeout loop.Timeout
+	progress     loop.Progress
+	credit       int64 // bytes that count as read, because the client was reading other output of the connection
 }
 
 // build builds the exchange's request from the head h.

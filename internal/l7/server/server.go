@@ -8,11 +8,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"weak"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quic"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/state"
@@ -77,6 +80,10 @@ type Thread struct {
 	// adoptedInfo is the last handed-over client's info. Later clients share it if their info is equal.
 	adoptedInfo *ListenerInfo
 	drainBegan  time.Duration // loop time
+
+	// longestIdle caches the result of adoptedWriteTimeout for one configuration.
+	longestIdle   loop.Timeout
+	longestIdleOf weak.Pointer[config.Config]
 
 	// These are the loop times at which the latest drain of the node, and of each draining listener, began.
 	nodeDrainBegan     time.Duration
@@ -161,7 +168,7 @@ const (
 	headTimeout      = 10 * time.Second // from the first byte of a request's head to its last
 	keepAliveTimeout = 75 * time.Second // between requests
 	lingerTimeout    = 5 * time.Second  // the longest silence while the proxy discards the rest of a request
-	lingerLongest    = 30 * time.Second // the longest wait for a client to acknowledge the end of a response
+	lingerLongest    = 30 * time.Second // the wait for a client to acknowledge the end of a response, during a shortage
 	HandshakeTimeout = 10 * time.Second // for a TLS handshake or a PROXY header
 )
 

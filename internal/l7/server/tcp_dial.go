@@ -294,6 +294,9 @@ func (d *tcpDial) Fence(current *engine.View, reason lb.Reason) {
 
 func (d *tcpDial) PermitHolder() engine.PermitHolder {
 	h := engine.PermitHolder{Since: d.startedAt, Loss: engine.LossOfWork, Preempt: func() { d.Abort(lb.Overload) }}
+	if c, ok := d.user.(engine.StalledClient); ok {
+		h.Stalled = c.Stalled()
+	}
 	if !d.view.Trusts(d.client.Addr().Unmap()) { // leave it unset for a trusted proxy, which carries many clients
 		h.Network = fairshare.Network(d.client.Addr())
 	}

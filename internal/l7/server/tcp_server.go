@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/loop"
@@ -27,7 +26,7 @@ type tcpProxy struct {
 	clientEnd   tcpEnd
 	backendEnd  tcpEnd
 	timer       loop.Timer
-	listIndex   int // position in Thread.Clients
+	listIndex   int32 // position in Thread.Clients
 	startedAt   time.Duration
 	received    []byte // bytes that were read from the client before the proxy was created
 	finished    bool
@@ -219,7 +218,7 @@ func (e *tcpEnd) Writable() {
 func (e *tcpEnd) Ended(err error) {
 	e.readClosed = true
 	p := e.proxy
-	if e != &p.clientEnd && !e.peer.readClosed {
+	if e != &p.clientEnd && !e.peer.readClosed && !loop.GaveUp(err) {
 		p.upstream.backendClosed()
 	}
 	switch {
@@ -230,9 +229,9 @@ func (e *tcpEnd) Ended(err error) {
 		// no error. If this side is the backend, its data may still be truncated, so warn the client with a reset.
 		p.finish(nil, e == &p.backendEnd)
 	case err != io.EOF && e == &p.clientEnd:
-		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})
+		p.Finish(engine.ClientError(err))
 	case err != io.EOF:
-		p.Finish(&l7.Error{Source: l7.FromUpstream, Reason: lb.UpstreamReset, Err: err})
+		p.Finish(engine.BackendError(err))
 	case e.peer.readClosed:
 		p.Finish(nil)
 	default:
@@ -242,7 +241,8 @@ func (e *tcpEnd) Ended(err error) {
 
 // Expired implements loop.Expirer: it ends a connection that has been idle for too long.
 func (p *tcpProxy) Expired(*loop.Timer) {
-	if left := loop.IdleLeft(p.clientEnd.transport, p.idleTimeout); left > 0 {
+	left := max(loop.IdleLeft(p.clientEnd.transport, p.idleTimeout), loop.IdleLeft(p.backendEnd.transport, p.idleTimeout))
+	if left > 0 {
 		p.thread.Loop.Set(&p.timer, left, p)
 		return
 	}
@@ -337,7 +337,7 @@ func (p *tcpProxy) ForceClose() {
 	p.Finish(&l7.Error{Reason: p.thread.CloseReason(p.client.addr)})
 }
 
-func (p *tcpProxy) index() *int { return &p.listIndex }
+func (p *tcpProxy) index() *int32 { return &p.listIndex }
 
 func (p *tcpProxy) clientInfo() *Client { return p.client }
 

@@ -20,7 +20,7 @@ type HandshakeConn struct {
 	thread    *Thread
 	client    *Client
 	timer     loop.Timer
-	listIndex int // position in Thread.Clients
+	listIndex int32 // position in Thread.Clients
 	closed    bool
 	// hasRoutes is set if the listener serves HTTP. Otherwise the decrypted stream is relayed to a pool.
 	hasRoutes bool
@@ -125,7 +125,7 @@ func (s *HandshakeConn) ForceClose() {
 	}
 }
 
-func (s *HandshakeConn) index() *int { return &s.listIndex }
+func (s *HandshakeConn) index() *int32 { return &s.listIndex }
 
 func (s *HandshakeConn) clientInfo() *Client { return s.client }
 

@@ -22,7 +22,7 @@ type helloConn struct {
 	client    *Client
 	listener  *engine.Listener
 	timer     loop.Timer
-	listIndex int // position in Thread.Clients
+	listIndex int32 // position in Thread.Clients
 }
 
 // readHello reads a connection's ClientHello, and then serves the connection.
@@ -133,6 +133,6 @@ func (h *helloConn) Drain() {}
 
 func (h *helloConn) clientAddr() netip.AddrPort { return h.client.peer() }
 
-func (h *helloConn) index() *int { return &h.listIndex }
+func (h *helloConn) index() *int32 { return &h.listIndex }
 
 func (h *helloConn) clientInfo() *Client { return h.client }

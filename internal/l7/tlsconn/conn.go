@@ -322,6 +322,11 @@ func (c *Conn) Writable() {
 	}
 }
 
+// WriteTimeout and Shortage implement loop.WriteLimits.
+func (c *Conn) WriteTimeout() loop.Timeout { return loop.LimitsOf(c.user).WriteTimeout() }
+
+func (c *Conn) Shortage() *loop.Shortage { return loop.LimitsOf(c.user).Shortage() }
+
 // SetUser implements loop.Transport, as do the exported methods below.
 func (c *Conn) SetUser(u loop.User) {
 	c.user = u
@@ -423,6 +428,8 @@ func (c *Conn) RTT() time.Duration { return c.raw.RTT() }
 func (c *Conn) LimitUnacked(limit time.Duration) { c.raw.LimitUnacked(limit) }
 
 func (c *Conn) SinceSent() time.Duration { return c.raw.SinceSent() }
+
+func (c *Conn) Stalled() time.Duration { return c.raw.Stalled() }
 
 func (c *Conn) Blocked() bool { return c.raw.Blocked() }
 
