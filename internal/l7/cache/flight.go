@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -263,5 +264,6 @@ func (r *Reader) TimedOut() {
 		return
 	}
 	o.Release()
-	r.failWith(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
+	err := errors.New("lbd stopped waiting for the cache's fetch (timeout.request)")
+	r.failWith(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Err: err})
 }

@@ -236,6 +236,7 @@ type Exchange struct {
 	readsAhead         bool // the pool buffers the response; see mayReadAhead
 	backlog            backlog
 	tunnel             bool           // a 101 has arrived, so bytes flow both ways and bypass the filters
+	tunnelExpired      bool           // the tunnel was idle for too long, which is logged but is no failure
 	responseH1         *responseState // storage for a response from an HTTP/1 backend
 	responseH2         l7.Response    // storage for a response from an HTTP/2 backend
 	unsentBody         []byte         // the rest of a generated body while the response is paused

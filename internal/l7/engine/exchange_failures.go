@@ -19,10 +19,14 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 	if !failed && x.redirectsToItself() {
 		cause.Reason, cause.Rejected, failed = stats.RedirectLoop, true, true
 	}
-	if !failed {
+	switch {
+	case failed:
+		x.Thread.Tally.Failed(x.configuredRoute(), cause)
+	case wasCut(o):
+		cause.Rejected = o.Source == l7.FromClient
+	default:
 		return
 	}
-	x.Thread.Tally.Failed(x.configuredRoute(), cause)
 	if x.rejectedByServer && IsMalformed(cause.Reason) { // the server has already listed it, along with its first bytes
 		return
 	}
@@ -31,6 +35,16 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 		entry.Error = x.callMessage()
 	}
 	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, o.Err)
+}
+
+// wasCut reports whether lbd has ended a transfer because of a timeout or a limit. Its status may be 200, so it is
+// listed even if it does not count as a failure.
+func wasCut(o *telemetry.Record) bool {
+	switch o.Reason {
+	case lb.ClientTimeout, lb.SlowClient, lb.UpstreamTimeout, lb.Overload, lb.MemoryLimit, lb.ConnectionLimit, lb.NoDescriptors:
+		return o.Status != 0 || o.Pool != ""
+	}
+	return false
 }
 
 // IsMalformed reports whether a reason means that the request violates HTTP.
@@ -51,13 +65,14 @@ func (x *Exchange) recordRetry(e *l7.Error) {
 	}
 	entry := x.failedRequest(stats.Cause{Pool: x.Backend.Pool.Name, Backend: x.Backend.Address, Status: e.Status, Reason: e.Reason})
 	entry.Retried = true
-	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, e.Err)
+	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, explained(e.Err, e.Reason))
 }
 
 // RecordConnection counts and logs a connection that carries no requests. A failed connection is also added to the list
 // of failures.
 func (t *Thread) RecordConnection(o *telemetry.Record) {
-	if cause, failed := o.Cause(); failed {
+	o.Err = explained(o.Err, o.Reason)
+	if cause, failed := o.Cause(); failed || wasCut(o) {
 		cause.Rejected = cause.Pool == "" // without a pool, lbd itself turned the connection away
 		t.FailedRequests.Add(nil, &stats.FailedRequest{Time: t.Loop.Time(), Listener: o.Listener, Client: o.Client, Cause: cause}, o.Err)
 	}

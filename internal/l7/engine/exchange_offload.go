@@ -115,7 +115,7 @@ func (x *Exchange) offloadWithin(
 ) {
 	owner := stock.Of(&x.Session).ShareOwner()
 	if !running.Acquire(owner, limit) {
-		then(nil, &l7.Error{Status: 503, Reason: lb.Overload})
+		then(nil, &l7.Error{Status: 503, Reason: lb.Overload, Err: errManyBlocking})
 		return
 	}
 	x.startPhase(running, owner, phase, then)

@@ -339,7 +339,7 @@ func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
 func (x *Exchange) responseTimedOut() {
 	e := &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Failure: l7.FailedTimeout}
 	extra := x.extraWait
-	x.extraWait = 0
+	x.extraWait, e.Err = 0, x.responseTimeoutError(extra)
 	switch {
 	case extra == 0 && x.streamWait() > 0:
 		x.setTimer(waitResponseHead, x.streamWait())

@@ -190,7 +190,12 @@ func (x *Exchange) deadlineExceeded() {
 	if x.responsePaused || x.wait == waitRequestBody && !x.requestPaused {
 		e = &l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout}
 	}
-	if d := x.Deadline - x.StartedAt; d < shortDeadline && d < x.Timeout.Total {
+	e.Err = TimeoutError("the end of the response", "timeout.total", x.Timeout.Total)
+	d := x.Deadline - x.StartedAt
+	if d < x.Timeout.Total && x.Session.Request.Header.Has("grpc-timeout") {
+		e.Err = errClientDeadline
+	}
+	if d < shortDeadline && d < x.Timeout.Total {
 		x.abandon()
 		if d < h2.Hasty {
 			x.Downstream.CountAsReset()
@@ -222,8 +227,13 @@ func (x *Exchange) requestBodyTimedOut() {
 		return
 	}
 	e := &l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout}
+	key, after := "timeout.idle", x.requestIdleTimeout()
+	if after > x.Timeout.Idle {
+		key = "timeout.request"
+	}
+	e.Err = TimeoutError("the request's body", key, after)
 	if x.bodyTooSlow {
-		e.Reason = lb.SlowClient
+		e.Reason, e.Err = lb.SlowClient, loop.ErrSlow
 	}
 	x.abortAttempt()
 	x.Fail(e)
@@ -236,7 +246,12 @@ func (x *Exchange) responseBodyTimedOut() {
 		x.RestartTimer()
 		return
 	}
-	x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true})
+	key, after := "timeout.idle", x.responseIdleTimeout()
+	if x.allowsSilence() && after > x.Timeout.Idle {
+		key = "timeout.tunnel"
+	}
+	err := TimeoutError("the response's body", key, after)
+	x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Err: err})
 }
 
 // streamSilence is how long a streaming backend may stay silent by default, both before the response head and between
@@ -269,10 +284,14 @@ func (x *Exchange) hasClient() bool {
 //
 // Other requests are better served by a retry.
 func (x *Exchange) streamWait() time.Duration {
-	req := x.Session.Request
-	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)
-	if !mayBeSlow || !x.hasClient() || !x.Timeout.DefaultRequest {
+	if !x.mayRespondLate() || !x.Timeout.DefaultRequest {
 		return 0
 	}
 	return max(0, x.requestSentAt+streamSilence-x.Thread.Loop.Now())
+}
+
+func (x *Exchange) mayRespondLate() bool {
+	req := x.Session.Request
+	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)
+	return mayBeSlow && x.hasClient()
 }

@@ -90,6 +90,7 @@ func (x *Exchange) tunnelTimedOut() {
 		}
 	}
 	if left == 0 {
+		x.tunnelExpired = true
 		x.Finish(nil)
 		return
 	}

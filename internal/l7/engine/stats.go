@@ -108,7 +108,9 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	}
 	switch e := x.Failure; {
 	case e != nil:
-		o.Reason, o.Source, o.Err = e.Reason, e.Source, e.Err
+		o.Reason, o.Source, o.Err = e.Reason, e.Source, explained(e.Err, e.Reason)
+	case x.tunnelExpired:
+		o.Err = TimeoutError("data", "timeout.tunnel", x.Timeout.Tunnel)
 	case x.generated && !(x.Route != nil && (x.Route.Config.Redirect != nil || x.Route.Config.Respond != nil)):
 		o.Reason = lb.FilterAnswer
 	}

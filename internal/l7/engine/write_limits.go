@@ -15,7 +15,7 @@ import (
 // WriteTimeout returns how long the client or the backend may leave output unread. It does not use the session, which a
 // filter may be changing on another goroutine.
 func (x *Exchange) WriteTimeout() loop.Timeout {
-	idle, tunnel := loop.DefaultWriteTimeout, x.tunnelTimeout()
+	idle, tunnel := loop.DefaultWriteTimeout, loop.Timeout{Key: "timeout.tunnel", After: x.Timeout.Tunnel}
 	if !x.Timeout.DefaultIdle && x.Timeout.Idle > 0 {
 		idle.After = x.Timeout.Idle
 	}
@@ -26,10 +26,6 @@ func (x *Exchange) WriteTimeout() loop.Timeout {
 		return idle.Longer(tunnel)
 	}
 	return idle
-}
-
-func (x *Exchange) tunnelTimeout() loop.Timeout {
-	return loop.Timeout{Key: "timeout.tunnel", After: x.Timeout.Tunnel}
 }
 
 // descriptorsShortFor spans two checks of each stalled transfer.

@@ -130,7 +130,7 @@ func (k *issuerKeys) await(s *l7.Session, arrival <-chan struct{}) error {
 	}
 	owner := stock.Of(s).ShareOwner()
 	if !k.waiting.Acquire(owner, maxAwaiting) {
-		return &l7.Error{Status: 503, Reason: lb.Overload}
+		return &l7.Error{Status: 503, Reason: lb.Overload, Err: errors.New("lbd is at its fixed limit of requests that wait for keys")}
 	}
 	defer k.waiting.Release(owner)
 	select {

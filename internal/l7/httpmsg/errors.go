@@ -2,6 +2,7 @@ package httpmsg
 
 import (
 	"errors"
+	"fmt"
 
 	"golang.org/x/sys/unix"
 
@@ -22,9 +23,9 @@ func RequestError(err error) *l7.Error {
 	case h1.BadFraming, h1.Truncated:
 		e.Reason = lb.BadFraming
 	case h1.TooLarge:
-		e.Reason = lb.HeadTooLarge
+		e.Reason, e.Err = lb.HeadTooLarge, fmt.Errorf("%w (lbd's limits.head and limits.fields)", err)
 	case h1.URITooLong:
-		e.Reason = lb.URITooLong
+		e.Reason, e.Err = lb.URITooLong, fmt.Errorf("%w (lbd's limits.uri)", err)
 	case h1.MethodRejected:
 		e.Reason = lb.MethodRejected
 	case h1.VersionRejected:

@@ -51,11 +51,6 @@ func (t Timeout) Longer(other Timeout) Timeout {
 	return t
 }
 
-// Expired returns the error for the log line of something that t has ended.
-func (t Timeout) Expired(waitedFor string) error {
-	return fmt.Errorf("lbd stopped waiting for %s after %v (%s)", waitedFor, t.After, t.Key)
-}
-
 // WriteLimits says how long a peer may leave output unread. A User may implement it. The loop asks only while output is
 // blocked, but also after Conn.Finish.
 type WriteLimits interface {

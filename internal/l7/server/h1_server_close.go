@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"io"
 
 	"github.com/cirque-lb/lb"
@@ -168,7 +169,7 @@ func (s *ServerH1) Expired(*loop.Timer) {
 	case s.state == serverHead && !s.thread.Draining && s.thread.ExcusesSilence():
 		s.thread.Loop.Set(&s.timer, s.thread.headTimeout(s.client), s)
 	case s.state == serverHead && s.Req != nil && s.Req.headTimed:
-		s.reject(&l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout})
+		s.reject(&l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout, Err: errHeadTimeout})
 	case s.Transport.Buffered() > 0: // the client is still reading; the loop closes the connection if the client is too slow
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 	case (s.state == serverLinger || s.outwaitsKernel()) && s.thread.keepLingering(s.Transport, s, &s.lingerRounds):
@@ -179,6 +180,8 @@ func (s *ServerH1) Expired(*loop.Timer) {
 		s.closeNow()
 	}
 }
+
+var errHeadTimeout = errors.New("lbd stopped waiting for the rest of a head or frame (head_timeout)")
 
 // ForceClose implements ClientConn: it ends the current exchange and the connection.
 func (s *ServerH1) ForceClose() {

@@ -63,6 +63,8 @@ type ServerH2 struct {
 // streams. For example, a connection with 150 open streams may have 250 exchanges.
 const maxActiveRequests = 200
 
+var errManyActive = errors.New("lbd is at its fixed limit of unfinished requests on one connection")
+
 // maxReadH2 is the usual limit on the size of a read. Parsing thousands of small frames at once would delay other
 // connections. Uploads may exceed the limit, because body data is cheap to parse: if one read contained n bytes of body
 // data, the next read may take 2n bytes.
@@ -216,7 +218,7 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		return
 	}
 	if c.activeRequests > max(maxActiveRequests, c.conn.Streams()+maxActiveRequests/2) {
-		st.exchange.Reject(&st.request, &l7.Error{Status: 503, Reason: lb.Overload})
+		st.exchange.Reject(&st.request, &l7.Error{Status: 503, Reason: lb.Overload, Err: errManyActive})
 		return
 	}
 	st.noteWindow()

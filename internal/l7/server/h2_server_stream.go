@@ -222,7 +222,7 @@ func streamError(err error) *l7.Error {
 		case h2.EnhanceYourCalm:
 			e.Reason = lb.StreamBudget
 		case h2.NoError: // the proxy closed the connection after a timeout
-			e.Status, e.Reason = 408, lb.ClientTimeout
+			e.Status, e.Reason, e.Err = 408, lb.ClientTimeout, errHeadTimeout
 		}
 	}
 	return e

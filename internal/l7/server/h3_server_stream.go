@@ -355,7 +355,7 @@ func (st *streamH3) check(now time.Duration, share int64) {
 	}
 	if !st.began {
 		if waited >= t.headTimeout(st.conn.client) {
-			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the timeout"})
+			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: errHeadTimeout.Error()})
 		}
 		return
 	}

@@ -246,7 +246,8 @@ func (p *tcpProxy) Expired(*loop.Timer) {
 		p.thread.Loop.Set(&p.timer, left, p)
 		return
 	}
-	p.Finish(nil)
+	// The error has no reason, so it is logged without counting as a failure.
+	p.finish(&l7.Error{Err: engine.TimeoutError("data", "idle_timeout", p.idleTimeout)}, false)
 }
 
 // Finish closes both sides and logs the connection. Without an error, buffered bytes are still written. After an error,
@@ -261,7 +262,7 @@ func (p *tcpProxy) finish(e *l7.Error, resetsClient bool) {
 	p.thread.Loop.Stop(&p.timer)
 	p.record(e)
 	if p.upstream.backend != nil && !p.upstream.isQueued() {
-		p.backendEnd.close(e != nil)
+		p.backendEnd.close(e != nil && e.Reason != "")
 	}
 	p.upstream.Close()
 	p.clientEnd.close(resetsClient)

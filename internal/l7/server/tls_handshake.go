@@ -110,7 +110,7 @@ func (s *HandshakeConn) Expired(*loop.Timer) {
 	s.ForceClose()
 }
 
-var errSlowHandshake = errors.New("the client did not complete the handshake in time")
+var errSlowHandshake = errors.New("the client did not complete the handshake in time, so lbd closed the connection")
 
 // Drain does nothing. During a drain, the connection will close after its first response anyway.
 func (s *HandshakeConn) Drain() {}
