@@ -429,8 +429,8 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 			// connection sent.
 			share += max(0, sentShare-(s.Sent()-st.lastSent))
 		}
-		st.credit += share
-		active := s.Sent() != st.lastSent || share > 0
+		sent := s.Sent() - st.lastSent
+		active := sent > 0 || share > 0
 		st.lastSent = s.Sent()
 		if st.lingerBudget != nil && s.Buffered() == 0 {
 			st.endLinger(now)
@@ -445,7 +445,7 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 		} else if now-st.stalledSince >= c.thread.H2.Timeouts.Check {
 			c.stalledStreams++
 		}
-		cause := st.progress.CheckClient(c.thread.Loop, s.Sent()+st.credit, st)
+		cause := st.checkReader(c.thread.Loop, s.Sent(), sent, share, st)
 		if cause == nil {
 			return
 		}

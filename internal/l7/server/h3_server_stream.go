@@ -341,9 +341,9 @@ func (st *streamH3) reset(code h3.ErrCode) {
 func (st *streamH3) check(now time.Duration, share int64) {
 	sent := st.stream.Sent() - st.lastSent
 	st.lastSent += sent
+	var credit int64
 	if sent < share && st.stream.MayBeOvertaken() {
-		st.credit += share - sent
-		sent = share
+		credit = share - sent
 	}
 	t := st.conn.thread
 	waited := now - st.checkedAt
@@ -359,12 +359,12 @@ func (st *streamH3) check(now time.Duration, share int64) {
 		}
 		return
 	}
-	st.checkStalled(sent)
+	st.checkStalled(sent + credit)
 	if st.stream.Buffered() == 0 {
 		st.progress = loop.Progress{}
 		return
 	}
-	cause := st.progress.CheckClient(t.Loop, st.stream.Sent()+st.credit, st)
+	cause := st.checkReader(t.Loop, st.lastSent, sent, credit, st)
 	if cause == nil {
 		return
 	}

@@ -22,7 +22,8 @@ type streamRequest struct {
 
 	writeTimeout loop.Timeout
 	progress     loop.Progress
-	credit       int64 // bytes that count as read, because the client was reading other output of the connection
+	// These count the bytes that the client has read of the connection's other output; see checkReader.
+	credit, newCredit int64
 }
 
 // build builds the exchange's request from the head h.

@@ -77,3 +77,19 @@ func (t *Thread) shortageFor(c *Client) *loop.Shortage {
 
 // isNear reports whether 7/8 of a limit are used. A limit of 0 means none.
 func isNear(used, limit int) bool { return limit > 0 && used >= limit-limit/8 }
+
+// minCredit exceeds what the replies to a few PINGs amount to.
+const minCredit = 1 << 10
+
+// checkReader returns the reason to end a stream whose output waits, or nil. The stream has sent total bytes. Since the
+// last check it has sent `sent` bytes, and earned a credit for other output of its connection.
+//
+// Credit alone counts only once it satisfies the minimum rate. Otherwise a little traffic beside a paused stream would
+// make its client look slow.
+func (st *streamRequest) checkReader(l *loop.Loop, total, sent, credit int64, limits loop.WriteLimits) error {
+	st.newCredit += credit
+	if sent > 0 || st.newCredit >= max(minCredit, l.MinBytes(loop.RateWindow)) {
+		st.credit, st.newCredit = st.credit+st.newCredit, 0
+	}
+	return st.progress.CheckClient(l, total+st.credit, limits)
+}
