@@ -609,8 +609,8 @@ type Limits struct {
 	// From 256B to 1MiB. Default: 16KiB.
 	URI setting.Bytes `key:"uri"`
 	// Minimum transfer rate of request and response bodies, in bytes per second. lbd disconnects a client that reads a
-	// response more slowly than this for 30 s. It also disconnects a client that uploads more slowly than this for the
-	// duration of the route's `timeout.idle`. With `off`, only a client that transfers nothing is disconnected.
+	// response more slowly than this for 30 s, not counting its longest pause. It also disconnects a client that uploads
+	// more slowly than this for the duration of the route's `timeout.idle`. With `off`, only the timeouts apply.
 	// From 0B to 1MiB. 0B means `off`. Default: 256B.
 	BodyRate *setting.Bytes `key:"body_rate"`
 	// How long lbd reads and discards the rest of a rejected upload. Some clients read nothing until they have sent the
@@ -737,8 +737,8 @@ type Listener struct {
 	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
 	// the normalized path. This key applies to `http` and `https` listeners.
 	Normalize bool `key:"normalize"`
-	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction. While output is
-	// waiting for the client, `limits.body_rate` applies instead.
+	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction, or if one side
+	// reads none of the data that waits for it.
 	// From 1s to 720h. Default: 1h.
 	IdleTimeout time.Duration `key:"idle_timeout"`
 	// Time without a request after which an HTTP connection is closed. An HTTP/3 connection closes up to 11s later, or
@@ -1107,8 +1107,8 @@ type RouteTimeout struct {
 	// still be retried and `retry.on` contains `timeout`. Default: same as `request`.
 	// From 1ms to 24h.
 	Attempt time.Duration `key:"attempt"`
-	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
-	// stream, can pause for 10m.
+	// Longest pause in a request or response body, by its sender or its reader. If you omit the key, a reader can pause
+	// for 60s, and the sender of a response of unknown length, such as an event stream, for 10m.
 	// From 1ms to 24h. Default: 30s.
 	Idle time.Duration `key:"idle"`
 	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
