@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	quicgo "github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/http3"
 	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
 
@@ -116,7 +118,7 @@ func stepAt(still, timeout time.Duration) time.Duration {
 	if still < 6*time.Second {
 		return pauseStep
 	}
-	return max(pauseStep, (timeout-still)/2)
+	return min(max(pauseStep, (timeout-still)/2), 15*time.Second) // a late packet in a longer step would look like a slow client
 }
 
 // step lets some time pass in the pause, and returns the position of the output.
@@ -207,7 +209,10 @@ func (phase pausePhase) start(t *testing.T, client, protocol string, edit func(s
 	p.lab = l.lab
 	runOnLoop(p.lab, func() { p.proxy.engine.Threads[0].H2.Timeouts.PingAfter = time.Hour }) // a reply takes real time
 	c := l.client()
-	if client != "h3" {
+	if tr := c.Transport.(*http3.Transport); client == "h3" {
+		// This window is full after the first flight of packets, so the pause has really begun when the clock runs.
+		tr.QUICConfig = &quicgo.Config{InitialStreamReceiveWindow: 16 << 10, MaxStreamReceiveWindow: 16 << 10}
+	} else {
 		c.Transport = &http.Transport{TLSClientConfig: &tls.Config{RootCAs: l.authority.Pool(), ServerName: "a.example"},
 			ForceAttemptHTTP2: client == "h2", HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}}
 	}
