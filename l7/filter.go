@@ -147,9 +147,7 @@ type Filter struct {
 	// &l7.Backend{Address: "10.0.3.7:8080"}. A route with such a filter needs no pool. If Pick returns nil, the next
 	// filter or the pool's balancer selects the backend.
 	//
-	// Take care with Pick in a listener's filter, because it runs before the route's filters. Some routes use their
-	// last filter to serve an http.Handler. Return nil for such a route, so that its own filter gets the request. Pick
-	// does not run if a folder responds.
+	// Pick does not run if a folder or a handler responds.
 	//
 	// Pick runs again for each retry; see Session.Attempt. The route's retry and timeout.attempt apply as for a pool,
 	// except that retry.budget does not limit these retries.
@@ -210,7 +208,7 @@ type Filter struct {
 	// Request and Log phases causes no such delay. A request never moves while a filter is reading a body.
 	Movable func(*Session) bool
 
-	extras any // a *stock.Extras, or nil
+	extras any // a *stock.Extras, a bridge.Handler, or nil
 }
 
 // FilterName returns Name. It lets a Filter be used in the Filters lists of package config.

@@ -53,7 +53,6 @@ type sessionProxy interface {
 	Backends(*Pool, func(*Backend, int) bool)
 	Body() ([]byte, bool)
 	SkipBody()
-	KeepLength()
 	KeepPrivate()
 }
 
@@ -261,11 +260,6 @@ func init() {
 			s.proxy = proxy.(sessionProxy)
 		}
 		s.trusted = trusted
-	}
-	private.KeepLength = func(s *Session) {
-		if s.proxy != nil {
-			s.proxy.KeepLength()
-		}
 	}
 	private.StockSession = func(s *Session) *any { return &s.stock }
 	private.FilterExtras = func(f *Filter) *any { return &f.extras }

@@ -1,5 +1,5 @@
 // Command programs measures what it costs to write a proxy in Go on Cirque: the CPU time per request of the example tenants,
-// of a handler and a middleware, and the memory for ever new addresses of backends.
+// of a handler and of middlewares, and the memory for ever new addresses of backends.
 package main
 
 import (
@@ -30,6 +30,7 @@ var (
 	rounds    = driver.RoundFlags(7, 2*time.Second)
 	only      = driver.OnlyFlag()
 	addresses = flag.Int("addresses", 1_000_000, "distinct backends for the row on memory")
+	imitation = flag.String("imitation", "", "an older ./subject to compare with, which builds a new nethttp.Middleware for each use")
 	load      = rig.Generator{Core: loadCore}
 )
 
@@ -75,15 +76,10 @@ func run() error {
 		older.target = 1.02
 		b.compare(nil, plain, older)
 	}
-	for _, row := range [][2]string{
-		{"a filter that sets a header", "filters: [phase], pool: app"},
-		{"a middleware that sets a header", "filters: [middleware], pool: app"},
-		{"a handler in place of the backend", "filters: [handler]"},
-	} {
-		if only(row[0]) {
-			b.compare(nil, b.lbd(row[0], own, row[1]), plain)
-		}
+	if name := "a filter that sets a header"; only(name) {
+		b.compare(nil, b.lbd(name, own, "filters: [phase], pool: app"), plain)
 	}
+	b.compareHandlers(own, plain)
 	tables := []*driver.Table{b.table}
 	if only("memory") {
 		tables = append(tables, b.measureMemory(b.lbd("memory", own, "filters: [scatter]")))
@@ -123,6 +119,31 @@ routes: [ { `+route+" } ]\n")
 
 func (b *bench) lbdWith(name, binary, objects string) subject {
 	return b.start(name, rig.LBDAt(binary, rig.LBD(objects).Config).Pinned(proxyCore))
+}
+
+// compareHandlers measures net/http code in lbd beside the same code on net/http alone.
+func (b *bench) compareHandlers(binary string, stock subject) {
+	for _, row := range []struct {
+		name, route, alone, olderRoute string
+		target                         float64
+	}{
+		{"net/http: a handler in place of the backend", "filters: [handler]", "127.0.0.1:{port}", "filters: [handler]", 0.8},
+		{"net/http: five middlewares before a pool", "filters: [five]", "127.0.0.1:{port} {origin}",
+			"filters: [middleware, middleware, middleware, middleware, middleware], pool: app", 0.35},
+	} {
+		if !only(row.name) {
+			continue
+		}
+		alone := rig.Proxy{Name: "subject", Config: row.alone,
+			Command: func(_, file string) *exec.Cmd { return exec.Command(binary, "net/http", file) }}
+		all := []subject{b.lbd(row.name, binary, row.route), b.start("net/http alone", alone.Pinned(proxyCore)), stock}
+		if *imitation != "" {
+			older := b.lbd("the build with nethttp.Middleware", *imitation, row.olderRoute)
+			older.target = row.target
+			all = append(all, older)
+		}
+		b.compare(nil, all...)
+	}
 }
 
 // compareTenants sends each request for another host, over TLS. Stock lbd has a route for each backend.

@@ -4,14 +4,15 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,16 +21,15 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/proxytest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/l7test"
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
-const (
-	patience    = time.Minute
-	ticketField = "Lbd-Handler-Ticket"
-)
+const patience = time.Minute
 
 var (
 	client = &http.Client{Timeout: patience, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
@@ -37,10 +37,6 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	if name := os.Getenv("NETHTTP_TEST_SOCKET"); name != "" {
-		fmt.Print(askSocket(name))
-		return
-	}
 	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
 	goleak.VerifyTestMain(m)
 }
@@ -72,16 +68,16 @@ func (b *logBuffer) expect(t *testing.T, text string) {
 }
 
 // start runs a proxy whose filters have the names f0, f1 and so on. Without a text, one route has them all.
-func start(t *testing.T, text string, filters ...l7.Filter) *l7test.Proxy {
-	builders, names := map[string]l7.Builder{}, []string{}
+func start(t *testing.T, text string, filters ...l7.Filter) *proxytest.Proxy {
+	builders, names := maps.Clone(filter.All), []string{}
 	for i, f := range filters {
-		builders[fmt.Sprint("f", i)] = func(l7.Settings) (l7.Filter, error) { return f, nil }
+		builders[fmt.Sprint("f", i)] = stock.Adapt(func(l7.Settings) (l7.Filter, error) { return f, nil })
 		names = append(names, fmt.Sprintf("f%d: {}", i))
 	}
 	if text == "" {
 		text = "routes: [ { filters: [ " + strings.Join(names, ", ") + " ] } ]"
 	}
-	p := l7test.Start(t, builders, text)
+	p := proxytest.Start(t, builders, text)
 	t.Cleanup(client.CloseIdleConnections)
 	return p
 }
@@ -109,7 +105,7 @@ func send(url string, body io.Reader, fields ...string) (*http.Response, string)
 	return res, string(text)
 }
 
-func dial(t *testing.T, p *l7test.Proxy, request string) (net.Conn, *bufio.Reader) {
+func dial(t *testing.T, p *proxytest.Proxy, request string) (net.Conn, *bufio.Reader) {
 	c, err := net.Dial("tcp", p.Addr)
 	if err != nil {
 		t.Fatal(err)
@@ -146,24 +142,36 @@ func receive[T any](t *testing.T, c <-chan T) (v T) {
 	return v
 }
 
-// behindMiddlewares runs a test with a handler alone, and behind middlewares that wrap nothing or both bodies.
-func behindMiddlewares(t *testing.T, h http.HandlerFunc, test func(*testing.T, *l7test.Proxy)) {
-	for name, filters := range map[string][]l7.Filter{
-		"alone":   nil,
-		"plain":   {nethttp.Middleware(func(next http.Handler) http.Handler { return next })},
-		"wrapped": {observe(nil), observe(nil)},
-	} {
-		t.Run(name, func(t *testing.T) { test(t, start(t, "", append(filters, nethttp.Handler(h))...)) })
+// withFilters runs a test with a handler alone, and behind a filter that suspends the request in every phase.
+func withFilters(t *testing.T, h http.HandlerFunc, test func(*testing.T, *proxytest.Proxy)) {
+	pass := func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { return p, nil }
+	blocking := l7.Filter{
+		Blocking: true, RequestBody: pass, ResponseBody: pass,
+		Upstream: func(*l7.Session, *l7.Request) error { return nil },
+		Response: func(*l7.Session, *l7.Response) error { return nil },
+	}
+	t.Run("alone", func(t *testing.T) { test(t, start(t, "", handle(h))) })
+	t.Run("filtered", func(t *testing.T) { test(t, start(t, "", blocking, handle(h))) })
+}
+
+// onEachPath is like withFilters, and also runs the handler in the backend of a Proxy, over HTTP/1 and HTTP/2.
+func onEachPath(t *testing.T, h http.HandlerFunc, test func(*testing.T, *proxytest.Proxy)) {
+	withFilters(t, h, test)
+	for _, protocol := range []string{"http1", "http2"} {
+		t.Run(protocol, func(t *testing.T) {
+			pool := fmt.Sprintf("backends: [%q], protocol: %s", start(t, "", handle(h)).Addr, protocol)
+			test(t, startWithPool(t, pool, "", nethttp.Proxy("app")))
+		})
 	}
 }
 
 func TestAHandlerSeesTheClientAndNotWhatItClaims(t *testing.T) {
-	behindMiddlewares(t, func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintln(w, r.RemoteAddr, r.Host, r.Proto, r.URL, r.TLS, r.Header[ticketField])
-	}, func(t *testing.T, p *l7test.Proxy) {
-		c, r := dial(t, p, "GET /a%20b?c HTTP/1.0\r\nHost: shop\r\nX-Forwarded-For: 192.0.2.1\r\n"+ticketField+": x\r\n\r\n")
+	withFilters(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintln(w, r.RemoteAddr, r.Host, r.Proto, r.URL, r.TLS)
+	}, func(t *testing.T, p *proxytest.Proxy) {
+		c, r := dial(t, p, "GET /a%20b?c HTTP/1.0\r\nHost: shop\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n")
 		body, _ := io.ReadAll(readHead(t, r).Body)
-		equal(t, string(body), fmt.Sprintln(c.LocalAddr(), "shop HTTP/1.0 /a%20b?c <nil> []"))
+		equal(t, string(body), fmt.Sprintln(c.LocalAddr(), "shop HTTP/1.0 /a%20b?c <nil>"))
 	})
 }
 
@@ -174,9 +182,9 @@ func TestAHandlerSeesTheTLSOfAnHTTP2Client(t *testing.T) {
 	defer source.Close()
 	p := start(t, `
 listeners: { web: { bind: "127.0.0.1:443", protocol: https, tls: {}, filters: [ f0: {} ] } }
-routes: [ { filters: [ f1: {}, f2: {} ] } ]`,
+routes: [ { filters: [ f1: {} ] } ]`,
 		l7.Filter{Certificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &source.TLS.Certificates[0], nil }},
-		observe(nil), handle(func(w http.ResponseWriter, r *http.Request) {
+		handle(func(w http.ResponseWriter, r *http.Request) {
 			n, err := io.Copy(io.Discard, r.Body)
 			fmt.Fprintln(w, r.Proto, r.TLS.NegotiatedProtocol, r.ContentLength, n, err)
 		}))
@@ -189,13 +197,13 @@ routes: [ { filters: [ f1: {}, f2: {} ] } ]`,
 }
 
 func TestBothBodiesStreamAndHaveTrailers(t *testing.T) {
-	behindMiddlewares(t, func(w http.ResponseWriter, r *http.Request) {
+	onEachPath(t, func(w http.ResponseWriter, r *http.Request) {
 		for lines := bufio.NewScanner(r.Body); lines.Scan(); {
 			fmt.Fprintln(w, lines.Text())
 			w.(http.Flusher).Flush()
 		}
 		w.Header().Set(http.TrailerPrefix+"X-Echo", r.Trailer.Get("X-Sum"))
-	}, func(t *testing.T, p *l7test.Proxy) {
+	}, func(t *testing.T, p *proxytest.Proxy) {
 		c, r := dial(t, p, "POST / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n0\n\r\n")
 		res := readHead(t, r)
 		lines := bufio.NewReader(res.Body)
@@ -211,13 +219,13 @@ func TestBothBodiesStreamAndHaveTrailers(t *testing.T) {
 }
 
 func TestAHandlerCanHijackAnUpgrade(t *testing.T) {
-	behindMiddlewares(t, func(w http.ResponseWriter, r *http.Request) {
+	onEachPath(t, func(w http.ResponseWriter, r *http.Request) {
 		c, buffered, _ := w.(http.Hijacker).Hijack()
 		defer c.Close()
 		fmt.Fprintf(c, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", r.Header.Get("Upgrade"))
 		line, _ := buffered.ReadString('\n')
 		fmt.Fprint(c, line, r.Context().Err())
-	}, func(t *testing.T, p *l7test.Proxy) {
+	}, func(t *testing.T, p *proxytest.Proxy) {
 		c, r := dial(t, p, "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 		equal(t, readHead(t, r).StatusCode, 101)
 		io.WriteString(c, "ping\n")
@@ -228,11 +236,11 @@ func TestAHandlerCanHijackAnUpgrade(t *testing.T) {
 
 func TestTheContextEndsWhenTheClientLeaves(t *testing.T) {
 	events := make(chan error)
-	behindMiddlewares(t, func(_ http.ResponseWriter, r *http.Request) {
+	onEachPath(t, func(_ http.ResponseWriter, r *http.Request) {
 		events <- r.Context().Err()
 		<-r.Context().Done()
 		events <- r.Context().Err()
-	}, func(t *testing.T, p *l7test.Proxy) {
+	}, func(t *testing.T, p *proxytest.Proxy) {
 		c, _ := dial(t, p, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nunread")
 		equal(t, receive(t, events), nil)
 		c.Close()
@@ -242,7 +250,7 @@ func TestTheContextEndsWhenTheClientLeaves(t *testing.T) {
 
 func TestAHandlerThatPanicsRunsOnce(t *testing.T) {
 	var calls atomic.Int32
-	behindMiddlewares(t, func(w http.ResponseWriter, r *http.Request) {
+	withFilters(t, func(w http.ResponseWriter, r *http.Request) {
 		calls.Add(1)
 		if r.URL.Path == "/late" {
 			w.Write(make([]byte, 4<<20))
@@ -250,7 +258,7 @@ func TestAHandlerThatPanicsRunsOnce(t *testing.T) {
 		if r.URL.Path != "/" {
 			panic("out of cheese")
 		}
-	}, func(t *testing.T, p *l7test.Proxy) {
+	}, func(t *testing.T, p *proxytest.Proxy) {
 		for path, status := range map[string]int{"/early": 500, "/late": 0} {
 			send(p.URL, nil) // the proxy would repeat a GET that fails on a reused connection
 			calls.Store(0)
@@ -263,7 +271,7 @@ func TestAHandlerThatPanicsRunsOnce(t *testing.T) {
 }
 
 func TestAnUnreadBodyDoesNotFailTheNextRequest(t *testing.T) {
-	behindMiddlewares(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok") }, func(t *testing.T, p *l7test.Proxy) {
+	onEachPath(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok") }, func(t *testing.T, p *proxytest.Proxy) {
 		for i := range 100 {
 			_, body := send(p.URL, strings.NewReader(strings.Repeat("x", 1+i*20)))
 			equal(t, body, "ok")
@@ -271,41 +279,9 @@ func TestAnUnreadBodyDoesNotFailTheNextRequest(t *testing.T) {
 	})
 }
 
-func TestThousandsOfRequestsWaitAtOnceAndOutliveTheirRoute(t *testing.T) {
-	testenv.SkipIfShort(t)
-	const n = 2000
-	arrived, gates := make(chan bool, n), [2]chan bool{make(chan bool), make(chan bool)}
-	wait := func(r *http.Request, gate chan bool) {
-		arrived <- true
-		select {
-		case <-gate:
-		case <-r.Context().Done():
-		}
-	}
-	p := start(t, "", around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		wait(r, gates[0])
-		next.ServeHTTP(w, r)
-	}), handle(func(_ http.ResponseWriter, r *http.Request) { wait(r, gates[1]) }))
-	var readers []*bufio.Reader
-	for range n {
-		_, r := dial(t, p, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-		readers = append(readers, r)
-	}
-	for _, gate := range gates {
-		for range n {
-			receive(t, arrived)
-		}
-		p.Configure("routes: [ respond: { status: 410 } ]")
-		close(gate)
-	}
-	for _, r := range readers {
-		equal(t, readHead(t, r).StatusCode, 200)
-	}
-}
-
 func TestOneHandlerServesManyRoutesAcrossReloads(t *testing.T) {
-	const text = "routes: [ { match: { path: [/a, /%d] }, filters: [ f0: {}, cache: {}, f1: {} ] }, { filters: [ f0: {}, f1: {} ] } ]"
-	p := start(t, fmt.Sprintf(text, 0), observe(nil),
+	const text = "routes: [ { match: { path: [/a, /%d] }, filters: [ cache: {}, f0: {} ] }, { filters: [ f0: {} ] } ]"
+	p := start(t, fmt.Sprintf(text, 0),
 		handle(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) }))
 	for i := range 20 {
 		var clients sync.WaitGroup
@@ -320,31 +296,108 @@ func TestOneHandlerServesManyRoutesAcrossReloads(t *testing.T) {
 	}
 }
 
-func askSocket(name string) string {
-	c, err := net.Dial("unix", name)
-	if err != nil {
-		return err.Error()
+func TestAHandlerSeesThePathThatSelectedItsRoute(t *testing.T) {
+	p := start(t, "routes: [ { match: { path: /admin }, filters: [ f0: {} ] }, { filters: [ f0: {} ] } ]",
+		handle(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.URL.Path, " ", r.RequestURI) }))
+	for _, path := range []string{"/public/../admin", "/public/%2e%2e/admin", "//admin", "/%61dmin"} {
+		_, body := send(p.URL+path+"?a=/../b", nil)
+		equal(t, body, "/admin /admin?a=/../b")
 	}
-	defer c.Close()
-	io.WriteString(c, "GET / HTTP/1.0\r\n"+ticketField+": guessed\r\n\r\n")
-	line, _ := bufio.NewReader(c).ReadString('\r')
-	return line
 }
 
-func TestTheSocketServesNoOtherProcessAndNoGuessedTicket(t *testing.T) {
-	reveal := l7.Filter{Response: func(s *l7.Session, res *l7.Response) error {
-		res.Header.Set("X-Socket", s.Backend.Address)
-		return nil
-	}}
-	_, r := dial(t, start(t, "", reveal, handle(func(w http.ResponseWriter, r *http.Request) {
+// abandon sends a request that makes the handler wait, and leaves. It reports whether the handler was called.
+func abandon(t *testing.T, p *proxytest.Proxy, client string) bool {
+	c, r := dial(t, p, "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: "+client+"\r\n\r\n")
+	defer c.Close()
+	return readHead(t, r).StatusCode == 200
+}
+
+func waitFor(gate <-chan bool) l7.Filter {
+	return handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.(http.Flusher).Flush()
-		<-r.Context().Done()
-	})), "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-	name := strings.TrimPrefix(readHead(t, r).Header.Get("X-Socket"), "unix:")
-	equal(t, askSocket(name), "HTTP/1.0 500 Internal Server Error\r")
-	other := exec.Command(os.Args[0])
-	other.Env = append(os.Environ(), "NETHTTP_TEST_SOCKET="+name)
-	out, err := other.Output()
-	equal(t, err, nil)
-	equal(t, string(out), "")
+		<-gate
+	})
+}
+
+func TestAbandonedHandlersUseUpOnlyTheShareOfTheirClient(t *testing.T) {
+	testenv.SkipIfShort(t)
+	const limit = 256 << 10 / 96
+	gate := make(chan bool)
+	p := start(t, "limits: { memory: 256MiB }\ntrusted: [127.0.0.1/32]\nroutes: [ filters: [ f0: {} ] ]", waitFor(gate))
+	admitted := 0
+	for admitted < 2*limit && abandon(t, p, "192.0.2.1") {
+		admitted++
+	}
+	equal(t, admitted >= limit && admitted < 2*limit, true)
+	equal(t, abandon(t, p, "192.0.2.2"), true)
+	close(gate)
+	eventually(t, func() bool { return abandon(t, p, "192.0.2.1") })
+}
+
+func TestADrainWaitsForAHandlerWhoseClientHasLeft(t *testing.T) {
+	gate := make(chan bool)
+	p := start(t, "", waitFor(gate))
+	abandon(t, p, "192.0.2.1")
+	p.Drain(time.Now().Add(time.Hour), time.Now().Add(time.Hour))
+	select {
+	case <-p.Done():
+		t.Error("the drain has ended before the handler")
+	case <-time.After(300 * time.Millisecond):
+	}
+	close(gate)
+	receive(t, p.Done())
+}
+
+func TestAClientThatDoesNotReadBlocksTheWriter(t *testing.T) {
+	ended := make(chan error, 1)
+	onEachPath(t, func(w http.ResponseWriter, _ *http.Request) {
+		var err error
+		for i, piece := 0, make([]byte, 1<<20); i < 200 && err == nil; i++ {
+			http.NewResponseController(w).SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
+			_, err = w.Write(piece)
+		}
+		ended <- err
+	}, func(t *testing.T, p *proxytest.Proxy) {
+		dial(t, p, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+		equal(t, errors.Is(receive(t, ended), os.ErrDeadlineExceeded), true)
+	})
+}
+
+func TestLargeBodiesArriveWhole(t *testing.T) {
+	var text strings.Builder
+	for i := range 500_000 {
+		fmt.Fprintln(&text, i)
+	}
+	onEachPath(t, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		w.Write(body)
+	}, func(t *testing.T, p *proxytest.Proxy) {
+		_, body := send(p.URL, strings.NewReader(text.String()))
+		equal(t, body, text.String())
+	})
+}
+
+func TestTheCacheStoresAndInvalidatesAHandlersResponses(t *testing.T) {
+	var calls atomic.Int32
+	p := start(t, "routes: [ filters: [ cache: {}, compress: {}, f0: {} ] ]", handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=600")
+		io.WriteString(w, strings.Repeat(fmt.Sprint(calls.Add(1)), 5000))
+	}))
+	for _, want := range []string{"1", "3"} {
+		for range 2 {
+			res, body := send(p.URL, nil)
+			equal(t, res.Uncompressed, true)
+			equal(t, body, strings.Repeat(want, 5000))
+		}
+		send(p.URL, strings.NewReader("change"))
+	}
+}
+
+func eventually(t *testing.T, holds func() bool) {
+	t.Helper()
+	for began := time.Now(); !holds(); time.Sleep(time.Millisecond) {
+		if time.Since(began) > patience {
+			t.Fatal("the condition has not become true")
+		}
+	}
 }

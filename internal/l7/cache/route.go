@@ -104,6 +104,9 @@ func (ca *Cache) BuildStage(
 		return nil, nil
 	}
 	for i := range at {
+		if filters[i].Handler != nil {
+			return nil, fmt.Errorf("filters[%d]: %s is a handler, so it must be after cache", i, filters[i].Name)
+		}
 		if filters[i].Blocking && filters[i].Upstream != nil {
 			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache",
 				i, filters[i].Name)

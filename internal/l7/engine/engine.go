@@ -69,8 +69,10 @@ type Engine struct {
 	Bans           Bans
 	Handshakes     *tlsconn.Gates
 	Certificates   certs.Store
-	Blocking       fairshare.Counter    // counts the filter phases that are running off the event loops
-	Delayed        fairshare.Counter    // counts the requests that are waiting because of Session.Delay
+	Blocking       fairshare.Counter // counts the filter phases that are running off the event loops
+	Delayed        fairshare.Counter // counts the requests that are waiting because of Session.Delay
+	Handlers       fairshare.Counter // counts the calls of handlers that have not returned
+	HasRunHandlers atomic.Bool
 	Access         *telemetry.AccessLog // nil if the access log is off
 	unlisted       unlistedTable
 	breakdowns     telemetry.Breakdowns
@@ -326,6 +328,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 	for i, t := range en.Threads {
 		running.Go(func() {
 			errs[i] = t.Loop.Run(ctx)
+			t.streams.stop()
 			cancel() // stop all loops, because nothing serves the failed loop's connections any more
 		})
 	}

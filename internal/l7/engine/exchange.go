@@ -210,42 +210,40 @@ type Exchange struct {
 	Responder   Responder // nil until a stage sets it
 	attachments []Attachment
 	folder      folderState
+	handler     *handlerCall // nil unless a program's handler takes the place of the pool
 
 	// The response.
 	timesPhases bool // this request is in the sample whose phases are timed
-	needsBody   bool // the current Request phase has returned private.ErrNeedBody
 	// turnaround is the index in the filter chain at which the request stopped, for example because that filter
 	// responded itself. Only the filters before this index run their response phases.
 	turnaround int
 	// step records where to continue after a stage or a wait has interrupted the filters. It is the interrupting
 	// filter's position in the current phase's filter list.
-	step               int
-	currentFilter      int    // index of the filter whose Request or Response phase runs
-	skipRequestBody    uint64 // bit i is set if filter i does not want the request body
-	skipResponseBody   uint64 // bit i is set if filter i does not want the response body
-	keepRequestLength  uint32 // bit i is set if filter i preserves the request body's length
-	keepResponseLength uint32 // bit i is set if filter i preserves the response body's length
-	enteredFilters     int    // filters before this index run their Log phase
-	interimSent        bool   // a 1xx response was sent to the client
-	headDeferred       bool   // the response head arrived while a phase was running off the loop
-	headDelayed        bool   // the head is held back until the first body byte; see mayBeEmpty
-	responseHeadSent   bool   // the head was sent to the client, so an error can only abort the response
-	responseComplete   bool   // the backend sent its last byte, or the response is generated
-	headOnly           bool   // the backend's response has no body
-	responsePaused     bool
-	readsAhead         bool // the pool buffers the response; see mayReadAhead
-	backlog            backlog
-	tunnel             bool           // a 101 has arrived, so bytes flow both ways and bypass the filters
-	tunnelExpired      bool           // the tunnel was idle for too long, which is logged but is no failure
-	responseH1         *responseState // storage for a response from an HTTP/1 backend
-	responseH2         l7.Response    // storage for a response from an HTTP/2 backend
-	unsentBody         []byte         // the rest of a generated body while the response is paused
-	generated          bool           // the proxy or a filter made the response
-	rejectedByServer   bool           // Reject or RejectSilently was called
-	GeneratedError     bool           // the proxy generated the response from an error
-	private            bool           // see Session.KeepPrivate
-	challenged         bool           // the response is a 401 that only asks for credentials
-	atSharedLimit      bool           // the last limit that delayed or rejected the request is shared with other clients
+	step             int
+	currentFilter    int    // index of the filter whose Request or Response phase runs
+	skipRequestBody  uint64 // bit i is set if filter i does not want the request body
+	skipResponseBody uint64 // bit i is set if filter i does not want the response body
+	enteredFilters   int    // filters before this index run their Log phase
+	interimSent      bool   // a 1xx response was sent to the client
+	headDeferred     bool   // the response head arrived while a phase was running off the loop
+	headDelayed      bool   // the head is held back until the first body byte; see mayBeEmpty
+	responseHeadSent bool   // the head was sent to the client, so an error can only abort the response
+	responseComplete bool   // the backend sent its last byte, or the response is generated
+	headOnly         bool   // the backend's response has no body
+	responsePaused   bool
+	readsAhead       bool // the pool buffers the response; see mayReadAhead
+	backlog          backlog
+	tunnel           bool           // a 101 has arrived, so bytes flow both ways and bypass the filters
+	tunnelExpired    bool           // the tunnel was idle for too long, which is logged but is no failure
+	responseH1       *responseState // storage for a response from an HTTP/1 backend
+	responseH2       l7.Response    // storage for a response from an HTTP/2 backend
+	unsentBody       []byte         // the rest of a generated body while the response is paused
+	generated        bool           // the proxy or a filter made the response
+	rejectedByServer bool           // Reject or RejectSilently was called
+	GeneratedError   bool           // the proxy generated the response from an error
+	private          bool           // see Session.KeepPrivate
+	challenged       bool           // the response is a 401 that only asks for credentials
+	atSharedLimit    bool           // the last limit that delayed or rejected the request is shared with other clients
 
 	suspension suspension    // active while a phase runs off the loop
 	delay      time.Duration // the delay requested by Session.Delay, until BeginDelay starts it
@@ -459,7 +457,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	if x.countedInLoad && !x.load.hasHead {
 		x.noteHead(res, end)
 	}
-	if x.Backend != nil && !x.folder.responds {
+	if (x.Backend != nil || x.handler != nil) && !x.folder.responds {
 		if res.Status >= 400 && x.retryStatus(res, end) || x.followAccelRedirect(res, end) {
 			return
 		}
@@ -473,8 +471,8 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	}
 	x.respondedAt = x.Thread.Loop.Now()
 	x.Session.Response = res
-	if x.Backend != nil { // without a backend, the response came from a Responder or a Folder
-		x.readsAhead = !end && x.mayReadAhead(res)
+	if x.Backend != nil || x.handler != nil { // otherwise the response came from a Responder or a Folder
+		x.readsAhead = !end && x.Backend != nil && x.mayReadAhead(res)
 		if x.Responder != nil {
 			x.Responder.Observe(res) // do this first, because a Response phase may fail or the client may leave
 		}
@@ -484,7 +482,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 		if x.trace != nil {
 			x.trace.attempt.status = res.Status
 		}
-		if x.View.via != nil {
+		if x.View.via != nil && x.kind != KindPoolCall {
 			res.Header.Add("Via", x.View.via.Of(res.Version))
 		}
 	} else if x.folder.responds && x.Pacer != nil {

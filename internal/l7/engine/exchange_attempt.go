@@ -55,6 +55,14 @@ func (x *Exchange) dispatch() {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
 	}
+	if x.chain.handler != nil {
+		x.callHandler(pool)
+		return
+	}
+	x.bufferOrDispatch(pool)
+}
+
+func (x *Exchange) bufferOrDispatch(pool *Pool) {
 	if !x.RequestComplete && (x.buffers(pool) || x.buffers(x.View.serving(pool))) {
 		x.beginUpload(pool)
 		return
@@ -315,6 +323,9 @@ func (x *Exchange) sendRequest() {
 	}
 	if (x.pickedByFilter || x.early.backend != nil) && x.Backend.isUnlisted() && x.Backend.Socket == "" {
 		x.addHop()
+	}
+	if x.handler != nil && !x.admitHandler() {
+		return
 	}
 	if x.PendingMirror != nil {
 		x.mirrorHead()

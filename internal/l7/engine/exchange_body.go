@@ -9,7 +9,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/grpc"
 	"github.com/cirque-lb/lb/internal/l7/loop"
-	"github.com/cirque-lb/lb/internal/l7/private"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -94,7 +93,7 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
-	if x.body.hasEnough(x.readBody(f), req.Length) {
+	if x.body.hasEnough(f.ReadBody, req.Length) {
 		return false
 	}
 	if x.body == nil {
@@ -112,14 +111,6 @@ func (x *Exchange) askForBody() {
 		x.Downstream.SendInterim(100, nil)
 	}
 	x.Session.Request.Header.Del("expect") // the client must get only one 100 (RFC 9110, section 10.1.1)
-}
-
-// readBody returns how many bytes of the body the current filter gets in its Request phase.
-func (x *Exchange) readBody(f *Filter) int64 {
-	if x.needsBody {
-		return max(f.ReadBody, private.NeededBody)
-	}
-	return f.ReadBody
 }
 
 // isGRPCStream reports whether the request looks like a gRPC stream and goes to a pool with `protocol: grpc`. The
@@ -173,5 +164,5 @@ func (x *filterView) Body() ([]byte, bool) {
 	if !x.body.isCollecting() {
 		return nil, x.RequestComplete && x.BytesIn == 0
 	}
-	return x.body.prefix((*Exchange)(x).readBody(&x.chain.Filters[x.currentFilter]))
+	return x.body.prefix(x.chain.Filters[x.currentFilter].ReadBody)
 }

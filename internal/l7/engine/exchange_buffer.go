@@ -138,7 +138,7 @@ func (x *Exchange) continueUpload() {
 // may rely on getting a length: a WSGI application would take the body for empty.
 func (x *Exchange) streamUpload(why error) {
 	x.reportOverflow(why)
-	if x.Session.Request.Length < 0 || x.changesLength(x.chain.requestBody, x.skipRequestBody, x.keepRequestLength) {
+	if x.Session.Request.Length < 0 || x.filtersRequestBody() {
 		x.abortAttempt()
 		x.Fail(&l7.Error{Status: 503, Reason: lb.BufferError, Err: fmt.Errorf("the body has no length, and %w", why)})
 		return

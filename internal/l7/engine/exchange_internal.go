@@ -24,6 +24,7 @@ const (
 	KindSubrequest      // sent by a filter
 	KindFetch           // sent by a responder, which may share the response among several clients
 	KindPeerCall        // a message to another node
+	KindPoolCall        // sent by a program's handler
 )
 
 // Internal describes a request that the proxy itself makes.
@@ -102,7 +103,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 		x.useChain(r.Filters)
 		x.requestPhases(0)
 	default:
-		x.dispatchTo(r.Pool)
+		x.bufferOrDispatch(r.Pool)
 	}
 }
 

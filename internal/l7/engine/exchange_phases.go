@@ -12,7 +12,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
-	"github.com/cirque-lb/lb/internal/l7/private"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -27,10 +26,10 @@ func (x *Exchange) requestPhases(k int) {
 		i := x.chain.request[k]
 		f := &x.chain.Filters[i]
 		x.currentFilter = i
-		if (f.MaxBody|f.ReadBody != 0 || x.needsBody) && x.awaitBody(f, k) {
+		if f.MaxBody|f.ReadBody != 0 && x.awaitBody(f, k) {
 			return
 		}
-		if f.Cache != nil && x.picksBefore(i) && len(x.Route.Splits) > 0 {
+		if f.Cache != nil && x.picksBefore(i) && len(x.Route.Splits) > 0 && x.chain.handler == nil {
 			x.pickEarly(k)
 			return
 		}
@@ -72,10 +71,7 @@ func (x *Exchange) requestPhases(k int) {
 // filter. If the filter responded or failed, the request goes no further. The response then travels back through the
 // filters that come before filter i.
 func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
-	x.needsBody = err != nil && !x.needsBody && errors.Is(err, private.ErrNeedBody)
 	switch {
-	case x.needsBody:
-		x.requestPhases(slices.Index(x.chain.request, i))
 	case err != nil:
 		x.turnaround = i
 		x.Fail(x.filterError(i, err))
@@ -300,12 +296,6 @@ func (x *Exchange) FiltersResponseBody() bool {
 // filtersRequestBody reports whether a filter may change the request's body.
 func (x *Exchange) filtersRequestBody() bool {
 	return x.runsAny(x.chain.requestBody, x.skipRequestBody)
-}
-
-// changesLength reports whether any of the given body phases may change the body's length. That is the case if a phase
-// runs and has not called KeepLength.
-func (x *Exchange) changesLength(phases []int, skip uint64, keep uint32) bool {
-	return x.runsAny(phases, skip|uint64(keep))
 }
 
 // runsAny reports whether the request passes through any of the given filters. `except` is a bit mask of filters to

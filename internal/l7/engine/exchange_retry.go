@@ -95,7 +95,7 @@ func (x *Exchange) isIdempotent() bool {
 func (x *Exchange) needsReplayBuffer() bool {
 	on := &x.Route.retry
 	switch {
-	case !x.buffer.fits(0, x.replayLimit()):
+	case !x.buffer.fits(0, x.replayLimit()), x.handler != nil:
 		return false
 	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
@@ -124,7 +124,7 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 		x.endBacklog(e)
 	case x.responseHeadSent:
 		x.abort(e)
-	case x.folder.responds:
+	case x.folder.responds, x.handler != nil:
 		x.Fail(e)
 	case x.foundNoListener(e) && x.surviveOutage():
 	case x.mayRetry(e):
@@ -341,6 +341,8 @@ func (x *Exchange) responseTimedOut() {
 	extra := x.extraWait
 	x.extraWait, e.Err = 0, x.responseTimeoutError(extra)
 	switch {
+	case x.handler != nil && x.handler.caller.waiting > 0:
+		x.waitForResponse() // see poolCall.endWait
 	case extra == 0 && x.streamWait() > 0:
 		x.setTimer(waitResponseHead, x.streamWait())
 	case extra == 0:

@@ -159,13 +159,3 @@ func (x *filterView) SkipBody() {
 		x.skipResponseBody |= 1 << x.currentFilter
 	}
 }
-
-// KeepLength implements private.KeepLength for the first 32 filters of a route. For later filters the call is ignored,
-// and the body is sent with an unknown length.
-func (x *filterView) KeepLength() {
-	if x.Session.Response == nil {
-		x.keepRequestLength |= 1 << x.currentFilter
-	} else {
-		x.keepResponseLength |= 1 << x.currentFilter
-	}
-}

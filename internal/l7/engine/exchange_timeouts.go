@@ -62,7 +62,11 @@ func (x *Exchange) waitForResponse() {
 // allowsSilence reports whether the client and the backend may pause for a long time, as in a gRPC stream. This depends
 // on the pool's protocol rather than on the Content-Type, which any client can forge.
 func (x *Exchange) allowsSilence() bool {
-	return x.Pool() != nil && x.Pool().Config.Protocol == config.GRPC
+	p := x.Pool()
+	if x.handler != nil {
+		p = x.handler.caller.pool
+	}
+	return p != nil && p.Config.Protocol == config.GRPC
 }
 
 // requestIdleTimeout returns the longest pause allowed between pieces of the request body. Normally that is

@@ -3,6 +3,7 @@ package engine
 import (
 	"strings"
 
+	"github.com/cirque-lb/lb/internal/l7/bridge"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/route"
@@ -46,7 +47,8 @@ type Chain struct {
 	// Authorization. They are taken from the filters' Identity settings. See the guards type.
 	guarded []string
 
-	variants *variants // nil if no filter has a condition
+	handler  bridge.Handler // nil unless a filter serves the requests in place of a pool
+	variants *variants      // nil if no filter has a condition
 }
 
 // Filters returns the request's filter chain.
@@ -67,6 +69,9 @@ func NewChain(filters []Filter) Chain {
 			if httpfield.BelongsToClient(name) {
 				c.guarded = append(c.guarded, strings.ToLower(name))
 			}
+		}
+		if c.handler == nil {
+			c.handler = f.Handler
 		}
 		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil

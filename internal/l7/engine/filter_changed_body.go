@@ -32,7 +32,7 @@ func (x *Exchange) onlyCompresses() bool {
 			ignored |= 1 << i
 		}
 	}
-	return !x.changesLength(x.chain.responseBody, ignored, x.keepResponseLength)
+	return !x.runsAny(x.chain.responseBody, ignored)
 }
 
 // emptyWait limits how long the proxy holds back a response head to find out whether the body is empty; see mayBeEmpty.
@@ -65,7 +65,7 @@ func (x *Exchange) sendDelayedHead(empty bool) bool {
 // body that a GET would return. Empty bodies are never passed to filters.
 func (x *Exchange) changesBody(res *l7.Response, end bool) bool {
 	switch {
-	case !x.changesLength(x.chain.responseBody, x.skipResponseBody, x.keepResponseLength):
+	case !x.FiltersResponseBody():
 		return false
 	case res.Status == 304:
 		return true

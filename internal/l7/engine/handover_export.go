@@ -40,7 +40,7 @@ type BackendConn interface {
 // which a reload may have changed since the request began.
 func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	switch {
-	case x.suspension.active:
+	case x.suspension.active, x.handler != nil:
 		return handover.Filter, nil
 	case x.Finished:
 		return handover.Busy, nil

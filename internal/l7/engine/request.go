@@ -69,20 +69,19 @@ func (x *Exchange) BuildUpstreamRequest() {
 	in, out := x.Session.Request, &x.UpstreamRequest
 	header := out.Header[:0]
 	*out = *in
-	if x.kind == KindFetch || x.kind == KindMirror || x.kind == KindPeer { // the head was already built for the backend
+	if x.kind == KindFetch || x.kind == KindMirror || x.kind == KindPeer || x.kind == KindPoolCall { // the head is already built
 		out.Header = append(header, in.Header...)
+		x.announceUpload(out)
 		return
 	}
 	if l := x.Thread.ListenerOf(x.View.Snapshot, in.Listener); l != nil && l.Config.Normalize {
 		out.Target = urlpath.Normal(in.Target)
 	}
 	out.Host = in.HostOrLocal()
-	if x.changesLength(x.chain.requestBody, x.skipRequestBody, x.keepRequestLength) && !(x.RequestComplete && in.Length == 0) {
+	if x.filtersRequestBody() && !(x.RequestComplete && in.Length == 0) {
 		out.Length = -1
 	}
-	if x.upload.ended && len(x.trailers) == 0 {
-		out.Length = x.uploadLength()
-	}
+	x.announceUpload(out)
 	f := httpmsg.ForwardedFields{By: x.View.Config.ProxyHeaders.ForwardedBy}
 	header = f.Separate(header, &x.Session, &x.View.Cleaner)
 	if x.View.guards != nil && x.kind == KindClient {
@@ -99,6 +98,13 @@ func (x *Exchange) BuildUpstreamRequest() {
 		header = append(header, l7.Field{Name: "Via", Value: x.View.via.Of(in.Version)})
 	}
 	out.Header = header
+}
+
+// announceUpload gives a body that was collected its length.
+func (x *Exchange) announceUpload(out *l7.Request) {
+	if x.upload.ended && len(x.trailers) == 0 {
+		out.Length = x.uploadLength()
+	}
 }
 
 // Trusts reports whether addr is a trusted proxy.

@@ -117,6 +117,9 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	if x.history.overBudget && x.status >= 400 {
 		o.Err = withDeniedRetry(o.Err)
 	}
+	if x.handler != nil {
+		x.handler.caller.describe(o)
+	}
 	return o
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/bridge"
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
@@ -41,6 +42,7 @@ type Thread struct {
 	writeQueues    map[writeQueueKey]*writeQueue
 	arrivals       uint64 // counts the requests
 	admissions     admissionTimer
+	streams        openStreams
 	sweeper        loop.Timer
 	sweepNext      int          // index of the next endpoint to sweep
 	nextAttempt    int          // index in Active, for sweepAttempts
@@ -79,6 +81,7 @@ func newThread(p *Engine, index int, clock func() time.Time) (*Thread, error) {
 	l.UseClock(clock)
 	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
 		bound: map[*ConnectionOwner][]boundConnection{}, writeQueues: map[writeQueueKey]*writeQueue{}}
+	t.streams.cancels = map[*bridge.Stream]func(){}
 	t.random.Seed(rand.Uint64(), rand.Uint64())
 	l.Set(&t.sweeper, SweepEvery, t)
 	return t, nil

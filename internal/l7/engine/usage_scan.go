@@ -141,6 +141,9 @@ func (x *Exchange) estimateMemory() int64 {
 		n = RequestBytes + x.body.memory() + x.unsentBytes()
 	}
 	n += x.upload.spool.Memory() + x.backlog.spool.Memory()
+	if x.handler != nil {
+		n += handlerBytes
+	}
 	if x.requestPaused {
 		n += pausedBytes
 	}
@@ -161,11 +164,13 @@ const (
 // client.
 func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
-		if client := x.usageClient(); client.Network.IsValid() && x.internal == nil {
+		if client := x.usageClient(); client.Network.IsValid() && x.servesOneClient() {
 			bytes[client] += x.estimateMemory()
 		}
 	}
 }
+
+func (x *Exchange) servesOneClient() bool { return x.internal == nil || x.kind == KindPoolCall }
 
 // usageClient returns the client to which a request's memory is attributed. The client's network is invalid if a usage
 // scan omits the request.
@@ -183,7 +188,7 @@ func (x *Exchange) usageClient() fairshare.Client {
 // their body, queued for a backend, in progress at one, or holding a buffered response.
 func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
-		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody && !x.isBuffering() || x.internal != nil {
+		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody && !x.isBuffering() || !x.servesOneClient() {
 			continue // this also skips a request that has ended meanwhile
 		}
 		if network := x.usageNetwork(); network.IsValid() &&

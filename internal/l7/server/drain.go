@@ -226,7 +226,9 @@ func (srv *Server) finishAfterWrites() {
 // if another process hands over a connection meanwhile. To detect that, the caller passes in the value that
 // srv.handedOver had before the wait.
 func (srv *Server) FinishAfterSends(joined int) {
-	for slices.ContainsFunc(srv.Threads, func(t *Thread) bool { return t.Loop.Flushing() > 0 }) {
+	// A handler may still be at work after its client has left, and http.Server.Shutdown would wait for it too.
+	isBusy := func(t *Thread) bool { return t.Loop.Flushing() > 0 || t.Engine.Handlers.Load() > 0 }
+	for slices.ContainsFunc(srv.Threads, isBusy) {
 		select {
 		case <-time.After(unsentCheckInterval):
 		case <-srv.done: // the drain has reached its deadline

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/bridge"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/private"
 	"github.com/cirque-lb/lb/l7"
@@ -47,6 +48,9 @@ type Extras struct {
 	// Cache makes the filter the HTTP cache of its route. The only phase that such a filter may have is Upstream. That
 	// phase must not block, and runs before the cache key is built.
 	Cache *CacheSettings
+
+	// Handler serves the route's requests in place of a pool, after the Upstream phases. See bridge.Filter.
+	Handler bridge.Handler
 
 	// Compression is set by the filter that compresses responses.
 	Compression Compression
@@ -101,8 +105,11 @@ type Filter struct {
 
 // Unpack returns f together with any extras that Extend added to f.
 func Unpack(f l7.Filter) Filter {
-	if e, ok := (*filterExtras(&f)).(*Extras); ok {
+	switch e := (*filterExtras(&f)).(type) {
+	case *Extras:
 		return Filter{f, *e}
+	case bridge.Handler:
+		return Filter{f, Extras{Handler: e}}
 	}
 	return Filter{Filter: f}
 }
@@ -125,7 +132,7 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.Connects, connects)
 	add(config.OnlyConnects, connects && !f.seesRequests())
 	add(config.PerRequest, f.PerRequest)
-	add(config.Picks, f.Pick != nil)
+	add(config.Picks, f.Pick != nil || f.Handler != nil)
 	add(config.Certifies, f.Certificate != nil)
 	return all
 }
@@ -134,7 +141,7 @@ func (f *Filter) Role() (all config.Role) {
 func (f *Filter) seesRequests() bool {
 	return f.Cache != nil || f.MaxBody > 0 || f.ReadBody > 0 || f.Rate != nil || f.Request != nil || f.Subrequest != nil ||
 		f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil ||
-		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil
+		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil || f.Handler != nil
 }
 
 // Builder is like l7.Builder, but gets its settings as a config.Node with all of its methods.
