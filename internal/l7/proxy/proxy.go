@@ -256,6 +256,5 @@ func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
 // configuration.
 func (p *Proxy) MemoryLimit() int64 { return p.engine.Memory.Limit.Load() }
 
-// ServesHTTP3 reports whether the proxy has a UDP socket open for HTTP/3. That matters for garbage collection, because
-// HTTP/3 requests allocate memory, whereas HTTP/1 and HTTP/2 requests do not.
-func (p *Proxy) ServesHTTP3() bool { return p.server.ServesHTTP3() }
+// Allocates reports whether requests produce garbage. They do in quic-go and in net/http, unlike in the rest of the proxy.
+func (p *Proxy) Allocates() bool { return p.server.ServesHTTP3() || p.engine.HasRunHandlers.Load() }
