@@ -130,6 +130,7 @@ var keyHints = map[string]string{
 	"routes.*.access":                  "write filters: [access: { allow: [NETWORK] }]",
 	"routes.*.cors":                    "write filters: [cors: { origins: [ORIGIN] }]",
 	"routes.*.buffer":                  "write buffer: true in the pool",
+	"filters.body.buffer":              "write buffer: true in the pool",
 	"routes.*.gzip":                    "write filters: [compress]",
 	"routes.*.encode":                  "write filters: [compress]",
 	"routes.*.compress":                "write filters: [compress]",

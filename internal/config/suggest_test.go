@@ -3,6 +3,7 @@ package config
 import (
 	"encoding/json"
 	"errors"
+	"maps"
 	"regexp"
 	"strings"
 	"testing"
@@ -19,6 +20,8 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		"pool":     "pools: { app: { % } }",
 		"filter":   "routes: [{ filters: [ % ], respond: {} }]",
 	}
+	filters := maps.Clone(testFilters)
+	filters["body"] = func(n Node) error { return n.Decode(&struct{}{}) }
 	for _, c := range []struct{ in, text, hint string }{
 		{"route", "redirect: https", "write redirect: { scheme: https }"},
 		{"route", "redirect: https://shop.example/", "write redirect: { scheme: https, host: shop.example }"},
@@ -113,6 +116,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"", "entryPoints: { web: {} }", "write listeners"},
 		{"", "vrrp_instance: web", "write announce: { l2: { interfaces: [eth0] } }, and the VIP in the bind of a listener"},
 		{"", "gzip: on", "write filters: [compress] in a listener or a route"},
+		{"filter", "body: { buffer: 1MiB }", "write buffer: true in the pool"},
 		{"filter", "buffering", "write buffer: true in the pool"},
 		{"", "worker_processes: auto", "write workers: { processes: 2 }"},
 		{"", "log: debug", "write log: { level: debug }"},
@@ -123,7 +127,7 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"pool", "connections: { warm: 2 }, backends: []", "write min_idle"},
 		{"", "trusted: private_ranges", `write ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"]`},
 	} {
-		_, err := Parse([]byte(strings.Replace(in[c.in], "%", c.text, 1)), Options{Host: testHost, Filters: testFilters})
+		_, err := Parse([]byte(strings.Replace(in[c.in], "%", c.text, 1)), Options{Host: testHost, Filters: filters})
 		var all Errors
 		if !errors.As(err, &all) {
 			t.Errorf("%s %s: got %v", c.in, c.text, err)
@@ -154,7 +158,8 @@ func TestEverySuggestionHasItsPlace(t *testing.T) {
 		if at := strings.LastIndexByte(key, '.'); at >= 0 {
 			place, last = key[:at], key[at+1:]
 		}
-		if place != "" && !check.hasPath(schema, strings.Split(place, ".")) {
+		isOfFilter := strings.HasPrefix(place, "filters.") // this schema has no filters
+		if place != "" && !isOfFilter && !check.hasPath(schema, strings.Split(place, ".")) {
 			t.Errorf("%s: there is no place %s", key, place)
 		}
 		if place != "" && check.hasPath(schema, append(strings.Split(place, "."), last)) {
