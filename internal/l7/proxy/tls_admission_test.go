@@ -103,6 +103,9 @@ func startAdmissionLab(t *testing.T, protocol string, files map[string][]byte) *
 		a := newAuthority("ca")
 		l.labH3 = &labH3{lab: startLabTLS(t, a, o, document), authority: a}
 	}
+	if protocol == "stream" || protocol == "postgresql" {
+		l.letTimeFlow() // before a relay resets its client, it polls for the acknowledgement of its output
+	}
 	return l
 }
 
