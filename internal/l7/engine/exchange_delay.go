@@ -53,10 +53,7 @@ func (x *Exchange) shortenDelay() {
 func (x *Exchange) endDelay() {
 	x.wait = waitNothing
 	x.Thread.Engine.Delayed.Release(stock.Of(&x.Session).ShareOwner())
-	// Record that the request has waited. Also switch to the latest backend state, because a reload may have removed
-	// backends during the delay.
-	x.admission.hasWaited = true
-	x.useState(x.Thread.Engine.View.Load())
+	x.useLatestBackends()
 	x.resume(nil, nil, func(*l7.Response, error) {
 		if x.Thread.Engine.Bans.Contains(x.client) {
 			x.Fail(errorBanned())

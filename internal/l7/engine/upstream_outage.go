@@ -124,6 +124,12 @@ func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
 	return x.View, p
 }
 
+// useLatestBackends follows a wait before the first attempt, during which backends may have failed or been replaced.
+func (x *Exchange) useLatestBackends() {
+	x.admission.hasWaited = true
+	x.useState(x.Thread.Engine.View.Load())
+}
+
 // followsReload reports whether backendsOf selects from a newer configuration. The health in x.View is then out of date.
 func (x *Exchange) followsReload(p *Pool) bool {
 	v, _ := x.backendsOf(p)

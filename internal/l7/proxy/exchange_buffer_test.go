@@ -318,3 +318,19 @@ func TestTheStatisticsTellSlowClientsFromSlowBackends(t *testing.T) {
 		t.Errorf("got %+v, want two slow clients and one unanswered request", got)
 	}
 }
+
+func TestACollectedUploadGoesToTheBackendsOfTheLatestReload(t *testing.T) {
+	t.Parallel()
+	removed := startBackend(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(410) })
+	added := startBackend(t, echoWholeBody)
+	for _, document := range []func(backend string) string{
+		func(backend string) string { return withPoolKeys("buffer: true", pool(backend)) },
+		func(backend string) string { return routed("filters: [f: {}]", backend) },
+	} {
+		l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {ReadBody: 10}}}, document(removed))
+		c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n")
+		c.head()
+		l.reload(document(added))
+		c.send("ab").response().want(t, "200", "ab")
+	}
+}
