@@ -51,7 +51,8 @@ func (x *Exchange) mirrorBody(p []byte) {
 		return
 	}
 	c.body = append(c.body, p...)
-	if c.request == nil || !x.RequestComplete {
+	isComplete := x.RequestComplete || x.upload.ended
+	if c.request == nil || !isComplete {
 		return
 	}
 	x.PendingMirror = nil

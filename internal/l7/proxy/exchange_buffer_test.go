@@ -18,6 +18,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/spool"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -333,4 +334,17 @@ func TestACollectedUploadGoesToTheBackendsOfTheLatestReload(t *testing.T) {
 		l.reload(document(added))
 		c.send("ab").response().want(t, "200", "ab")
 	}
+}
+
+func TestAMirrorGetsABufferedUploadOfItsLargestSize(t *testing.T) {
+	t.Parallel()
+	var copied atomic.Int64
+	shadow := startBackend(t, func(_ http.ResponseWriter, r *http.Request) {
+		n, _ := io.Copy(io.Discard, r.Body)
+		copied.Store(n)
+	})
+	document := strings.ReplaceAll(mirrorConfig(startBackend(t, echoWholeBody), shadow), "backends:", "buffer: true, backends:")
+	l, body := startLab(t, labOptions{filters: mirrorFilters}, document), strings.Repeat("X", engine.MaxCopyBody)
+	l.dial().send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", len(body), body)).response().want(t, "200", body)
+	l.await(func() bool { return copied.Load() == engine.MaxCopyBody })
 }
