@@ -133,6 +133,11 @@ func Fold(problems []api.Problem) []api.Problem {
 		}
 	}
 	for i, p := range all {
+		// Slow clients that occupy all workers of a backend also keep it from responding to its check.
+		pool, _, _ := strings.Cut(strings.TrimPrefix(p.Subject, "backend "), "/")
+		if p.Kind == KindBusy && seen[[2]string{"pool " + pool, kindSlow}] {
+			p.PartOf = []string{"pool " + pool}
+		}
 		for _, subject := range p.PartOf {
 			if parent, ok := bySubject[subject]; ok && rootOf(parent) != i {
 				parents[i] = parent

@@ -16,6 +16,9 @@ import (
 // KindOverload is the problem kind for a pool that gets more requests than it can serve.
 const KindOverload = "overload"
 
+// KindBusy is the problem kind for a backend that has no room for its health check.
+const KindBusy = "busy"
+
 // Queue describes a pool whose requests have had to wait during a window.
 type Queue struct {
 	Offered  float64 `json:"offered"`  // requests that arrived

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -41,5 +42,17 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 			len(got) == 1 && !(strings.Contains(got[0].Text, c.text) && strings.Contains(got[0].Do, c.do)) {
 			t.Errorf("got %+v, want %q", got, c.text)
 		}
+	}
+}
+
+func TestABusyBackendIsListedUnderTheSlowClientsThatHoldItsPool(t *testing.T) {
+	got := Fold([]api.Problem{
+		{Subject: "backend app/unix:/run/a", Kind: KindBusy},
+		{Subject: "backend other/b:80", Kind: KindBusy},
+		{Subject: "backend app/c:80", Kind: "down"},
+		new(Queue).slowClients("app"),
+	})
+	if len(got) != 3 || len(got[2].Related) != 1 || !strings.HasPrefix(got[2].Related[0], "backend app/unix:") {
+		t.Errorf("got %+v", got)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 // backendsOf lists every backend of every pool with its configuration, health, overrides
@@ -222,8 +223,9 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			continue
 		}
 		if b.Health == lb.Busy.String() && !b.Drain && !b.Disable {
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "busy", Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
-				Do: "check whether it is overloaded or hangs; add capacity, or raise its limit or check.timeout"})
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: verdict.KindBusy,
+				Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
+				Do:   "check whether it is overloaded or hangs; add capacity, or raise its limit or check.timeout"})
 			continue
 		}
 		if b.Disputed && !b.Drain && !b.Disable {
