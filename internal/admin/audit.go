@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 )
 
@@ -41,19 +40,41 @@ type AuditEntry struct {
 type AuditLog struct {
 	path string
 
-	mu   sync.Mutex // guards the fields below, and the files
-	file *os.File   // nil until opened, and after an error
+	turn chan struct{} // holds an element while a goroutine uses the fields below or the files
+	file *os.File      // nil until opened, and after an error
 	size int64
 }
 
 // OpenAuditLog returns the audit log at path. The file is opened when the first entry is written, and again after an
 // error.
-func OpenAuditLog(path string) *AuditLog { return &AuditLog{path: path} }
+func OpenAuditLog(path string) *AuditLog { return &AuditLog{path: path, turn: make(chan struct{}, 1)} }
+
+// auditTimeout bounds how long a hanging disk delays a command. The ordinary log has each change too.
+const auditTimeout = 5 * time.Second
+
+// use runs f, which has the files to itself. After a timeout, f may still be running.
+func (a *AuditLog) use(f func() error) error {
+	done, turn, timeout := make(chan error, 1), a.turn, time.After(auditTimeout)
+	for {
+		select {
+		case turn <- struct{}{}:
+			turn = nil
+			go func() {
+				done <- f()
+				<-a.turn
+			}()
+		case err := <-done:
+			return err
+		case <-timeout:
+			return fmt.Errorf("the disk of %s has not responded for %v", a.path, auditTimeout)
+		}
+	}
+}
 
 // Close closes the file.
-func (a *AuditLog) Close() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (a *AuditLog) Close() error { return a.use(a.close) }
+
+func (a *AuditLog) close() error {
 	if a.file == nil {
 		return nil
 	}
@@ -71,9 +92,7 @@ func (a *AuditLog) add(e AuditEntry) error {
 	if err != nil {
 		return fmt.Errorf("write the audit log: %w", err)
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.write(append(line, '\n'))
+	return a.use(func() error { return a.write(append(line, '\n')) })
 }
 
 // write appends a line, and starts a new file if the current one is full.
@@ -141,8 +160,18 @@ func (a *AuditLog) name(i int) string {
 
 // Entries returns the newest entries about a subject, oldest first. Invalid lines are skipped.
 func (a *AuditLog) Entries(what string, limit int) ([]AuditEntry, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	var found []AuditEntry
+	err := a.use(func() (err error) {
+		found, err = a.entries(what, limit)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
+func (a *AuditLog) entries(what string, limit int) ([]AuditEntry, error) {
 	var found []AuditEntry
 	want, err := json.Marshal(what)
 	if err != nil {

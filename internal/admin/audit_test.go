@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -241,4 +242,23 @@ func TestActsAreWrittenWholeByMany(t *testing.T) {
 	if got := lines(t, a.path); len(got) != 400 {
 		t.Errorf("%d lines, want 400", len(got))
 	}
+}
+
+func TestAHangingAuditLogDoesNotHoldBackTheResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, said, disk := OpenAuditLog(filepath.Join(t.TempDir(), "audit.log")), &log{}, make(chan error)
+		defer a.Close()
+		if a.use(func() error { return <-disk }) == nil {
+			t.Error("a hanging write has succeeded")
+		}
+		h := Handler(newFake(), Options{Log: slog.New(slog.NewTextHandler(said, nil)), Audit: a})
+		if w := ask(h, "POST /v1/config/reload", ""); w.Code != http.StatusOK || !strings.Contains(said.String(), "has not responded") {
+			t.Errorf("got %d, and the log says %s", w.Code, said)
+		}
+		close(disk)
+		ask(h, "POST /v1/config/reload", "")
+		if got := lines(t, a.path); len(got) != 1 {
+			t.Errorf("%d lines after the disk has recovered, want 1", len(got))
+		}
+	})
 }
