@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,8 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -168,6 +171,20 @@ func reap(pid int) string {
 		return "signal: " + status.Signal().String()
 	}
 	return fmt.Sprintf("exit status %d", status.ExitStatus())
+}
+
+// isExiting reports whether a process has been killed or has begun to exit. While one of its threads waits for a hanging
+// disk, it keeps its sockets, and nobody is told of its end.
+func isExiting(pid int) bool {
+	const state, flags, pending = 3, 9, 31               // the numbers of fields in proc_pid_stat(5)
+	const exiting, killed = 0x4, 1 << (unix.SIGKILL - 1) // PF_EXITING, and a bit in the set of signals
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	has := func(field int, bit uint64) bool {
+		bits, _ := strconv.ParseUint(fields[field-state], 10, 64)
+		return bits&bit != 0
+	}
+	return len(fields) > pending-state && (has(flags, exiting) || has(pending, uint64(killed)))
 }
 
 func (w *worker) gone() bool {

@@ -431,6 +431,10 @@ func (sv *Supervisor) noteUnresponsive(w *worker, err error) {
 		sv.replace(w, "lost the control connection")
 		return
 	}
+	if !leaving && isExiting(w.pid) && !w.exitsSoon() {
+		sv.replace(w, "it has died but cannot exit, probably because a disk hangs")
+		return
+	}
 	if leaving && (since > stuckTimeout || w.conn.HasEnded()) {
 		sv.evict([]*worker{w}, sv.drainTimeout(), "it does not respond")
 	}
