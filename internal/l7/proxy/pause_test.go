@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/netip"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -378,7 +380,16 @@ func TestAnHTTP2BackendMayLeaveItsSocketUnread(t *testing.T) {
 	p.lab = startLab(t, labOptions{}, listening("timeout: { idle: 3m }", poolH2("http2", p.backend)))
 	t.Cleanup(p.resume)
 	go p.write(p.dial().send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000000\r\n\r\n"))
+	p.await(func() bool { return probesWindowOf(p.backend) }) // the kernel closes the window in real time
 	p.ends(pauseLimit, lb.UpstreamTimeout, "3m0s (timeout.idle)")
+}
+
+// probesWindowOf reports whether a connection to a local server waits for the server's window to open.
+func probesWindowOf(server string) bool {
+	table, _ := os.ReadFile("/proc/net/tcp")
+	const established, probeTimer = "01", "04"
+	row := fmt.Sprintf(`:%04X %s \S+ %s:`, netip.MustParseAddrPort(server).Port(), established, probeTimer)
+	return regexp.MustCompile(row).Match(table)
 }
 
 func TestStalledClientsGoFirstInAShortage(t *testing.T) {
