@@ -192,30 +192,15 @@ type Filter struct {
 
 	// Log runs once, after the last byte or an error. The error is nil for a complete response.
 	//
-	// An upgrade may move the request to a new worker. If the filter continues there (see Movable), Log runs in the new
-	// worker. Otherwise Log runs in the old worker at the time of the move, with a nil error.
+	// In an upgrade, a request with a Log phase stays in the old worker until it ends, for up to drain.linger. Other
+	// requests move to the new worker once none of your phases remains to be run.
 	Log func(*Session, error)
-
-	// Movable reports whether an upgrade may move this request to a new worker, where the same filter runs the
-	// remaining phases. The filter's per-request state, such as a Local, is lost in the move. So return true only if
-	// the remaining phases do not need that state. A filter without such state can use Always.
-	//
-	// Movable runs on the loop, at any time after the request head was sent to the backend. If the request moves before
-	// the response has begun, the new worker runs the Upstream phase again and discards the result. Upstream must
-	// therefore not block.
-	//
-	// If Movable is nil, the filter delays the move until the client has received the response head. A filter with only
-	// Request and Log phases causes no such delay. A request never moves while a filter is reading a body.
-	Movable func(*Session) bool
 
 	extras any // a *stock.Extras, a bridge.Handler, or nil
 }
 
 // FilterName returns Name. It lets a Filter be used in the Filters lists of package config.
 func (f Filter) FilterName() string { return f.Name }
-
-// Always is the Movable function for a filter that keeps no per-request state.
-func Always(*Session) bool { return true }
 
 // Conn describes a new client connection to a Connect phase.
 type Conn struct {

@@ -122,11 +122,11 @@ func (w *writer) reference(indent, place string, f l7.Filter) {
 }
 
 // functionName returns a default name for a filter, such as main.checkToken. This is the Go name of a function in one
-// of f's fields. If several fields are set, the last one wins. The Movable field never supplies the name.
+// of f's fields. If several fields are set, the last one wins.
 func functionName(f l7.Filter) string {
 	name := "func"
-	for field, v := range reflect.ValueOf(f).Fields() {
-		if v.Kind() == reflect.Func && !v.IsNil() && field.Name != "Movable" {
+	for _, v := range reflect.ValueOf(f).Fields() {
+		if v.Kind() == reflect.Func && !v.IsNil() {
 			name = path.Base(runtime.FuncForPC(v.Pointer()).Name())
 		}
 	}

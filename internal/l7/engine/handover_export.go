@@ -94,6 +94,11 @@ func (x *Exchange) needsFilters() bool {
 	if x.PendingMirror != nil || !x.tunnel && !x.RequestComplete && x.filtersRequestBody() {
 		return true
 	}
+	for i := range x.chain.Filters {
+		if f := &x.chain.Filters[i]; f.Log != nil && !f.LogOnlyReleases {
+			return true
+		}
+	}
 	if x.responseHeadSent {
 		return !x.tunnel && x.FiltersResponseBody()
 	}

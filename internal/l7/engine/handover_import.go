@@ -83,9 +83,8 @@ func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 		switch {
 		case names[i] == "":
 		case answered:
-			filters[i] = Filter{
-				Filter: stock.Unpack(l7.Filter{Name: f.Name, Blocking: f.Blocking, Movable: f.Movable, Log: f.Log}), times: f.times,
-			}
+			filters[i] = Filter{Filter: stock.Unpack(l7.Filter{Name: f.Name, Blocking: f.Blocking, Log: f.Log}), times: f.times}
+			filters[i].Movable, filters[i].LogOnlyReleases = f.Movable, f.LogOnlyReleases
 		default:
 			f.RequestBody, f.Stage = nil, nil
 			filters[i] = f

@@ -83,7 +83,7 @@ func cache(n config.Node) (l7.Filter, error) {
 	n.KeysBy(s.Headers)
 	f := stock.Extend(l7.Filter{Name: "cache"}, stock.Extras{Cache: s})
 	if c.Cookies == "drop" {
-		f.Movable = l7.Always
+		f = stock.Stateless(f)
 		s.DropsCookies = func(r *l7.Request) bool { return (r.Method == "GET" || r.Method == "HEAD") && r.Upgrade == "" }
 		f.Upstream = func(_ *l7.Session, r *l7.Request) error {
 			if s.DropsCookies(r) {

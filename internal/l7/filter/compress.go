@@ -64,8 +64,10 @@ func compress(n config.Node) (l7.Filter, error) {
 	}
 	return stock.Extend(l7.Filter{
 		Name: "compress", AddsNoRights: true, Request: z.request, Response: z.response, ResponseBody: z.body, Log: z.release,
+	}, stock.Extras{
+		Compression: z, LogOnlyReleases: true,
 		Movable: func(s *l7.Session) bool { return s.Response == nil && *z.heldTags.Of(s) == "" },
-	}, stock.Extras{Compression: z}), nil
+	}), nil
 }
 
 // defaultTypes are uncompressed formats that compress well.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -61,7 +62,7 @@ func cors(n config.Node) (l7.Filter, error) {
 	if err := p.setOrigins(n, c.Origins); err != nil {
 		return l7.Filter{}, err
 	}
-	return l7.Filter{Name: "cors", Request: p.preflight, Response: p.editResponse, Movable: l7.Always}, nil
+	return stock.Stateless(l7.Filter{Name: "cors", Request: p.preflight, Response: p.editResponse}), nil
 }
 
 // corsPolicy holds the CORS settings, already formatted as header values.

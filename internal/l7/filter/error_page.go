@@ -65,7 +65,7 @@ func errorPage(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Key("file").Errorf("%s has %d bytes; an error page has at most %d",
 			c.File.Name, len(c.File.Content), maxErrorPage)
 	}
-	return l7.Filter{Name: "error_page", Movable: l7.Always, Response: func(s *l7.Session, r *l7.Response) error {
+	return stock.Stateless(l7.Filter{Name: "error_page", Response: func(s *l7.Session, r *l7.Response) error {
 		if !c.Status.Contains(r.Status) || httpfield.ContinuesAuthentication(r.Status, r.Header) {
 			return nil
 		}
@@ -83,7 +83,7 @@ func errorPage(n config.Node) (l7.Filter, error) {
 		r.Body = c.File.Content
 		r.Header.Set("Content-Type", mediaType)
 		return nil
-	}}, nil
+	}}), nil
 }
 
 // accepts reports whether a client expects a media type: its Accept field (RFC 9110, section 12.5.1) lists that type,

@@ -78,8 +78,8 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 	return stock.Extend(l7.Filter{
 		Name: "forward_auth", Authorizes: true, Authenticates: true,
 		Identity: g.copied, Response: g.response,
-		Movable: func(s *l7.Session) bool { return len(g.asked.Of(s).cookies) == 0 },
 	}, stock.Extras{
+		Movable:             func(s *l7.Session) bool { return len(g.asked.Of(s).cookies) == 0 },
 		ChecksAuthorization: slices.Contains(g.copied, "authorization"),
 		Subrequest:          g.subrequest, Answer: g.answer,
 	}), nil

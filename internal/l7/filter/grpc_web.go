@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -26,8 +27,10 @@ func grpcWeb(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, err
 	}
 	g := new(webTranslator)
-	return l7.Filter{Name: "grpc_web", Request: g.request, RequestBody: g.requestBody, Upstream: g.upstream,
-		Response: g.response, ResponseBody: g.responseBody, Movable: func(s *l7.Session) bool { return !g.calls.Of(s).isWeb }}, nil
+	return stock.Extend(l7.Filter{
+		Name: "grpc_web", Request: g.request, RequestBody: g.requestBody, Upstream: g.upstream,
+		Response: g.response, ResponseBody: g.responseBody,
+	}, stock.Extras{Movable: func(s *l7.Session) bool { return !g.calls.Of(s).isWeb }}), nil
 }
 
 // webTranslator is the filter of one route.

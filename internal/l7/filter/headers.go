@@ -50,7 +50,7 @@ func headers(n config.Node) (l7.Filter, error) {
 	if err := errors.Join(requestErr, responseErr); err != nil {
 		return l7.Filter{}, err
 	}
-	f := l7.Filter{Name: "headers", Movable: l7.Always}
+	f := l7.Filter{Name: "headers"}
 	if response.host != nil {
 		return f, n.Key("response").Errorf("a response has no host")
 	}
@@ -84,7 +84,7 @@ func headers(n config.Node) (l7.Filter, error) {
 	case statuses != nil:
 		return f, n.Key("response").Key("status").Errorf("status selects the responses to change; add remove, replace, set or add beside it")
 	}
-	return f, nil
+	return stock.Stateless(f), nil
 }
 
 // edits lists the header changes for one direction: the request or the response.

@@ -90,6 +90,7 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 		extras.Rate = l.rateOf
 	case c.InFlight > 0:
 		f.Request, f.Log = l.request, l.release
+		extras.LogOnlyReleases = true
 	default:
 		f.Request = l.request
 	}

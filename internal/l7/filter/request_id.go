@@ -56,10 +56,10 @@ func requestID(n config.Node) (l7.Filter, error) {
 			r.Header.Set(c.Header, text)
 			return nil
 		},
+	}, stock.Extras{
 		Movable: func(s *l7.Session) bool {
 			return ids.Of(s).text == "" || ids.Of(s).text == s.Request.Header.Get(c.Header)
 		},
-	}, stock.Extras{
 		PerRequest: true,
 		Overwrites: func(name string) bool { return httpfield.SameName(name, c.Header) },
 	}), nil

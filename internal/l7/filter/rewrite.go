@@ -74,11 +74,11 @@ func rewrite(n config.Node) (l7.Filter, error) {
 		return l7.Filter{}, n.Errorf("rewrite needs to, query or host")
 	}
 	w := &rewriter{settings: c, path: path, query: query, to: to, host: host}
-	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream, Movable: l7.Always}
+	f := l7.Filter{Name: "rewrite", RewritesPath: true, Upstream: w.upstream}
 	if !c.KeepURLs {
 		f.Response = w.response
 	}
-	return f, nil
+	return stock.Stateless(f), nil
 }
 
 // compileTo compiles the path part of the "to" setting.

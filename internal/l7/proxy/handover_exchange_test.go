@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -89,12 +90,13 @@ func TestAMovedBackendMayResetAfterItsResponse(t *testing.T) {
 	t.Parallel()
 	addr, accepted := startPassiveOrigin(t)
 	paused, resume := make(chan bool), make(chan bool)
-	pause := l7.Filter{Name: "pause", Blocking: true, Movable: l7.Always, Response: func(*l7.Session, *l7.Response) error {
+	pause := l7.Filter{Name: "pause", Blocking: true, Response: func(*l7.Session, *l7.Response) error {
 		paused <- true
 		<-resume
 		return nil
 	}}
-	p := startTwoProxies(t, labOptions{filters: map[string]l7.Filter{"pause": pause}}, routed("filters: [ pause: {} ]", addr))
+	p := startTwoProxies(t, labOptions{filters: map[string]l7.Filter{"pause": stock.Stateless(pause)}},
+		routed("filters: [ pause: {} ]", addr))
 	client := p.holder.dial().send("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 9\r\n\r\n")
 	backend := <-accepted
 	backend.request()
@@ -105,6 +107,29 @@ func TestAMovedBackendMayResetAfterItsResponse(t *testing.T) {
 	p.holder.finishTurn()
 	close(resume)
 	client.response().want(t, "413", "big")
+}
+
+func TestAnOwnLogPhaseSeesTheTrueEndOfItsRequest(t *testing.T) {
+	t.Parallel()
+	addr, accepted := startPassiveOrigin(t)
+	logged := make(chan int64, 2)
+	meter := l7.Filter{Name: "meter", Log: func(s *l7.Session, _ error) { logged <- s.Result().BytesOut }}
+	p := startTwoProxies(t, labOptions{filters: map[string]l7.Filter{"meter": meter}}, routed("filters: [ meter: {} ]", addr))
+	client := p.holder.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+	backend := <-accepted
+	backend.request()
+	backend.send("HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\none")
+	p.holder.dial() // when this idle connection has moved, the other one has had its chance
+	p.holder.awaitClients(2)
+	handOver(t, p.holder, p.far)
+	p.far.await(func() bool { return p.far.proxy.Stats().Connections > 0 })
+	p.holder.finishTurn()
+	backend.send("two")
+	client.response().want(t, "200", "onetwo")
+	p.far.awaitClients(2)
+	if got := <-logged; got != 6 || len(logged) > 0 {
+		t.Errorf("Log saw %d of 6 bytes, and ran %d more times", got, len(logged))
+	}
 }
 
 func TestAHeldBodyIsRetriedAfterAMove(t *testing.T) {

@@ -52,6 +52,19 @@ type Extras struct {
 	// Handler serves the route's requests in place of a pool, after the Upstream phases. See bridge.Filter.
 	Handler bridge.Handler
 
+	// Movable reports whether an upgrade may move this request to a new worker, where the same filter runs the
+	// remaining phases. The filter's per-request state, such as a Local, is lost in the move.
+	//
+	// Movable runs on the loop, at any time after the request head was sent to the backend. If the request moves before
+	// the response has begun, the new worker runs the Upstream phase again and discards the result.
+	//
+	// If Movable is nil, the filter delays the move until the client has received the response head. A filter with only
+	// a Request phase causes no such delay. A request never moves while a filter is reading a body.
+	Movable func(*l7.Session) bool
+	// LogOnlyReleases declares that the Log phase only frees resources of this worker, and so may run when the request
+	// moves. Any other Log phase keeps the request in its worker.
+	LogOnlyReleases bool
+
 	// Compression is set by the filter that compresses responses.
 	Compression Compression
 
@@ -95,6 +108,13 @@ var filterExtras = private.FilterExtras.(func(*l7.Filter) *any)
 func Extend(f l7.Filter, e Extras) l7.Filter {
 	*filterExtras(&f) = &e
 	return f
+}
+
+// Stateless declares that f keeps no per-request state, so that its requests can always move to a new worker.
+func Stateless(f l7.Filter) l7.Filter {
+	e := Unpack(f).Extras
+	e.Movable = func(*l7.Session) bool { return true }
+	return Extend(f, e)
 }
 
 // Filter is a filter with its extras.

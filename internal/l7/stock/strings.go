@@ -53,9 +53,6 @@ func WithOwnStrings(f l7.Filter) l7.Filter {
 	if f.Log != nil {
 		out.Log = func(s *l7.Session, err error) { f.Log(keep(s, nil, nil), err) }
 	}
-	if f.Movable != nil {
-		out.Movable = func(s *l7.Session) bool { return f.Movable(keep(s, nil, nil)) }
-	}
 	return out
 }
 
