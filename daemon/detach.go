@@ -17,11 +17,11 @@ func newDetach() *cobra.Command {
 	}
 	file := configFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		text, err := originOf(*file).ReadMain()
+		text, err := thisProgram.originOf(*file).ReadMain()
 		if err != nil {
 			return err
 		}
-		config, err := originOf(*file).ParseText(text)
+		config, err := thisProgram.originOf(*file).ParseText(text)
 		if err != nil {
 			return err
 		}

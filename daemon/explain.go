@@ -30,7 +30,7 @@ func newExplain() *cobra.Command {
 		}
 		// Errors are ignored, because the user may not be able to read keys and passwords. Routing needs only the
 		// network lists, and ExplainFile fails if a network list is missing.
-		files, _ := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: stock.Check(filters)})
+		files, _ := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: stock.Check(thisProgram.filters)})
 		e, err := handler.ExplainFile(cfg, files, q)
 		if errors.As(err, new(*admin.Error)) {
 			return codedError{exitUsage, err}

@@ -105,7 +105,7 @@ func TestFoldersThatAreUnreadableOrSecretFailOnlyTheirRoute(t *testing.T) {
 func TestFoldersBesideKeysGrantOnlyThemselves(t *testing.T) {
 	dir, sh := publicDir(t)
 	sh("mkdir -p tls/www gossip/www")
-	c, err := parse(filepath.Join(dir, "lbd.yaml"), []byte(strings.ReplaceAll(`
+	c, err := thisProgram.parseAdopted(filepath.Join(dir, "lbd.yaml"), []byte(strings.ReplaceAll(`
 node: { address: 10.0.0.1 }
 cluster: { bind: "10.0.0.1:7946", key_file: gossip/key }
 listeners: { web: { bind: ":443", protocol: https, tls: { certificates: [ cert: DIR/tls/with-key.pem ] } } }
@@ -147,7 +147,8 @@ func TestARecreatedFolderBesideTheConfigurationHealsByItself(t *testing.T) {
 
 func TestOnlyAConfiguredTreeIsRestored(t *testing.T) {
 	dir, sh := publicDir(t)
-	c, err := parse(filepath.Join(dir, "lbd.yaml"), []byte(`{ listeners: { web: { bind: ":80" } }, routes: [files: ./public] }`))
+	c, err := thisProgram.parseAdopted(filepath.Join(dir, "lbd.yaml"),
+		[]byte(`{ listeners: { web: { bind: ":80" } }, routes: [files: ./public] }`))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -104,8 +104,8 @@ func describeError(err error, command string) (string, int) {
 	var c codedError
 	var locked *supervisor.LockedError
 	switch {
-	case errors.As(err, &es) && compiled != nil:
-		return located(es).Error(), exitConfig
+	case errors.As(err, &es) && thisProgram.compiled != nil:
+		return thisProgram.located(es).Error(), exitConfig
 	case errors.As(err, &es) && node.InSharedConfig(es):
 		return describeSharedConfigErrors(es), exitConfig
 	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
@@ -155,7 +155,7 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "lbd",
 		Short:         "An L4/L7 load balancer for bare-metal Linux edge hosts",
-		Version:       thisVersion(),
+		Version:       thisProgram.version(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		// Reject an unknown subcommand instead of treating it as a positional argument.
@@ -183,8 +183,8 @@ func usage(check cobra.PositionalArgs) cobra.PositionalArgs {
 
 // configFlag adds the flag -c.
 func configFlag(c *cobra.Command) *string {
-	if compiled != nil {
-		return &compiledFile
+	if thisProgram.compiled != nil {
+		return &thisProgram.compiledFile
 	}
 	return c.Flags().StringP("config", "c", "/etc/lbd/lbd.yaml", "path of the configuration `file`")
 }
@@ -193,16 +193,16 @@ func newVersion() *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: usage(cobra.NoArgs),
 		RunE: func(c *cobra.Command, _ []string) error {
-			_, err := fmt.Fprintln(c.OutOrStdout(), "lbd", thisVersion())
+			_, err := fmt.Fprintln(c.OutOrStdout(), "lbd", thisProgram.version())
 			return err
 		},
 	}
 }
 
-// thisVersion returns Program.Version if it is set, or else the build's VCS revision, or else "dev".
-func thisVersion() string {
-	if thisProgram.Version != "" {
-		return thisProgram.Version
+// version returns Program.Version if it is set, or else the build's VCS revision, or else "dev".
+func (p *program) version() string {
+	if p.Version != "" {
+		return p.Version
 	}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, s := range info.Settings {

@@ -35,13 +35,13 @@ import (
 
 // loadState reads the configuration file and the state in data_dir. If another lbd uses the
 // same file, the error names that process.
-func loadState(file string) (*node.State, error) {
-	load := func() (*node.State, error) { return node.Load(originOf(file)) }
+func (p *program) loadState(file string) (*node.State, error) {
+	load := func() (*node.State, error) { return node.Load(p.originOf(file)) }
 	state, err := load()
 	if !errors.Is(err, node.ErrLocked) {
 		return state, err
 	}
-	if c, _, rejected := originOf(file).Parse(); rejected == nil {
+	if c, _, rejected := p.originOf(file).Parse(); rejected == nil {
 		lock, taken := supervisor.Lock(c.Node.RunDir)
 		if taken != nil {
 			return nil, taken
@@ -105,11 +105,12 @@ func (d *daemon) open() error {
 	}
 	restarted := os.Remove(d.renewalFile()) == nil
 	// The old workers must not serve a configuration that may still be revoked.
-	bringsConfig := d.handover.revocable() && (compiled != nil || d.handover.Reload != nil)
+	bringsConfig := d.handover.revocable() && (d.program.compiled != nil || d.handover.Reload != nil)
 	workers, err := supervisor.Open(context.Background(), supervisor.Options{
-		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(),
-		Parse: parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
-		Flags: ownFlags, Launch: workerLaunch(), Compiled: compiled != nil, ReplaceAdopted: restarted || bringsConfig,
+		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: d.program.version(),
+		Parse: d.program.parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
+		Flags: d.program.ownFlags, Launch: d.program.workerLaunch(), Compiled: d.program.compiled != nil,
+		ReplaceAdopted: restarted || bringsConfig,
 	})
 	if err != nil {
 		return err
@@ -138,11 +139,11 @@ func (d *daemon) open() error {
 	d.roleChanged = make(chan struct{}, 1)
 	d.monitor = health.New(health.Options{
 		Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath,
-		DialPath: d.dialPath, Funcs: thisProgram.Checks,
+		DialPath: d.dialPath, Funcs: d.program.Checks,
 		AsWorker: workers.AsWorker,
 	})
 	d.loadHealthFile()
-	d.discovery = discover.New(discover.Options{Note: note, Funcs: thisProgram.Discover})
+	d.discovery = discover.New(discover.Options{Note: note, Funcs: d.program.Discover})
 	d.traffic = readiness.NewTraffic((&trafficCounter{daemon: d}).take, func() { d.node.Wake() })
 	if c.Cluster != nil {
 		d.identity = d.bootID()
@@ -178,7 +179,7 @@ func (d *daemon) acmeOptions(note func(lb.Event)) acme.Options {
 		Node: d.config.Node.Name, Dir: filepath.Join(d.config.Node.DataDir, "acme"), Read: node.Reader(d.file),
 		Programs: filepath.Dir(d.file),
 		Requests: d.supervisor.CertificateRequests, Requested: d.supervisor.CertificateRequested(),
-		Note: note, Log: d.log, Version: thisVersion(), Now: wallClock,
+		Note: note, Log: d.log, Version: d.program.version(), Now: wallClock,
 	}
 	if d.cluster != nil {
 		o.Cluster = d.cluster
@@ -286,7 +287,7 @@ func (d *daemon) openDatapath() (*datapath, error) {
 func (d *daemon) nodeOptions(pathless error) node.Options {
 	o := node.Options{
 		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
-		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, Version: thisVersion(), Log: d.log,
+		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, Version: d.program.version(), Log: d.log,
 		Events: filepath.Join(d.config.Node.RunDir, "events"), Now: wallClock,
 		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(),
 		BanReports: d.supervisor.BanReports(),

@@ -57,7 +57,7 @@ code is 3. A file that grants access always applies, without its bad lines.`,
 		case err != nil:
 			return err
 		}
-		printNotes(done.Notes)
+		thisProgram.printNotes(done.Notes)
 		if done.NotInForce != nil {
 			return fmt.Errorf("generation %s is running, but not with all files:\n%s", done.Generation, strings.Join(done.NotInForce, "\n"))
 		}
@@ -70,9 +70,9 @@ code is 3. A file that grants access always applies, without its bad lines.`,
 // adminSocket returns the admin socket of the lbd that runs with this configuration file, and any error in the file. If
 // the file is invalid, adminSocket tries to parse only the node's settings, and finally falls back to the defaults.
 func adminSocket(file string) (socket string, rejected error) {
-	_, text, rejected := originOf(file).Parse()
+	_, text, rejected := thisProgram.originOf(file).Parse()
 	for _, settings := range [][]byte{text, config.Settings(text), nil} { // nil selects the defaults
-		if c, err := originOf(file).ParseText(settings); err == nil {
+		if c, err := thisProgram.originOf(file).ParseText(settings); err == nil {
 			return c.Admin.Socket, rejected
 		}
 	}

@@ -58,6 +58,7 @@ Signals:
 
 // daemon holds all parts of the supervisor.
 type daemon struct {
+	program    *program
 	config     *config.Config
 	file       string // path of the configuration file, from the command line
 	binary     string // path of the binary for the next upgrade
@@ -133,11 +134,11 @@ func run(file string) error {
 		// because it appends the channel's contents to the list.
 		previous.Signals = nil
 	}
-	return previous.revert(located(start(file, previous, signals)), signals)
+	return previous.revert(thisProgram.located(thisProgram.start(file, previous, signals)), signals)
 }
 
 // start opens all parts and serves. If start fails before the node serves, the caller restores the previous binary.
-func start(file string, previous *handover, signals chan os.Signal) error {
+func (p *program) start(file string, previous *handover, signals chan os.Signal) error {
 	if _, err := stopTimeout(); err != nil {
 		return err
 	}
@@ -148,7 +149,7 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	if previous != nil {
 		binary = previous.Path
 	}
-	state, err := loadState(file)
+	state, err := p.loadState(file)
 	if err != nil {
 		return err
 	}
@@ -156,12 +157,12 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	if err := previous.continueReload(state); err != nil {
 		return err
 	}
-	err = startWith(state, file, binary, previous, signals)
+	err = p.startWith(state, file, binary, previous, signals)
 	if failed, ok := errors.AsType[failedWithFile](err); ok {
 		if err := state.FallBack(failed.error); err != nil {
 			return err
 		}
-		err = startWith(state, file, binary, previous, signals)
+		err = p.startWith(state, file, binary, previous, signals)
 	}
 	return err
 }
@@ -172,12 +173,12 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 type failedWithFile struct{ error }
 
 // startWith makes one attempt to start with the given state.
-func startWith(state *node.State, file, binary string, previous *handover, signals chan os.Signal) error {
+func (p *program) startWith(state *node.State, file, binary string, previous *handover, signals chan os.Signal) error {
 	if es := (config.Errors)(nil); errors.As(state.Rejected(), &es) && previous == nil && mayQuote(es) {
 		fmt.Fprintf(os.Stderr, "%s\nlbd starts with the configuration that ran last.\n", es)
 	}
 	d := &daemon{
-		config: state.Config(), file: file, binary: binary, state: state,
+		program: p, config: state.Config(), file: file, binary: binary, state: state,
 		handover: previous, successor: make(chan *successor, 1), signals: signals, storedSockets: findStoredSockets(),
 		adminClosed: make(chan struct{}), handedOver: make(chan struct{}),
 	}
@@ -358,7 +359,7 @@ func (d *daemon) ready(ctx context.Context) {
 	d.storeSockets()
 	// Print the notes in the background. Computing them is slow with many routes, and must not delay the watchdog or an
 	// exit.
-	go func() { printNotes(d.node.Config().Notes()) }()
+	go func() { d.program.printNotes(d.node.Config().Notes()) }()
 	d.runWatchdog(ctx)
 }
 
@@ -389,7 +390,7 @@ func (d *daemon) handleSignal(ctx context.Context, s os.Signal) {
 	case unix.SIGHUP:
 		var done api.ChangeResult
 		done, err = d.reload(ctx, api.ChangeOptions{By: "SIGHUP"})
-		printNotes(done.Notes)
+		d.program.printNotes(done.Notes)
 	case unix.SIGUSR1:
 		err = d.supervisor.ReopenLogs()
 	case unix.SIGUSR2:

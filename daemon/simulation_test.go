@@ -185,7 +185,8 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 		},
 	})
 	s.must(err)
-	d := &daemon{config: loaded.Config(), cluster: one.cluster, log: log, monitor: health.New(health.Options{Dial: s.dial})}
+	d := &daemon{program: thisProgram,
+		config: loaded.Config(), cluster: one.cluster, log: log, monitor: health.New(health.Options{Dial: s.dial})}
 	n, err := node.New(node.Options{State: loaded, Supervisor: one.workers, Monitor: modelMonitor{d.monitor},
 		Cluster: one.cluster, Log: log, BanReports: one.workers.banReports,
 		Addresses: func() ([]netip.Addr, error) { return []netip.Addr{at.Addr()}, nil }})

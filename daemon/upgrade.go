@@ -49,7 +49,7 @@ type preflightReply struct {
 // new supervisor would not find the existing workers and state. It returns nil if the program uses a configuration
 // file.
 func fixedSettings(c *config.Config) map[string]string {
-	if compiled == nil {
+	if thisProgram.compiled == nil {
 		return nil
 	}
 	return map[string]string{
@@ -69,14 +69,14 @@ func newPreflight() *cobra.Command {
 	c := &cobra.Command{Use: "preflight", Hidden: true, Args: usage(cobra.NoArgs)}
 	file := c.Flags().StringP("config", "c", "", "")
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		if (compiled != nil) != (filepath.Base(*file) == compiledName) {
+		if (thisProgram.compiled != nil) != (filepath.Base(*file) == compiledName) {
 			return errOtherKind
 		}
-		text, err := originOf(*file).ReadMain()
+		text, err := thisProgram.originOf(*file).ReadMain()
 		if err != nil {
 			return err
 		}
-		config, err := originOf(*file).ParseText(text)
+		config, err := thisProgram.originOf(*file).ParseText(text)
 		if err != nil {
 			return err
 		}
@@ -85,8 +85,8 @@ func newPreflight() *cobra.Command {
 		}
 		fmt.Fprintln(c.OutOrStdout()) // start on a new line, in case the program's main has printed something
 		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{
-			thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout,
-			workerLaunch(), fixedSettings(config),
+			thisProgram.version(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout,
+			thisProgram.workerLaunch(), fixedSettings(config),
 		})
 	}
 	return c
@@ -97,7 +97,7 @@ func newPreflight() *cobra.Command {
 func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflightReply) error {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	c := exec.CommandContext(ctx, "/proc/self/fd/3", slices.Concat(ownFlags, []string{"preflight", "-c", d.file})...)
+	c := exec.CommandContext(ctx, "/proc/self/fd/3", slices.Concat(d.program.ownFlags, []string{"preflight", "-c", d.file})...)
 	c.ExtraFiles = []*os.File{program} // descriptor 3 in the child; if the program is a script, its interpreter reads the script from there
 	// On timeout, kill the whole process group, because the binary's children could keep the output pipe open.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -187,7 +187,7 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 			Text: fmt.Sprintf("the upgrade failed and the old workers keep serving: %s cannot be used: %v", path, err), Err: err,
 		}
 	}
-	next := &successor{program: program, emptyCache: compiled != nil && reply.Cache != proxy.CacheLayout}
+	next := &successor{program: program, emptyCache: d.program.compiled != nil && reply.Cache != proxy.CacheLayout}
 	if err := d.upgradeWorkers(ctx, program, reply.Launch, a); err != nil {
 		program.Close()
 		return err
@@ -200,13 +200,13 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 // contains the new configuration. In that case upgradeWorkers just announces the upgrade, and the next supervisor
 // replaces the workers.
 func (d *daemon) upgradeWorkers(ctx context.Context, program *os.File, l supervisor.Launch, a api.ChangeOptions) error {
-	if compiled != nil {
+	if d.program.compiled != nil {
 		return d.node.AnnounceUpgrade(ctx, a)
 	}
 	d.supervisor.SetLaunch(l)
 	err := d.node.Upgrade(ctx, byDescriptor(program), a)
 	if err != nil {
-		d.supervisor.SetLaunch(workerLaunch())
+		d.supervisor.SetLaunch(d.program.workerLaunch())
 	}
 	return err
 }

@@ -328,7 +328,7 @@ func (d *daemon) reportHandover() {
 	h := d.handover
 	h.confirm()
 	e := lb.Event{Time: time.Now(), Kind: "node.supervisor", Subject: d.config.Node.Name,
-		Detail: fmt.Sprintf("lbd %s took over from %s", thisVersion(), h.From)}
+		Detail: fmt.Sprintf("lbd %s took over from %s", d.program.version(), h.From)}
 	if h.Failure != "" {
 		e.Kind, e.Detail = "node.upgrade-failed", h.upgradeFailure()
 	}
@@ -350,7 +350,7 @@ func (h *handover) problems() []api.Problem {
 		return nil
 	}
 	result := "has replaced only the workers: "
-	if compiled != nil {
+	if thisProgram.compiled != nil {
 		result = "has failed: "
 	}
 	return []api.Problem{{Subject: "upgrade", Kind: api.KindReverted, Text: result + h.upgradeFailure(),
@@ -366,8 +366,9 @@ func (d *daemon) handOver(to *successor) error {
 		return fmt.Errorf("hand over: %w", err)
 	}
 	h := &handover{
-		Version: handoverVersion, From: thisVersion(), Path: d.binary, Tried: next.Name(), Boot: d.identity, RunDir: d.config.Node.RunDir,
-		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http,
+		Version: handoverVersion, From: d.program.version(), Path: d.binary, Tried: next.Name(), Boot: d.identity,
+		RunDir: d.config.Node.RunDir,
+		Admin:  d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http,
 		Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
 		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
 		// Allow extra time for the successor to load the BPF programs, and to parse both the file and the workers'
@@ -375,8 +376,8 @@ func (d *daemon) handOver(to *successor) error {
 		Extra: 3 * (d.datapathTime + d.supervisor.BuildTime()),
 	}
 	h.Reload, h.EmptyCache = to.reload, to.emptyCache
-	if h.Reload != nil || compiled != nil { // the successor replaces the workers
-		h.Extra += workersTimeout + workerLaunch().StartTime
+	if h.Reload != nil || d.program.compiled != nil { // the successor replaces the workers
+		h.Extra += workersTimeout + d.program.workerLaunch().StartTime
 	}
 	// A successor sends no keep-alive until it serves. Extend systemd's timeout, so that the guard gets to act before
 	// the watchdog does.
@@ -456,7 +457,7 @@ func (h *handover) startGuard() error {
 		return err
 	}
 	c := &exec.Cmd{
-		Path: "/proc/self/exe", Args: slices.Concat(os.Args[:1], ownFlags, []string{"guard"}, os.Args[1:]),
+		Path: "/proc/self/exe", Args: slices.Concat(os.Args[:1], thisProgram.ownFlags, []string{"guard"}, os.Args[1:]),
 		Stdout: os.Stdout, Stderr: os.Stderr,
 		Env: append(os.Environ(), handoverEnv+"="+string(text)), ExtraFiles: files,
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},

@@ -32,7 +32,7 @@ func newValidate() *cobra.Command {
 		"allow certificates, keys and other referenced files to be missing, as in a CI pipeline")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		if *schema {
-			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(stock.Check(filters)))
+			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(stock.Check(thisProgram.filters)))
 			return err
 		}
 		cfg, err := parseFile(*file)
@@ -48,13 +48,13 @@ func newValidate() *cobra.Command {
 			return err
 		}
 		missing = append(missing, absent...)
-		notes := append(originOf(*file).Notes(cfg, files), cfg.Conceal(folders.Notes(cfg))...)
+		notes := append(thisProgram.originOf(*file).Notes(cfg, files), cfg.Conceal(folders.Notes(cfg))...)
 		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s)\n", *file, contentsOf(cfg))
 		if missing != nil {
 			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))
 		}
 		if len(notes) > 0 {
-			fmt.Fprintln(c.ErrOrStderr(), located(notes))
+			fmt.Fprintln(c.ErrOrStderr(), thisProgram.located(notes))
 		}
 		if node.LooksTruncated(cfg) {
 			fmt.Fprintln(c.ErrOrStderr(),
@@ -68,7 +68,7 @@ func newValidate() *cobra.Command {
 
 // parseFile reads and parses a configuration file, together with the files that it includes.
 func parseFile(file string) (*config.Config, error) {
-	c, text, err := originOf(file).Parse()
+	c, text, err := thisProgram.originOf(file).Parse()
 	if err != nil {
 		return nil, err
 	}
@@ -81,11 +81,11 @@ func parseFile(file string) (*config.Config, error) {
 // printNotes prints the notes about the configuration at a start or reload. A note may quote the configuration file,
 // which is not always safe in a log (see mayQuote). Where it is unsafe, only each note's position in the file is
 // printed.
-func printNotes(notes config.Errors) {
+func (p *program) printNotes(notes config.Errors) {
 	switch {
 	case len(notes) == 0:
-	case compiled != nil || mayQuote(notes):
-		fmt.Fprintln(os.Stderr, located(notes))
+	case p.compiled != nil || mayQuote(notes):
+		fmt.Fprintln(os.Stderr, p.located(notes))
 	default:
 		for _, n := range notes[:min(len(notes), words.MaxNamed)] {
 			fmt.Fprintln(os.Stderr, n.Public())
@@ -105,7 +105,7 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (files map[stri
 		}
 		return content, err
 	}
-	if files, err = c.ReadFiles(config.FileOptions{Read: read, Filters: stock.Check(filters)}); err != nil {
+	if files, err = c.ReadFiles(config.FileOptions{Read: read, Filters: stock.Check(thisProgram.filters)}); err != nil {
 		return nil, nil, err
 	}
 	maps.Copy(files, skipped)
@@ -144,12 +144,7 @@ func contentsOf(c *config.Config) string {
 	return strings.Join(append(parts, words.Plural(len(c.Pools), "pool")), ", ")
 }
 
-// parse parses a document with the filters of this program, like the workers do.
-func parse(file string, text []byte) (*config.Config, error) {
-	return parseAfter(file, text, nil)
-}
-
-// parseAfter is like parse, for a text that may share routes with the previous configuration.
-func parseAfter(file string, text []byte, previous *config.Config) (*config.Config, error) {
-	return config.Parse(text, config.Options{File: file, Filters: stock.Check(filters), Previous: previous})
+// parseAfter parses a text with the filters of this program. The text may share routes with a previous configuration.
+func (p *program) parseAfter(file string, text []byte, previous *config.Config) (*config.Config, error) {
+	return config.Parse(text, config.Options{File: file, Filters: stock.Check(p.filters), Previous: previous})
 }

@@ -23,38 +23,41 @@ import (
 func newWorker() *cobra.Command {
 	return &cobra.Command{
 		Use: "worker", Hidden: true, DisableFlagParsing: true,
-		Run: func(_ *cobra.Command, args []string) {
-			program := worker.Program{
-				Version: thisVersion(), Parse: parseInWorker, New: newProxy,
-				Grants: worker.Grants{Read: thisProgram.Read, Write: thisProgram.Write, Exec: thisProgram.Exec},
-			}
-			os.Exit(program.Main(args))
-		},
+		Run: func(_ *cobra.Command, args []string) { os.Exit(thisProgram.worker().Main(args)) },
 	}
 }
 
-func newProxy(s worker.Start) (worker.Server, error) {
+func (p *program) worker() worker.Program {
+	return worker.Program{
+		Version: p.version(), Parse: p.parseInWorker, New: p.newProxy,
+		Grants: worker.Grants{Read: p.Read, Write: p.Write, Exec: p.Exec},
+	}
+}
+
+func (p *program) newProxy(s worker.Start) (worker.Server, error) {
 	// Package nethttp and the program's own code log through the default logger.
 	slog.SetDefault(s.Log)
 	spans := otlp.New(s.Log)
-	p, err := proxy.New(proxy.Options{
-		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,
+	server, err := proxy.New(proxy.Options{
+		Threads: s.Threads, Filters: p.filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,
 		Disks: s.Disks, Limits: s.Limits, Spool: spool.OnDisk(s.Spool),
-		Span: spans.Add, Start: thisProgram.Start,
+		Span: spans.Add, Start: p.Start,
 	})
 	// Remove Prometheus's default go_* and process_* metrics. They are costly to collect, and on /metrics those names
 	// already describe the supervisor.
 	prometheus.Unregister(collectors.NewGoCollector())
 	prometheus.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return workerProxy{p, spans, new(discovered.Cache), &ownmetrics.Reader{From: prometheus.DefaultGatherer, Log: s.Log}}, err
+	own := &ownmetrics.Reader{From: prometheus.DefaultGatherer, Log: s.Log}
+	return workerProxy{server, spans, new(discovered.Cache), own, p.version()}, err
 }
 
 // workerProxy adapts a proxy.Proxy and its span exporter to package worker.
 type workerProxy struct {
 	*proxy.Proxy
-	spans *otlp.Exporter
-	found *discovered.Cache // needs no lock, because the worker prepares one configuration at a time
-	own   *ownmetrics.Reader
+	spans   *otlp.Exporter
+	found   *discovered.Cache // needs no lock, because the worker prepares one configuration at a time
+	own     *ownmetrics.Reader
+	version string
 }
 
 // Prepare builds a configuration, and returns a function that switches to that configuration. One entry in files lists
@@ -68,7 +71,7 @@ func (p workerProxy) Prepare(generation uint64, c *config.Config, files map[stri
 	if err != nil {
 		return nil, err
 	}
-	collector, err := p.spans.Prepare(c, files, thisVersion())
+	collector, err := p.spans.Prepare(c, files, p.version)
 	if err != nil {
 		return nil, err
 	}
