@@ -19,7 +19,7 @@ import (
 //
 //   - The supervisor is the process that you start. It keeps its privileges, owns the listening sockets, and runs
 //     health checks and discovery.
-//   - The worker runs Start, filters, handlers and certificate callbacks, which therefore share their variables. A
+//   - The worker runs Start, Run, Stop, filters, handlers and certificate callbacks, which share their variables. A
 //     crash or an upgrade replaces it. If root starts the program, the worker runs as workers.user. It can use the
 //     network, but it can open only the files listed in Read, Write and Exec, and public ones such as the system's CAs
 //     and time zones. Its standard output goes to the log.
@@ -55,7 +55,20 @@ type Program struct {
 	//
 	// All Start functions share a time limit of 30 s. The context ends only if that limit is exceeded or a Start
 	// function fails, so a long-lived client or goroutine may keep using the context.
+	//
+	// In an upgrade, the old worker still serves while Start runs. So Start must not wait for a port or a lock that the
+	// old worker holds.
 	Start func(context.Context) error
+	// Run does background work in each worker, after Start. Requests do not wait for it. The context ends when the
+	// worker begins to drain, in an upgrade or at the program's end. That is the time to close your own listeners, and
+	// to tell long-lived clients to reconnect. Run then has drain.timeout to return.
+	//
+	// After an error or a panic, Run is called again after 1 s, and the delay doubles each time up to 1 min.
+	Run func(context.Context) error
+	// Stop runs once in each worker, after the last request, its Log phases and all Run functions. Use it to save counts
+	// and to close files. It gets a drain.timeout of its own, after which the context ends and the worker exits. An error
+	// is logged. Stop does not run in a worker that crashes, or whose start fails.
+	Stop func(context.Context) error
 
 	// Read lists the files and directory trees that workers may read. A worker does not start if a listed path is
 	// missing, or if the worker's user may not read it. If a file is replaced while the program runs, list the file's

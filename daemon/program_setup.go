@@ -100,7 +100,7 @@ func commandLine() []string {
 
 // workerLaunch returns the settings for starting workers from this executable.
 func (p *program) workerLaunch() supervisor.Launch {
-	l := supervisor.Launch{KeepEnv: !p.ClearEnv}
+	l := supervisor.Launch{KeepEnv: !p.ClearEnv, HasStop: p.Stop != nil}
 	if p.Start != nil || len(p.Filters) > 0 {
 		l.StartTime = proxy.StartTimeout
 	}

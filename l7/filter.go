@@ -100,8 +100,8 @@ type Filter struct {
 	// the configuration, and never during validation. Requests do not wait for Run. Run continues across reloads that
 	// keep the filter; see Builder.
 	//
-	// The context ends once the filter has been replaced and the filter's last request has ended, or when the worker
-	// exits. An exiting worker waits 1 s for Run to return. If Run returns an error or panics, the proxy logs the
+	// The context ends when the worker begins to drain, as for daemon.Program.Run. It also ends once a reload has
+	// replaced the filter and the filter's last request has ended. If Run returns an error or panics, the proxy logs the
 	// failure and calls Run again after 1 s, doubling the delay each time up to 1 min. Panics in goroutines that Run
 	// starts are not recovered.
 	Run func(context.Context) error

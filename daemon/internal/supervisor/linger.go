@@ -99,7 +99,15 @@ func (sv *Supervisor) limitDrain(w *worker, timeout, linger time.Duration) {
 	}
 	sv.mu.Unlock()
 	sv.recordDrain(w)
-	sv.run(func() { sv.runEnd(w, end.Add(endGrace)) })
+	sv.run(func() { sv.runEnd(w, end.Add(sv.exitTime())) })
+}
+
+// exitTime returns how long a worker may still run after its drain deadline.
+func (sv *Supervisor) exitTime() time.Duration {
+	if sv.launchSettings().HasStop {
+		return endGrace + sv.drainTimeout()
+	}
+	return endGrace
 }
 
 // runEnd kills the worker if it is still running at the given time.

@@ -156,10 +156,11 @@ func (e *echo) SetTicketKeys(keys [][32]byte) error {
 	return nil
 }
 
-func (e *echo) SetState(s state.State)        { e.drains.Store(s.Draining) }
-func (e *echo) Run(ctx context.Context) error { <-ctx.Done(); return nil }
-func (e *echo) Flush()                        {}
-func (e *echo) Done() <-chan struct{}         { return e.done }
+func (e *echo) SetState(s state.State)          { e.drains.Store(s.Draining) }
+func (e *echo) Run(ctx context.Context) error   { <-ctx.Done(); return nil }
+func (e *echo) Finish(time.Time, time.Duration) {}
+func (e *echo) Flush()                          {}
+func (e *echo) Done() <-chan struct{}           { return e.done }
 
 func (e *echo) LastIterations() []time.Time {
 	all := make([]time.Time, e.Threads)

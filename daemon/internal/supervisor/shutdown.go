@@ -38,7 +38,7 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	// the last descriptors, so closing those makes the kernel reject new connections.
 	sv.drain(leaving, timeout, 0)
 	sv.closeSockets()
-	sv.await(ctx, leaving, timeout+endGrace)
+	sv.await(ctx, leaving, timeout+sv.exitTime())
 	sv.releaseAll()
 	_ = os.Remove(sv.totalsPath())
 	return nil

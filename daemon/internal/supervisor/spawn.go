@@ -80,6 +80,7 @@ func (sv *Supervisor) AsWorker(f func() error) error {
 type Launch struct {
 	KeepEnv   bool          `json:"keep_env,omitempty"`   // workers inherit the supervisor's environment and working directory
 	StartTime time.Duration `json:"start_time,omitempty"` // extra time that the program's own code may need per configuration
+	HasStop   bool          `json:"has_stop,omitempty"`   // workers run the program's Stop function after their drain
 }
 
 // SetLaunch replaces Options.Launch, in preparation for an Upgrade to a binary with different needs.

@@ -41,16 +41,18 @@ func (p *process) beginDrain(timeout, linger time.Duration) {
 	}
 	p.draining, p.drain, p.overdue = true, timeout, time.NewTimer(left+exitGrace)
 	p.sockets.closeAll()
-	go p.runDrain(p.overdue.C)
+	go p.runDrain(p.overdue.C, timeout)
 }
 
 // runDrain ends the process when the drain is complete. If no supervisor is connected, as in the middle of an upgrade,
 // runDrain waits up to byeTimeout for the next supervisor, so that the final counters are not lost.
-func (p *process) runDrain(overdue <-chan time.Time) {
+func (p *process) runDrain(overdue <-chan time.Time, timeout time.Duration) {
+	began := time.Now()
 	select {
 	case <-p.server.Done():
 	case <-overdue:
 	}
+	p.server.Finish(began, timeout)
 	p.flush()
 	defer p.quit(0)
 	for late := time.After(byeTimeout); ; {

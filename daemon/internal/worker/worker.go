@@ -49,6 +49,7 @@ type Server interface {
 	Run(context.Context) error
 	Drain(deadline, end time.Time)
 	Done() <-chan struct{}
+	Finish(drainBegan time.Time, timeout time.Duration)
 	Flush()                      // called once, after the drain
 	LastIterations() []time.Time // when each event loop last ran
 	Stats() stats.Stats

@@ -84,10 +84,11 @@ type oneClient struct {
 	gone chan struct{}
 }
 
-func (s oneClient) Run(ctx context.Context) error { <-ctx.Done(); return nil }
-func (s oneClient) Drain(_, _ time.Time)          {}
-func (s oneClient) Done() <-chan struct{}         { return s.gone }
-func (s oneClient) Flush()                        {}
+func (s oneClient) Run(ctx context.Context) error   { <-ctx.Done(); return nil }
+func (s oneClient) Drain(_, _ time.Time)            {}
+func (s oneClient) Done() <-chan struct{}           { return s.gone }
+func (s oneClient) Finish(time.Time, time.Duration) {}
+func (s oneClient) Flush()                          {}
 
 func TestAWorkerUsesTheConfiguredLogLevel(t *testing.T) {
 	p := &process{level: new(slog.LevelVar), sockets: newSocketStore()}

@@ -12,8 +12,8 @@ import (
 )
 
 // This file runs the filters' Run functions. A Run function starts when its configuration is
-// committed. It is stopped once the filter has been replaced and its last request has ended. All methods may be called
-// concurrently. Start at backgroundRunner.Commit.
+// committed. It is stopped once the filter has been replaced and its last request has ended, or when the drain begins.
+// All methods may be called concurrently. Start at backgroundRunner.Commit.
 
 const (
 	usageScanInterval = 500 * time.Millisecond // how often to check whether a replaced filter still has requests
@@ -27,6 +27,7 @@ type backgroundRunner struct {
 	engine    *engine.Engine
 	committed chan struct{}
 	tasks     sync.WaitGroup
+	program   *l7.Filter // holds Options.Run, and belongs to every configuration
 
 	mu      sync.Mutex // guards the fields below
 	running map[*l7.Filter]*task
@@ -40,8 +41,11 @@ type task struct {
 }
 
 // newBackgroundRunner returns a runner for the filters of an engine.
-func newBackgroundRunner(en *engine.Engine) *backgroundRunner {
-	return &backgroundRunner{engine: en, committed: make(chan struct{}, 1), running: map[*l7.Filter]*task{}}
+func newBackgroundRunner(en *engine.Engine, run func(context.Context) error) *backgroundRunner {
+	return &backgroundRunner{
+		program: &l7.Filter{Name: "program", Run: run},
+		engine:  en, committed: make(chan struct{}, 1), running: map[*l7.Filter]*task{},
+	}
 }
 
 // Commit starts the filters in s that are not running yet. Call it after the engine has committed s.
@@ -52,7 +56,7 @@ func (r *backgroundRunner) Commit(s *engine.Snapshot) {
 		return
 	}
 	r.commits++
-	for _, f := range s.Background {
+	for _, f := range append(slices.Clip(s.Background), r.program) {
 		if r.running[f] == nil {
 			ctx, cancel := context.WithCancel(context.Background())
 			r.running[f] = &task{cancel: cancel}
@@ -155,20 +159,33 @@ func (r *backgroundRunner) end(replaced map[*l7.Filter]int, used []*l7.Filter) {
 	}
 }
 
-// Stop ends all filters, and waits up to stopTimeout for them. Later commits start none.
-func (r *backgroundRunner) Stop() {
+// Cancel ends the contexts of all Run functions. Later commits start none.
+func (r *backgroundRunner) Cancel() {
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.stopped = true
 	for _, t := range r.running {
 		t.cancel()
 	}
+}
+
+// Stop ends all Run functions, and waits up to stopTimeout for them.
+func (r *backgroundRunner) Stop() { r.stopBy(time.Now().Add(stopTimeout)) }
+
+func (r *backgroundRunner) stopBy(deadline time.Time) {
+	r.Cancel()
+	r.mu.Lock()
+	hasWaited := len(r.running) == 0
 	clear(r.running)
 	r.mu.Unlock()
+	if hasWaited {
+		return
+	}
 	ended := make(chan struct{})
 	go func() { r.tasks.Wait(); close(ended) }()
 	select {
 	case <-ended:
-	case <-time.After(stopTimeout):
-		r.engine.Log.Warn("background work of a filter continues although its context has ended")
+	case <-time.After(time.Until(deadline)):
+		r.engine.Log.Warn("a Run function continues although its context has ended; if it needs more time, raise drain.timeout")
 	}
 }

@@ -50,6 +50,10 @@ type Options struct {
 	// Start, if not nil, is called by Prepare before the filters' Start functions. Once a configuration has been
 	// committed, it is not called again.
 	Start func(context.Context) error
+	// Run, if not nil, is like the Run function of a filter that is never replaced.
+	Run func(context.Context) error
+	// Stop, if not nil, is called by Finish.
+	Stop func(context.Context) error
 	// Spoil overwrites each request's memory when the request ends. Tests use it to find filters that keep that memory
 	// without copying it.
 	Spoil bool
@@ -68,7 +72,7 @@ type Proxy struct {
 	cache   *cache.Cache
 	filters *backgroundRunner
 
-	startProgram func(context.Context) error
+	startProgram, stopProgram func(context.Context) error
 
 	mu      sync.Mutex          // orders Commit, SetState and Reserve, and guards the fields below
 	sharing *state.CacheSharing // from the last call to SetState
@@ -86,7 +90,8 @@ func New(o Options) (*Proxy, error) {
 	}
 	channel := peers.New(en)
 	p := &Proxy{
-		engine: en, server: server.New(en), peers: channel, filters: newBackgroundRunner(en), startProgram: o.Start,
+		engine: en, server: server.New(en), peers: channel, filters: newBackgroundRunner(en, o.Run),
+		startProgram: o.Start, stopProgram: o.Stop,
 		limiter: clusterlimit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
 	p.builder = engine.SnapshotBuilder{
@@ -180,10 +185,11 @@ func (p *Proxy) followPeers() {
 // Drain stops accepting connections and asks clients to close theirs. It takes two times. The first is a soft deadline,
 // by which idle connections and short requests should have finished. The second is a hard limit, at which all remaining
 // connections are closed. Calling Drain again can only make the hard limit earlier. Use Proxy.Done to wait until no
-// connection is left.
+// connection is left. Drain also ends the contexts of the Run functions.
 func (p *Proxy) Drain(deadline, end time.Time) {
 	p.limiter.Drain()
 	p.server.Drain(deadline, end)
+	p.filters.Cancel()
 }
 
 // HandoverProgress counts what has happened to the client connections since the drain began. It may wait briefly for

@@ -22,29 +22,29 @@ func (p *Proxy) start(s *Snapshot) (err error) {
 		}
 	}()
 	if p.startProgram != nil && p.engine.View.Load() == nil {
-		if err := p.callStart(ctx, "program", p.startProgram); err != nil {
+		if err := p.call(ctx, "program", "Start", p.startProgram); err != nil {
 			return fmt.Errorf("the program's Start failed: %w", err)
 		}
 	}
 	for _, f := range s.Unstarted {
-		if err := p.callStart(ctx, f.Name, f.Start); err != nil {
+		if err := p.call(ctx, f.Name, "Start", f.Start); err != nil {
 			return fmt.Errorf("the Start of filter %s failed: %w", f.Name, err)
 		}
 	}
 	return nil
 }
 
-// callStart calls a Start function. It returns when ctx ends, even if that function is still running.
-func (p *Proxy) callStart(ctx context.Context, name string, start func(context.Context) error) error {
+// call calls a Start or Stop function. It returns when ctx ends, even if that function is still running.
+func (p *Proxy) call(ctx context.Context, name, phase string, f func(context.Context) error) error {
 	result := make(chan error, 1)
 	go func() {
 		defer func() {
 			if v := recover(); v != nil {
-				_ = p.engine.Threads[0].ReportPanic(name, "Start", v)
+				_ = p.engine.Threads[0].ReportPanic(name, phase, v)
 				result <- fmt.Errorf("panic: %v", v)
 			}
 		}()
-		result <- start(ctx)
+		result <- f(ctx)
 	}()
 	select {
 	case err := <-result:
