@@ -65,15 +65,3 @@ const Absent = "\x00absent"
 // After Check.Timeout, ctx ends and the check fails. Later checks of the same backend also fail until the overdue call
 // has returned. A panic fails the check.
 type CheckFunc = func(ctx context.Context, address string) error
-
-// DiscoverFunc finds the backends of a pool. It should call `set` with the complete list at once, call it again after
-// each change, and return when ctx ends. Any goroutine may call `set`, which does not retain the slice.
-//
-// When the daemon first starts, it waits up to 2 s for the list. If there is still no list after 10 s, lbctl status
-// reports that. A list can have up to 10,000 backends, and each needs an IP address and a port. Entries that break
-// these rules are skipped, and lbctl status names them.
-//
-// The function runs in the supervisor process, and does not see the workers' variables. If it returns nil, it is called
-// again after 5 s, so a function that polls needs no loop. After an error or a panic, the last list stays in use and
-// lbctl status shows the error. The function is then called again after a pause that grows from 1 s to about 30 s.
-type DiscoverFunc = func(ctx context.Context, set func([]Backend)) error

@@ -1517,8 +1517,6 @@ type Discovery struct {
 	Kubernetes *KubernetesService `key:"kubernetes"`
 	// Docker containers with a label. They are backends while they are running and not unhealthy.
 	Docker *DockerContainers `key:"docker"`
-	// Func is your own source, in place of DNS, File and the others.
-	Func DiscoverFunc `key:"func"`
 	// DNS servers for `dns` and `srv`. Default: the servers in /etc/resolv.conf.
 	Servers []string `key:"servers"`
 	// API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`. If you list several, lbd moves to the

@@ -98,6 +98,10 @@ func (d *daemon) setLogLevel(c *config.Config) {
 
 // open creates all parts of the supervisor. At this point only adopted workers serve traffic.
 func (d *daemon) open() error {
+	if err := d.startPools(); err != nil {
+		return err
+	}
+	d.config = d.state.Config()
 	c := d.config
 	keys, err := clusterKeys(c, d.file)
 	if err != nil {
@@ -139,11 +143,11 @@ func (d *daemon) open() error {
 	d.roleChanged = make(chan struct{}, 1)
 	d.monitor = health.New(health.Options{
 		Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath,
-		DialPath: d.dialPath, Funcs: d.program.Checks,
+		DialPath: d.dialPath, Func: d.program.check,
 		AsWorker: workers.AsWorker,
 	})
 	d.loadHealthFile()
-	d.discovery = discover.New(discover.Options{Note: note, Funcs: d.program.Discover})
+	d.discovery = discover.New(discover.Options{Note: note})
 	d.traffic = readiness.NewTraffic((&trafficCounter{daemon: d}).take, func() { d.node.Wake() })
 	if c.Cluster != nil {
 		d.identity = d.bootID()
@@ -171,6 +175,7 @@ func (d *daemon) open() error {
 		return err
 	}
 	d.resumeSessions()
+	close(d.opened)
 	return nil
 }
 

@@ -8,7 +8,7 @@ import (
 )
 
 // Program is what a Go program adds to the daemon. The configuration comes either from Config, or from a YAML file that
-// can refer to the entries of Filters, Checks and Discover by name.
+// can refer to the entries of Filters and Checks by name.
 //
 // # Processes
 //
@@ -18,7 +18,7 @@ import (
 // until then, a crashed worker cannot be replaced.
 //
 //   - The supervisor is the process that you start. It keeps its privileges, owns the listening sockets, and runs
-//     health checks and discovery.
+//     health checks and Pools.
 //   - The worker runs Start, Run, Stop, filters, handlers and certificate callbacks, which share their variables. A
 //     crash or an upgrade replaces it. If root starts the program, the worker runs as workers.user. It can use the
 //     network, but it can open only the files listed in Read, Write and Exec, and public ones such as the system's CAs
@@ -41,12 +41,26 @@ type Program struct {
 	// files.
 	Config *config.Config
 
+	// Pools adds, changes and removes pools while the program runs, and needs a Config. It calls set with all of its
+	// pools at once, and again after each change. They are like those in Config.Pools, with health checks, drains and
+	// lbctl, and replace any with the same name. A Request phase selects one with Session.PoolNamed. A pool that a route
+	// names must also be in Config.Pools, where it may be empty.
+	//
+	// When set returns nil, all later requests use the new pools, and those in progress finish at their backends. After
+	// an error, which names the field, nothing has changed. Any goroutine may call set, which does not retain the map.
+	// A change costs as much as a reload.
+	//
+	// Pools runs in the supervisor, and does not see the worker's variables. Its context ends when an upgrade or the
+	// program's end begins, and it then has 2 s to return. So it never runs twice at a time, even in an upgrade.
+	//
+	// A start or an upgrade fails unless Pools calls set within 10 s. After a later error or panic, the last pools stay
+	// in use, lbctl status shows the error, and Pools is called again after a pause that grows from 1 s to 30 s.
+	Pools func(ctx context.Context, set func(map[string]config.Pool) error) error
+
 	// Filters lists, by name, the filters that a configuration file can use in addition to the stock filters.
 	Filters map[string]l7.Builder
 	// Checks are the health checks that a configuration file can name, as in check: { func: NAME }.
 	Checks map[string]config.CheckFunc
-	// Discover lists the backend sources that a configuration file can name, as in discover: { func: NAME }.
-	Discover map[string]config.DiscoverFunc
 
 	// Start runs once in each worker, before the filters' Start functions and before the worker gets traffic. If Start
 	// returns an error or panics, the effect depends on why the worker was started. At the program's start, the program

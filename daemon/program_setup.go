@@ -31,6 +31,7 @@ type program struct {
 	// compiledFile is the file name that error messages show for Program.Config. Relative paths in the configuration
 	// are resolved against its directory.
 	compiledFile string
+	pools        ownPools
 }
 
 // thisProgram is the program that Main runs. Only the commands use it. A daemon has its own reference, because a test
@@ -46,7 +47,7 @@ func setUp(p Program) (err error) {
 	}
 	config.SetProgram(config.Program{
 		Processes: cmp.Or(p.Processes, 1), Checks: slices.Collect(maps.Keys(thisProgram.Checks)),
-		Discover: slices.Collect(maps.Keys(thisProgram.Discover)),
+		HasConfig: p.Config != nil,
 	})
 	if flag.Parsed() {
 		thisProgram.ownFlags = slices.Clone(os.Args[1 : len(os.Args)-flag.NArg()])
@@ -59,15 +60,18 @@ func newProgram(given Program) (*program, error) {
 	if p.Processes < 0 || p.Processes > 64 {
 		return nil, fmt.Errorf("daemon.Program.Processes is %d; it must be between 1 and 64", p.Processes)
 	}
+	if p.Pools != nil && p.Config == nil {
+		return nil, errors.New("daemon.Program.Pools needs a Config; with a configuration file, use discover or lbctl")
+	}
 	if p.Config != nil {
-		if len(p.Filters)+len(p.Checks)+len(p.Discover) > 0 {
-			return nil, errors.New("a Program with Config has no configuration file that could refer to its Filters, " +
-				"Checks or Discover; put the functions into Config")
+		if len(p.Filters)+len(p.Checks) > 0 {
+			return nil, errors.New("a Program with Config has no configuration file that could refer to its Filters " +
+				"or Checks; put the functions into Config")
 		}
 		if err := p.compile(); err != nil {
 			return nil, err
 		}
-		p.Filters, p.Checks, p.Discover = p.compiled.Builders(), p.compiled.Checks, p.compiled.Discover
+		p.Filters, p.Checks = p.compiled.Builders(), p.compiled.Checks
 	}
 	p.filters = filter.With(p.Filters)
 	return p, nil
@@ -117,7 +121,7 @@ func (p *program) originOf(file string) node.Origin {
 		},
 	}
 	if p.compiled != nil {
-		o.Compiled = p.compiled.Text
+		o.Compiled, o.PoolsError = p.compiled.Text, p.pools.lastError
 	}
 	return o
 }
@@ -127,7 +131,7 @@ func (p *program) located(err error) error {
 	if p.compiled == nil {
 		return err
 	}
-	return p.compiled.Locate(err, p.compiledFile)
+	return cmp.Or(p.pools.running.Load(), p.compiled).Locate(err, p.compiledFile)
 }
 
 // parseAdopted parses the configuration that adopted workers are running. The text may come from the Program.Config of

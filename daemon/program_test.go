@@ -65,7 +65,7 @@ func mainOfProgram() {
 			return l7.Filter{Start: func(context.Context) error { return errors.New("no list") }}, nil
 		}}
 		p.Checks = map[string]config.CheckFunc{"mine": c.Pools["app"].Check.Func}
-		p.Discover = map[string]config.DiscoverFunc{"mine": c.Pools["app"].Discover.Func}
+		p.Pools = nil
 	}
 	Main(p)
 }
@@ -120,14 +120,19 @@ func testProgram(build string, backends []string) Program {
 		}
 		return nil
 	}
-	discover := func(_ context.Context, set func([]config.Backend)) error {
-		set([]config.Backend{{Address: backends[0]}, {Address: backends[1]}})
-		return nil
+	pools := func(_ context.Context, set func(map[string]config.Pool) error) error {
+		if _, err := os.Stat("no-inventory"); err == nil {
+			return errors.New("the inventory is away")
+		}
+		return set(map[string]config.Pool{"app": {
+			Check:    &config.Check{Func: check, Fall: 1, Rise: 1},
+			Backends: []config.Backend{{Address: backends[0]}, {Address: backends[1]}},
+		}})
 	}
-	return Program{Read: []string{"public"}, Write: []string{"state"}, Config: &config.Config{
+	return Program{Read: []string{"public"}, Write: []string{"state"}, Pools: pools, Config: &config.Config{
 		Workers: config.WorkerSettings{Threads: 2}, Fastpath: config.FastpathSettings{Mode: "off"}, Log: config.LogSettings{Access: "off"},
 		Routes: routes,
-		Pools:  map[string]config.Pool{"app": {Check: &config.Check{Func: check, Fall: 1}, Discover: &config.Discovery{Func: discover}}},
+		Pools:  map[string]config.Pool{"app": {Check: &config.Check{Func: check, Fall: 1}, Backends: []config.Backend{}}},
 	}}
 }
 
@@ -383,8 +388,8 @@ node: { name: test, run_dir: %[1]s/run, data_dir: %[1]s/data }
 fastpath: { mode: "off" }
 listeners: { web: { bind: "127.0.0.1:%d" } }
 routes: [ { filters: [%s], pool: app } ]
-pools: { app: { discover: { func: mine }, check: { func: %s, fall: 1 } } }
-`, s.dir, s.port, filters, check)
+pools: { app: { backends: [%q, %q], check: { func: %s, fall: 1 } } }
+`, s.dir, s.port, filters, s.pool[0], s.pool[1], check)
 		if err := os.WriteFile(s.file(), text, 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -400,4 +405,24 @@ pools: { app: { discover: { func: mine }, check: { func: %s, fall: 1 } } }
 	_, err = s.client.Reload(t.Context(), api.ChangeOptions{})
 	s.expect(fmt.Sprint(err), "the Start of filter list failed: no list")
 	s.expect(s.text(""), "backend 0")
+}
+
+func TestAProgramKeepsItsPoolsIfTheirSourceFailsInAnUpgrade(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.run("first")
+	worker := s.pids()
+	s.touch("no-inventory")
+	s.expect(s.upgradeTo("first"), "the inventory is away")
+	s.expect(fmt.Sprint(s.pids()), fmt.Sprint(worker))
+	s.expect(s.text(""), "backend ")
+	s.expect(s.problems(), "the last pools stay in use")
+	os.Remove(filepath.Join(s.dir, "no-inventory"))
+	s.until("the problem is gone", func() bool { return !strings.Contains(s.problems(), "the last pools stay in use") })
+}
+
+func (s programSite) touch(name string) {
+	if err := os.WriteFile(filepath.Join(s.dir, name), nil, 0o644); err != nil {
+		s.t.Fatal(err)
+	}
 }

@@ -110,6 +110,9 @@ type daemon struct {
 	triesAgain  bool // the start has failed, and another attempt follows
 	workersStay bool // workers and admin listeners stay open for the next supervisor
 
+	opened    chan struct{} // closed when all parts exist
+	stopPools func()        // ends Program.Pools
+
 	signals chan os.Signal
 	work    sync.WaitGroup
 }
@@ -180,7 +183,7 @@ func (p *program) startWith(state *node.State, file, binary string, previous *ha
 	d := &daemon{
 		program: p, config: state.Config(), file: file, binary: binary, state: state,
 		handover: previous, successor: make(chan *successor, 1), signals: signals, storedSockets: findStoredSockets(),
-		adminClosed: make(chan struct{}), handedOver: make(chan struct{}),
+		adminClosed: make(chan struct{}), handedOver: make(chan struct{}), opened: make(chan struct{}),
 	}
 	d.setLogLevel(d.config)
 	d.log = journal.New(os.Stderr, &d.level)
@@ -189,6 +192,7 @@ func (p *program) startWith(state *node.State, file, binary string, previous *ha
 	if err == nil {
 		next, err = d.serve()
 	} else {
+		d.stopPools()
 		d.triesAgain = d.mayFallBack(err)
 		d.close()
 	}
@@ -235,6 +239,7 @@ func (d *daemon) serve() (next *successor, err error) {
 		close(d.handedOver)
 	}
 	next, signalled, err := d.await(ctx, ended)
+	d.stopPools()
 	d.triesAgain = d.mayFallBack(err)
 	if signalled {
 		if d.handover != nil {

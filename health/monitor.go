@@ -96,8 +96,8 @@ type Options struct {
 	// Excluded reports whether an operator keeps traffic away from a backend. Excluded must not block or call the
 	// Monitor. If Excluded is nil, no backend is excluded.
 	Excluded func(lb.BackendID) bool
-	// Funcs holds the custom checks, keyed by the name that a check gives in Func.
-	Funcs map[string]func(ctx context.Context, address string) error
+	// Func returns the custom check with the name that a check gives in its Func field, or nil if there is none.
+	Func func(name string) func(ctx context.Context, address string) error
 	// Dial opens a probe's connection. If Dial is nil, an ordinary socket is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// AsWorker runs the given function with the permissions of the worker processes. Probes use it to connect to Unix
@@ -229,7 +229,7 @@ func New(o Options) *Monitor {
 		changed:    o.Changed,
 		served:     o.Served,
 		excluded:   o.Excluded,
-		prober:     prober{own: &ownChecks{byName: o.Funcs}, dial: o.Dial, asWorker: o.AsWorker, path: o.ProbePath, dialPath: o.DialPath},
+		prober:     prober{own: &ownChecks{byName: o.Func}, dial: o.Dial, asWorker: o.AsWorker, path: o.ProbePath, dialPath: o.DialPath},
 		inProgress: make(chan struct{}, o.MaxProbes),
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),

@@ -8,10 +8,10 @@ import (
 	"sync"
 )
 
-// ownChecks runs the custom checks in Options.Funcs. It allows only one call per backend at a time, so goroutines do
+// ownChecks runs the custom checks of Options.Func. It allows only one call per backend at a time, so goroutines do
 // not pile up if a check ignores its context and hangs.
 type ownChecks struct {
-	byName  map[string]func(ctx context.Context, address string) error
+	byName  func(string) func(ctx context.Context, address string) error
 	running sync.Map // set of the lb.BackendIDs with a call in progress
 }
 
@@ -45,5 +45,9 @@ func (o *ownChecks) call(ctx context.Context, t Target) (err error) {
 			err = fmt.Errorf("%.200s", strings.Join(strings.Fields(fmt.Sprint(err)), " "))
 		}
 	}()
-	return o.byName[t.Check.Func](ctx, t.address())
+	check := o.byName(t.Check.Func)
+	if check == nil {
+		return fmt.Errorf("this program has no check %q", t.Check.Func)
+	}
+	return check(ctx, t.address())
 }

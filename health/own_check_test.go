@@ -13,10 +13,11 @@ import (
 func TestAnOwnCheckThatHangsOrPanicsOnlyFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
-		p := prober{own: &ownChecks{byName: map[string]func(context.Context, string) error{"mine": func(context.Context, string) error {
+		mine := func(context.Context, string) error {
 			<-release
 			panic("two\nlines")
-		}}}}
+		}
+		p := prober{own: &ownChecks{byName: func(string) func(context.Context, string) error { return mine }}}
 		expect := func(want string) {
 			t.Helper()
 			if _, err := p.probe(t.Context(), Target{Check: config.Check{Func: "mine", Timeout: time.Second}}); fmt.Sprint(err) != want {

@@ -4,8 +4,9 @@ import "slices"
 
 // Program holds the properties of an executable that affect the meaning of a configuration.
 type Program struct {
-	Processes        int      // the default for workers.processes
-	Checks, Discover []string // the values that check.func and discover.func can have
+	Processes int      // the default for workers.processes
+	Checks    []string // the values that check.func can have in a file
+	HasConfig bool     // the configuration is rendered from Go values
 }
 
 // thisProgram is nil in tools such as lbctl, which accept the name of any function.
@@ -24,16 +25,13 @@ func (p *parse) setProgramDefaults() {
 	}
 }
 
-// functions records an error if a pool's check.func or discover.func names a function that this program does not
-// define.
+// functions records an error if a pool's check.func names a function that this program does not define. A rendered
+// text is exempt, because only the supervisor knows the checks of the pools that a program adds while it runs.
 func (v *validator) functions(p *Pool) {
-	if thisProgram == nil {
+	if thisProgram == nil || thisProgram.HasConfig {
 		return
 	}
 	if c := p.Check; c != nil && v.has(&c.Func) && !slices.Contains(thisProgram.Checks, c.Func) {
 		v.errorf(&c.Func, CodeCheckKind, "add it to daemon.Program.Checks", "this program has no check %q", c.Func)
-	}
-	if d := p.Discover; d != nil && v.has(&d.Func) && !slices.Contains(thisProgram.Discover, d.Func) {
-		v.errorf(&d.Func, CodeDiscover, "add it to daemon.Program.Discover", "this program has no discovery %q", d.Func)
 	}
 }

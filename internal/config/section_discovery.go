@@ -32,8 +32,6 @@ type Discovery struct {
 	Kubernetes *KubernetesService `yaml:"kubernetes"`
 	// Docker containers with a label. They are backends while they are running and not unhealthy.
 	Docker *DockerContainers `yaml:"docker"`
-	// Name of a source that your own Go program defines in `daemon.Program.Discover`.
-	Func string `yaml:"func" json:",omitzero"`
 	// DNS servers for `dns` and `srv`. Default: the servers in /etc/resolv.conf.
 	Servers []netip.AddrPort `yaml:"servers" range:"0..8"`
 	// API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`. If you list several, lbd moves to the
@@ -104,7 +102,6 @@ func (d Discovery) String() string {
 	add("srv", d.SRV)
 	add("file", d.File)
 	add("http", d.HTTP)
-	add("func", d.Func)
 	if c := d.Consul; c != nil {
 		add("consul", c.Service)
 		add("tag", c.Tag...)

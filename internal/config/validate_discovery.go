@@ -30,9 +30,9 @@ func (v *validator) discover(p *Pool) {
 		return
 	}
 	if count(v.has(&d.DNS), v.has(&d.SRV), v.has(&d.File), v.has(&d.HTTP), v.has(&d.Consul), v.has(&d.Etcd),
-		v.has(&d.Kubernetes), v.has(&d.Docker), v.has(&d.Func)) != 1 {
+		v.has(&d.Kubernetes), v.has(&d.Docker)) != 1 {
 		v.errorf(&p.Discover, CodeDiscover,
-			"", "discover needs exactly one of dns, srv, file, http, consul, etcd, kubernetes, docker, func")
+			"", "discover needs exactly one of dns, srv, file, http, consul, etcd, kubernetes, docker")
 		return
 	}
 	if v.has(&d.DNS) {

@@ -23,7 +23,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	public "github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 )
@@ -120,15 +119,12 @@ type Options struct {
 	// nil.
 	Note func(lb.Event)
 	Open func(config.Discovery) Source // defaults to this package's Open
-	// Funcs holds the Go program's discovery functions, keyed by the name used in config.Discovery.Func.
-	Funcs map[string]public.DiscoverFunc
 }
 
 // Set watches sources. Create it with New, and stop it with Close.
 type Set struct {
 	note          func(lb.Event)
 	open          func(config.Discovery) Source
-	funcs         map[string]public.DiscoverFunc
 	ctx           context.Context
 	cancel        context.CancelFunc
 	running       sync.WaitGroup
@@ -173,7 +169,7 @@ func New(o Options) *Set {
 	if o.Open == nil {
 		o.Open = Open
 	}
-	s := &Set{note: o.Note, open: o.Open, funcs: o.Funcs, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
+	s := &Set{note: o.Note, open: o.Open, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
 	s.lookupPermits, s.watching = make(chan struct{}, atOnce), make(chan struct{}, maxWatching)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
@@ -240,10 +236,6 @@ func (s *Set) watch(d config.Discovery) *watch {
 		w.refresh = make(chan struct{}, 1)
 	}
 	s.watches[name] = w
-	if d.Func != "" {
-		s.running.Go(func() { s.runFunc(ctx, w, s.funcs[d.Func]) })
-		return w
-	}
 	w.source = s.open(d)
 	s.running.Go(func() { s.runWatch(ctx, w) })
 	return w

@@ -203,7 +203,7 @@ func (lc *Lifecycle) isAlone() bool { return lc.replica == nil || lc.replica.Alo
 // the configuration, the node saves it, and the workers switch. An error before the switch leaves the running
 // generation unchanged.
 func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
-	if err := lc.origin.checkEditable(); err != nil && e.action != reloadAction {
+	if err := lc.origin.checkEditable(); err != nil && e.action != reloadAction && e.action != poolsAction {
 		return api.ChangeResult{}, err
 	}
 	if err := lc.host.AwaitServing(ctx); err != nil {
@@ -482,6 +482,9 @@ func (lc *Lifecycle) rejected(e edit, err error) {
 	if e.follows {
 		// This node has failed to apply a revision from the cluster. The status already shows that; see api.Drift.
 		return
+	}
+	if e.action == poolsAction {
+		return // the caller reports the error, because it knows the Go fields
 	}
 	lc.host.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
 	if e.action != reloadAction || e.DryRun {

@@ -32,6 +32,9 @@ func ownedByFile(file string) error {
 
 // readSettings rereads the configuration file. owner says who will own the objects afterwards.
 func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, error) {
+	if now.compiled {
+		return now.settings, nil // unlike Origin.Compiled, it has the pools that the program has set
+	}
 	text, err := lc.origin.readFor(owner)
 	if err != nil {
 		return nil, &Error{

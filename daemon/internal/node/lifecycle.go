@@ -120,7 +120,9 @@ func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
 // Lifecycle.wait blocks until they have exited.
 func (lc *Lifecycle) start(ctx context.Context) {
 	lc.group.Go(func() { lc.runFiles(ctx) })
-	lc.group.Go(func() { lc.runEdits(ctx) })
+	if lc.origin.Compiled == nil {
+		lc.group.Go(func() { lc.runEdits(ctx) })
+	}
 	lc.group.Go(func() { lc.runSaveFiles(ctx) })
 	if lc.replica != nil {
 		lc.group.Go(func() { lc.replica.Run(ctx) })
@@ -162,6 +164,7 @@ func (lc *Lifecycle) report(s *Snapshot) {
 	}
 	expired, expiring := expiryWarnings(s.running, lc.now())
 	s.Problems = slices.Concat(s.Problems, expired, uncertifiedProblems(s.running), sourceProblems(s.Sources, lc.discovery))
+	s.Problems = append(s.Problems, lc.poolsProblems()...)
 	lc.diskCopies.addTo(s)
 	s.Notes = slices.Concat(s.Notes, expiring, sharedFileNotes(s))
 }

@@ -19,6 +19,8 @@ type Origin struct {
 	// only a name, and is not read from disk. A compiled configuration can refer to Go functions in this build of the
 	// program. It cannot be replaced by an edit or a saved generation, which may have been written for another build.
 	Compiled []byte
+	// PoolsError, if set, returns why the program currently fails to supply its pools.
+	PoolsError func() error
 
 	// The following functions validate the configuration. Each field may be nil.
 	Filters   map[string]func(config.Node) error

@@ -58,8 +58,7 @@ var ownFields = map[string]string{
 	"Config.Include": "",
 	"WorkerSettings.Processes": "// Number of worker processes, from 1 to 64. Each has its own copy of the program's variables.\n" +
 		"// Default: daemon.Program.Processes.\nProcesses int `key:\"processes\"`\n",
-	"Check.Func":     "// Func is your own check, in place of HTTP, TCP and the other kinds.\nFunc CheckFunc `key:\"func\"`\n",
-	"Discovery.Func": "// Func is your own source, in place of DNS, File and the others.\nFunc DiscoverFunc `key:\"func\"`\n",
+	"Check.Func": "// Func is your own check, in place of HTTP, TCP and the other kinds.\nFunc CheckFunc `key:\"func\"`\n",
 	"Route": `// Handler serves the requests in the worker, in place of a Pool. It may block. nethttp.Handler has the details.
 Handler http.Handler
 `,

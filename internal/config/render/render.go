@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"hash"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
@@ -24,10 +25,11 @@ import (
 
 // Document is a rendered configuration. Do not pass its text to config.Expand.
 type Document struct {
-	Text     []byte
-	Checks   map[string]public.CheckFunc    // by the value of check.func, which is the name of the pool
-	Discover map[string]public.DiscoverFunc // by the value of discover.func, which is also the pool's name
+	Text   []byte
+	Checks map[string]public.CheckFunc // by the value of check.func, which is the name of the pool
 
+	source  *public.Config
+	buildID string
 	filters map[string]l7.Filter // by their ID in the text
 	places  []string             // for each YAML line, the Go field that it came from
 }
@@ -36,6 +38,7 @@ type Document struct {
 // the values that cannot be written as text. The parser finds all other errors.
 func Config(c *public.Config, build string) (*Document, error) {
 	w := newWriter()
+	w.source, w.buildID = c, build
 	w.line("", "Config", "") // reserve the first line for the signature
 	// Leave a blank line after the signature comment, so that the comment does not count as part of the first section.
 	// This matters because the nodes of a cluster compare their configurations section by section.
@@ -48,12 +51,13 @@ func Config(c *public.Config, build string) (*Document, error) {
 	return &w.Document, nil
 }
 
-// Backends renders a list for config.ParseBackends.
-func Backends(all []public.Backend) *Document {
-	w := newWriter()
-	w.value("", "backends", reflect.ValueOf(all), "")
-	w.Text = bytes.TrimSpace(w.Text)
-	return &w.Document
+// WithPools renders d's configuration again with further pools, which replace those of the same name.
+func (d *Document) WithPools(pools map[string]public.Pool) (*Document, error) {
+	c := *d.source
+	c.Pools = map[string]public.Pool{}
+	maps.Copy(c.Pools, d.source.Pools)
+	maps.Copy(c.Pools, pools)
+	return Config(&c, d.buildID)
 }
 
 // Owns reports whether d's filters can be used with a rendered text, which names filters only by ID. The text must have
@@ -92,7 +96,7 @@ type writer struct {
 }
 
 func newWriter() *writer {
-	d := Document{Checks: map[string]public.CheckFunc{}, Discover: map[string]public.DiscoverFunc{}, filters: map[string]l7.Filter{}}
+	d := Document{Checks: map[string]public.CheckFunc{}, filters: map[string]l7.Filter{}}
 	return &writer{Document: d, layout: sha256.New(), seen: map[sharedFunc]bool{}, counts: map[[sha256.Size]byte]int{}}
 }
 
@@ -200,9 +204,6 @@ func (w *writer) scalar(place string, v any, unit string) (string, bool) {
 		return "false", slices.Contains(v, public.Absent)
 	case public.CheckFunc:
 		w.Checks[w.pool] = v
-		return w.quote(place, w.pool), true
-	case public.DiscoverFunc:
-		w.Discover[w.pool] = v
 		return w.quote(place, w.pool), true
 	}
 	return "", false

@@ -1,3 +1,0 @@
-pools:
-  app:
-    discover: { func: mine }
