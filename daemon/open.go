@@ -123,6 +123,9 @@ func (d *daemon) open() error {
 		workers.EmptyCache()
 	}
 	d.supervisor = &supervisorAdapter{Supervisor: workers}
+	if u := workers.Adopted(); u != nil {
+		d.supervisor.setLast(node.Update{Config: u.Config, Files: u.Files}) // for the checks that run until new workers serve
+	}
 	d.audit = admin.OpenAuditLog(filepath.Join(c.Node.DataDir, "audit.log"))
 	if err := d.listen(); err != nil {
 		return err

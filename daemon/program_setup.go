@@ -122,6 +122,7 @@ func (p *program) originOf(file string) node.Origin {
 	}
 	if p.compiled != nil {
 		o.Compiled, o.PoolsError = p.compiled.Text, p.pools.lastError
+		o.HasCheck = func(name string) bool { return p.check(name) != nil }
 	}
 	return o
 }

@@ -52,6 +52,14 @@ func mainOfProgram() {
 	case "unstartable":
 		c.Routes = c.Routes[1:]
 		p.Start = func(context.Context) error { return errors.New("the database is away") }
+	case "waits":
+		p.Start = func(ctx context.Context) error {
+			err := os.WriteFile("state/starting", nil, 0o600)
+			for ; err == nil && ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+				_, err = os.Stat("state/starting")
+			}
+			return ctx.Err()
+		}
 	case "panics":
 		c.Routes[0].Filters = []config.Filter{l7.Filter{Name: "list", Start: func(context.Context) error { panic("no list") }}}
 	case "unsteady":
@@ -115,7 +123,11 @@ func testProgram(build string, backends []string) Program {
 		{Pool: "app"},
 	}
 	check := func(_ context.Context, address string) error {
-		if address == backends[1] {
+		sick := backends[1]
+		if _, err := os.Stat("failover"); err == nil {
+			sick = backends[0]
+		}
+		if address == sick {
 			return errors.New("its replica lags")
 		}
 		return nil
@@ -425,4 +437,21 @@ func (s programSite) touch(name string) {
 	if err := os.WriteFile(filepath.Join(s.dir, name), nil, 0o644); err != nil {
 		s.t.Fatal(err)
 	}
+}
+
+func TestHealthChecksGoOnWhileTheNextProgramStarts(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.run("first")
+	if err := s.client.Upgrade(t.Context(), admin.UpgradeRequest{Binary: s.binary("waits")}, api.ChangeOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	starting := filepath.Join(s.dir, "state", "starting")
+	s.until("Start runs", func() bool { _, err := os.Stat(starting); return err == nil })
+	s.expect(s.text(""), "backend 0")
+	s.touch("failover")
+	s.until("the old worker follows the checks", func() bool { return s.text("") == "backend 1\n" })
+	s.expect(s.text("build"), "first")
+	os.Remove(starting)
+	s.until("the new worker serves", func() bool { return s.text("build") == "waits" })
 }

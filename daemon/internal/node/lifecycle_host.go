@@ -17,7 +17,13 @@ func (n *Node) Config() *Lifecycle { return n.config }
 func (n *Node) updateWorkers(ctx context.Context, u Update) error {
 	defer n.stats.forget()
 	u.Drained = n.Snapshot().Overrides.Drained()
-	u.State, u.FullState = n.firstState(u.Config), n.fullState
+	u.State = n.firstState(u.Config)
+	stopChecks := n.checkForAdopted()
+	defer stopChecks()
+	u.FullState = func() state.State {
+		stopChecks()
+		return n.fullState()
+	}
 	u.BeforeAccept = func() { n.catchUpPurges(ctx, u.Config) }
 	return n.opts.Supervisor.Apply(ctx, u)
 }
