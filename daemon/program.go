@@ -14,8 +14,8 @@ import (
 //
 // The executable runs as several processes. Each starts at the beginning of main, with the same flags, environment and
 // working directory. So main should only build the Program, and do so in the same way each time. Open connections in
-// Start instead. If main builds routes from a file or a database, run lbctl upgrade after each change to that data:
-// until then, a crashed worker cannot be replaced.
+// Start instead. If main builds routes from a file or a database, run lbctl upgrade after each change to that data. If
+// the worker crashes before that, the program upgrades itself.
 //
 //   - The supervisor is the process that you start. It keeps its privileges, owns the listening sockets, and runs
 //     health checks and Pools.

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/config"
@@ -144,16 +145,12 @@ func (p *program) parseAdopted(file string, text []byte) (*config.Config, error)
 	return p.parseAfter(file, text, nil)
 }
 
-var errForeignConfig = errors.New("the worker's Program.Config has different filters from the supervisor's: " +
-	"main must build the same routes in each process, in the same order, which a range over a map does not; " +
-	"if main reads them from data that has changed, run `lbctl upgrade`")
-
 // parseInWorker parses a configuration in a worker. With a Program.Config, the supervisor's text refers to filters that
 // the worker has built for itself in main. If the two processes have built different filters, the references would
 // select the wrong ones, so parseInWorker returns an error.
 func (p *program) parseInWorker(file string, text []byte, previous *config.Config) (*config.Config, error) {
 	if p.compiled != nil && !p.compiled.Owns(text) {
-		return nil, errForeignConfig
+		return nil, control.ErrOtherRoutes
 	}
 	return p.parseAfter(file, text, previous)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
@@ -39,6 +40,9 @@ func mainOfProgram() {
 	c := p.Config
 	c.Node = config.NodeSettings{Name: "test", RunDir: root + "/run", DataDir: root + "/data"}
 	c.Listeners = map[string]config.Listener{"web": {Bind: []string{*bind}}}
+	if _, err := os.Stat("new-row"); err == nil {
+		c.Routes = slices.Insert(c.Routes, 0, answer("/row", func(*l7.Session) any { return "row" }))
+	}
 	switch build {
 	case "reordered":
 		slices.Reverse(c.Routes[:len(c.Routes)-1])
@@ -329,7 +333,7 @@ func TestAProgramKeepsServingAfterAFailedUpgrade(t *testing.T) {
 	for build, why := range map[string]string{
 		"invalid": `Config.Pools["app"].Check.Interval: `, "moved": "Config.Node.RunDir", "file": errOtherKind.Error(),
 		"unstartable": "the database is away", "panics": "filter list failed: panic: no list", "missing": `Program.Read: "nowhere"`,
-		"unsteady": errForeignConfig.Error(),
+		"unsteady": control.ErrOtherRoutes.Error(),
 	} {
 		s.expect(s.upgradeTo(build), why)
 		s.expect(fmt.Sprint(s.pids()), fmt.Sprint(worker))
@@ -454,4 +458,25 @@ func TestHealthChecksGoOnWhileTheNextProgramStarts(t *testing.T) {
 	s.expect(s.text("build"), "first")
 	os.Remove(starting)
 	s.until("the new worker serves", func() bool { return s.text("build") == "waits" })
+}
+
+func TestAnUpgradeReplacesACrashedWorkerIfMainBuildsOtherRoutes(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.run("first")
+	s.touch("new-row")
+	killAndWait(s.pids())
+	s.until("the new route serves", func() bool { return s.text("row") == "row" })
+}
+
+func TestRenewalsBackOffUntilNoneWasNeededForAWhile(t *testing.T) {
+	file, now := filepath.Join(t.TempDir(), "pause"), time.Now()
+	for _, seconds := range []time.Duration{0, 1, 2, 4, 8, 16, 30, 30} {
+		if got := nextRenewalPause(file, now); got != seconds*time.Second {
+			t.Errorf("the pause is %v, want %d s", got, seconds)
+		}
+	}
+	if got := nextRenewalPause(file, now.Add(time.Hour)); got != 0 {
+		t.Errorf("the pause after an hour is %v", got)
+	}
 }

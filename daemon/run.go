@@ -230,6 +230,7 @@ func (d *daemon) serve() (next *successor, err error) {
 	defer stopNode()
 	d.work.Go(func() { ended <- d.node.Run(owner) })
 	d.work.Go(func() { d.ready(ctx) })
+	d.work.Go(func() { d.runRenewal(ctx) })
 	if d.handover != nil {
 		d.work.Go(func() {
 			d.awaitServing(ctx)

@@ -82,6 +82,10 @@ type Refusal string
 
 func (r Refusal) Error() string { return string(r) }
 
+// ErrOtherRoutes is a worker's reply to a compiled configuration whose filters its own main function has not built.
+const ErrOtherRoutes = Refusal("the worker's Program.Config has different filters from the supervisor's: " +
+	"main must build the same routes in each process")
+
 // Conn is a control connection, on either side. The supervisor sends requests, and the
 // worker replies. The only message that a worker sends by itself is "bye".
 type Conn struct {

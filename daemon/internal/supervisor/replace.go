@@ -97,3 +97,7 @@ func (sv *Supervisor) applyToNewSet(ctx context.Context, u Update) (err error) {
 	sv.sendEvent(eventOf("workers.upgrade", sv.options.Binary, ""))
 	return nil
 }
+
+// Outdated returns a channel that receives a value when a worker cannot be restarted, because the program would now
+// build another configuration than the running one.
+func (sv *Supervisor) Outdated() <-chan struct{} { return sv.outdated }

@@ -129,6 +129,7 @@ type Supervisor struct {
 	changed        chan struct{}
 	requested      chan struct{} // see CertificateRequested
 	reloaded       chan struct{} // see RecheckFolders
+	outdated       chan struct{} // see Outdated
 	banReports     chan stats.BanReport
 	events         chan lb.Event
 
@@ -212,7 +213,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
 		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256),
-		banReports: make(chan stats.BanReport, 64), reloaded: make(chan struct{}, 1),
+		banReports: make(chan stats.BanReport, 64), reloaded: make(chan struct{}, 1), outdated: make(chan struct{}, 1),
 		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
 	sv.ctx, sv.cancel = context.WithCancel(context.Background())

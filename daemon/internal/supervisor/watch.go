@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -210,6 +211,9 @@ func (sv *Supervisor) restart(set *workerSet, index int) error {
 		return err
 	}
 	if err := sv.configure(ctx, w, groups, u); err != nil {
+		if sv.options.Compiled && errors.Is(err, control.ErrOtherRoutes) {
+			wake(sv.outdated)
+		}
 		err = w.failedStart(err)
 		w.signal(unix.SIGKILL)
 		return err

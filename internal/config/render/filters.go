@@ -3,6 +3,7 @@ package render
 import (
 	"cmp"
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"path"
 	"reflect"
@@ -59,7 +60,9 @@ func (w *writer) withFilters(place string, v any) any {
 		}
 		return v
 	case public.Route:
-		w.owner = fmt.Sprintf("%#v", v.Match)
+		// JSON follows pointers, whose addresses differ between processes. A Match has nothing that JSON cannot encode.
+		match, _ := json.Marshal(v.Match)
+		w.owner = string(match)
 		if v.Handler == nil {
 			return v
 		}
@@ -116,7 +119,7 @@ func (w *writer) reference(indent, place string, f l7.Filter) {
 	digest := sha256.Sum256([]byte(w.owner))
 	w.counts[digest]++
 	id := fmt.Sprintf("%x-%d", digest[:8], w.counts[digest])
-	fmt.Fprintf(w.layout, "%q %q %s\n", place, f.Name, id)
+	w.layout = append(w.layout, id+" "+f.Name)
 	w.line(indent, place, fmt.Sprintf("%s: %q", w.quote(place, nameInText(f)), id))
 	w.filters[id] = f
 }

@@ -8,7 +8,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"hash"
 	"maps"
 	"reflect"
 	"slices"
@@ -47,7 +46,10 @@ func Config(c *public.Config, build string) (*Document, error) {
 	if w.errs != nil {
 		return nil, w.errs
 	}
-	w.Text = fmt.Appendf(nil, "%s%s %x%s\n", config.SignaturePrefix, build, w.layout.Sum(nil)[:8], w.Text[1:])
+	// The IDs do not depend on the order of the routes, so main may build them in a range over a map.
+	slices.Sort(w.layout)
+	layout := sha256.Sum256(fmt.Appendf(nil, "%q", w.layout))
+	w.Text = fmt.Appendf(nil, "%s%s %x%s\n", config.SignaturePrefix, build, layout[:8], w.Text[1:])
 	return &w.Document, nil
 }
 
@@ -86,7 +88,7 @@ func (d *Document) Locate(err error, file string) error {
 type writer struct {
 	Document
 	errs   config.Errors
-	layout hash.Hash                 // hashes the positions of the program's filters
+	layout []string                  // the ID and name of each of the program's filters
 	counts map[[sha256.Size]byte]int // the number of filters written so far, keyed by the digest of w.owner
 	seen   map[sharedFunc]bool
 
@@ -97,7 +99,7 @@ type writer struct {
 
 func newWriter() *writer {
 	d := Document{Checks: map[string]public.CheckFunc{}, filters: map[string]l7.Filter{}}
-	return &writer{Document: d, layout: sha256.New(), seen: map[sharedFunc]bool{}, counts: map[[sha256.Size]byte]int{}}
+	return &writer{Document: d, seen: map[sharedFunc]bool{}, counts: map[[sha256.Size]byte]int{}}
 }
 
 func (w *writer) errorf(place, format string, args ...any) {

@@ -181,10 +181,10 @@ func TestTheLongestListOfBackendsParses(t *testing.T) {
 	for i := range config.MaxBackends {
 		all = append(all, public.Backend{Address: fmt.Sprint("10.0.0.1:", i+1), Weight: new(2), Backup: true})
 	}
-	for _, list := range [][]public.Backend{nil, all} {
-		if found, _, err := config.ParseBackends("", Backends(list).Text); err != nil || len(found) != len(list) {
-			t.Errorf("%d of %d backends: %v", len(found), len(list), err)
-		}
+	d, _ := Config(new(public.Config), "build")
+	d, _ = d.WithPools(map[string]public.Pool{"app": {Backends: all}})
+	if c, err := config.Parse(d.Text, config.Options{}); err != nil || len(c.Pool("app").Backends) != len(all) {
+		t.Errorf("the pool lacks backends: %v", err)
 	}
 }
 
@@ -210,5 +210,20 @@ func TestAnEmptyAllowListIsAnError(t *testing.T) {
 	_, err := parse(site(public.Route{Match: public.Match{Client: new([]public.Network)}, Handler: http.NotFoundHandler()}))
 	if !strings.Contains(fmt.Sprint(err), "Config.Routes[0].Match.Client") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestProcessesAgreeWhateverTheOrderOfTheirRoutes(t *testing.T) {
+	render := func(hosts ...string) *Document {
+		var c public.Config
+		for _, host := range hosts {
+			match := public.Match{Host: []string{host}, Client: new([]public.Network)}
+			c.Routes = append(c.Routes, public.Route{Match: match, Filters: []public.Filter{l7.Filter{}}})
+		}
+		d, _ := Config(&c, "build")
+		return d
+	}
+	if d := render("a", "b"); !d.Owns(render("b", "a").Text) || d.Owns(render("a", "c").Text) {
+		t.Error("the signature does not identify the set of routes")
 	}
 }
