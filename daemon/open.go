@@ -110,6 +110,8 @@ func (d *daemon) open() error {
 	restarted := os.Remove(d.renewalFile()) == nil
 	// The old workers must not serve a configuration that may still be revoked.
 	bringsConfig := d.handover.revocable() && (d.program.compiled != nil || d.handover.Reload != nil)
+	// The functions in a Config hold values from the environment and the arguments, which a new start may have changed.
+	restarted = restarted || d.handover == nil && d.program.compiled != nil
 	workers, err := supervisor.Open(context.Background(), supervisor.Options{
 		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: d.program.version(),
 		Parse: d.program.parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"os"
 	"os/exec"
@@ -34,6 +35,7 @@ func mainOfProgram() {
 	dir, bind, pool := flag.String("site", "", ""), flag.String("bind", "", ""), flag.String("pool", "", "")
 	flag.Parse()
 	fmt.Print("output of main")
+	slog.SetDefault(slog.New(slog.NewJSONHandler(os.Stderr, nil)))
 	exe, _ := os.Executable()
 	build, root := filepath.Base(exe), filepath.Dir(*dir)
 	p := testProgram(build, strings.Split(*pool, ","))
@@ -104,7 +106,7 @@ func testProgram(build string, backends []string) Program {
 		answer("/build", func(*l7.Session) any { return build }, slow),
 		answer("/starts", func(*l7.Session) any { return starts.Load() }, slow),
 		answer("/token", func(*l7.Session) any { return os.Getenv("EDGE_TOKEN") }, slow),
-		answer("/count", func(*l7.Session) any { sizes.Observe(5); return requests.Add(1) }),
+		answer("/count", func(*l7.Session) any { slog.Info("counted"); sizes.Observe(5); return requests.Add(1) }),
 		answer("/read", func(*l7.Session) any { _, err := os.ReadDir("public"); return err }),
 		answer("/read-other", func(*l7.Session) any { _, err := os.ReadFile("/etc/passwd"); return err }),
 		answer("/write-other", func(*l7.Session) any { return os.WriteFile("public/a", nil, 0o600) }),
@@ -291,6 +293,7 @@ func TestAProgramKeepsItsEnvironmentAndSharesItsVariables(t *testing.T) {
 	for i := range 40 {
 		s.expect(s.text("count"), fmt.Sprint(i+1))
 	}
+	s.until("its own handler logs", func() bool { return strings.Contains(s.out.String(), `"msg":"counted"`) })
 }
 
 func TestAProgramUsesOnlyItsDeclaredPaths(t *testing.T) {
@@ -348,7 +351,7 @@ func TestAProgramRunsItsOwnFunctionsAfterCrashes(t *testing.T) {
 	s.expect(s.text("count"), "1")
 	killAndWait([]int{supervisor})
 	supervisor = s.run("first")
-	s.expect(s.text("count"), "2") // the same build keeps its worker
+	s.expect(s.text("count"), "1") // even the same build gets a new worker, for its environment may differ
 
 	s.until("the health is saved", func() bool {
 		saved, _ := os.ReadFile(filepath.Join(s.dir, "run", "health.json"))

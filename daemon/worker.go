@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"log"
 	"log/slog"
 	"os"
 
@@ -36,7 +37,9 @@ func (p *program) worker() worker.Program {
 
 func (p *program) newProxy(s worker.Start) (worker.Server, error) {
 	// Package nethttp and the program's own code log through the default logger.
-	slog.SetDefault(s.Log)
+	if !hasOwnLogger() {
+		slog.SetDefault(s.Log)
+	}
 	spans := otlp.New(s.Log)
 	server, err := proxy.New(proxy.Options{
 		Threads: s.Threads, Filters: p.filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,
@@ -50,6 +53,10 @@ func (p *program) newProxy(s worker.Start) (worker.Server, error) {
 	own := &ownmetrics.Reader{From: prometheus.DefaultGatherer, Log: s.Log}
 	return workerProxy{server, spans, new(discovered.Cache), own, p.version()}, err
 }
+
+// hasOwnLogger reports whether the program has called slog.SetDefault or log.SetOutput. Both change the writer of
+// package log. Such a logger must stay, because it may hide secrets.
+func hasOwnLogger() bool { return log.Writer() != os.Stderr }
 
 // workerProxy adapts a proxy.Proxy and its span exporter to package worker.
 type workerProxy struct {
