@@ -47,11 +47,13 @@ type codedError struct {
 
 func (c codedError) Unwrap() error { return c.error }
 
-// Main runs the program, and then exits the process. The command line accepts the subcommands of lbd, such as run and
-// validate.
+// Main runs the program, and then exits the process.
 //
-// A program can define its own flags: call flag.Parse before Main, and put the flags before the subcommand, if any.
-// Other command-line parsers do not work, because the daemon starts its workers with additional arguments.
+// A program with a Config owns its arguments, and may parse them in any way, for example with cobra. All of its processes
+// get the same ones. To run another command of lbd, name it in the environment: LBD_COMMAND=validate ./edge.
+//
+// Without a Config, the command line accepts the subcommands of lbd, such as run and validate. Such a program can define
+// its own flags: call flag.Parse before Main, and put the flags before the subcommand.
 func Main(p Program) {
 	if err := setUp(p); err != nil {
 		journal.Print(os.Stderr, slog.LevelError, err.Error())

@@ -50,7 +50,9 @@ func setUp(p Program) (err error) {
 		Processes: cmp.Or(p.Processes, 1), Checks: slices.Collect(maps.Keys(thisProgram.Checks)),
 		HasConfig: p.Config != nil,
 	})
-	if flag.Parsed() {
+	if p.Config != nil {
+		thisProgram.ownFlags = slices.Clone(os.Args[1:])
+	} else if flag.Parsed() {
 		thisProgram.ownFlags = slices.Clone(os.Args[1 : len(os.Args)-flag.NArg()])
 	}
 	return nil
@@ -94,13 +96,28 @@ func (p *program) compile() (err error) {
 	return err
 }
 
+// commandOfEnv is read before main runs, which may start programs of its own.
+var commandOfEnv = control.TakeCommand()
+
 // commandLine returns the arguments that are meant for the daemon.
 func commandLine() []string {
-	args := os.Args[1+len(thisProgram.ownFlags):]
-	if len(args) == 0 && thisProgram.compiled != nil {
+	switch {
+	case commandOfEnv != nil:
+		return commandOfEnv
+	case thisProgram.compiled != nil:
 		return []string{"run"}
 	}
-	return args
+	return os.Args[1+len(thisProgram.ownFlags):]
+}
+
+// helperCommand returns the arguments and the environment with which a helper of an upgrade runs a command. The command
+// is always in the environment, because the next binary may have a Config although this one has none.
+func (p *program) helperCommand(command ...string) (args, env []string) {
+	env = append(os.Environ(), control.CommandEnv(command)...)
+	if p.compiled != nil {
+		return p.ownFlags, env
+	}
+	return slices.Concat(p.ownFlags, command), env
 }
 
 // workerLaunch returns the settings for starting workers from this executable.

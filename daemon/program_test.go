@@ -107,6 +107,7 @@ func testProgram(build string, backends []string) Program {
 		answer("/starts", func(*l7.Session) any { return starts.Load() }, slow),
 		answer("/token", func(*l7.Session) any { return os.Getenv("EDGE_TOKEN") }, slow),
 		answer("/count", func(*l7.Session) any { slog.Info("counted"); sizes.Observe(5); return requests.Add(1) }),
+		answer("/args", func(*l7.Session) any { return flag.Args() }),
 		answer("/read", func(*l7.Session) any { _, err := os.ReadDir("public"); return err }),
 		answer("/read-other", func(*l7.Session) any { _, err := os.ReadFile("/etc/passwd"); return err }),
 		answer("/write-other", func(*l7.Session) any { return os.WriteFile("public/a", nil, 0o600) }),
@@ -192,6 +193,12 @@ func (s programSite) program(build string, args ...string) *exec.Cmd {
 	c := s.command(append([]string{"-site", s.file(), "-bind", fmt.Sprint("127.0.0.1:", s.port), "-pool", strings.Join(s.pool, ",")},
 		args...)...)
 	c.Path, c.Dir, c.Env = s.binary(build), s.dir, append(c.Env, "EDGE_TOKEN=secret", "EDGE_MORE="+s.more)
+	return c
+}
+
+func (s programSite) lbdCommand(build, name string) *exec.Cmd {
+	c := s.program(build)
+	c.Env = append(c.Env, "LBD_COMMAND="+name)
 	return c
 }
 
@@ -374,7 +381,7 @@ func TestAProgramReportsWhatItCannotDo(t *testing.T) {
 	s := newProgramSite(t)
 	s.expect(fmt.Sprint(s.program("invalid").Run()), "exit status 3")
 	s.expect(s.out.String(), `Config.Pools["app"].Check.Interval: `)
-	s.expect(fmt.Sprint(s.program("unstartable", "validate").Run()), "<nil>")
+	s.expect(fmt.Sprint(s.lbdCommand("unstartable", "validate").Run()), "<nil>")
 	s.expect(fmt.Sprint(s.program("unstartable").Run()), "exit status 1")
 	s.expect(s.out.String(), "the database is away")
 	s.run("first")
@@ -382,7 +389,7 @@ func TestAProgramReportsWhatItCannotDo(t *testing.T) {
 	s.expect(fmt.Sprint(err), "compiled into this program")
 	_, err = s.client.Rollback(t.Context(), admin.RollbackRequest{}, api.ChangeOptions{})
 	s.expect(fmt.Sprint(err), "compiled into this program")
-	s.expect(fmt.Sprint(s.program("first", "reload").Run(), " ", s.text("starts")), "<nil> 1")
+	s.expect(fmt.Sprint(s.lbdCommand("first", "reload").Run(), " ", s.text("starts")), "<nil> 1")
 }
 
 func TestAProgramWithoutAFileNamesNoFile(t *testing.T) {
@@ -482,4 +489,12 @@ func TestRenewalsBackOffUntilNoneWasNeededForAWhile(t *testing.T) {
 	if got := nextRenewalPause(file, now.Add(time.Hour)); got != 0 {
 		t.Errorf("the pause after an hour is %v", got)
 	}
+}
+
+func TestAProgramWithAConfigOwnsItsArguments(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.run("first", "version", "", "--own")
+	s.expect(s.upgradeTo("first"), "")
+	s.expect(s.text("args"), "[version  --own]")
 }

@@ -97,7 +97,9 @@ func newPreflight() *cobra.Command {
 func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflightReply) error {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	c := exec.CommandContext(ctx, "/proc/self/fd/3", slices.Concat(d.program.ownFlags, []string{"preflight", "-c", d.file})...)
+	args, env := d.program.helperCommand("preflight", "-c", d.file)
+	c := exec.CommandContext(ctx, "/proc/self/fd/3", args...)
+	c.Env = env
 	c.ExtraFiles = []*os.File{program} // descriptor 3 in the child; if the program is a script, its interpreter reads the script from there
 	// On timeout, kill the whole process group, because the binary's children could keep the output pipe open.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -456,10 +456,11 @@ func (h *handover) startGuard() error {
 	if err != nil {
 		return err
 	}
+	args, env := thisProgram.helperCommand(append([]string{"guard"}, os.Args[1:]...)...)
 	c := &exec.Cmd{
-		Path: "/proc/self/exe", Args: slices.Concat(os.Args[:1], thisProgram.ownFlags, []string{"guard"}, os.Args[1:]),
+		Path: "/proc/self/exe", Args: slices.Concat(os.Args[:1], args),
 		Stdout: os.Stdout, Stderr: os.Stderr,
-		Env: append(os.Environ(), handoverEnv+"="+string(text)), ExtraFiles: files,
+		Env: append(env, handoverEnv+"="+string(text)), ExtraFiles: files,
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 	err = c.Start()

@@ -69,7 +69,7 @@ func testTutorial(t *testing.T, site *programtest.Site) {
 		}
 	}
 	must(t, os.WriteFile(dir+"/main.go", []byte(programOfTheREADME(t)), 0o644))
-	output(shell("go run . validate"))
+	output(shell("LBD_COMMAND=validate go run ."))
 }
 
 func TestTheModulesPageHasTheProgramOfTheREADME(t *testing.T) {

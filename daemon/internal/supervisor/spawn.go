@@ -117,7 +117,14 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 		cmd.Env = append(cmd.Env, control.SpoolVariable+"="+strconv.Itoa(control.FDControl+len(cmd.ExtraFiles)))
 		cmd.ExtraFiles = append(cmd.ExtraFiles, spool)
 	}
-	if err := privilege.Start(cmd, true, as, func() { bindThread(cpus) }); err != nil {
+	if as != nil {
+		cmd.Args = append(cmd.Args, "--user", as.String()) // the worker changes its user itself
+	}
+	if sv.options.Compiled { // the program's main parses the arguments, and knows only its own
+		own := 1 + len(sv.options.Flags)
+		cmd.Args, cmd.Env = cmd.Args[:own], append(cmd.Env, control.CommandEnv(cmd.Args[own:])...)
+	}
+	if err := privilege.Start(cmd, true, nil, func() { bindThread(cpus) }); err != nil {
 		early.Close()
 		os.Remove(path)
 		return nil, fmt.Errorf("start a worker: %w", err)

@@ -48,7 +48,7 @@ type Options struct {
 	Binary  string
 	Version string // this binary's version, for the workers' logs
 
-	Flags  []string // arguments that precede the "worker" command
+	Flags  []string // the program's own arguments, which each worker gets too
 	Launch Launch   // applies until SetLaunch is called
 
 	// Compiled says that the configuration is part of this binary, see replace.go.
