@@ -33,6 +33,8 @@ type program struct {
 	// are resolved against its directory.
 	compiledFile string
 	pools        ownPools
+
+	endsOnHangup bool // SIGHUP means that the terminal has closed, and asks for no reload
 }
 
 // thisProgram is the program that Main runs. Only the commands use it. A daemon has its own reference, because a test

@@ -20,6 +20,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/config"
 	"github.com/cirque-lb/lb/daemon/internal/control"
@@ -497,4 +498,26 @@ func TestAProgramWithAConfigOwnsItsArguments(t *testing.T) {
 	s.run("first", "version", "", "--own")
 	s.expect(s.upgradeTo("first"), "")
 	s.expect(s.text("args"), "[version  --own]")
+}
+
+func TestAProgramEndsWithItsTerminal(t *testing.T) {
+	s := newProgramSite(t)
+	window, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer window.Close()
+	number, unnamed := unix.IoctlGetUint32(int(window.Fd()), unix.TIOCGPTN)
+	locked := unix.IoctlSetPointerInt(int(window.Fd()), unix.TIOCSPTLCK, 0)
+	terminal, unopened := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	defer terminal.Close()
+	c := s.program("first")
+	c.Stdin, c.SysProcAttr = terminal, &unix.SysProcAttr{Setsid: true, Setctty: true}
+	if err := errors.Join(unnamed, locked, unopened, c.Start()); err != nil {
+		t.Fatal(err)
+	}
+	s.until("ready", s.ready)
+	window.Close()
+	s.until("the port is closed", func() bool { return strings.Contains(s.text("build"), "refused") })
+	s.expect(fmt.Sprint(c.Wait()), "<nil>")
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"os/signal"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -120,6 +121,7 @@ type daemon struct {
 func run(file string) error {
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals, supervisorSignals...)
+	thisProgram.endsOnHangup = thisProgram.compiled != nil && hasTerminal()
 	privilege.RaisePriority()
 	signal.Ignore(unix.SIGPIPE) // a closed log must not end the supervisor
 	previous, err := inherited()
@@ -138,6 +140,14 @@ func run(file string) error {
 		previous.Signals = nil
 	}
 	return previous.revert(thisProgram.located(thisProgram.start(file, previous, signals)), signals)
+}
+
+// hasTerminal reports whether a standard stream is a terminal. Under nohup or systemd, none is.
+func hasTerminal() bool {
+	return slices.ContainsFunc([]int{unix.Stdin, unix.Stdout, unix.Stderr}, func(fd int) bool {
+		_, err := unix.IoctlGetTermios(fd, unix.TCGETS)
+		return err == nil
+	})
 }
 
 // start opens all parts and serves. If start fails before the node serves, the caller restores the previous binary.
@@ -379,7 +389,7 @@ func (d *daemon) await(ctx context.Context, ended <-chan error) (next *successor
 			d.log.Info("replacing the supervisor", "program", next.program.Name())
 			return next, false, nil
 		case s := <-d.signals:
-			if s == unix.SIGTERM || s == unix.SIGINT {
+			if s == unix.SIGTERM || s == unix.SIGINT || s == unix.SIGHUP && d.program.endsOnHangup {
 				d.log.Info("draining; send the signal again to exit at once", "signal", s)
 				return nil, true, nil
 			}
