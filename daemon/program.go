@@ -39,6 +39,9 @@ type Program struct {
 	// subcommand. To change the configuration without failing a request, rebuild the program and run lbctl upgrade. The
 	// lbctl commands that edit the configuration fail, and a reload only rereads certificates and other referenced
 	// files.
+	//
+	// The default directories have the name of the main package in them, as in /run/lbd.edge, so that several programs
+	// can run on one host. If the program runs in a terminal, SIGHUP ends it instead of reloading.
 	Config *config.Config
 
 	// Pools adds, changes and removes pools while the program runs, and needs a Config. It calls set with all of its

@@ -50,7 +50,7 @@ func setUp(p Program) (err error) {
 	}
 	config.SetProgram(config.Program{
 		Processes: cmp.Or(p.Processes, 1), Checks: slices.Collect(maps.Keys(thisProgram.Checks)),
-		HasConfig: p.Config != nil,
+		HasConfig: p.Config != nil, Name: programName(buildInfo(), os.Args[0]),
 	})
 	if p.Config != nil {
 		thisProgram.ownFlags = slices.Clone(os.Args[1:])

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -177,7 +178,7 @@ func (c *ctl) client() *admin.Client {
 
 // socket returns the address at which to reach lbd. --addr has priority, then LBCTL_ADDR. Without either, a user who
 // runs their own lbd gets its socket, and other users get the system-wide one. A user without access to the admin
-// socket may get the deploy socket instead (see permitted).
+// socket may get the deploy socket instead (see permitted). If no lbd runs, a Go program may.
 func (c *ctl) socket() string {
 	if a := cmp.Or(c.address, os.Getenv("LBCTL_ADDR")); a != "" {
 		return strings.TrimPrefix(a, "unix://")
@@ -191,8 +192,28 @@ func (c *ctl) socket() string {
 		if _, err := os.Stat(system); err == nil {
 			return permitted(system)
 		}
+		if socket := c.programSocket(cfg.Node.RunDir, filepath.Dir(system)); socket != "" {
+			return permitted(socket)
+		}
 	}
 	return permitted(cfg.Admin.Socket)
+}
+
+// programSocket returns the socket of the only Go program that runs beside one of these directories, or "".
+func (c *ctl) programSocket(runDirs ...string) string {
+	for _, dir := range runDirs {
+		sockets, _ := filepath.Glob(dir + ".*/lbd.sock") // an invalid pattern matches nothing
+		if len(sockets) == 1 {
+			return sockets[0]
+		}
+		if len(sockets) > 1 {
+			if c.errs != nil {
+				fmt.Fprintln(c.errs, "Several programs have a socket. Choose one with --addr:", strings.Join(sockets, " "))
+			}
+			break
+		}
+	}
+	return ""
 }
 
 // permitted returns the admin socket, or the deploy socket if that is the only one to which the user may connect.

@@ -11,11 +11,17 @@ type Host struct {
 	Name   string
 	UID    int
 	Getenv func(string) string
+	// Program is the name of a Go program that gets directories of its own, or "".
+	Program string
 }
 
 func thisHost() *Host {
 	name, _ := os.Hostname()
-	return &Host{Name: name, UID: os.Geteuid(), Getenv: os.Getenv}
+	h := &Host{Name: name, UID: os.Geteuid(), Getenv: os.Getenv}
+	if thisProgram != nil && thisProgram.HasConfig {
+		h.Program = thisProgram.Name
+	}
+	return h
 }
 
 // fill sets the defaults that depend on the host.
@@ -23,8 +29,8 @@ func (h *Host) fill(c *Config) {
 	n := &c.Node
 	setDefault(&n.Name, h.nodeName())
 	setDefault(&n.DataDir, h.dataDir())
-	setDefault(&n.RunDir, h.runDir())
-	setDefault(&c.Fastpath.Pins, "/sys/fs/bpf/lbd/"+n.Name)
+	setDefault(&n.RunDir, h.runDir()+h.suffix("."))
+	setDefault(&c.Fastpath.Pins, "/sys/fs/bpf/lbd/"+n.Name+h.suffix("-")) // the BPF file system allows no dot
 	setDefault(&c.Admin.Socket, path.Join(n.RunDir, "lbd.sock"))
 	c.Announce.fill(&c.Fastpath)
 	if c.Cluster != nil && !n.Address.IsValid() && !c.Cluster.Bind.Addr().IsUnspecified() {
@@ -53,6 +59,18 @@ func (h *Host) dataDir() string {
 			return dir
 		}
 	}
+	return h.stateDir() + h.suffix(".")
+}
+
+// suffix returns what tells a program's directory from that of lbd, so that both can run on one host.
+func (h *Host) suffix(separator string) string {
+	if h.Program == "" {
+		return ""
+	}
+	return separator + h.Program
+}
+
+func (h *Host) stateDir() string {
 	if h.UID == 0 {
 		return "/var/lib/lbd"
 	}

@@ -7,6 +7,7 @@ type Program struct {
 	Processes int      // the default for workers.processes
 	Checks    []string // the values that check.func can have in a file
 	HasConfig bool     // the configuration is rendered from Go values
+	Name      string   // see Host.Program
 }
 
 // thisProgram is nil in tools such as lbctl, which accept the name of any function.

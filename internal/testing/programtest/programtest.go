@@ -72,7 +72,10 @@ func (s *Site) Start(name string, core int, env ...string) (*Program, error) {
 		return nil, err
 	}
 	s.daemons = append(s.daemons, p.Supervisor)
-	err = errors.Join(os.Symlink("lbd", home+"/run"), rig.AwaitListener(p.Addr))
+	err = rig.AwaitListener(p.Addr)
+	if sockets, _ := filepath.Glob(home + "/lbd*/lbd.sock"); err == nil && len(sockets) == 1 { // run_dir has the program's name in it
+		err = os.Symlink(filepath.Dir(sockets[0]), home+"/run")
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w\n%s", name, err, rig.LogTail(p.Log))
 	}
