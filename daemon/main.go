@@ -16,7 +16,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"runtime/debug"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -199,21 +198,6 @@ func newVersion() *cobra.Command {
 			return err
 		},
 	}
-}
-
-// version returns Program.Version if it is set, or else the build's VCS revision, or else "dev".
-func (p *program) version() string {
-	if p.Version != "" {
-		return p.Version
-	}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, s := range info.Settings {
-			if s.Key == "vcs.revision" && len(s.Value) >= 12 {
-				return s.Value[:12]
-			}
-		}
-	}
-	return "dev"
 }
 
 // newGuard returns the command of the guard process; see startGuard.

@@ -32,7 +32,7 @@ import (
 // an upgrade. Gauges and the quantiles of summaries get a pid label. A worker can report up to 5 000 series, and its
 // collectors must finish within 250 ms. Names that begin with lbd_, go_ or process_ are left out.
 type Program struct {
-	// Version appears in lbctl status. The default is the VCS revision of the build.
+	// Version appears in lbctl status. The default is the main module's version, or else the build's VCS revision.
 	Version string
 
 	// Config is the whole configuration. If Config is set, the program reads no configuration file, and runs without a

@@ -5,6 +5,7 @@ import (
 	"path"
 	"regexp"
 	"runtime/debug"
+	"strings"
 )
 
 func buildInfo() *debug.BuildInfo {
@@ -20,4 +21,28 @@ func programName(info *debug.BuildInfo, executable string) string {
 		name = executable
 	}
 	return regexp.MustCompile(`[^\w-]`).ReplaceAllString(path.Base(name), "-")
+}
+
+func (p *program) version() string {
+	if p.Version != "" {
+		return p.Version
+	}
+	return versionOf(buildInfo())
+}
+
+// versionOf returns the version of the main module, or the VCS revision of a work tree without a tag, or else "dev".
+func versionOf(info *debug.BuildInfo) string {
+	version, hasVersion := strings.CutPrefix(info.Main.Version, "v")
+	for _, s := range info.Settings {
+		if s.Key != "vcs.revision" || len(s.Value) < 12 {
+			continue
+		}
+		if isPseudoVersion := strings.Contains(version, s.Value[:12]); isPseudoVersion || !hasVersion {
+			return s.Value[:12]
+		}
+	}
+	if hasVersion {
+		return version
+	}
+	return "dev"
 }

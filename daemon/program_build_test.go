@@ -20,3 +20,16 @@ func TestEachProgramHasItsOwnDirectories(t *testing.T) {
 		}
 	}
 }
+
+func TestAnInstalledProgramHasTheVersionOfItsModule(t *testing.T) {
+	const revision = "0123456789abcdef"
+	for _, c := range []struct{ module, revision, want string }{
+		{"v0.1.0", "", "0.1.0"}, {"v0.1.0", revision, "0.1.0"}, {"(devel)", "", "dev"}, {"(devel)", revision, revision[:12]},
+		{"v0.0.0-20260101000000-0123456789ab", revision, revision[:12]},
+	} {
+		settings := []debug.BuildSetting{{Key: "vcs.revision", Value: c.revision}}
+		if got := versionOf(&debug.BuildInfo{Main: debug.Module{Version: c.module}, Settings: settings}); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
