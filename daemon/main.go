@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/config/render"
 	"github.com/cirque-lb/lb/internal/manual"
 	"github.com/cirque-lb/lb/internal/words"
 )
@@ -64,6 +65,9 @@ func Main(p Program) {
 	manual.Completion(root)
 	if c, err := root.ExecuteC(); err != nil {
 		text, code := describeError(err, c.Name())
+		if p.Config != nil {
+			text = render.WithGoNames(text)
+		}
 		journal.Print(os.Stderr, slog.LevelError, text)
 		os.Exit(code)
 	}

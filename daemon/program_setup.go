@@ -41,7 +41,7 @@ type program struct {
 // can run several programs in one process.
 var thisProgram = new(program)
 
-const compiledName = "Program.Config"
+const compiledName = config.RenderedFile
 
 // setUp makes p the program of this process.
 func setUp(p Program) (err error) {

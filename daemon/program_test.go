@@ -386,6 +386,8 @@ func TestAProgramReportsWhatItCannotDo(t *testing.T) {
 	s.expect(fmt.Sprint(s.program("unstartable").Run()), "exit status 1")
 	s.expect(s.out.String(), "the database is away")
 	s.run("first")
+	s.expect(fmt.Sprint(s.program("first").Run()), "exit status 5")
+	s.expect(s.out.String(), "set a different Config.Node.RunDir")
 	_, err := s.client.Adopt(t.Context(), api.ChangeOptions{})
 	s.expect(fmt.Sprint(err), "compiled into this program")
 	_, err = s.client.Rollback(t.Context(), admin.RollbackRequest{}, api.ChangeOptions{})

@@ -30,7 +30,7 @@ func newWorker() *cobra.Command {
 
 func (p *program) worker() worker.Program {
 	return worker.Program{
-		Version: p.version(), Parse: p.parseInWorker, New: p.newProxy,
+		Version: p.version(), Parse: p.parseInWorker, New: p.newProxy, OneStack: p.compiled != nil,
 		Grants: worker.Grants{Read: p.Read, Write: p.Write, Exec: p.Exec},
 	}
 }

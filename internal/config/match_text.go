@@ -42,6 +42,9 @@ func (r *Route) LogName() string {
 	if r.Name != "" {
 		return r.Name
 	}
+	if r.goField != "" {
+		return r.goField
+	}
 	return "route:" + LineIn(r.File, r.Line)
 }
 

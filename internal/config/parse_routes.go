@@ -39,6 +39,7 @@ func (v *validator) routes() {
 		all = extend(all, routes)
 	}
 	v.config.Routes = all
+	v.nameRenderedRoutes()
 }
 
 // tooManyRoutes reports whether a file has more routes than there is room for. If so, it records an error at the first

@@ -45,6 +45,8 @@ type Route struct {
 	File string `yaml:"-"` // the included file that Line refers to; "" for the main file
 
 	text textDigest // digest of the route's text; zero if later configurations cannot reuse the route
+
+	goField string // such as "Routes[3]" in a rendered configuration, whose lines nobody sees
 }
 
 // OnlyPicks reports whether the route names no pool, and relies on a filter to pick the backend. This includes routes

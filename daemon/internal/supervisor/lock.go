@@ -91,7 +91,7 @@ func ensurePrivateDir(dir string) error {
 		mode = 0o755 // the group lbd-admin needs to reach the admin socket
 	}
 	if err := os.MkdirAll(dir, mode); err != nil {
-		return fmt.Errorf("create run_dir: %w", err)
+		return fmt.Errorf("create run_dir: %w; set node.run_dir to a directory that this user can write", err)
 	}
 	var st unix.Stat_t
 	if err := unix.Stat(dir, &st); err != nil {

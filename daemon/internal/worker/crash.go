@@ -23,8 +23,7 @@ func openCrashLog() int {
 		unix.Close(fd)
 		return 0
 	}
-	debug.SetTraceback("all") // print every goroutine's stack; this level writes no core file
-	return fd                 // not an os.File, which would be closed when garbage collected
+	return fd // not an os.File, which would be closed when garbage collected
 }
 
 // newFlightRecorder creates the flight recorder's memory, which exists as long as any process has it open. Supervisors

@@ -83,6 +83,8 @@ type Program struct {
 	Parse   func(file string, document []byte, previous *config.Config) (*config.Config, error)
 	New     func(Start) (Server, error)
 	Grants  Grants
+	// OneStack leaves the output of a crash to GOTRACEBACK. Otherwise it has the stacks of all goroutines.
+	OneStack bool
 }
 
 // Timeouts of a worker process.
@@ -191,6 +193,9 @@ func (pr Program) Main(args []string) int {
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()
+	if !pr.OneStack {
+		debug.SetTraceback("all") // this level writes no core file
+	}
 	// Allow two more Go processors (Ps) than event loops, so that a loop that returns from epoll_wait finds an idle
 	// one.
 	runtime.GOMAXPROCS(id.threads + 2)

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"runtime"
 	"slices"
+	"strings"
 	"unsafe"
 
 	public "github.com/cirque-lb/lb/config"
@@ -130,7 +131,7 @@ func functionName(f l7.Filter) string {
 	name := "func"
 	for _, v := range reflect.ValueOf(f).Fields() {
 		if v.Kind() == reflect.Func && !v.IsNil() {
-			name = path.Base(runtime.FuncForPC(v.Pointer()).Name())
+			name = strings.TrimSuffix(path.Base(runtime.FuncForPC(v.Pointer()).Name()), "-fm") // the suffix of method values
 		}
 	}
 	return name

@@ -78,7 +78,7 @@ func (d *Document) Locate(err error, file string) error {
 	es = slices.Clone(es)
 	for i, e := range es {
 		if e.File == file && e.Line > 0 && e.Line <= len(d.places) {
-			es[i] = &config.Error{Code: e.Code, File: d.places[e.Line-1], Message: e.Message, Hint: e.Hint}
+			es[i] = &config.Error{Code: e.Code, File: d.places[e.Line-1], Message: WithGoNames(e.Message), Hint: WithGoNames(e.Hint)}
 		}
 	}
 	return es
