@@ -116,7 +116,7 @@ func (d *daemon) open() error {
 		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: d.program.version(),
 		Parse: d.program.parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
 		Flags: d.program.ownFlags, Launch: d.program.workerLaunch(), Compiled: d.program.compiled != nil,
-		ReplaceAdopted: restarted || bringsConfig,
+		ReplaceAdopted: restarted || bringsConfig, InProcess: d.program.inProcessWorker(),
 	})
 	if err != nil {
 		return err

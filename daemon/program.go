@@ -25,6 +25,9 @@ import (
 //     and time zones. Its standard output goes to the log.
 //   - An upgrade starts two short-lived helpers, which run none of the program's functions.
 //
+// With LBD_ONE_PROCESS=1 in the environment, the worker is a goroutine of the supervisor instead, so that a debugger and
+// the race detector see it. It is then not confined, keeps its cache only in memory, and cannot be upgraded.
+//
 // # Metrics
 //
 // Counters, gauges and histograms that a worker registers in Prometheus's default registry, for example with package

@@ -34,6 +34,7 @@ type program struct {
 	compiledFile string
 	pools        ownPools
 
+	isOneProcess bool // the worker is a goroutine of the supervisor
 	endsOnHangup bool // SIGHUP means that the terminal has closed, and asks for no reload
 }
 
@@ -48,6 +49,7 @@ func setUp(p Program) (err error) {
 	if thisProgram, err = newProgram(p); err != nil {
 		return err
 	}
+	thisProgram.isOneProcess = os.Getenv("LBD_ONE_PROCESS") == "1"
 	config.SetProgram(config.Program{
 		Processes: cmp.Or(p.Processes, 1), Checks: slices.Collect(maps.Keys(thisProgram.Checks)),
 		HasConfig: p.Config != nil, Name: programName(buildInfo(), os.Args[0]),

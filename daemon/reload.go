@@ -108,6 +108,8 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		d.supervisor.RecheckFolders()
 		d.setLogLevel(d.node.Snapshot().Config)
 		return done, nil
+	case d.program.isOneProcess:
+		return api.ChangeResult{}, errOneProcess
 	}
 	if err := d.node.CheckDisk(); err != nil {
 		return api.ChangeResult{}, err

@@ -258,7 +258,7 @@ func (d *daemon) serve() (next *successor, err error) {
 			// upgrade times out and restores the previous binary. This flag makes that binary exit too.
 			d.handover.terminating.Store(true)
 		}
-		d.workersStay = d.prepareRestart(ctx)
+		d.workersStay = !d.program.isOneProcess && d.prepareRestart(ctx)
 	}
 	if !d.workersStay {
 		d.removeStoredSockets()

@@ -166,6 +166,9 @@ func firstLines(text string) string {
 
 // upgrade checks the binary, replaces the workers, and asks d.serve to replace the supervisor.
 func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
+	if d.program.isOneProcess {
+		return errOneProcess
+	}
 	if err := d.awaitHandover(ctx); err != nil {
 		return err
 	}

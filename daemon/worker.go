@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/spf13/cobra"
 
+	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/otlp"
 	"github.com/cirque-lb/lb/daemon/internal/ownmetrics"
 	"github.com/cirque-lb/lb/daemon/internal/worker"
@@ -33,6 +35,18 @@ func (p *program) worker() worker.Program {
 		Version: p.version(), Parse: p.parseInWorker, New: p.newProxy, OneStack: p.compiled != nil,
 		Grants: worker.Grants{Read: p.Read, Write: p.Write, Exec: p.Exec},
 	}
+}
+
+// inProcessWorker returns the value for supervisor.Options.InProcess.
+func (p *program) inProcessWorker() func(control.InProcess) int {
+	if !p.isOneProcess {
+		return nil
+	}
+	return p.worker().RunInProcess
+}
+
+var errOneProcess = &node.Error{
+	Kind: node.Rejected, Text: "the program runs in one process, which cannot replace itself", Hint: "stop it, and start it again",
 }
 
 func (p *program) newProxy(s worker.Start) (worker.Server, error) {

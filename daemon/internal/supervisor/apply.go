@@ -468,7 +468,7 @@ func (sv *Supervisor) Unapplied(c *config.Config) (keys []string) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	set := sv.current
-	if set == nil {
+	if set == nil || sv.isOneProcess() {
 		return nil
 	}
 	if want := max(1, c.Workers.Processes); want != set.processes {

@@ -37,7 +37,7 @@ func (sv *Supervisor) grantFolders(ctx context.Context, u, last *Update) {
 		return
 	}
 	// Replacements start with the previous configuration, which is unknown for some adopted workers.
-	if getsNewWorkers || last == nil {
+	if getsNewWorkers || last == nil || sv.isOneProcess() {
 		return
 	}
 	grant := wanted.Grant()

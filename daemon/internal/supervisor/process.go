@@ -44,8 +44,9 @@ type worker struct {
 	adopted bool
 	record  workerRecord
 
-	cmd   *exec.Cmd // nil for an adopted worker
-	pidfd *os.File  // set only for an adopted worker
+	cmd       *exec.Cmd        // nil for an adopted worker
+	pidfd     *os.File         // set only for an adopted worker
+	goroutine *goroutineWorker // set instead of the two above for a worker in this process
 
 	// flight is the mapped memory of the worker's flight recorder, or nil. Supervisor.mu guards this field until the
 	// worker has exited.
@@ -137,6 +138,13 @@ func commitConfig(ctx context.Context, c *control.Conn, generation uint64) error
 
 // signal sends a signal to exactly this process, never to a later one with the same pid.
 func (w *worker) signal(s syscall.Signal) {
+	if w.goroutine != nil {
+		select {
+		case w.goroutine.signals <- s:
+		default: // the worker has ended, and reads no more
+		}
+		return
+	}
 	if w.cmd != nil {
 		_ = w.cmd.Process.Signal(s) // an error means that the process has ended
 		return
@@ -148,6 +156,9 @@ func (w *worker) signal(s syscall.Signal) {
 
 // wait blocks until the process has exited, and returns its exit status.
 func (w *worker) wait() string {
+	if w.goroutine != nil {
+		return <-w.goroutine.status
+	}
 	if w.cmd != nil {
 		_ = w.cmd.Wait()
 		return w.cmd.ProcessState.String()

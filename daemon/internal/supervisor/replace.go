@@ -25,7 +25,7 @@ func (sv *Supervisor) mustReplace(u *Update) bool {
 	switch old := sv.adopted; {
 	case sv.update != old: // this supervisor has configured the running workers
 		return false
-	case sv.options.ReplaceAdopted:
+	case sv.options.ReplaceAdopted, sv.isOneProcess():
 		return true
 	case old == nil:
 		return sv.options.Compiled

@@ -16,7 +16,6 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/listen"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
-	"github.com/cirque-lb/lb/internal/privilege"
 )
 
 // workerSet is the group of workers created by one start or upgrade. Thread t of worker w owns slot w*threads+t.
@@ -55,6 +54,10 @@ func (set *workerSet) slots() int { return set.processes * set.threads }
 
 // newSet returns the next set, without workers. c is nil if the configuration is unknown.
 func (sv *Supervisor) newSet(binary string, w config.WorkerSettings, c *config.Config) (*workerSet, error) {
+	if sv.isOneProcess() {
+		w.Processes = 1
+		return newWorkerSet(sv.nextSetNumber(), binary, w) // the worker creates its own memory for the cache and for limits
+	}
 	set, err := newWorkerSet(sv.nextSetNumber(), binary, w)
 	if err != nil {
 		return nil, err
@@ -148,7 +151,7 @@ func isConfigError(err error) bool {
 
 // launch starts one worker and connects to it.
 func (sv *Supervisor) launch(ctx context.Context, set *workerSet, index int) (*worker, error) {
-	as, note, err := workerUser(sv.userName(), privilege.StoreUser())
+	as, note, err := sv.nextUser()
 	if err != nil {
 		return nil, err
 	}

@@ -55,6 +55,14 @@ func workerUser(name string, store privilege.User) (as *privilege.User, note str
 	return new(u.WithGroups(controlGroups...)), note, nil
 }
 
+// nextUser is workerUser for the next worker of this supervisor.
+func (sv *Supervisor) nextUser() (as *privilege.User, note string, err error) {
+	if sv.isOneProcess() {
+		return nil, "the worker runs in the supervisor's process, without confinement; use this only for debugging and tests", nil
+	}
+	return workerUser(sv.userName(), privilege.StoreUser())
+}
+
 // controlGroups are the groups that can control lbd or read its store. Workers never run with these groups, even if the
 // workers' user is a member.
 var controlGroups = []string{"lbd-admin", "lbd-deploy", "lbd-store"}
@@ -69,7 +77,7 @@ func (sv *Supervisor) AsWorker(f func() error) error {
 		oldest := slices.MinFunc(running, func(a, b *worker) int { return a.started.Compare(b.started) })
 		return privilege.As(oldest.record.User, f)
 	}
-	as, _, err := workerUser(sv.userName(), privilege.StoreUser())
+	as, _, err := sv.nextUser()
 	if err != nil {
 		return err
 	}
@@ -92,6 +100,9 @@ func (sv *Supervisor) launchSettings() *Launch {
 
 // spawn starts the worker process for one position, without connecting to the worker.
 func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*worker, error) {
+	if sv.isOneProcess() {
+		return sv.spawnInProcess(set)
+	}
 	path := socketPath(sv.options.RunDir, set.number, index)
 	socket, err := listenControl(path)
 	if err != nil {

@@ -39,7 +39,7 @@ func (sv *Supervisor) grantSpools(ctx context.Context, u, last *Update) {
 // worker streams long bodies, and the status says so.
 func (sv *Supervisor) newSpool() (_ *os.File, isNeeded bool) {
 	sv.mu.Lock()
-	isNeeded = sv.nextBuffers.Load() || buffersBodies(sv.update)
+	isNeeded = sv.nextBuffers.Load() || buffersBodies(sv.update) || sv.isOneProcess()
 	sv.mu.Unlock()
 	sv.note("buffer", "")
 	if !isNeeded {

@@ -51,6 +51,9 @@ type Options struct {
 	Flags  []string // the program's own arguments, which each worker gets too
 	Launch Launch   // applies until SetLaunch is called
 
+	// InProcess, if set, runs the worker in this process, and returns its exit code. See in_process.go.
+	InProcess func(control.InProcess) int
+
 	// Compiled says that the configuration is part of this binary, see replace.go.
 	Compiled bool
 	// ReplaceAdopted makes the first Apply always start new workers in place of the adopted ones.
@@ -223,8 +226,10 @@ func newSupervisor(o Options) (*Supervisor, error) {
 // runAll starts the goroutines of the supervisor.
 func (sv *Supervisor) runAll() {
 	sv.run(sv.runAssign)
-	sv.run(sv.runFolders)
-	sv.run(sv.runRepair)
+	if !sv.isOneProcess() { // these two watch over what confined workers can read
+		sv.run(sv.runFolders)
+		sv.run(sv.runRepair)
+	}
 	sv.run(sv.runSave)
 	sv.run(sv.runTickets)
 	wake(sv.reassign)

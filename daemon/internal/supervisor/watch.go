@@ -301,6 +301,9 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	if sv.ctx.Err() != nil || w.gone() {
 		return 0
 	}
+	if w.goroutine != nil && (err != nil || time.Since(sentAt) > pingTimeout) {
+		return 0 // a debugger has stopped the process
+	}
 	sv.noteLag(w, time.Since(sentAt), p.LoopAges)
 	if err != nil {
 		if w.conn.Failure() == nil || !w.exitsSoon() {
@@ -327,7 +330,7 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	}
 	sv.mu.Unlock()
 	sv.noteResponse(w, stuck)
-	if hangs {
+	if hangs && w.goroutine == nil {
 		sv.replace(w, "a thread does not respond")
 	}
 	return idle

@@ -379,6 +379,12 @@ func (p *process) logs(r control.LogsRequest, fds []int) error {
 	if len(fds) != want {
 		return fmt.Errorf("%d descriptors of logs; expected %d", len(fds), want)
 	}
+	if p.inProcess != nil { // stderr is already the supervisor's
+		if !r.Access || !p.args.access {
+			return nil
+		}
+		return unix.Dup3(fds[1], int(p.inProcess.Access.Fd()), unix.O_CLOEXEC)
+	}
 	if err := unix.Dup3(fds[0], int(os.Stderr.Fd()), 0); err != nil {
 		return fmt.Errorf("move stderr: %w", err)
 	}

@@ -9,6 +9,7 @@ package worker
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"log/slog"
@@ -126,7 +127,10 @@ type process struct {
 	log     *slog.Logger
 	level   *slog.LevelVar // the log level, set from the configuration
 	started time.Time
-	exit    chan int // receives exit codes; the first one wins
+	exit    chan int      // receives exit codes; the first one wins
+	ended   chan struct{} // closed when the server's Run has returned
+
+	inProcess *control.InProcess // nil unless the worker shares the supervisor's process
 
 	preparing sync.Mutex // one configuration is built at a time
 	profiling sync.Mutex // one profile is recorded at a time
@@ -239,14 +243,19 @@ func parseArguments(args []string) (arguments, error) {
 	return id, nil
 }
 
-func (pr Program) newProcess(id arguments) (*process, error) {
+// newIdle returns a process without a server.
+func (pr Program) newIdle(id arguments, stderr *os.File) *process {
 	level := new(slog.LevelVar)
-	log := journal.New(os.Stderr, level).With("worker", id.name(), "pid", os.Getpid())
-	p := &process{
+	log := journal.New(stderr, level).With("worker", id.name(), "pid", os.Getpid())
+	return &process{
 		program: pr, args: id, log: log, level: level, started: time.Now(), exit: make(chan int, 4),
 		drain: 30 * time.Second, sockets: newSocketStore(),
 	}
-	start := Start{Name: id.name(), Threads: id.threads, Log: log}
+}
+
+func (pr Program) newProcess(id arguments) (*process, error) {
+	p := pr.newIdle(id, os.Stderr)
+	start := Start{Name: id.name(), Threads: id.threads, Log: p.log}
 	start.Flight, p.args.flight = newFlightRecorder(id.threads)
 	start.Cache = inheritedCache()
 	if start.Cache != nil {
@@ -271,8 +280,10 @@ func (pr Program) newProcess(id arguments) (*process, error) {
 func (p *process) run(socket *net.UnixListener, term <-chan os.Signal) int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+	p.ended = make(chan struct{})
 	go func() {
-		if s, ok := p.server.(memoryUser); ok {
+		defer close(p.ended)
+		if s, ok := p.server.(memoryUser); ok && p.inProcess == nil {
 			go paceCollector(ctx, s)
 		}
 		if err := p.server.Run(ctx); err != nil {
@@ -287,7 +298,10 @@ func (p *process) run(socket *net.UnixListener, term <-chan os.Signal) int {
 		select {
 		case code := <-p.exit:
 			return code
-		case <-term:
+		case s := <-term:
+			if s == unix.SIGKILL { // only a worker in the supervisor's process receives it
+				return 1
+			}
 			p.terminate()
 		case <-unclaimed.C:
 			if p.isOrphan() {
@@ -337,6 +351,9 @@ func (p *process) runControl(l *net.UnixListener) {
 	waiting := make(chan struct{}, 4) // limits the connections that have not sent a hello yet
 	for {
 		u, err := l.AcceptUnix()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
 		if err != nil {
 			p.log.Error("accept on the control socket", "err", err)
 			time.Sleep(100 * time.Millisecond) // probably out of descriptors
