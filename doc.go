@@ -30,7 +30,7 @@
 //   - config has the listeners, routes and pools, and the stock filters.
 //   - l7 has the filters that you write: they inspect and change requests, and pick backends.
 //   - l7/nethttp runs handlers and middlewares of net/http.
-//   - l7/l7test runs filters in a test.
+//   - daemon/daemontest runs a program in a test.
 //
 // This package itself defines the types that all of them share, above all the reason codes that appear in logs, metrics
 // and lbctl:

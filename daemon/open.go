@@ -117,6 +117,7 @@ func (d *daemon) open() error {
 		Parse: d.program.parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
 		Flags: d.program.ownFlags, Launch: d.program.workerLaunch(), Compiled: d.program.compiled != nil,
 		ReplaceAdopted: restarted || bringsConfig, InProcess: d.program.inProcessWorker(),
+		Stdout: d.program.output(os.Stdout), Stderr: d.program.output(os.Stderr),
 	})
 	if err != nil {
 		return err
@@ -275,6 +276,9 @@ func (d *daemon) keyring() *handler.Keyring {
 }
 
 func (d *daemon) openDatapath() (*datapath, error) {
+	if d.program.test != nil {
+		return nil, nil // a test must not change the network of its host
+	}
 	o := pathOptions(d.config)
 	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
 	// In an upgrade, make Open fail if it cannot take over the running BPF programs. The previous binary is then

@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
+	"github.com/cirque-lb/lb/daemon/internal/testhook"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/config/render"
 	"github.com/cirque-lb/lb/internal/l7/filter"
@@ -34,8 +35,9 @@ type program struct {
 	compiledFile string
 	pools        ownPools
 
-	isOneProcess bool // the worker is a goroutine of the supervisor
-	endsOnHangup bool // SIGHUP means that the terminal has closed, and asks for no reload
+	test         *testhook.Test // nil unless package daemontest runs the program
+	isOneProcess bool           // the worker is a goroutine of the supervisor
+	endsOnHangup bool           // SIGHUP means that the terminal has closed, and asks for no reload
 }
 
 // thisProgram is the program that Main runs. Only the commands use it. A daemon has its own reference, because a test

@@ -196,7 +196,7 @@ func (p *program) startWith(state *node.State, file, binary string, previous *ha
 		adminClosed: make(chan struct{}), handedOver: make(chan struct{}), opened: make(chan struct{}),
 	}
 	d.setLogLevel(d.config)
-	d.log = journal.New(os.Stderr, &d.level)
+	d.log = journal.New(p.output(os.Stderr), &d.level)
 	var next *successor
 	err := d.open()
 	if err == nil {
@@ -370,6 +370,11 @@ func (d *daemon) ready(ctx context.Context) {
 	}
 	for _, l := range d.config.Listeners {
 		d.log.Info("listening", "listener", l.Name, "bind", l.Bind)
+	}
+	if t := d.program.test; t != nil {
+		d.program.printNotes(d.node.Config().Notes())
+		close(t.Serving)
+		return
 	}
 	notifyUntilSent(ctx, "READY=1")
 	d.storeSockets()

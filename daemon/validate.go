@@ -85,10 +85,10 @@ func (p *program) printNotes(notes config.Errors) {
 	switch {
 	case len(notes) == 0:
 	case p.compiled != nil || mayQuote(notes):
-		fmt.Fprintln(os.Stderr, p.located(notes))
+		fmt.Fprintln(p.output(os.Stderr), p.located(notes))
 	default:
 		for _, n := range notes[:min(len(notes), words.MaxNamed)] {
-			fmt.Fprintln(os.Stderr, n.Public())
+			fmt.Fprintln(p.output(os.Stderr), n.Public())
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"log"
 	"log/slog"
 	"os"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -51,14 +52,18 @@ var errOneProcess = &node.Error{
 
 func (p *program) newProxy(s worker.Start) (worker.Server, error) {
 	// Package nethttp and the program's own code log through the default logger.
-	if !hasOwnLogger() {
+	if p.test == nil && !hasOwnLogger() {
 		slog.SetDefault(s.Log)
+	}
+	var idleGrace time.Duration
+	if p.test != nil {
+		idleGrace = 20 * time.Millisecond // the idle connections of http.Get would add up to 10 s to each test
 	}
 	spans := otlp.New(s.Log)
 	server, err := proxy.New(proxy.Options{
 		Threads: s.Threads, Filters: p.filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,
 		Disks: s.Disks, Limits: s.Limits, Spool: spool.OnDisk(s.Spool),
-		Span: spans.Add, Start: p.Start, Run: p.Run, Stop: p.Stop,
+		Span: spans.Add, Start: p.Start, Run: p.Run, Stop: p.Stop, IdleGrace: idleGrace,
 	})
 	// Remove Prometheus's default go_* and process_* metrics. They are costly to collect, and on /metrics those names
 	// already describe the supervisor.

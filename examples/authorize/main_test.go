@@ -9,8 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/daemon"
+	"github.com/cirque-lb/lb/daemon/daemontest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 func serve(t *testing.T, h http.HandlerFunc) (url string) {
@@ -42,7 +43,7 @@ func TestAuthorize(t *testing.T) {
 		return fmt.Sprintf("routes: [ { filters: [ authorize: { url: %q } ], pool: app } ]\npools: { app: { backends: [%q] } }",
 			service, strings.TrimPrefix(app, "http://"))
 	}
-	p := l7test.Start(t, map[string]l7.Builder{"authorize": authorize}, document(service))
+	p := daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"authorize": authorize}}, document(service))
 	get := func(ctx context.Context, authorization string) (int, string) {
 		req, _ := http.NewRequestWithContext(ctx, "GET", p.URL, nil)
 		req.Header.Set("Authorization", authorization)
@@ -80,6 +81,6 @@ func TestAuthorize(t *testing.T) {
 	leave()
 	<-left
 
-	p.Configure(document("http://127.0.0.1:1/"))
+	p = daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"authorize": authorize}}, document("http://127.0.0.1:1/"))
 	want("good", 503, "")
 }

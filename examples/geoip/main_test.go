@@ -7,6 +7,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,8 +16,9 @@ import (
 	"github.com/maxmind/mmdbwriter"
 	"github.com/maxmind/mmdbwriter/mmdbtype"
 
+	"github.com/cirque-lb/lb/daemon"
+	"github.com/cirque-lb/lb/daemon/daemontest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 // databaseWith returns a database in which 192.0.2.0/24 is in a country.
@@ -46,11 +49,15 @@ func TestTheCountryFollowsTheDatabase(t *testing.T) {
 	defer files.Close()
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["X-Country"]) }))
 	defer backend.Close()
-	p := l7test.StartWithFiles(t, map[string]l7.Builder{"geoip": geoip}, map[string][]byte{"country.mmdb": databaseWith(t, 1, "DE")},
+	file := filepath.Join(t.TempDir(), "country.mmdb")
+	if err := os.WriteFile(file, databaseWith(t, 1, "DE"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p := daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"geoip": geoip}},
 		fmt.Sprintf(`
 trusted: [127.0.0.0/8]
-routes: [{ filters: [geoip: { database: country.mmdb, url: %q, refresh: 10ms, deny: [AQ] }], pool: app }]
-pools: { app: { backends: [%q] } }`, files.URL, backend.Listener.Addr()))
+routes: [{ filters: [geoip: { database: %q, url: %q, refresh: 10ms, deny: [AQ] }], pool: app }]
+pools: { app: { backends: [%q] } }`, file, files.URL, backend.Listener.Addr()))
 	await := func(client, want string) {
 		t.Helper()
 		for end := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {

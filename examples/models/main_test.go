@@ -9,8 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/daemon"
+	"github.com/cirque-lb/lb/daemon/daemontest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 func TestTheModelSelectsThePool(t *testing.T) {
@@ -23,7 +24,7 @@ func TestTheModelSelectsThePool(t *testing.T) {
 		t.Cleanup(s.Close)
 		return s.Listener.Addr()
 	}
-	p := l7test.Start(t, map[string]l7.Builder{"models": models}, fmt.Sprintf(`
+	p := daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"models": models}}, fmt.Sprintf(`
 routes: [{ filters: [models: { pools: { llama-70b: large, org/llama-8b: small }, max_body: 1MiB }], pool: list }]
 pools:
   list: { backends: [%q] }

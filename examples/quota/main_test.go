@@ -4,12 +4,13 @@ import (
 	"net/http"
 	"testing"
 
+	"github.com/cirque-lb/lb/daemon"
+	"github.com/cirque-lb/lb/daemon/daemontest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 func TestQuota(t *testing.T) {
-	p := l7test.Start(t, map[string]l7.Builder{"quota": quota},
+	p := daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"quota": quota}},
 		"routes: [ { filters: [ quota: { per_minute: 2 } ], respond: { body: in } } ]")
 	ask := func(key string) int {
 		req, _ := http.NewRequest("GET", p.URL, nil)

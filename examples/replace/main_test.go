@@ -10,10 +10,11 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/cirque-lb/lb/daemon"
+	"github.com/cirque-lb/lb/daemon/daemontest"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 func TestReplaceInPages(t *testing.T) {
@@ -29,7 +30,7 @@ func TestReplaceInPages(t *testing.T) {
 		}
 	}))
 	t.Cleanup(s.Close)
-	p := l7test.Start(t, map[string]l7.Builder{"replace": replace}, fmt.Sprintf(`
+	p := daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"replace": replace}}, fmt.Sprintf(`
 routes: [ { filters: [ replace: { from: "http://", to: "https://" } ], pool: app } ]
 pools: { app: { backends: [%q] } }
 `, strings.TrimPrefix(s.URL, "http://")))

@@ -9,8 +9,9 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cirque-lb/lb/daemon"
+	"github.com/cirque-lb/lb/daemon/daemontest"
 	"github.com/cirque-lb/lb/l7"
-	"github.com/cirque-lb/lb/l7/l7test"
 )
 
 func TestAttacksDoNotReachTheBackend(t *testing.T) {
@@ -21,7 +22,7 @@ func TestAttacksDoNotReachTheBackend(t *testing.T) {
 		w.Write(body)
 	}))
 	defer backend.Close()
-	p := l7test.Start(t, map[string]l7.Builder{"waf": waf}, fmt.Sprintf(`
+	p := daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"waf": waf}}, fmt.Sprintf(`
 routes: [{ filters: [waf: { max_body: 4KiB, rules: 'SecRule ARGS:own "@streq 1" "id:1,phase:1,deny,status:418"' }], pool: app }]
 pools: { app: { backends: [%q] } }`, backend.Listener.Addr()))
 	const form, json = "application/x-www-form-urlencoded", "application/json"

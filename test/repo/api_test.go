@@ -15,7 +15,7 @@ import (
 
 // These are all packages that another module can import.
 var (
-	stablePackages   = []string{".", "config", "daemon", "l7", "l7/l7test", "l7/nethttp", "l7/setting"}
+	stablePackages   = []string{".", "config", "daemon", "l7", "daemon/daemontest", "l7/nethttp", "l7/setting"}
 	unstablePackages = []string{"bpf", "cluster", "health", "l4"}
 )
 

@@ -57,6 +57,8 @@ type Options struct {
 	// Spoil overwrites each request's memory when the request ends. Tests use it to find filters that keep that memory
 	// without copying it.
 	Spoil bool
+	// IdleGrace is the longest that Drain keeps an idle connection; default 10 s.
+	IdleGrace time.Duration
 	// Clock, if not nil, replaces time.Now in the event loops. Tests use it to decide when timeouts expire.
 	Clock func() time.Time
 }
@@ -94,6 +96,7 @@ func New(o Options) (*Proxy, error) {
 		startProgram: o.Start, stopProgram: o.Stop,
 		limiter: clusterlimit.New(en, channel), cache: cache.New(en, channel, o.Cache, o.Disks),
 	}
+	p.server.MaxIdleGrace = o.IdleGrace
 	p.builder = engine.SnapshotBuilder{
 		Engine: en, Filters: o.Filters, Folder: folder.New(en).Build,
 		Stages: []engine.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,

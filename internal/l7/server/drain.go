@@ -100,7 +100,7 @@ func drainMoved(c ClientConn) {
 // Drain accepts the connections in the accept queues, stops accepting and drains all
 // clients.
 func (t *Thread) Drain(half time.Duration) {
-	t.Draining, t.BusyGrace, t.IdleGrace = true, half, min(idleGrace, half)
+	t.Draining, t.BusyGrace, t.IdleGrace = true, half, min(cmp.Or(t.Server.MaxIdleGrace, idleGrace), half)
 	for fd, a := range t.listeners {
 		a.ln.AcceptQueued()
 		t.unlisten(fd)

@@ -27,6 +27,8 @@ type Server struct {
 	*engine.Engine
 	Threads  []*Thread
 	Timeouts ClientTimeouts
+	// MaxIdleGrace replaces idleGrace in the drain of the worker, unless it is 0.
+	MaxIdleGrace time.Duration
 
 	Connections       atomic.Int64 // open client connections of this process
 	open              sync.Map     // maps each listener name to an *atomic.Int64 that counts its open connections
