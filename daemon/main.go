@@ -1,12 +1,5 @@
-// Package daemon runs a proxy that a Go program describes. The program's main function ends with one call:
-//
-//	daemon.Main(daemon.Program{Config: &config.Config{...}})
-//
-// The result is a complete Cirque node, with upgrades under load, the fast path, clusters, lbctl and the dashboard. lbd
-// itself is such a program. The documentation of package lb has a complete example, and [Program] explains which code
-// runs in which process.
-//
-// This package is stable, and needs Linux.
+//go:build linux
+
 package daemon
 
 import (
@@ -47,14 +40,7 @@ type codedError struct {
 
 func (c codedError) Unwrap() error { return c.error }
 
-// Main runs the program, and then exits the process.
-//
-// A program with a Config owns its arguments, and may parse them in any way, for example with cobra. All of its processes
-// get the same ones. To run another command of lbd, name it in the environment: LBD_COMMAND=validate ./edge.
-//
-// Without a Config, the command line accepts the subcommands of lbd, such as run and validate. Such a program can define
-// its own flags: call flag.Parse before Main, and put the flags before the subcommand.
-func Main(p Program) {
+func runMain(p Program) {
 	if err := setUp(p); err != nil {
 		journal.Print(os.Stderr, slog.LevelError, err.Error())
 		os.Exit(exitConfig)

@@ -114,3 +114,12 @@ type Program struct {
 	// LBD_WORKER_.
 	ClearEnv bool
 }
+
+// Main runs the program, and then exits the process.
+//
+// A program with a Config owns its arguments, and may parse them in any way, for example with cobra. All of its processes
+// get the same ones. To run another command of lbd, name it in the environment: LBD_COMMAND=validate ./edge.
+//
+// Without a Config, the command line accepts the subcommands of lbd, such as run and validate. Such a program can define
+// its own flags: call flag.Parse before Main, and put the flags before the subcommand.
+func Main(p Program) { runMain(p) }
