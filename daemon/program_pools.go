@@ -12,7 +12,10 @@ import (
 	"time"
 
 	public "github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/config/render"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // These durations bound Program.Pools.
@@ -88,12 +91,13 @@ func (d *daemon) startPools() error {
 func (d *daemon) runPools(ctx context.Context, first chan<- error) {
 	var once sync.Once
 	set := func(pools map[string]public.Pool) error {
-		err := d.setPools(ctx, pools)
-		if err == nil {
-			d.reportPools(nil)
-			once.Do(func() { first <- nil })
+		if err := d.setPools(ctx, pools); err != nil {
+			d.log.Warn("the pools of Program.Pools were rejected", "err", err)
+			return err
 		}
-		return err
+		d.reportPools(nil)
+		once.Do(func() { first <- nil })
+		return nil
 	}
 	for pause := minPoolsPause; ; pause = min(2*pause, maxPoolsPause) {
 		began := time.Now()
@@ -193,4 +197,14 @@ func (p *program) check(name string) public.CheckFunc {
 		}
 	}
 	return p.Checks[name]
+}
+
+// selectingPools lets a filter with a Request phase be on a route without a pool.
+func selectingPools(build stock.Builder) stock.Builder {
+	return func(n config.Node) (l7.Filter, error) {
+		f, err := build(n)
+		extras := stock.Unpack(f).Extras
+		extras.SelectsPool = f.Request != nil
+		return stock.Extend(f, extras), err
+	}
 }

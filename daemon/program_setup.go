@@ -85,6 +85,11 @@ func newProgram(given Program) (*program, error) {
 		p.Filters, p.Checks = p.compiled.Builders(), p.compiled.Checks
 	}
 	p.filters = filter.With(p.Filters)
+	if p.Pools != nil {
+		for name := range p.Filters {
+			p.filters[name] = selectingPools(p.filters[name])
+		}
+	}
 	return p, nil
 }
 

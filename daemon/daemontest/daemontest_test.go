@@ -155,11 +155,8 @@ func TestARunningProgramAddsAndRemovesPools(t *testing.T) {
 	}
 	var set func(map[string]config.Pool) error
 	p := daemontest.Start(t, daemon.Program{
-		Config: &config.Config{
-			Routes: []config.Route{{Filters: []config.Filter{choose}, Pool: "none"}},
-			Pools:  map[string]config.Pool{"none": {Backends: []config.Backend{}}},
-		},
-		Pools: func(_ context.Context, f func(map[string]config.Pool) error) error { set = f; return set(nil) },
+		Config: &config.Config{Routes: []config.Route{{Filters: []config.Filter{choose}}}},
+		Pools:  func(_ context.Context, f func(map[string]config.Pool) error) error { set = f; return set(nil) },
 	})
 	expect(t, get(p.URL), "503")
 	expect(t, set(map[string]config.Pool{"shop": {Backends: []config.Backend{a}}}), "<nil>")

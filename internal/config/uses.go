@@ -113,6 +113,7 @@ const (
 	Picks                            // it selects backends, so its route needs no pool
 	Certifies                        // it supplies certificates, so its listener needs no files
 	PerRequest                       // it gives each response a value that a cache must not repeat
+	SelectsPool                      // it may select a pool that the program adds later, so its route needs none
 )
 
 // Has reports whether r includes one of the roles in other.

@@ -190,12 +190,16 @@ func (v *validator) noteNot(r *Route) {
 // failover and check settings need not be examined again.
 func (v *validator) notePools() {
 	used, picking := v.usedPools(), v.config.PickingPools()
+	anyMayBeUsed := false
+	for f := range v.config.allFilters {
+		anyMayBeUsed = anyMayBeUsed || f.role.Has(SelectsPool)
+	}
 	for _, p := range v.config.Pools {
 		before := len(v.config.Notes())
 		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && p.Fallback == "" && used[p.Name] && !picking[p.Name] {
 			v.note(&p.Backends, "write backends: [ADDRESS]", "pool %q has no backends: its requests get 503", p.Name)
 		}
-		if !used[p.Name] {
+		if !used[p.Name] && !anyMayBeUsed {
 			v.note(&p.Name, "", "no route, listener or service uses pool %q", p.Name)
 		}
 		if !v.isShared(p) {

@@ -85,7 +85,7 @@ func (v *validator) action(r *Route) {
 				"this route needs no backend, so %s would never pick one", r.Filters[at].Name)
 		}
 	case 0:
-		if slices.ContainsFunc(r.Filters, mayPick) {
+		if slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return mayPick(f) || f.role.Has(SelectsPool) }) {
 			return
 		}
 		v.errorf(r, CodeRouteAction, "add one of pool, split, redirect, respond, files", "this route does nothing")

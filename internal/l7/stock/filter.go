@@ -42,6 +42,9 @@ type Extras struct {
 	// l7.Filter.Identity.
 	ChecksAuthorization bool
 
+	// SelectsPool declares that the Request phase may select one of daemon.Program.Pools.
+	SelectsPool bool
+
 	// PerRequest declares that the filter gives each response a different value, so the filter must precede a cache.
 	PerRequest bool
 
@@ -147,6 +150,7 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.MayGuard, (f.Request != nil || f.Pick != nil || f.Upstream != nil) && !f.Cacheable)
 	add(config.Caches, f.Cache != nil)
 	add(config.CountsInCluster, f.Rate != nil)
+	add(config.SelectsPool, f.SelectsPool)
 	add(config.RewritesPath, f.RewritesPath)
 	add(config.AddsNoRights, f.AddsNoRights)
 	add(config.Connects, connects)
