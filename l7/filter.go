@@ -2,7 +2,6 @@ package l7
 
 import (
 	"context"
-	"crypto/tls"
 	"net/netip"
 )
 
@@ -33,13 +32,6 @@ type Filter struct {
 	// Raise the limit if the filter makes requests wait, for example until a backend has started. Each waiting request
 	// costs a goroutine. Wait in the Request phase, which runs only once, rather than in Pick.
 	MaxBlocking int
-
-	// Borrows is an optimisation: if it is set, the proxy does not copy each message head for this filter. In return,
-	// the filter must follow two rules:
-	//   - Call strings.Clone on any string that you keep, such as a map key. The strings of a request and its response
-	//     point into memory that the next request overwrites.
-	//   - Never return the same Response twice, because other filters change it.
-	Borrows bool
 
 	// Inline lets a Blocking filter skip the goroutine for some requests. If it returns true, the Request phase runs
 	// directly on the event loop for this request, and must not block.
@@ -81,9 +73,6 @@ type Filter struct {
 	// read it as /admin. The proxy serves this request only if the /public route is at least as strict as the /admin
 	// route. That means that /public has every filter of /admin, and that each of its other filters sets AddsNoRights.
 	AddsNoRights bool
-	// ReadOnly declares that the filter changes neither the requests nor the responses that pass through it. The proxy
-	// then does not check these messages' headers again.
-	ReadOnly bool
 
 	// Start does whatever must succeed before the filter gets a request, such as loading a list. Each worker calls
 	// Start once, after building the filter. That happens when the worker starts or prepares a new configuration, even
@@ -112,15 +101,6 @@ type Filter struct {
 	// Error to choose the reason in the log. Connect runs on the loop, even in a Blocking filter. A reload does not run
 	// Connect again for open connections.
 	Connect func(*Conn) error
-
-	// Certificate acts as tls.Config.GetCertificate for a listener that has the filter. Such a listener needs no
-	// certificate files. If Certificate returns nil and no error, the listener's own certificates apply. An error or a
-	// panic fails the handshake.
-	//
-	// Certificate is called for each full handshake. It runs outside the event loop, and may block. When the handshake
-	// ends, the ClientHelloInfo's context is cancelled. Once 1024 calls are in progress in a worker, only clients with
-	// few calls in progress may start more.
-	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 
 	// MaxBody limits the request body, in bytes; 0 means no limit. A larger Content-Length gets a 413 before ReadBody
 	// and Request. A body of unknown length gets the 413 as soon as it exceeds the limit, and the backend never

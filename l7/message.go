@@ -106,7 +106,7 @@ func (v Version) String() string {
 }
 
 // Request is the head of a request. The proxy reuses the Request and its Header after the Log phases, so use
-// Header.Clone for a goroutine that runs longer. Individual strings stay valid, unless the filter sets Borrows.
+// Header.Clone for a goroutine that runs longer. Individual strings stay valid.
 type Request struct {
 	Method  string
 	Scheme  string // "https" if the connection uses TLS, else "http"

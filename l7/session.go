@@ -19,7 +19,7 @@ import (
 
 // Session is the state of one request, as the request's filters see it. Only the running phase may use a Session. The
 // Session, its Request, its Response and their Header slices are reused after the Log phases. The strings in these
-// structures stay valid, as in any Go program, unless the filter sets Borrows.
+// structures stay valid, as in any Go program.
 type Session struct {
 	Request  *Request  // from the client
 	Response *Response // nil until the response's head was received or generated

@@ -43,7 +43,7 @@ func waf(n l7.Settings) (l7.Filter, error) {
 	}
 	return l7.Filter{
 		Blocking:   true, // the rules take milliseconds
-		Authorizes: true, AddsNoRights: true, ReadOnly: true,
+		Authorizes: true, AddsNoRights: true,
 		MaxBody: int64(c.MaxBody), ReadBody: int64(c.MaxBody), // so no byte passes unchecked
 		Request: func(s *l7.Session) (*l7.Response, error) {
 			tx := engine.NewTransaction()

@@ -183,7 +183,7 @@ func TestAHandlerSeesTheTLSOfAnHTTP2Client(t *testing.T) {
 	p := start(t, `
 listeners: { web: { bind: "127.0.0.1:443", protocol: https, tls: {}, filters: [ f0: {} ] } }
 routes: [ { filters: [ f1: {} ] } ]`,
-		l7.Filter{Certificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &source.TLS.Certificates[0], nil }},
+		stock.Extend(l7.Filter{}, stock.Extras{Certificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &source.TLS.Certificates[0], nil }}),
 		handle(func(w http.ResponseWriter, r *http.Request) {
 			n, err := io.Copy(io.Discard, r.Body)
 			fmt.Fprintln(w, r.Proto, r.TLS.NegotiatedProtocol, r.ContentLength, n, err)

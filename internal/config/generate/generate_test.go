@@ -63,7 +63,9 @@ var ownFields = map[string]string{
 Handler http.Handler
 `,
 	"ServerTLS": `// GetCertificate supplies certificates as in tls.Config, so that the listener needs no Certificates. It runs in the
-// workers, and has the rules of l7.Filter.Certificate.
+// workers for each full handshake, outside the event loop, and may block until the ClientHelloInfo's context ends.
+// If it returns nil and no error, Certificates apply. An error or a panic fails the handshake. Once 1024 calls are
+// in progress in a worker, only clients with few calls may start more. It also gets the challenges of TLS-ALPN-01.
 GetCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 `,
 }

@@ -13,6 +13,7 @@ import (
 	"unsafe"
 
 	public "github.com/cirque-lb/lb/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
@@ -56,7 +57,7 @@ func (w *writer) withFilters(place string, v any) any {
 	case public.Listener:
 		w.owner = place
 		if v.TLS != nil && v.TLS.GetCertificate != nil {
-			f := l7.Filter{Name: "GetCertificate", Certificate: v.TLS.GetCertificate, Borrows: true, ReadOnly: true}
+			f := stock.Extend(l7.Filter{Name: "GetCertificate"}, stock.Extras{Certificate: v.TLS.GetCertificate})
 			v.Filters = append(slices.Clip(v.Filters), fieldFilter{f, place + ".TLS.GetCertificate"})
 		}
 		return v

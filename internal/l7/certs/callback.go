@@ -14,7 +14,7 @@ import (
 const maxCallbacks = 1024
 
 // AskFirst registers a certificate callback, which is tried before the configured certificates; see
-// l7.Filter.Certificate. Call it before the first handshake.
+// config.ServerTLS.GetCertificate. Call it before the first handshake.
 func (s *Server) AskFirst(get func(*tls.ClientHelloInfo) (*tls.Certificate, error)) {
 	s.sources = slices.Insert(s.sources, 0, get)
 }

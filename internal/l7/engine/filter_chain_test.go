@@ -11,6 +11,7 @@ import (
 func TestOnlyFiltersThatEditAMessageCauseAnotherCheck(t *testing.T) {
 	request := func(*l7.Session) (*l7.Response, error) { return nil, nil }
 	response := func(*l7.Session, *l7.Response) error { return nil }
+	readOnly := stock.Extend(l7.Filter{Request: request, Response: response}, stock.Extras{ReadOnly: true})
 	cache := stock.Extend(l7.Filter{}, stock.Extras{Cache: &stock.CacheSettings{}})
 	for name, c := range map[string]struct {
 		filters []l7.Filter
@@ -18,7 +19,7 @@ func TestOnlyFiltersThatEditAMessageCauseAnotherCheck(t *testing.T) {
 	}{
 		"none":                     {nil, false, false},
 		"a cache":                  {[]l7.Filter{cache}, false, false},
-		"read-only":                {[]l7.Filter{{ReadOnly: true, Request: request, Response: response}}, false, false},
+		"read-only":                {[]l7.Filter{readOnly}, false, false},
 		"a request's":              {[]l7.Filter{{Request: request}}, true, false},
 		"a request's and a cache":  {[]l7.Filter{{Request: request}, cache}, true, false},
 		"a cache and a response's": {[]l7.Filter{cache, {Response: response}}, false, true},

@@ -161,7 +161,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	if err != nil {
 		return Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
 	}
-	if !made.Borrows {
+	if !stock.Unpack(made).Borrows {
 		made = stock.WithOwnStrings(stock.WithCheckedEdits(made))
 	}
 	f := Filter{Filter: stock.Unpack(made), settings: key.text}

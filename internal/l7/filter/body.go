@@ -22,5 +22,5 @@ func body(n config.Node) (l7.Filter, error) {
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err
 	}
-	return l7.Filter{Name: "body", AddsNoRights: true, ReadOnly: true, MaxBody: int64(c.Max)}, nil
+	return l7.Filter{Name: "body", AddsNoRights: true, MaxBody: int64(c.Max)}, nil
 }

@@ -41,8 +41,8 @@ func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
 	for name, build := range all {
 		all[name] = func(n config.Node) (l7.Filter, error) {
 			f, err := build(n)
-			f.Borrows, f.Cacheable = true, true
-			return f, err
+			f.Cacheable = true
+			return stock.Borrowing(f), err
 		}
 	}
 	return all

@@ -78,8 +78,8 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 			return l7.Filter{}, err
 		}
 	}
-	f := l7.Filter{Name: "rate_limit", AddsNoRights: true, ReadOnly: true}
-	extras := stock.Extras{Share: func(c *stock.Counts) { *count = *c }}
+	f := l7.Filter{Name: "rate_limit", AddsNoRights: true}
+	extras := stock.Extras{ReadOnly: true, Share: func(c *stock.Counts) { *count = *c }}
 	if c.Name != "" {
 		terms := c.terms()
 		n.Key("name").Shares(c.Name, terms)

@@ -39,9 +39,9 @@ func withF(f l7.Filter) labOptions {
 }
 
 // pickByTarget sends /ADDRESS?NAME to that address, with that TLS name.
-var pickByTarget = l7.Filter{Borrows: true, Pick: func(s *l7.Session) (*l7.Backend, error) {
+var pickByTarget = stock.Borrowing(l7.Filter{Pick: func(s *l7.Session) (*l7.Backend, error) {
 	return &l7.Backend{Address: s.Request.Path()[1:], ServerName: s.Request.Query()}, nil
-}}
+}})
 
 func TestStringsStayValidUnlessAFilterBorrowsThem(t *testing.T) {
 	t.Parallel()
@@ -56,7 +56,6 @@ func TestStringsStayValidUnlessAFilterBorrowsThem(t *testing.T) {
 			intact.Store(slices.Equal(kept, want))
 		}
 		f := l7.Filter{
-			Borrows: borrows,
 			Request: func(s *l7.Session) (*l7.Response, error) {
 				keep(s.Request.Header.Get("x-user"), s.Request.Path(), s.Host())
 				return nil, nil
@@ -67,7 +66,7 @@ func TestStringsStayValidUnlessAFilterBorrowsThem(t *testing.T) {
 			},
 			Response: func(_ *l7.Session, r *l7.Response) error { keep(r.Header.Get("x-user")); return nil },
 		}
-		c := startLab(t, withF(f), routed("filters: [f, request_id]", backend)).dial()
+		c := startLab(t, withF(stock.Extend(f, stock.Extras{Borrows: borrows})), routed("filters: [f, request_id]", backend)).dial()
 		for i := range 20 {
 			user := strings.Repeat(fmt.Sprint(i%10), 1+i*100)
 			c.send(fmt.Sprintf("GET /%d HTTP/1.1\r\nHost: h%[1]d\r\nX-User: %s\r\n\r\n", i, user)).response().want(t, "200", "")
@@ -80,12 +79,12 @@ func TestStringsStayValidUnlessAFilterBorrowsThem(t *testing.T) {
 
 func TestCountCopiesItsLabels(t *testing.T) {
 	t.Parallel()
-	l := startLab(t, withF(l7.Filter{Borrows: true, Request: func(s *l7.Session) (*l7.Response, error) {
+	l := startLab(t, withF(stock.Borrowing(l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 		if tenant := s.Request.Header.Get("x-tenant"); tenant != "" {
 			stock.Of(s).Count("tenant", tenant)
 		}
 		return &l7.Response{Status: 200}, nil
-	}}), routed("filters: [f]", closedPort(t)))
+	}})), routed("filters: [f]", closedPort(t)))
 	c := l.dial()
 	for _, field := range []string{"X-Tenant: public", "X-Tenant: public", "X-Secret: hidden"} {
 		c.send("GET / HTTP/1.1\r\nHost: a\r\n" + field + "\r\n\r\n").response()
@@ -225,7 +224,7 @@ func TestAFilterSuppliesCertificates(t *testing.T) {
 	const slow = 64 // more than the handshakes that compute at once
 	ca := certtest.New("ca")
 	entered, released := make(chan bool, slow), make(chan bool, slow)
-	l := startLab(t, withF(l7.Filter{Certificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	l := startLab(t, withF(stock.Extend(l7.Filter{}, stock.Extras{Certificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		switch hello.ServerName {
 		case "slow.example":
 			entered <- true
@@ -242,7 +241,7 @@ func TestAFilterSuppliesCertificates(t *testing.T) {
 			return new(tls.Certificate), nil
 		}
 		return new(ca.Issue(time.Hour, "a", hello.ServerName).TLS()), nil
-	}}), `
+	}})), `
 listeners: { web: { bind: "127.0.0.1:1", protocol: https, tls: {}, filters: [f] } }
 routes: [ { respond: { body: ok } } ]`)
 	handshake := func(c net.Conn, name string) error {

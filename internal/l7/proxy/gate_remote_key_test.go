@@ -10,6 +10,7 @@ import (
 
 	quicgo "github.com/quic-go/quic-go"
 
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -32,7 +33,7 @@ func TestARemoteKeyHoldsNoSlotWhileItWaits(t *testing.T) {
 	defer close(answers)
 	certificate := ca.Issue(time.Hour, "a", "a.example").TLS()
 	certificate.PrivateKey = remoteKey{certificate.PrivateKey.(crypto.Signer), func() { waiting.Add(1); <-answers }}
-	l := startLabH3(t, withF(l7.Filter{Certificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &certificate, nil }}),
+	l := startLabH3(t, withF(stock.Extend(l7.Filter{}, stock.Extras{Certificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &certificate, nil }})),
 		listening("filters: [f]", listenerTLS("", closedPort(t))))
 	for range clients {
 		c, config := l.dial(), l.tlsConfig()

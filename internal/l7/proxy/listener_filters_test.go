@@ -12,7 +12,7 @@ import (
 
 // markAndDeny has a filter that marks all responses, and one that rejects all requests.
 var markAndDeny = map[string]l7.Filter{
-	"mark": {Borrows: true, Response: func(_ *l7.Session, r *l7.Response) error { r.Header.Add("X-Mark", "1"); return nil }},
+	"mark": stock.Borrowing(l7.Filter{Response: func(_ *l7.Session, r *l7.Response) error { r.Header.Add("X-Mark", "1"); return nil }}),
 	"deny": {Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 403}, nil }},
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/poison"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -23,10 +24,10 @@ func TestTheMemoryOfAFinishedRequestIsPoisoned(t *testing.T) {
 	t.Parallel()
 	var target string
 	var buffer []byte
-	keep := l7.Filter{Borrows: true, Request: func(s *l7.Session) (*l7.Response, error) {
+	keep := stock.Borrowing(l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 		target = s.Request.Target
 		return &l7.Response{Status: 204}, nil
-	}}
+	}})
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"keep": keep}}, routeWithFilters([]string{"keep"}, "127.0.0.1:1"))
 	l.dial().get("/secret")
 	runOnLoop(l, func() {

@@ -3,6 +3,7 @@
 package stock
 
 import (
+	"crypto/tls"
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -14,6 +15,15 @@ import (
 
 // Extras holds the additional phases and declarations that only a stock filter can have.
 type Extras struct {
+	// Borrows spares the filter the wrappers WithOwnStrings and WithCheckedEdits. In return, it must clone any string
+	// that it keeps, and must never return the same Response twice.
+	Borrows bool
+	// ReadOnly declares that the filter changes neither the requests nor the responses that pass through it. The proxy
+	// then does not check these messages' headers again.
+	ReadOnly bool
+	// Certificate is the GetCertificate of a listener in a program's Config.
+	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
+
 	// ProxyFields names request fields in which this filter describes the client's connection. As with X-Real-IP and
 	// the fields in Identity, the proxy removes these fields from incoming requests, unless a trusted proxy sent them.
 	ProxyFields []string
@@ -117,6 +127,13 @@ func Extend(f l7.Filter, e Extras) l7.Filter {
 func Stateless(f l7.Filter) l7.Filter {
 	e := Unpack(f).Extras
 	e.Movable = func(*l7.Session) bool { return true }
+	return Extend(f, e)
+}
+
+// Borrowing returns f with Extras.Borrows set.
+func Borrowing(f l7.Filter) l7.Filter {
+	e := Unpack(f).Extras
+	e.Borrows = true
 	return Extend(f, e)
 }
 
