@@ -37,5 +37,5 @@
 //
 //	return nil, &l7.Error{Status: 403, Reason: lb.AccessDenied}
 //
-// This package is stable.
+// Before 1.0, the changelog lists each incompatible change to this package.
 package lb

@@ -22,7 +22,8 @@
 // nil or empty, that is an error, and does not admit everybody. Take care with other computed conditions: a nil
 // Match.Host means no condition, and so matches every request.
 //
-// This package is stable. Releases may add fields, so name them in struct literals.
+// Before 1.0, the changelog lists each incompatible change to this package.
+// Releases may add fields, so name them in struct literals.
 package config
 
 import "context"

@@ -6,5 +6,6 @@
 // itself is such a program. The documentation of package lb has a complete example, and [Program] explains which code
 // runs in which process.
 //
-// This package is stable. It also compiles on macOS, so that a program's unit tests run there, but Main needs Linux.
+// Before 1.0, the changelog lists each incompatible change to this package.
+// It also compiles on macOS, so that a program's unit tests run there, but Main needs Linux.
 package daemon

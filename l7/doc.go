@@ -36,5 +36,6 @@
 //     declares them in Read, Write or Exec.
 //   - If a filter passes the user's name in a header, list that header in Identity, so that no client can forge it.
 //
-// This package is stable, and also compiles on macOS.
+// Before 1.0, the changelog lists each incompatible change to this package.
+// It also compiles on macOS.
 package l7

@@ -12,7 +12,8 @@
 // One process cannot show everything: see LBD_ONE_PROCESS at [daemon.Program]. A test does not notice a path that is
 // missing from Program.Read, or a variable that Pools and a handler would not share. It also has no fast path.
 //
-// This package is stable. On other systems than Linux, it skips the test.
+// Before 1.0, the changelog lists each incompatible change to this package.
+// On other systems than Linux, it skips the test.
 package daemontest
 
 import (

@@ -7,5 +7,5 @@
 // filter: see package l7. It costs several times as much as a native l7.Filter, so prefer one of those for a small
 // change on a busy route. Panics are logged with slog.Default.
 //
-// This package is stable.
+// Before 1.0, the changelog lists each incompatible change to this package.
 package nethttp

@@ -6,7 +6,7 @@
 //	}
 //	err := settings.Decode(&c)
 //
-// This package is stable.
+// Before 1.0, the changelog lists each incompatible change to this package.
 package setting
 
 import "strconv"

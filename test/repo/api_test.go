@@ -15,24 +15,24 @@ import (
 
 // These are all packages that another module can import.
 var (
-	stablePackages   = []string{".", "config", "daemon", "l7", "daemon/daemontest", "l7/nethttp", "l7/setting"}
+	publicPackages   = []string{".", "config", "daemon", "l7", "daemon/daemontest", "l7/nethttp", "l7/setting"}
 	unstablePackages = []string{"bpf", "cluster", "health", "l4"}
 )
 
-func TestEachImportablePackageSaysWhetherItIsStable(t *testing.T) {
+func TestEachImportablePackageSaysHowItMayChange(t *testing.T) {
 	t.Parallel()
 	out, err := exec.Command("go", "list", "-find", "-f", `{{if and .GoFiles (ne .Name "main")}}{{.ImportPath}}/{{end}}`, "./...").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name := range strings.FieldsSeq(string(out)) {
-		dir, want := path.Clean(strings.TrimPrefix(name, module)), "This package is stable"
+		dir, want := path.Clean(strings.TrimPrefix(name, module)), "the changelog lists each incompatible change"
 		switch {
 		case strings.Contains(name, "/internal/"):
 			continue
 		case slices.Contains(unstablePackages, dir):
 			want = "This package is not stable"
-		case !slices.Contains(stablePackages, dir):
+		case !slices.Contains(publicPackages, dir):
 			t.Errorf("other modules can import %s; move it below a directory internal", dir)
 		}
 		if !slices.ContainsFunc(parsePackage(t, dir), func(f *ast.File) bool { return strings.Contains(f.Doc.Text(), want) }) {
@@ -41,9 +41,9 @@ func TestEachImportablePackageSaysWhetherItIsStable(t *testing.T) {
 	}
 }
 
-func TestNoStableSignatureHasAnUnstableType(t *testing.T) {
+func TestNoPublicSignatureHasAnUnstableType(t *testing.T) {
 	t.Parallel()
-	for _, dir := range stablePackages {
+	for _, dir := range publicPackages {
 		for _, file := range parsePackage(t, dir) {
 			unstable := map[string]bool{}
 			for _, s := range file.Imports {
@@ -52,7 +52,7 @@ func TestNoStableSignatureHasAnUnstableType(t *testing.T) {
 				if s.Name != nil {
 					name = s.Name.Name
 				}
-				unstable[name] = isOurs && !slices.Contains(stablePackages, imported)
+				unstable[name] = isOurs && !slices.Contains(publicPackages, imported)
 			}
 			ast.FileExports(file)
 			ast.Inspect(file, func(n ast.Node) bool {

@@ -1,5 +1,5 @@
 // Package private lets the packages stock and bridge use unexported parts of package l7, without adding those parts to
-// the stable API. Package l7 sets the variables below in its init function. They are declared as "any" because this
+// the public API. Package l7 sets the variables below in its init function. They are declared as "any" because this
 // package cannot import l7. google.golang.org/grpc/internal works the same way.
 package private
 
