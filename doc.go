@@ -32,8 +32,7 @@
 //   - l7/nethttp runs handlers and middlewares of net/http.
 //   - daemon/daemontest runs a program in a test.
 //
-// This package itself defines the types that all of them share, above all the reason codes that appear in logs, metrics
-// and lbctl:
+// This package itself defines the reason codes that appear in logs, metrics and lbctl:
 //
 //	return nil, &l7.Error{Status: 403, Reason: lb.AccessDenied}
 //

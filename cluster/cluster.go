@@ -32,9 +32,9 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Options configures a Cluster.
@@ -60,8 +60,8 @@ type Options struct {
 	// Reaches lets tests simulate a partition. If it returns false for an address, messages to that address are
 	// dropped. If Reaches is nil, nothing is dropped.
 	Reaches func(netip.AddrPort) bool
-	Log     *slog.Logger   // default: discarded
-	Notify  func(lb.Event) // receives events about members and epochs, from one goroutine; it may be nil
+	Log     *slog.Logger      // default: discarded
+	Notify  func(terms.Event) // receives events about members and epochs, from one goroutine; it may be nil
 	// Transport replaces the sockets in simulations. If Transport is nil, the node uses UDP and TCP at Bind.
 	Transport memberlist.NodeAwareTransport
 }
@@ -91,7 +91,7 @@ type Cluster struct {
 	seeds   *seeds
 	changed chan struct{}
 	wake    chan struct{} // wakes runRules after a change
-	events  chan lb.Event
+	events  chan terms.Event
 	calls   calls
 
 	// A signal on one of these channels makes runSave write the state file or the identity file.
@@ -131,13 +131,13 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	if o.Notify == nil {
-		o.Notify = func(lb.Event) {}
+		o.Notify = func(terms.Event) {}
 	}
 	c := &Cluster{
 		options:    o,
 		changed:    make(chan struct{}, 1),
 		wake:       make(chan struct{}, 1),
-		events:     make(chan lb.Event, 256),
+		events:     make(chan terms.Event, 256),
 		calls:      calls{requests: make(chan callMessage, callQueue)},
 		view:       newView(o.Self),
 		opened:     time.Now(),
@@ -465,7 +465,7 @@ func (c *Cluster) Close() error { return c.gossip.close() }
 // event queues an event for Notify without blocking. If the queue is full, the event is dropped.
 func (c *Cluster) event(kind, subject, detail string) {
 	select {
-	case c.events <- lb.Event{Time: time.Now(), Kind: kind, Subject: subject, Detail: detail}:
+	case c.events <- terms.Event{Time: time.Now(), Kind: kind, Subject: subject, Detail: detail}:
 	default:
 		c.count.dropped.Add(1)
 	}

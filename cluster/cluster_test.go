@@ -16,9 +16,9 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -430,8 +430,8 @@ func TestAnUnreachableSeedIsReported(t *testing.T) {
 	n := newNetwork(t)
 	n.start("a")
 	n.agree("a=4", "a")
-	notified := make(chan lb.Event, 256)
-	notify := func(o *Options) { o.Notify = func(e lb.Event) { notified <- e } }
+	notified := make(chan terms.Event, 256)
+	notify := func(o *Options) { o.Notify = func(e terms.Event) { notified <- e } }
 	n.start("b", notify, func(o *Options) { o.Keys = []Key{{9}} })
 	n.start("c", notify, func(o *Options) { o.Join = []string{"127.0.0.1:1"} })
 	n.start("d", notify, func(o *Options) { o.Name = "other"; o.Join = []string{n.nodes["a"].Address().String()} })

@@ -15,7 +15,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
@@ -24,6 +23,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -177,7 +177,7 @@ func ticketSecrets(keys []cluster.Key) [][]byte {
 
 // openCluster opens this node's Cluster, which does not join its peers until it is run. The callback `note` receives
 // events about members and epochs.
-func (d *daemon) openCluster(keys []cluster.Key, note func(lb.Event)) (*cluster.Cluster, error) {
+func (d *daemon) openCluster(keys []cluster.Key, note func(terms.Event)) (*cluster.Cluster, error) {
 	c := d.config
 	o := cluster.Options{
 		Name: c.Cluster.Name,

@@ -9,11 +9,11 @@ import (
 	"net/http/httptest"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestAProbeComesFromThePoolsBind(t *testing.T) {
@@ -30,7 +30,7 @@ func TestAProbeComesFromThePoolsBind(t *testing.T) {
 			c.Close()
 		}
 	}()
-	if c := firstProbe(t, "bind: 127.0.0.2, check: { tcp: true, send: x, rise: 1, fall: 1 }", ln.Addr()); c.To != lb.Up {
+	if c := firstProbe(t, "bind: 127.0.0.2, check: { tcp: true, send: x, rise: 1, fall: 1 }", ln.Addr()); c.To != terms.Up {
 		t.Fatal(c.Detail)
 	}
 	if got := <-from; got != "127.0.0.2" {
@@ -47,7 +47,7 @@ func TestABackendThatSpeaksOnlyHTTP2IsUp(t *testing.T) {
 	defer b.Close()
 	for _, protocol := range []config.PoolProtocol{config.HTTP2, config.GRPC} {
 		pool := fmt.Sprintf("protocol: %s, check: { http: /, rise: 1, fall: 1 }", protocol)
-		if c := firstProbe(t, pool, b.Listener.Addr()); c.To != lb.Up {
+		if c := firstProbe(t, pool, b.Listener.Addr()); c.To != terms.Up {
 			t.Errorf("in a pool of protocol %s it is %s: %s", protocol, c.To, c.Detail)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -98,7 +98,7 @@ func (o backendOptions) steering() (s steering.Steering, err error) {
 		if err != nil {
 			return s, fmt.Errorf("--vip %s is not an address", text)
 		}
-		s.VIPs = append(s.VIPs, steering.VIP{Addr: a.Unmap(), Protocol: lb.TCP}, steering.VIP{Addr: a.Unmap(), Protocol: lb.UDP})
+		s.VIPs = append(s.VIPs, steering.VIP{Addr: a.Unmap(), Protocol: terms.TCP}, steering.VIP{Addr: a.Unmap(), Protocol: terms.UDP})
 	}
 	for _, text := range o.from {
 		p, err := netip.ParsePrefix(text)

@@ -5,10 +5,10 @@ package daemon
 import (
 	"net/netip"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/announce/l2"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // openAnnouncer prepares to answer ARP and neighbour discovery for VIPs, starting with the VIPs that the previous
@@ -25,7 +25,7 @@ func (d *daemon) openAnnouncer() *l2.Announcer {
 	}
 	return l2.Open(l2.Options{
 		Interfaces: d.config.Announce.L2.Interfaces, Held: held, ReplyFor: d.replyFor,
-		Note: func(e lb.Event) { d.node.Note(e) }, Log: d.log,
+		Note: func(e terms.Event) { d.node.Note(e) }, Log: d.log,
 		Node: d.config.Node.Name, Standing: d.standing, Rank: plan.Rank,
 	})
 }

@@ -15,9 +15,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -39,7 +39,7 @@ func (s *site) backend(i int) (b admin.Backend) {
 
 func (s *site) drainBackend(i int, drain bool) error {
 	return admin.Dial(s.socket()).SetBackendOverride(s.t.Context(),
-		api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: s.pool[i]}, Drain: &drain}, api.ChangeOptions{})
+		api.BackendOverride{ID: terms.BackendID{Pool: "app", Address: s.pool[i]}, Drain: &drain}, api.ChangeOptions{})
 }
 
 // A draining backend gets no new requests. Its open requests and proxied connections are

@@ -4,26 +4,26 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestBackendsAreAddedDrainedAndRemovedByName(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	address := lb.BackendID{Pool: "app", Address: s.pool[0]}
+	address := terms.BackendID{Pool: "app", Address: s.pool[0]}
 	s.pool[0] = strings.Replace(s.pool[0], "127.0.0.1", "localhost", 1)
-	name := lb.BackendID{Pool: "app", Address: s.pool[0]}
+	name := terms.BackendID{Pool: "app", Address: s.pool[0]}
 	s.configure("")
 	s.start()
 	s.answers("", "0\n 1\n")
 
 	client := admin.Dial(s.socket())
-	drain := func(id lb.BackendID, on bool) error {
+	drain := func(id terms.BackendID, on bool) error {
 		return client.SetBackendOverride(t.Context(), api.BackendOverride{ID: id, Drain: &on}, api.ChangeOptions{})
 	}
-	edit := func(action string, id lb.BackendID) error {
+	edit := func(action string, id terms.BackendID) error {
 		_, err := client.EditBackend(t.Context(), api.BackendEdit{Action: action, ID: id}, api.ChangeOptions{})
 		return err
 	}

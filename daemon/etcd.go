@@ -8,13 +8,13 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/etcdmember"
 	"github.com/cirque-lb/lb/daemon/internal/handler"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // openQuorum prepares the embedded store. It starts no process until the cluster has a store.
-func (d *daemon) openQuorum(note func(lb.Event)) *etcdmember.Manager {
+func (d *daemon) openQuorum(note func(terms.Event)) *etcdmember.Manager {
 	dirs := []string{filepath.Dir(d.binary)}
 	if running, err := os.Executable(); err == nil {
 		dirs = slices.Compact([]string{filepath.Dir(running), dirs[0]})

@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -79,7 +80,7 @@ func (d *daemon) healthChanged(c health.Change) {
 }
 
 // isExcluded implements health.Options.Excluded.
-func (d *daemon) isExcluded(id lb.BackendID) bool {
+func (d *daemon) isExcluded(id terms.BackendID) bool {
 	s := d.node.Snapshot()
 	p := s.Config.Pool(id.Pool)
 	return p == nil || !slices.ContainsFunc(p.Backends, func(b *config.Backend) bool {
@@ -169,14 +170,14 @@ func (d *daemon) reportEjections(was ejections) ejections {
 }
 
 // ejections counts, for each backend, the workers that have ejected it.
-type ejections map[lb.BackendID]int
+type ejections map[terms.BackendID]int
 
 // changes returns the current ejections, and an event for each of these transitions: the first worker has ejected a
 // backend, all workers have ejected the backend, or all workers use the backend again.
-func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) {
-	now, events := ejections{}, []lb.Event(nil)
+func (was ejections) changes(loads []stats.BackendLoad) (ejections, []terms.Event) {
+	now, events := ejections{}, []terms.Event(nil)
 	for _, b := range loads {
-		e := lb.Event{Kind: "backend.ejected", Subject: b.ID.String(), Reason: lb.Outlier}
+		e := terms.Event{Kind: "backend.ejected", Subject: b.ID.String(), Reason: lb.Outlier}
 		switch before := was[b.ID]; {
 		case b.Ejecting > before && (before == 0 || b.Ejecting == b.Workers):
 			e.Detail = fmt.Sprintf("by %d of %s until %s",

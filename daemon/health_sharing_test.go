@@ -6,15 +6,15 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestEjectionsAreReportedWhenTheyBeginWhenAllWorkersAgreeAndWhenTheyEnd(t *testing.T) {
 	var got []string
 	was := ejections{}
 	for _, workers := range []int{0, 1, 1, 2, 1, 0, 0} {
-		load := stats.BackendLoad{ID: lb.BackendID{Pool: "app", Address: "127.0.0.1:9001"}, Workers: 2, Ejecting: workers}
+		load := stats.BackendLoad{ID: terms.BackendID{Pool: "app", Address: "127.0.0.1:9001"}, Workers: 2, Ejecting: workers}
 		if workers > 0 {
 			load.Ejected = &stats.Ejection{Until: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
 		}

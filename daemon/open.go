@@ -16,7 +16,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/daemon/internal/acme"
 	"github.com/cirque-lb/lb/daemon/internal/discover"
@@ -32,6 +31,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -146,7 +146,7 @@ func (d *daemon) open() error {
 		d.supervisor.SetHeartbeat(d.datapath.LoopHeartbeatFD())
 	}
 	d.announcer = d.openAnnouncer()
-	note := func(e lb.Event) { d.node.Note(e) } // d.node is still nil here, but is set before any event
+	note := func(e terms.Event) { d.node.Note(e) } // d.node is still nil here, but is set before any event
 	d.speaker = bgp.NewSpeaker(note)
 	d.roleChanged = make(chan struct{}, 1)
 	d.monitor = health.New(health.Options{
@@ -187,7 +187,7 @@ func (d *daemon) open() error {
 	return nil
 }
 
-func (d *daemon) acmeOptions(note func(lb.Event)) acme.Options {
+func (d *daemon) acmeOptions(note func(terms.Event)) acme.Options {
 	o := acme.Options{
 		Node: d.config.Node.Name, Dir: filepath.Join(d.config.Node.DataDir, "acme"), Read: node.Reader(d.file),
 		Programs: filepath.Dir(d.file),
@@ -282,7 +282,7 @@ func (d *daemon) openDatapath() (*datapath, error) {
 		return nil, nil // a test must not change the network of its host
 	}
 	o := pathOptions(d.config)
-	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
+	o.Log, o.Note = d.log, func(e terms.Event) { d.node.Note(e) }
 	// In an upgrade, make Open fail if it cannot take over the running BPF programs. The previous binary is then
 	// restored, so those programs are not left without a supervisor.
 	o.Replaces = d.handover.revocable()

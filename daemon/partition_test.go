@@ -19,7 +19,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
@@ -29,6 +28,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/etcdtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
@@ -146,7 +146,7 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 		w.t.Fatal(err)
 	}
 	var made atomic.Pointer[node.Node]
-	note := func(e lb.Event) {
+	note := func(e terms.Event) {
 		if n := made.Load(); n != nil {
 			n.Note(e)
 		}
@@ -261,7 +261,7 @@ func (w *world) heal() {
 func (w *world) edit() {
 	p := w.nodes[w.random.IntN(len(w.nodes))]
 	weight := 1 + w.random.IntN(1000)
-	id := lb.BackendID{Pool: "app", Address: w.backends[0].Listener.Addr().String()}
+	id := terms.BackendID{Pool: "app", Address: w.backends[0].Listener.Addr().String()}
 	w.edits.Go(func() {
 		set := api.BackendEdit{Action: "set", ID: id, Weight: &weight}
 		done, err := p.node.Config().EditBackend(w.t.Context(), set, api.ChangeOptions{By: "test"})
@@ -313,8 +313,8 @@ func (w *world) differs() string {
 			return fmt.Sprintf("%s has another text of %s", p.name, s.SharedGeneration)
 		}
 		for _, b := range w.backends {
-			id := lb.BackendID{Pool: "app", Address: b.Listener.Addr().String()}
-			if h := p.monitor.Health()[id]; h != lb.Up || s.State.Health[id] == lb.Down {
+			id := terms.BackendID{Pool: "app", Address: b.Listener.Addr().String()}
+			if h := p.monitor.Health()[id]; h != terms.Up || s.State.Health[id] == terms.Down {
 				return fmt.Sprintf("%s finds a backend %s", p.name, h)
 			}
 		}
@@ -364,7 +364,7 @@ func (w *world) noFlaps() {
 	for _, p := range w.nodes {
 		p.mu.Lock()
 		for _, c := range p.changes {
-			if c.ID.Address != last && c.To == lb.Down {
+			if c.ID.Address != last && c.To == terms.Down {
 				w.t.Errorf("%s took %s for down: %s", p.name, c.ID, c.Detail)
 			}
 		}
@@ -377,11 +377,11 @@ type idleSupervisor struct {
 	mu      sync.Mutex // guards sockets
 	sockets []steering.SteeredBind
 	changed chan struct{}
-	events  chan lb.Event
+	events  chan terms.Event
 }
 
 func newIdleSupervisor() *idleSupervisor {
-	return &idleSupervisor{changed: make(chan struct{}, 1), events: make(chan lb.Event)}
+	return &idleSupervisor{changed: make(chan struct{}, 1), events: make(chan terms.Event)}
 }
 
 func (f *idleSupervisor) Apply(_ context.Context, u node.Update) error {
@@ -415,4 +415,4 @@ func (f *idleSupervisor) Unapplied(*config.Config) []string                   { 
 func (f *idleSupervisor) PathProblems() []api.Problem                         { return nil }
 func (f *idleSupervisor) Notes() []string                                     { return nil }
 func (f *idleSupervisor) Changed() <-chan struct{}                            { return f.changed }
-func (f *idleSupervisor) Events() <-chan lb.Event                             { return f.events }
+func (f *idleSupervisor) Events() <-chan terms.Event                          { return f.events }

@@ -10,17 +10,17 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/daemon/internal/readiness"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // openReadiness prepares the measurements that decide whether a cluster node withdraws itself.
-func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
+func (d *daemon) openReadiness(note func(terms.Event)) (err error) {
 	d.uplink, err = readiness.OpenProber()
 	if err != nil {
 		return err
@@ -86,7 +86,7 @@ func hasReadyWorker(s *node.Snapshot) bool {
 // detached returns the reason why the XDP program is not attached. It returns "" if the program is attached, or if the
 // configuration does not ask for XDP.
 func (d *daemon) detached(f node.Fastpath) string {
-	if d.config.Fastpath.Mode == lb.FastpathOff || len(f.Interfaces) == 0 || f.Mode != string(lb.FastpathOff) {
+	if d.config.Fastpath.Mode == terms.FastpathOff || len(f.Interfaces) == 0 || f.Mode != string(terms.FastpathOff) {
 		return ""
 	}
 	return f.Reason

@@ -19,7 +19,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
@@ -29,6 +28,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/fabric"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -178,7 +178,7 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 		Name: "simulated", Self: steering.Member{Name: name, Address: at.Addr(), Weight: 2}, Bind: at, Keys: []cluster.Key{{1}},
 		Join: []string{simulatedAddress(0).String(), simulatedAddress(1).String(), simulatedAddress(2).String()}, Transport: one.port,
 		Heartbeats: s.heartbeats,
-		Notify: func(e lb.Event) {
+		Notify: func(e terms.Event) {
 			if e.Kind == "epoch.created" {
 				s.created.Store(e.Detail, true)
 			}
@@ -336,7 +336,7 @@ func (w *modelWorkers) Unapplied(*config.Config) []string            { return ni
 func (w *modelWorkers) PathProblems() []api.Problem                  { return nil }
 func (w *modelWorkers) Notes() []string                              { return nil }
 func (w *modelWorkers) Changed() <-chan struct{}                     { return w.changed }
-func (w *modelWorkers) Events() <-chan lb.Event                      { return nil }
+func (w *modelWorkers) Events() <-chan terms.Event                   { return nil }
 
 func (w *modelWorkers) Sockets() []steering.SteeredBind {
 	n := int(w.slots.Load())

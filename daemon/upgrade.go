@@ -20,7 +20,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
@@ -28,6 +27,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/privilege"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -185,7 +185,7 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	}
 	if err != nil {
 		program.Close()
-		d.node.Note(lb.Event{
+		d.node.Note(terms.Event{
 			Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name,
 			Detail: fmt.Sprintf("%s cannot be used: %s", path, api.Public(err)),
 		})

@@ -24,13 +24,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/journal"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/announce/bgp"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // To upgrade, the supervisor replaces itself with the next binary by exec. The process keeps its PID, so systemd
@@ -329,7 +329,7 @@ func (d *daemon) awaitHandover(ctx context.Context) error {
 func (d *daemon) reportHandover() {
 	h := d.handover
 	h.confirm()
-	e := lb.Event{Time: time.Now(), Kind: "node.supervisor", Subject: d.config.Node.Name,
+	e := terms.Event{Time: time.Now(), Kind: "node.supervisor", Subject: d.config.Node.Name,
 		Detail: fmt.Sprintf("lbd %s took over from %s", d.program.version(), h.From)}
 	if h.Failure != "" {
 		e.Kind, e.Detail = "node.upgrade-failed", h.upgradeFailure()

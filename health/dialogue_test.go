@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // serveLines starts a server that sends a greeting, and a reply to each line that has one.
@@ -61,7 +61,7 @@ func TestABackendWithTheWrongRoleGoesDownAtItsFirstProbe(t *testing.T) {
 	m.Update([]Target{target})
 	due, _ := m.nextDue(time.Now().Add(time.Hour))
 	m.runProbe(t.Context(), due)
-	if r := m.Reports()[0]; r.Health != lb.Down || r.Reason != "redis: wrong role: replica, expected primary" ||
+	if r := m.Reports()[0]; r.Health != terms.Down || r.Reason != "redis: wrong role: replica, expected primary" ||
 		r.Last[0].Refusal != api.WrongRole {
 		t.Errorf("the backend is %v: %+v", r.Health, r.Last)
 	}

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )
 
@@ -18,11 +18,11 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	for i, c := range []config.Check{check("/healthz"), {TCP: true, Steps: make([]config.CheckStep, 1)}, {MySQL: new(config.MySQLCheck)},
 		{Postgres: new(config.PostgresCheck)}, {Redis: new(config.RedisCheck)}} {
 		c.Interval = time.Second
-		targets = append(targets, Target{ID: lb.BackendID{Pool: "app", Address: fmt.Sprint("192.0.2.1:", i)}, Check: c})
+		targets = append(targets, Target{ID: terms.BackendID{Pool: "app", Address: fmt.Sprint("192.0.2.1:", i)}, Check: c})
 	}
 	m.Update(targets)
 	for _, one := range m.byPool["app"] {
-		one.state.health = lb.Down
+		one.state.health = terms.Down
 	}
 	golden.Check(t,
 		gossiptest.Format(summaryTopic),

@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -22,7 +22,7 @@ func TestTheServerSeesNoConnectionOfATCPCheck(t *testing.T) {
 		}
 		defer l.Close()
 		_, failed := prober{}.probe(t.Context(),
-			Target{ID: lb.BackendID{Address: l.Addr().String()}, Check: config.Check{TCP: true, Timeout: time.Minute}})
+			Target{ID: terms.BackendID{Address: l.Addr().String()}, Check: config.Check{TCP: true, Timeout: time.Minute}})
 		raw, err := l.SyscallConn()
 		if err := errors.Join(err, failed); err != nil {
 			t.Fatal(err)

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // startRawBackend starts a backend that responds to the first bytes of each connection
@@ -81,11 +81,11 @@ func TestAFailingHealthPageCountsWhileRequestsOverHTTP2Succeed(t *testing.T) {
 	defer server.Close()
 	target := testTarget(server.Listener.Addr().String())
 	target.Protocol, target.Check.TLS, target.Check.Fall, target.Check.Timeout = config.HTTP2, true, 1, time.Minute
-	m := New(Options{Served: func(lb.BackendID, time.Duration) bool { return true }})
+	m := New(Options{Served: func(terms.BackendID, time.Duration) bool { return true }})
 	m.Update([]Target{target})
 	due, _ := m.nextDue(time.Now())
 	m.runProbe(t.Context(), due)
-	if got := m.Reports()[0]; got.Health != lb.Down || !strings.HasPrefix(got.Reason, "status 503") {
+	if got := m.Reports()[0]; got.Health != terms.Down || !strings.HasPrefix(got.Reason, "status 503") {
 		t.Errorf("got %+v, want down with status 503", got)
 	}
 }

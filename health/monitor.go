@@ -35,15 +35,15 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Target is one backend to probe.
 type Target struct {
-	ID lb.BackendID
+	ID terms.BackendID
 	// Name is the host name and port that resolved to the address, or "". Name is used for TLS and the Host header.
 	Name     string
 	IPv6     netip.Addr          // see config.Backend
@@ -65,16 +65,16 @@ func (t Target) isPath() bool { return t.Path.Forward != "" }
 
 // Change reports that a backend's health has changed.
 type Change struct {
-	ID       lb.BackendID
-	From, To lb.Health
+	ID       terms.BackendID
+	From, To terms.Health
 	At       time.Time
 	Detail   string // result of the last probe
 	ByRole   bool   // copied from the Target
 }
 
 // Event returns the change as an event for operators.
-func (c Change) Event() lb.Event {
-	return lb.Event{Time: c.At, Kind: "backend." + c.To.String(), Subject: c.ID.String(), Detail: c.Detail}
+func (c Change) Event() terms.Event {
+	return terms.Event{Time: c.At, Kind: "backend." + c.To.String(), Subject: c.ID.String(), Detail: c.Detail}
 }
 
 const (
@@ -92,10 +92,10 @@ type Options struct {
 	// Served reports whether a backend has recently answered a real request with a status that the check expects. The
 	// Monitor uses the result to distinguish a full accept queue from a dead host. Served may block for a second, and
 	// may be nil.
-	Served func(id lb.BackendID, within time.Duration) bool
+	Served func(id terms.BackendID, within time.Duration) bool
 	// Excluded reports whether an operator keeps traffic away from a backend. Excluded must not block or call the
 	// Monitor. If Excluded is nil, no backend is excluded.
-	Excluded func(lb.BackendID) bool
+	Excluded func(terms.BackendID) bool
 	// Func returns the custom check with the name that a check gives in its Func field, or nil if there is none.
 	Func func(name string) func(ctx context.Context, address string) error
 	// Dial opens a probe's connection. If Dial is nil, an ordinary socket is used.
@@ -115,8 +115,8 @@ type Options struct {
 // Monitor probes targets. Create it with New.
 type Monitor struct {
 	changed    func(Change)
-	served     func(id lb.BackendID, within time.Duration) bool
-	excluded   func(lb.BackendID) bool
+	served     func(id terms.BackendID, within time.Duration) bool
+	excluded   func(terms.BackendID) bool
 	prober     prober
 	inProgress chan struct{} // one element per probe in progress
 	wake       chan struct{} // signalled when the schedule has a new first entry
@@ -125,15 +125,15 @@ type Monitor struct {
 	mu      sync.Mutex // guards what follows, and every target's fields
 	targets map[key]*target
 	byPool  map[string][]*target
-	ignored map[lb.BackendID]bool      // see Ignore
-	failing map[lb.BackendID]lb.Health // the targets that are down or busy
-	up      upSets                     // cache for Results; any change in a pool deletes the pool's entry
+	ignored map[terms.BackendID]bool         // see Ignore
+	failing map[terms.BackendID]terms.Health // the targets that are down or busy
+	up      upSets                           // cache for Results; any change in a pool deletes the pool's entry
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
 
 	sharing sharing
-	saved   map[uint64]lb.Health // from Restore, by target.hash
-	recent  bool                 // see Restore
+	saved   map[uint64]terms.Health // from Restore, by target.hash
+	recent  bool                    // see Restore
 }
 
 // key identifies a target, so that the target keeps its state across updates.
@@ -141,7 +141,7 @@ type Monitor struct {
 // All versions of lbd must compute the same hash for a key. The hash includes the check's JSON. So tag any new field in
 // config.Check with json:",omitzero", which leaves the JSON of existing checks unchanged.
 type key struct {
-	id    lb.BackendID
+	id    terms.BackendID
 	check string
 }
 
@@ -217,10 +217,10 @@ func New(o Options) *Monitor {
 		o.MaxProbes = 256
 	}
 	if o.Served == nil {
-		o.Served = func(lb.BackendID, time.Duration) bool { return false }
+		o.Served = func(terms.BackendID, time.Duration) bool { return false }
 	}
 	if o.Excluded == nil {
-		o.Excluded = func(lb.BackendID) bool { return false }
+		o.Excluded = func(terms.BackendID) bool { return false }
 	}
 	if o.Changed == nil {
 		o.Changed = func(Change) {}
@@ -235,7 +235,7 @@ func New(o Options) *Monitor {
 		hasChanges: make(chan struct{}, 1),
 		targets:    map[key]*target{},
 		byPool:     map[string][]*target{},
-		failing:    map[lb.BackendID]lb.Health{},
+		failing:    map[terms.BackendID]terms.Health{},
 		up:         upSets{},
 		sharing:    sharing{pools: map[string]uint64{}},
 	}
@@ -259,9 +259,9 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 			delete(m.sharing.pools, pool)
 		}
 	}
-	passed := make(map[lb.BackendID]bool)
+	passed := make(map[terms.BackendID]bool)
 	for _, t := range before {
-		if h := t.state.health; h == lb.Up || h == lb.Busy || h == lb.Unknown && t.passedEarlier {
+		if h := t.state.health; h == terms.Up || h == terms.Busy || h == terms.Unknown && t.passedEarlier {
 			passed[t.ID] = true
 		}
 		// Mark every target as removed for now. The call to m.list below unmarks those that are still configured.
@@ -284,7 +284,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 
 // list adds the targets to their pools, and returns their state. A known target keeps its state. A new target gets
 // passedEarlier set if its backend is in `passed`, the set of backends that were up or busy before this update.
-func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target {
+func (m *Monitor) list(targets []Target, passed map[terms.BackendID]bool) []*target {
 	listed := make([]*target, 0, len(targets))
 	var k key
 	for i := range targets {
@@ -300,9 +300,9 @@ func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target
 		case t == nil:
 			t = &target{key: k, hash: hashOf(k.id.Pool, k.id.Address, k.check), nextProbe: time.Now()}
 			h := m.saved[t.hash]
-			t.passedEarlier = passed[k.id] || h == lb.Up || h == lb.Busy
-			if h == lb.Down || h != lb.Unknown && (m.recent || !want.ByRole) {
-				t.state, t.since, t.reason = state{health: h, ok: h == lb.Up}, time.Now(), "result from before the restart"
+			t.passedEarlier = passed[k.id] || h == terms.Up || h == terms.Busy
+			if h == terms.Down || h != terms.Unknown && (m.recent || !want.ByRole) {
+				t.state, t.since, t.reason = state{health: h, ok: h == terms.Up}, time.Now(), "result from before the restart"
 			}
 			m.targets[k] = t
 		case !t.removed: // the target is listed twice
@@ -450,9 +450,9 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 }
 
 // noteChange records that the target's health has changed from the given previous value.
-func (t *target) noteChange(from lb.Health, reason string) {
+func (t *target) noteChange(from terms.Health, reason string) {
 	t.upSince = time.Time{}
-	if from == lb.Up {
+	if from == terms.Up {
 		t.upSince = t.since
 	}
 	t.since, t.reason = time.Now(), reason
@@ -508,10 +508,10 @@ func (m *Monitor) deliverChanges(ctx context.Context) {
 }
 
 // Health returns the health of every target. The caller owns the map.
-func (m *Monitor) Health() map[lb.BackendID]lb.Health {
+func (m *Monitor) Health() map[terms.BackendID]terms.Health {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	state := make(map[lb.BackendID]lb.Health, len(m.targets))
+	state := make(map[terms.BackendID]terms.Health, len(m.targets))
 	for k, t := range m.targets {
 		state[k.id] = t.state.health
 	}

@@ -21,8 +21,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -35,7 +35,7 @@ func check(path string) config.Check {
 }
 
 func testTarget(address string) Target {
-	return Target{ID: lb.BackendID{Pool: "app", Address: address}, Check: check("/healthz")}
+	return Target{ID: terms.BackendID{Pool: "app", Address: address}, Check: check("/healthz")}
 }
 
 // fakeBackends are backends that are connected by pipes, for tests with synthetic time.
@@ -165,7 +165,7 @@ func TestANewTargetIsProbedAtOnce(t *testing.T) {
 		f.set("a:1", 200)
 		m.Update([]Target{testTarget("a:1")})
 		after(10 * time.Millisecond)
-		if got := m.Health(); got[testTarget("a:1").ID] != lb.Up || len(got) != 1 {
+		if got := m.Health(); got[testTarget("a:1").ID] != terms.Up || len(got) != 1 {
 			t.Errorf("state: %v", got)
 		}
 		if len(changes()) != 1 || changes()[0].Event().Kind != "backend.up" {
@@ -178,14 +178,14 @@ func TestAFailingBackendIsFoundInTimeAndRecovers(t *testing.T) {
 	for _, test := range []struct {
 		status int
 		reason string
-		want   lb.Health
+		want   terms.Health
 	}{
-		{0, "connect: connection refused", lb.Down},
-		{500, "status 500, expected 200-299", lb.Down},
-		{503, "status 503, expected 200-299", lb.Down},
-		{vanished, "connect: no response within 1s", lb.Down},
-		{429, "status 429, expected 200-299", lb.Busy},
-		{silent, "read response: no response within 1s", lb.Busy},
+		{0, "connect: connection refused", terms.Down},
+		{500, "status 500, expected 200-299", terms.Down},
+		{503, "status 503, expected 200-299", terms.Down},
+		{vanished, "connect: no response within 1s", terms.Down},
+		{429, "status 429, expected 200-299", terms.Busy},
+		{silent, "read response: no response within 1s", terms.Busy},
 	} {
 		t.Run(test.reason, func(t *testing.T) {
 			run(t, 0, func(f *fakeBackends, m *Monitor, changes func() []Change) {
@@ -204,7 +204,7 @@ func TestAFailingBackendIsFoundInTimeAndRecovers(t *testing.T) {
 				}
 				f.set("a:1", 204)
 				after(2*2*time.Second + time.Second)
-				if got := m.Health()[id]; got != lb.Up {
+				if got := m.Health()[id]; got != terms.Up {
 					t.Errorf("after rise x interval + timeout: %v", got)
 				}
 				if len(changes()) != 3 {
@@ -222,7 +222,7 @@ func TestStateSurvivesAReload(t *testing.T) {
 		dialled := f.count("a:1")
 		m.Update([]Target{testTarget("a:1")})
 		after(time.Millisecond)
-		if got := m.Health(); got[testTarget("a:1").ID] != lb.Down || len(got) != 1 {
+		if got := m.Health(); got[testTarget("a:1").ID] != terms.Down || len(got) != 1 {
 			t.Errorf("state: %v", got)
 		}
 		if f.count("a:1") != dialled {
@@ -232,7 +232,7 @@ func TestStateSurvivesAReload(t *testing.T) {
 		other.Check.Fall = 5
 		m.Update([]Target{other})
 		synctest.Wait() // the new check sends its first probe at once; the probes of the old check must not count
-		if got := m.Health()[other.ID]; got != lb.Unknown {
+		if got := m.Health()[other.ID]; got != terms.Unknown {
 			t.Errorf("with another check: %v", got)
 		}
 		if d := m.Reports(); len(d) != 1 || d[0].Checks != 1 {
@@ -298,7 +298,7 @@ func TestATCPCheckNeedsOnlyAConnection(t *testing.T) {
 		tcp.Check.HTTP, tcp.Check.TCP = "", true
 		m.Update([]Target{tcp})
 		after(time.Millisecond)
-		if got := m.Reports()[0]; got.Health != lb.Up || got.Last[0].Detail != "connected" {
+		if got := m.Reports()[0]; got.Health != terms.Up || got.Last[0].Detail != "connected" {
 			t.Errorf("%+v", got)
 		}
 	})
@@ -351,7 +351,7 @@ func TestAnUpdateOfOnePoolKeepsTheOthers(t *testing.T) {
 		m.Update([]Target{kept, gone, stays})
 		time.Sleep(time.Minute)
 		m.UpdateExcept([]Target{stays}, map[string]bool{"other": true})
-		if down, _ := m.Results(); len(down) != 2 || down[kept.ID] != lb.Down || down[stays.ID] != lb.Down {
+		if down, _ := m.Results(); len(down) != 2 || down[kept.ID] != terms.Down || down[stays.ID] != terms.Down {
 			t.Errorf("down after the update: %v", down)
 		}
 		peer := New(Options{})
@@ -363,7 +363,7 @@ func TestAnUpdateOfOnePoolKeepsTheOthers(t *testing.T) {
 		probes := f.count(gone.ID.Address)
 		f.set(kept.ID.Address, 200)
 		time.Sleep(time.Minute)
-		if down, _ := m.Results(); len(down) != 1 || m.Health()[kept.ID] != lb.Up || f.count(gone.ID.Address) != probes {
+		if down, _ := m.Results(); len(down) != 1 || m.Health()[kept.ID] != terms.Up || f.count(gone.ID.Address) != probes {
 			t.Errorf("down: %v; further probes of the removed target: %d", down, f.count(gone.ID.Address)-probes)
 		}
 	})

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A backend may accept the tunnels of some nodes only.
@@ -32,7 +32,7 @@ func TestEachNodeOfALargeClusterProbesItsOwnPath(t *testing.T) {
 		c.run(10 * time.Second)
 		for name, n := range c.nodes {
 			for _, r := range n.Reports() {
-				if r.ByPeers || (r.Health == lb.Down) != (name == "edge-1") {
+				if r.ByPeers || (r.Health == terms.Down) != (name == "edge-1") {
 					t.Errorf("%s finds %s %s; by peers: %t", name, r.ID, r.Health, r.ByPeers)
 				}
 			}

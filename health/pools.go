@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // These constants limit how many of a pool's backends Monitor.Recheck probes. The usual limit is maxRechecks. It is
@@ -25,7 +25,7 @@ const lostProbes, extraEvery = 24, 10 * time.Millisecond
 
 // Ignore tells the Monitor which backends currently get no requests. LostPools, LastSuccess and Recheck then skip those
 // backends. The Monitor does not copy the map, so the caller must not modify it afterwards.
-func (m *Monitor) Ignore(backends map[lb.BackendID]bool) {
+func (m *Monitor) Ignore(backends map[terms.BackendID]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.ignored = backends
@@ -78,7 +78,7 @@ func allFail(targets []*target) bool {
 // backend. Such a backend fails probes at random, so its failures say nothing about this node.
 func (t *target) isLost() bool {
 	recent := t.results[:min(len(t.results), max(t.Check.Fall, 1))]
-	return t.state.health == lb.Down && !slices.ContainsFunc(recent, hasReached)
+	return t.state.health == terms.Down && !slices.ContainsFunc(recent, hasReached)
 }
 
 func hasReached(r api.CheckResult) bool { return r.OK || r.Reached }
@@ -148,7 +148,7 @@ func cameFromBackend(err error, refusal api.Refusal) bool {
 // passes reports whether the backend is up and this node's last probe really reached it. Some service paths cannot be
 // probed, and are simply assumed to be up. For those, the result is false.
 func (t *target) passes() bool {
-	if !t.probing || t.state.health != lb.Up || len(t.results) == 0 {
+	if !t.probing || t.state.health != terms.Up || len(t.results) == 0 {
 		return false
 	}
 	return t.results[0].OK && (!t.isPath() || t.results[0].Detail == t.Path.Replied())
@@ -162,7 +162,7 @@ func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	for t := range targets {
 		switch {
 		case !t.assigned:
-		case t.state.health != lb.Down:
+		case t.state.health != terms.Down:
 			reached[t.ID.Pool] = true
 		case t.peers.up > 0:
 			disputed[t.ID.Pool] = true

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/proxyproto"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -260,7 +260,7 @@ func TestAChecksOwnTextIsNotSentOverHTTP2(t *testing.T) {
 	defer s.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
-	detail, err := sockets.probe(ctx, Target{ID: lb.BackendID{Address: s.Listener.Addr().String()}, Protocol: config.HTTP2,
+	detail, err := sockets.probe(ctx, Target{ID: terms.BackendID{Address: s.Listener.Addr().String()}, Protocol: config.HTTP2,
 		TLS:   &tls.Config{InsecureSkipVerify: true},
 		Check: config.Check{Send: "GET / HTTP/1.0\r\n\r\n", Receive: "200 OK", Timeout: 2 * time.Second}})
 	if err != nil {

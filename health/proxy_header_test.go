@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestAProbeSendsItsOwnAddressesInVersion1(t *testing.T) {
@@ -18,7 +18,7 @@ func TestAProbeSendsItsOwnAddressesInVersion1(t *testing.T) {
 	}
 	defer ln.Close()
 	target := Target{
-		ID: lb.BackendID{Address: ln.Addr().String()}, Proxy: true, ProxyV1: true, Check: config.Check{TCP: true, Timeout: time.Minute},
+		ID: terms.BackendID{Address: ln.Addr().String()}, Proxy: true, ProxyV1: true, Check: config.Check{TCP: true, Timeout: time.Minute},
 	}
 	if _, err := (prober{dial: new(net.Dialer).DialContext}).probe(t.Context(), target); err != nil {
 		t.Fatal(err)

@@ -9,12 +9,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
-func wantHealth(t *testing.T, m *Monitor, when string, want lb.Health) {
+func wantHealth(t *testing.T, m *Monitor, when string, want terms.Health) {
 	t.Helper()
 	if r := m.Reports()[0]; r.Health != want {
 		t.Errorf("%s: %s is %s (%s), want %s", when, r.ID, r.Health, r.Detail(), want)
@@ -26,21 +26,21 @@ func TestASilentBackendGoesDownOnlyWhileOthersTakeItsTraffic(t *testing.T) {
 		name    string
 		a, b    int
 		drained bool // b
-		want    lb.Health
+		want    terms.Health
 	}{
-		{"frozen", silent, 200, false, lb.Down},
-		{"full", 429, 200, false, lb.Busy},
-		{"all are slow", silent, silent, false, lb.Busy},
-		{"the other is dead", silent, 0, false, lb.Busy},
-		{"the other is drained", silent, 200, true, lb.Busy},
+		{"frozen", silent, 200, false, terms.Down},
+		{"full", 429, 200, false, terms.Busy},
+		{"all are slow", silent, silent, false, terms.Busy},
+		{"the other is dead", silent, 0, false, terms.Busy},
+		{"the other is drained", silent, 200, true, terms.Busy},
 	} {
 		run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
-			m.excluded = func(lb.BackendID) bool { return test.drained }
+			m.excluded = func(terms.BackendID) bool { return test.drained }
 			f.set("a:1", test.a)
 			f.set("b:1", test.b)
 			m.Update([]Target{testTarget("a:1"), testTarget("b:1")})
 			after(frozenAfter)
-			wantHealth(t, m, test.name+", at first", lb.Busy)
+			wantHealth(t, m, test.name+", at first", terms.Busy)
 			after(10 * time.Second)
 			wantHealth(t, m, test.name, test.want)
 			if lost := m.LostPools(); len(lost) > 0 {
@@ -51,7 +51,7 @@ func TestASilentBackendGoesDownOnlyWhileOthersTakeItsTraffic(t *testing.T) {
 }
 
 func TestANodeWithoutPortsKeepsItsResults(t *testing.T) {
-	for status, want := range map[int]lb.Health{200: lb.Up, 0: lb.Down} {
+	for status, want := range map[int]terms.Health{200: terms.Up, 0: terms.Down} {
 		run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
 			f.set("a:1", status)
 			m.Update([]Target{testTarget("a:1")})
@@ -66,13 +66,13 @@ func TestANodeWithoutPortsKeepsItsResults(t *testing.T) {
 func TestABackendThatDropsSYNsIsBusyWhileItServesRequests(t *testing.T) {
 	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
 		end := time.Now().Add(time.Minute)
-		m.served = func(lb.BackendID, time.Duration) bool { return time.Now().Before(end) }
+		m.served = func(terms.BackendID, time.Duration) bool { return time.Now().Before(end) }
 		f.set("a:1", vanished)
 		m.Update([]Target{testTarget("a:1")})
 		after(time.Minute)
-		wantHealth(t, m, "with responses", lb.Busy)
+		wantHealth(t, m, "with responses", terms.Busy)
 		after(4 * time.Second)
-		wantHealth(t, m, "without responses", lb.Down)
+		wantHealth(t, m, "without responses", terms.Down)
 	})
 }
 
@@ -80,26 +80,26 @@ func TestOnlyABackendThatHasShownItsRoleIsBusy(t *testing.T) {
 	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
 		target := testTarget("a:1")
 		target.ByRole = true
-		step := func(when string, status int, want lb.Health) {
+		step := func(when string, status int, want terms.Health) {
 			f.set(target.address(), status)
 			m.Update([]Target{target})
 			after(10 * time.Second)
 			wantHealth(t, m, when, want)
 		}
-		step("never passed", silent, lb.Down)
-		step("passes", 200, lb.Up)
-		step("slow", silent, lb.Busy)
+		step("never passed", silent, terms.Down)
+		step("passes", 200, terms.Up)
+		step("slow", silent, terms.Busy)
 		target.Check.Rise++
-		step("a changed check", silent, lb.Busy)
+		step("a changed check", silent, terms.Busy)
 		saved := m.Save()
 		m.Update(nil)
 		if err := m.Restore(saved, false); err != nil {
 			t.Fatal(err)
 		}
-		step("a restart", silent, lb.Busy)
+		step("a restart", silent, terms.Busy)
 		target.Check.Port = 8008
-		step("its agent passes", 200, lb.Up)
-		step("its agent hangs", silent, lb.Down)
+		step("its agent passes", 200, terms.Up)
+		step("its agent hangs", silent, terms.Down)
 	})
 }
 
@@ -107,7 +107,7 @@ func TestAFullWriterPassesACheckWithoutARole(t *testing.T) {
 	t.Parallel()
 	target := testTarget(serveLines(t, "", map[string]string{"PING": "-ERR max number of clients reached\r\n"}))
 	target.Check = config.Check{Redis: new(config.RedisCheck), Interval: time.Hour, Timeout: time.Minute, Fall: 1}
-	for first, want := range map[bool]lb.Health{true: lb.Up, false: lb.Busy} {
+	for first, want := range map[bool]terms.Health{true: terms.Up, false: terms.Busy} {
 		target.ByRole = first
 		m := New(Options{})
 		m.Update([]Target{target})
@@ -134,8 +134,8 @@ func TestNodesThatDoNotProbeTellBusyFromDown(t *testing.T) {
 		defer c.stop()
 		for _, step := range []struct {
 			status int
-			want   lb.Health
-		}{{200, lb.Up}, {silent, lb.Busy}, {0, lb.Down}} {
+			want   terms.Health
+		}{{200, terms.Up}, {silent, terms.Busy}, {0, terms.Down}} {
 			for _, n := range c.nodes {
 				n.backends.set("a:1", step.status)
 			}

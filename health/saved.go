@@ -9,19 +9,19 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Save returns the health of every target as JSON, for Restore after a restart.
 func (m *Monitor) Save() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	values := map[lb.Health][]byte{lb.Up: encode(lb.Up), lb.Down: encode(lb.Down), lb.Busy: encode(lb.Busy)}
+	values := map[terms.Health][]byte{terms.Up: encode(terms.Up), terms.Down: encode(terms.Down), terms.Busy: encode(terms.Busy)}
 	// Build the JSON by hand for speed, because the daemon calls Save very often.
 	text := append(make([]byte, 0, 2+26*len(m.targets)), '{')
 	for _, pool := range slices.Sorted(maps.Keys(m.byPool)) {
 		for _, t := range m.byPool[pool] {
-			if t.state.health == lb.Unknown {
+			if t.state.health == terms.Unknown {
 				continue
 			}
 			var hash [8]byte
@@ -39,13 +39,13 @@ func (m *Monitor) Save() []byte {
 // Targets with ByRole need more care, because a failover may have happened since the text was saved. They start as up
 // or busy only if the caller sets `recent`, to say that the text is fresh.
 func (m *Monitor) Restore(text []byte, recent bool) error {
-	saved := map[string]lb.Health{}
+	saved := map[string]terms.Health{}
 	if err := json.Unmarshal(text, &saved); err != nil {
 		return fmt.Errorf("read the saved health results: %w", err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.saved, m.recent = map[uint64]lb.Health{}, recent
+	m.saved, m.recent = map[uint64]terms.Health{}, recent
 	for text, h := range saved {
 		var hash uint64
 		if n, _ := fmt.Sscanf(text, "%x", &hash); n == 1 {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/gossip"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // The nodes of a cluster share their results by gossip.
@@ -219,24 +219,24 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 		if probe {
 			continue
 		}
-		now := lb.Up
+		now := terms.Up
 		switch {
 		case 2*(t.peers.down-t.peers.busy) > results:
-			now = lb.Down
+			now = terms.Down
 		case 2*t.peers.down > results:
-			now = lb.Busy
+			now = terms.Busy
 		}
 		if from := t.state.health; now != from {
 			m.changeHealth(t, now,
 				fmt.Sprintf("%d of %d nodes that check the backend report it as %s", max(t.peers.up, t.peers.down), results, now))
 		}
-		t.state = state{health: now, ok: now == lb.Up}
+		t.state = state{health: now, ok: now == terms.Up}
 	}
 	m.pruneSchedule()
 }
 
 // changeHealth reports a change that results from the probes of peers.
-func (m *Monitor) changeHealth(t *target, to lb.Health, reason string) {
+func (m *Monitor) changeHealth(t *target, to terms.Health, reason string) {
 	from := t.state.health
 	t.noteChange(from, reason)
 	m.queueChange(Change{ID: t.ID, From: from, To: to, At: t.since, Detail: reason, ByRole: t.ByRole})
@@ -277,7 +277,7 @@ func (m *Monitor) startProbing(t *target) {
 		return
 	}
 	t.nextProbe = time.Now()
-	if t.state.health != lb.Unknown && len(m.sharing.nodes) > allProbeLimit {
+	if t.state.health != terms.Unknown && len(m.sharing.nodes) > allProbeLimit {
 		t.nextProbe = time.Now().Add(time.Duration(t.hash % uint64(t.Check.Interval)))
 	}
 	m.push(t)
@@ -293,11 +293,11 @@ func (m *Monitor) ownResults() nodeResults {
 	for _, t := range m.targets {
 		switch i := t.hash % downLists; {
 		case !t.assigned:
-		case t.state.health == lb.Unknown:
+		case t.state.health == terms.Unknown:
 			unknown[t.ID.Pool] = true
-		case t.state.health == lb.Down:
+		case t.state.health == terms.Down:
 			down[i] = append(down[i], t.hash)
-		case t.state.health == lb.Busy:
+		case t.state.health == terms.Busy:
 			down[i] = append(down[i], t.hash, t.busyHash())
 		}
 	}
@@ -317,7 +317,7 @@ func (m *Monitor) ownResults() nodeResults {
 }
 
 // Suspect tells the Monitor that requests to a backend are failing, so that it probes the backend sooner than usual.
-func (m *Monitor) Suspect(id lb.BackendID) {
+func (m *Monitor) Suspect(id terms.BackendID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, t := range m.byPool[id.Pool] {

@@ -15,10 +15,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -97,8 +97,8 @@ func testTargets(n int) []Target {
 	return all
 }
 
-func (c *testCluster) health(name, address string) lb.Health {
-	return c.nodes[name].Health()[lb.BackendID{Pool: "app", Address: address}]
+func (c *testCluster) health(name, address string) terms.Health {
+	return c.nodes[name].Health()[terms.BackendID{Pool: "app", Address: address}]
 }
 
 func TestFiveNodesProbeAllBackendsAndUseTheirOwnResults(t *testing.T) {
@@ -115,11 +115,11 @@ func TestFiveNodesProbeAllBackendsAndUseTheirOwnResults(t *testing.T) {
 		c.nodes["edge-2"].backends.set(unreachable, 0)
 		c.run(10 * time.Second)
 		for _, d := range c.nodes["edge-2"].Reports() {
-			if want := d.ID.Address == unreachable; d.Disputed != want || want && (d.Health != lb.Down || d.PeersUp != 4) {
+			if want := d.ID.Address == unreachable; d.Disputed != want || want && (d.Health != terms.Down || d.PeersUp != 4) {
 				t.Errorf("edge-2 on %s: %+v", d.ID, d)
 			}
 		}
-		if h := c.health("edge-1", unreachable); h != lb.Up {
+		if h := c.health("edge-1", unreachable); h != terms.Up {
 			t.Errorf("edge-1 uses the results of edge-2: %s is %s", unreachable, h)
 		}
 	})
@@ -132,7 +132,7 @@ func TestInALargeClusterThreeNodesProbeEachBackend(t *testing.T) {
 		c := newTestCluster(t, 9, targets)
 		defer c.stop()
 		c.run(10 * time.Second)
-		probers, before := map[lb.BackendID]int{}, map[string]int{}
+		probers, before := map[terms.BackendID]int{}, map[string]int{}
 		for name, n := range c.nodes {
 			for _, d := range n.Reports() {
 				if !d.ByPeers {
@@ -152,7 +152,7 @@ func TestInALargeClusterThreeNodesProbeEachBackend(t *testing.T) {
 		}
 		c.run(8 * time.Second)
 		for name := range c.nodes {
-			if h := c.health(name, gone); h != lb.Down {
+			if h := c.health(name, gone); h != terms.Down {
 				t.Errorf("%s finds %s %s", name, gone, h)
 			}
 		}
@@ -161,7 +161,7 @@ func TestInALargeClusterThreeNodesProbeEachBackend(t *testing.T) {
 		}
 		c.run(8 * time.Second)
 		for name, n := range c.nodes {
-			if h := c.health(name, gone); h != lb.Up {
+			if h := c.health(name, gone); h != terms.Up {
 				t.Errorf("%s finds %s %s", name, gone, h)
 			}
 			if got := len(n.changes) - before[name]; got != 2 {
@@ -215,7 +215,7 @@ func TestTheMajorityOfTheProbersDecides(t *testing.T) {
 		c.run(10 * time.Second)
 		down := 0
 		for name := range c.nodes {
-			if c.health(name, one) == lb.Down {
+			if c.health(name, one) == terms.Down {
 				down++
 			}
 		}
@@ -234,7 +234,7 @@ func TestTheSummaryOfTooManyPoolsStaysEqual(t *testing.T) {
 	}
 	m.Update(targets)
 	for _, target := range m.targets {
-		target.state.health = lb.Up
+		target.state.health = terms.Up
 	}
 	first := m.ownResults()
 	for range 3 {
@@ -251,14 +251,14 @@ func TestNoPoolIsPublishedWhileAListIsFull(t *testing.T) {
 	next := uint64(0)
 	for _, target := range m.targets {
 		next += downLists // so that all are in the first list
-		target.hash, target.state.health = next, lb.Down
+		target.hash, target.state.health = next, terms.Down
 	}
 	pools := func() int { return len(m.ownResults().Pools) }
 	if got := pools(); got != 0 {
 		t.Errorf("%d pools are published with an incomplete list", got)
 	}
 	for _, target := range m.targets {
-		target.state.health = lb.Up
+		target.state.health = terms.Up
 		break
 	}
 	if got := pools(); got != 1 {
@@ -278,8 +278,8 @@ func TestARestartRestoresTheHealthOfBackends(t *testing.T) {
 		}
 		next.Update([]Target{testTarget("a:80"), testTarget("b:80"), testTarget("c:80")})
 		got := next.Health()
-		for address, want := range map[string]lb.Health{"a:80": lb.Down, "b:80": lb.Up, "c:80": lb.Unknown} {
-			if h := got[lb.BackendID{Pool: "app", Address: address}]; h != want {
+		for address, want := range map[string]terms.Health{"a:80": terms.Down, "b:80": terms.Up, "c:80": terms.Unknown} {
+			if h := got[terms.BackendID{Pool: "app", Address: address}]; h != want {
 				t.Errorf("%s is %s, want %s", address, h, want)
 			}
 		}
@@ -300,13 +300,13 @@ func TestOnlyARecentResultRestoresAWriter(t *testing.T) {
 		if all := changes(); len(all) != 2 || !all[0].ByRole || !all[1].ByRole {
 			t.Errorf("got the changes %+v, want two with ByRole", all)
 		}
-		for recent, want := range map[bool]lb.Health{true: lb.Up, false: lb.Unknown} {
+		for recent, want := range map[bool]terms.Health{true: terms.Up, false: terms.Unknown} {
 			next := New(Options{Dial: f.dial})
 			if err := next.Restore(m.Save(), recent); err != nil {
 				t.Fatal(err)
 			}
 			next.Update([]Target{a, b})
-			if got := next.Health(); got[a.ID] != want || got[b.ID] != lb.Down {
+			if got := next.Health(); got[a.ID] != want || got[b.ID] != terms.Down {
 				t.Errorf("recent %t: got %v, want a %s and b down", recent, got, want)
 			}
 		}
@@ -319,7 +319,7 @@ func TestASuspectBackendIsProbedAtOnceAndOften(t *testing.T) {
 		m.Update([]Target{testTarget("a:80")})
 		time.Sleep(10 * time.Second)
 		before := f.count("a:80")
-		m.Suspect(lb.BackendID{Pool: "app", Address: "a:80"})
+		m.Suspect(terms.BackendID{Pool: "app", Address: "a:80"})
 		time.Sleep(1600 * time.Millisecond)
 		if got := f.count("a:80") - before; got < 3 {
 			t.Errorf("%d probes within 1.6 s, want 3 at least", got)
@@ -425,26 +425,26 @@ func TestANodeOfALargeClusterFindsThatItAloneHasLostAPool(t *testing.T) {
 
 func TestAPoolIsLostSinceItsOldestFailureAndAnUnprobedPathConfirmsNothing(t *testing.T) {
 	m, early, late := New(Options{}), time.Unix(1, 0), time.Unix(2, 0)
-	with := func(health lb.Health, at time.Time, detail string) *target {
-		ok := health == lb.Up
+	with := func(health terms.Health, at time.Time, detail string) *target {
+		ok := health == terms.Up
 		return &target{probing: true, state: state{health: health, ok: ok}, results: []api.CheckResult{{Time: at, OK: ok, Detail: detail}}}
 	}
 	path := steering.BackendPath{Forward: "ipip"}
-	replied, local := with(lb.Up, early, path.Replied()), with(lb.Up, late, "the backend is on this node")
+	replied, local := with(terms.Up, early, path.Replied()), with(terms.Up, late, "the backend is on this node")
 	replied.Path, local.Path = path, path
-	m.byPool = map[string][]*target{"app": {with(lb.Down, late, ""), with(lb.Down, early, "")}, "paths": {replied, local}}
+	m.byPool = map[string][]*target{"app": {with(terms.Down, late, ""), with(terms.Down, early, "")}, "paths": {replied, local}}
 	if lost := m.LostPools(); len(lost) != 1 || !lost["app"].Equal(early) || !m.LastSuccess("paths").Equal(early) {
 		t.Errorf("lost %v; the last success of a path is at %v", lost, m.LastSuccess("paths"))
 	}
 }
 
 func TestABackendWithoutRequestsNeitherHidesNorConfirmsALostPool(t *testing.T) {
-	m, at, drained := New(Options{}), time.Unix(1, 0), lb.BackendID{Pool: "app", Address: "10.0.0.2:80"}
-	down := &target{probing: true, state: state{health: lb.Down}, results: []api.CheckResult{{Time: at}}}
-	up := &target{probing: true, state: state{health: lb.Up, ok: true}, results: []api.CheckResult{{Time: at, OK: true}}}
+	m, at, drained := New(Options{}), time.Unix(1, 0), terms.BackendID{Pool: "app", Address: "10.0.0.2:80"}
+	down := &target{probing: true, state: state{health: terms.Down}, results: []api.CheckResult{{Time: at}}}
+	up := &target{probing: true, state: state{health: terms.Up, ok: true}, results: []api.CheckResult{{Time: at, OK: true}}}
 	up.ID, m.byPool = drained, map[string][]*target{"app": {down, up}}
 	for _, ignored := range []bool{false, true} {
-		m.Ignore(map[lb.BackendID]bool{drained: ignored})
+		m.Ignore(map[terms.BackendID]bool{drained: ignored})
 		if lost := m.LostPools(); len(lost) > 0 != ignored || m.LastSuccess("app").IsZero() != ignored {
 			t.Errorf("ignored: %v; lost %v, last success at %v", ignored, lost, m.LastSuccess("app"))
 		}

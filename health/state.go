@@ -4,13 +4,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // state is the state of a backend after its probes. The zero value is unknown.
 type state struct {
-	health lb.Health
+	health terms.Health
 	ok     bool // whether the last probe succeeded
 	streak int  // successes or failures in a row
 	downs  int  // consecutive probes that found the backend down, not merely busy
@@ -21,29 +21,29 @@ type state struct {
 // The backend becomes down when `fall` probes in a row have found it down. If that many have failed, but some found it
 // merely busy, it becomes busy. A backend that is already down stays down until `rise` probes in a row succeed. A
 // backend of unknown health becomes up at its first success.
-func (s state) after(found lb.Health, rise, fall int) state {
-	if ok := found == lb.Up; ok != s.ok {
+func (s state) after(found terms.Health, rise, fall int) state {
+	if ok := found == terms.Up; ok != s.ok {
 		s.ok, s.streak = ok, 0
 	}
 	s.streak++
 	s.downs++
-	if found != lb.Down {
+	if found != terms.Down {
 		s.downs = 0
 	}
 	switch {
 	case s.downs >= max(fall, 1):
-		s.health = lb.Down
-	case !s.ok && s.streak >= fall && s.health != lb.Down:
-		s.health = lb.Busy
-	case s.ok && (s.streak >= rise || s.health == lb.Unknown):
-		s.health = lb.Up
+		s.health = terms.Down
+	case !s.ok && s.streak >= fall && s.health != terms.Down:
+		s.health = terms.Busy
+	case s.ok && (s.streak >= rise || s.health == terms.Unknown):
+		s.health = terms.Up
 	}
 	return s
 }
 
 // isContradicted reports whether repeating the last result would change the state.
 func (s state) isContradicted() bool {
-	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
+	return s.streak > 0 && s.ok == s.health.Fails() || s.health == terms.Busy && s.downs > 0
 }
 
 // frozenAfter is how long a busy backend may leave probes unanswered before it counts as down. Time counts only while
@@ -53,36 +53,36 @@ const frozenAfter = 30 * time.Second
 
 // advance applies the result of a probe to the state of a target. The caller holds mu.
 func (m *Monitor) advance(t *target, r api.CheckResult) {
-	if r.Refusal != api.Silent || t.state.health != lb.Busy || !m.hasUsable(t.ID.Pool) {
+	if r.Refusal != api.Silent || t.state.health != terms.Busy || !m.hasUsable(t.ID.Pool) {
 		t.relievedAt = time.Time{}
 	} else if t.relievedAt.IsZero() {
 		t.relievedAt = r.Time
 	}
 	isFrozen := !t.relievedAt.IsZero() && r.Time.Sub(t.relievedAt) >= frozenAfter
-	found, fall := lb.Down, t.Check.Fall
+	found, fall := terms.Down, t.Check.Fall
 	switch {
 	case r.Refusal == api.NotProbed, r.OK && r.Time.Sub(t.refusedAt) < icmpPause && t.passesBySilence():
 		return
 	case r.OK:
-		found = lb.Up
+		found = terms.Up
 	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
 		// The database has no free connections, which would normally make it busy. But `balance: first` would then send
 		// the writes to the next backend. That may be a standby, because this check does not test the role. So count
 		// the database as up.
-		found = lb.Up
+		found = terms.Up
 	case r.Refusal == api.WrongRole, isFrozen:
 		// This result is conclusive, so do not wait for further failures.
 		fall = 1
-	case t.ByRole && t.state.health == lb.Unknown && !t.passedEarlier:
+	case t.ByRole && t.state.health == terms.Unknown && !t.passedEarlier:
 		// Count the backend as down rather than busy. A busy backend may get traffic, but no check has confirmed yet
 		// that this backend has the right role.
 	case r.Refusal == api.Full, r.Refusal == api.Silent, r.Refusal == api.Backlogged:
-		found = lb.Busy
+		found = terms.Busy
 	}
 	t.state = t.state.after(found, t.Check.Rise, fall)
 }
 
 // hasUsable reports whether a backend of a pool is up and may get traffic. The caller holds mu.
 func (m *Monitor) hasUsable(pool string) bool {
-	return slices.ContainsFunc(m.byPool[pool], func(t *target) bool { return t.state.health == lb.Up && !m.excluded(t.ID) })
+	return slices.ContainsFunc(m.byPool[pool], func(t *target) bool { return t.state.health == terms.Up && !m.excluded(t.ID) })
 }

@@ -6,7 +6,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestRiseAndFall(t *testing.T) {
@@ -33,7 +33,7 @@ func TestRiseAndFall(t *testing.T) {
 			var s state
 			var got strings.Builder
 			for _, r := range test.results {
-				s = s.after(map[rune]lb.Health{'+': lb.Up, '-': lb.Down, '~': lb.Busy}[r], test.rise, test.fall)
+				s = s.after(map[rune]terms.Health{'+': terms.Up, '-': terms.Down, '~': terms.Busy}[r], test.rise, test.fall)
 				got.WriteByte("?udb"[s.health])
 			}
 			if got.String() != test.want {
@@ -52,7 +52,7 @@ func TestAChangeNeedsResultsInARow(t *testing.T) {
 		var s state
 		for i, ok := range results {
 			before := s.health
-			s = s.after(map[bool]lb.Health{true: lb.Up, false: lb.Down}[ok], rise, fall)
+			s = s.after(map[bool]terms.Health{true: terms.Up, false: terms.Down}[ok], rise, fall)
 			row := 1
 			for row <= i && results[i-row] == ok {
 				row++
@@ -61,8 +61,8 @@ func TestAChangeNeedsResultsInARow(t *testing.T) {
 			case s.streak != row:
 				t.Fatalf("result %d: streak %d, want %d", i, s.streak, row)
 			case before == s.health:
-			case s.health == lb.Down && row == fall && !ok:
-			case s.health == lb.Up && ok && (row == rise || before == lb.Unknown):
+			case s.health == terms.Down && row == fall && !ok:
+			case s.health == terms.Up && ok && (row == rise || before == terms.Unknown):
 			default:
 				t.Fatalf("result %d: %v to %v after %d in a row", i, before, s.health, row)
 			}

@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // maxReply is the most bytes of a datagram that a probe reads.
@@ -149,7 +149,7 @@ const icmpPause = 5 * time.Second
 // passesBySilence reports whether a probe succeeds if the datagram gets no reply.
 func (t Target) passesBySilence() bool {
 	if t.isPath() {
-		return t.Path.VIP.Protocol == lb.UDP
+		return t.Path.VIP.Protocol == terms.UDP
 	}
 	_, want := t.datagram()
 	return t.Check.UDP && len(want) == 0

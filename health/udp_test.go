@@ -12,9 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -64,7 +64,7 @@ func TestChecksByUDPJudgeTheReply(t *testing.T) {
 			}
 		}()
 		k.check.Timeout = cmp.Or(k.check.Timeout, 20*time.Second)
-		detail, err := prober{}.probe(t.Context(), Target{ID: lb.BackendID{Address: socket.LocalAddr().String()}, Check: k.check})
+		detail, err := prober{}.probe(t.Context(), Target{ID: terms.BackendID{Address: socket.LocalAddr().String()}, Check: k.check})
 		got := "up: " + detail
 		if err != nil {
 			got = fmt.Sprint("down: ", err)
@@ -80,7 +80,7 @@ func TestAClosedUDPPortStaysDownWhileItsHostLimitsICMP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probes atomic.Int64
 		var open atomic.Bool
-		changes := make(chan lb.Health, 100)
+		changes := make(chan terms.Health, 100)
 		m := New(Options{
 			Changed: func(c Change) { changes <- c.To },
 			ProbePath: func(context.Context, steering.BackendPath) (string, error) {
@@ -92,10 +92,10 @@ func TestAClosedUDPPortStaysDownWhileItsHostLimitsICMP(t *testing.T) {
 		})
 		m.Update([]Target{{
 			Check: config.Check{Interval: 200 * time.Millisecond, Timeout: time.Second, Rise: 2, Fall: 3},
-			Path:  steering.BackendPath{Forward: "ipip", VIP: steering.VIP{Port: 514, Protocol: lb.UDP}},
+			Path:  steering.BackendPath{Forward: "ipip", VIP: steering.VIP{Port: 514, Protocol: terms.UDP}},
 		}})
 		go m.Run(t.Context())
-		for _, want := range []lb.Health{lb.Down, lb.Up} {
+		for _, want := range []terms.Health{terms.Down, terms.Up} {
 			time.Sleep(time.Minute)
 			if len(changes) != 1 || <-changes != want {
 				t.Fatalf("want one change to %s; %d are left", want, len(changes))

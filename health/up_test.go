@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestResultsFollowRandomChangesAndRebuildOnlyTheChangedPool(t *testing.T) {
@@ -35,7 +35,7 @@ func TestResultsFollowRandomChangesAndRebuildOnlyTheChangedPool(t *testing.T) {
 			failing, up := m.Results()
 			for _, target := range all {
 				id := target.ID
-				if want := m.Health()[id]; up[id.Pool].Contains(id.Address) != (want == lb.Up) || failing[id].Fails() != want.Fails() {
+				if want := m.Health()[id]; up[id.Pool].Contains(id.Address) != (want == terms.Up) || failing[id].Fails() != want.Fails() {
 					t.Fatalf("step %d: Results does not have %v as %v", step, id, want)
 				}
 			}

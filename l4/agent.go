@@ -10,9 +10,9 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // The BPF programs that run on a backend (bpf/agent.c) are attached as tc filters, like the NAT program. `lbd agent`
@@ -116,7 +116,7 @@ func (d *Datapath) unfitForAgent() (all []InterfaceReport) {
 			why = "this host is a node, which is a backend of its own services without an agent"
 		}
 		if why != "" {
-			all = append(all, InterfaceReport{name, lb.FastpathOff, why})
+			all = append(all, InterfaceReport{name, terms.FastpathOff, why})
 		}
 	}
 	return all

@@ -12,9 +12,9 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/gopacket/gopacket/layers"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // newAgentRig returns a backend with the VIPs of the TCP services. It loads only the programs of a backend, which is fast.
@@ -37,7 +37,7 @@ func newAgentRig(t *testing.T) *rig {
 		t.Fatal(err)
 	}
 	return rigOf(t, k, edge2).apply(steering.Steering{
-		VIPs: []steering.VIP{{Addr: web4.Addr, Protocol: lb.TCP}, {Addr: web6.Addr, Protocol: lb.TCP}},
+		VIPs: []steering.VIP{{Addr: web4.Addr, Protocol: terms.TCP}, {Addr: web6.Addr, Protocol: terms.TCP}},
 		Sources: []steering.SteeredSource{
 			{Prefix: netip.PrefixFrom(src4, 24), Trusted: true}, {Prefix: netip.PrefixFrom(src6, 64), Trusted: true},
 			{Prefix: netip.MustParsePrefix("10.0.0.128/25")},

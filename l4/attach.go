@@ -12,8 +12,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // An attacher attaches programs to interfaces and to the network namespace. It pins each link, so that the program
@@ -31,7 +31,7 @@ type attacher struct {
 // attempt may reset the network card.
 type attempt struct {
 	conditions
-	mode lb.FastpathMode
+	mode terms.FastpathMode
 	why  string
 }
 
@@ -40,10 +40,10 @@ type conditions struct {
 	name       string
 	program    uint32 // ID of the attached XDP program, whoever owns it, or 0
 	mtu, ports int
-	wanted     lb.FastpathMode
+	wanted     terms.FastpathMode
 }
 
-func conditionsOf(h *netdev.Host, iface netlink.Link, wanted lb.FastpathMode) conditions {
+func conditionsOf(h *netdev.Host, iface netlink.Link, wanted terms.FastpathMode) conditions {
 	attrs := iface.Attrs()
 	c := conditions{name: attrs.Name, mtu: attrs.MTU, ports: len(h.Lowers(iface)), wanted: wanted}
 	if attrs.Xdp != nil {
@@ -66,9 +66,9 @@ func (a *attacher) keepLink(path string, l link.Link) {
 
 // attachXDP attaches the XDP program to an interface. FastpathAuto tries native, then generic XDP. If a Cirque program
 // already runs on the interface, that program is replaced in place.
-func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.FastpathMode, k *kernel) attempt {
+func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode terms.FastpathMode, k *kernel) attempt {
 	last, now := a.tried[iface.Attrs().Index], conditionsOf(h, iface, mode)
-	if last.mode != lb.FastpathOff {
+	if last.mode != terms.FastpathOff {
 		// A program is attached, and stays attached when the MTU or the ports change, so ignore such changes.
 		last.mtu, last.ports = now.mtu, now.ports
 	}
@@ -79,10 +79,10 @@ func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.Fastpat
 	// Read the settings first, because attaching generic XDP turns LRO off.
 	obstacles := obstaclesAt(h, iface)
 	next.mode, next.why = a.adopt(iface, mode, k)
-	if next.mode == lb.FastpathOff {
+	if next.mode == terms.FastpathOff {
 		next.mode, next.why = a.attach(iface, mode, k)
 	}
-	if next.mode != lb.FastpathNative && mode != lb.FastpathGeneric {
+	if next.mode != terms.FastpathNative && mode != terms.FastpathGeneric {
 		next.why = strings.Join(append(obstacles, next.why), "; ")
 	}
 	_ = a.refresh(iface) // if the interface is gone, the next call reports that
@@ -105,11 +105,11 @@ func obstaclesAt(h *netdev.Host, iface netlink.Link) (causes []string) {
 // does not matter who attached the program.
 func attachedAt(h *netdev.Host, in inlet) InterfaceReport {
 	if in.link == nil {
-		return InterfaceReport{in.name, lb.FastpathOff, unfit(h, nil)}
+		return InterfaceReport{in.name, terms.FastpathOff, unfit(h, nil)}
 	}
-	mode := lb.FastpathOff
+	mode := terms.FastpathOff
 	for _, l := range append([]netlink.Link{in.link}, h.Below(in.link)...) {
-		if mode == lb.FastpathOff {
+		if mode == terms.FastpathOff {
 			mode = attachedMode(l.Attrs())
 		}
 	}
@@ -118,17 +118,17 @@ func attachedAt(h *netdev.Host, in inlet) InterfaceReport {
 
 // adopt reuses the link that an earlier lbd pinned, if the link belongs to this interface and has an allowed mode.
 // Otherwise adopt removes the link.
-func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, k *kernel) (lb.FastpathMode, string) {
+func (a *attacher) adopt(iface netlink.Link, mode terms.FastpathMode, k *kernel) (terms.FastpathMode, string) {
 	attrs := iface.Attrs()
 	path := a.pinOf("xdp", attrs)
 	l, err := link.LoadPinnedLink(path, nil)
 	if err != nil {
-		return lb.FastpathOff, ""
+		return terms.FastpathOff, ""
 	}
 	have := attachedMode(attrs)
 	info, err := l.Info()
 	useful := err == nil && info.XDP() != nil && int(info.XDP().Ifindex) == attrs.Index &&
-		(mode == have || mode == lb.FastpathAuto && have != lb.FastpathOff)
+		(mode == have || mode == terms.FastpathAuto && have != terms.FastpathOff)
 	if useful {
 		program, err := k.steerPacket(have)
 		useful = err == nil && replace(l, info.Program, program) == nil
@@ -136,12 +136,12 @@ func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, k *kernel) (l
 	if !useful {
 		_ = detach(l, path) // if this fails, closing the unpinned link still detaches the program
 		if err := a.refresh(iface); err != nil {
-			return lb.FastpathOff, err.Error()
+			return terms.FastpathOff, err.Error()
 		}
-		return lb.FastpathOff, ""
+		return terms.FastpathOff, ""
 	}
 	a.keepLink(path, l)
-	if have == lb.FastpathGeneric && mode == lb.FastpathAuto {
+	if have == terms.FastpathGeneric && mode == terms.FastpathAuto {
 		return have, "generic mode was kept from the previous lbd; native mode is tried again after lbd detach"
 	}
 	return have, ""
@@ -168,14 +168,14 @@ func replace(l link.Link, old ebpf.ProgramID, program *ebpf.Program) error {
 	return l.Update(program)
 }
 
-func (a *attacher) attach(iface netlink.Link, mode lb.FastpathMode, k *kernel) (lb.FastpathMode, string) {
+func (a *attacher) attach(iface netlink.Link, mode terms.FastpathMode, k *kernel) (terms.FastpathMode, string) {
 	if other := otherProgram(iface.Attrs()); other != "" {
-		return lb.FastpathOff, other
+		return terms.FastpathOff, other
 	}
 	var why []string
 	for _, m := range candidates(mode) {
 		flags := link.XDPDriverMode
-		if m == lb.FastpathGeneric {
+		if m == terms.FastpathGeneric {
 			flags = link.XDPGenericMode
 		}
 		program, err := k.steerPacket(m)
@@ -192,35 +192,35 @@ func (a *attacher) attach(iface netlink.Link, mode lb.FastpathMode, k *kernel) (
 			why = append(why, err.Error())
 			continue
 		}
-		if m == lb.FastpathGeneric && mode == lb.FastpathGeneric {
+		if m == terms.FastpathGeneric && mode == terms.FastpathGeneric {
 			why = append(why, "set by fastpath.mode")
 		}
 		return m, strings.Join(why, "; ")
 	}
-	return lb.FastpathOff, strings.Join(why, "; ")
+	return terms.FastpathOff, strings.Join(why, "; ")
 }
 
 // candidates lists the XDP modes to try, best first.
-func candidates(mode lb.FastpathMode) []lb.FastpathMode {
-	if mode == lb.FastpathAuto {
-		return []lb.FastpathMode{lb.FastpathNative, lb.FastpathGeneric}
+func candidates(mode terms.FastpathMode) []terms.FastpathMode {
+	if mode == terms.FastpathAuto {
+		return []terms.FastpathMode{terms.FastpathNative, terms.FastpathGeneric}
 	}
-	return []lb.FastpathMode{mode}
+	return []terms.FastpathMode{mode}
 }
 
 // attachedMode returns the mode in which XDP runs on an interface, or off.
-func attachedMode(attrs *netlink.LinkAttrs) lb.FastpathMode {
+func attachedMode(attrs *netlink.LinkAttrs) terms.FastpathMode {
 	const driver, generic = 1, 2 // XDP_ATTACHED_DRV, XDP_ATTACHED_SKB
 	if attrs.Xdp == nil || !attrs.Xdp.Attached {
-		return lb.FastpathOff
+		return terms.FastpathOff
 	}
 	switch attrs.Xdp.AttachMode {
 	case driver:
-		return lb.FastpathNative
+		return terms.FastpathNative
 	case generic:
-		return lb.FastpathGeneric
+		return terms.FastpathGeneric
 	}
-	return lb.FastpathOff
+	return terms.FastpathOff
 }
 
 // otherProgram describes the XDP program that other software attached, or returns "" if there is none.

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Heartbeats cannot tell whether a peer has crashed or is only cut off from this node. The difference matters when the
@@ -108,7 +108,7 @@ func (d *Datapath) servesUDP(at netip.AddrPort) bool {
 	defer d.mu.Unlock()
 	_, vip := d.applied.vipAt(at.Addr())
 	return slices.ContainsFunc(vip.Port[:vip.Ports], func(s bpf.Served) bool {
-		return lb.Protocol(s.Protocol) == lb.UDP && at.Port()-binary.BigEndian.Uint16(s.Port[:]) <= s.More
+		return terms.Protocol(s.Protocol) == terms.UDP && at.Port()-binary.BigEndian.Uint16(s.Port[:]) <= s.More
 	})
 }
 

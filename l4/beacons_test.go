@@ -9,8 +9,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
@@ -41,7 +41,7 @@ func TestBeaconsTellAPartitionFromACrash(t *testing.T) {
 			a, cutOff, dead := s.nodes[0], s.nodes[1], s.nodes[2]
 			for _, n := range s.nodes {
 				n.steering.Services = []steering.SteeredService{{ // as for TURN
-					Name: "relay", VIP: steering.VIP{Addr: vip, Port: 1024, Protocol: lb.UDP}, LastPort: 65535, Forward: "gue",
+					Name: "relay", VIP: steering.VIP{Addr: vip, Port: 1024, Protocol: terms.UDP}, LastPort: 65535, Forward: "gue",
 				}}
 			}
 			s.steer(s.only(a, cutOff, dead))
@@ -56,8 +56,8 @@ func TestBeaconsTellAPartitionFromACrash(t *testing.T) {
 			s.isolate(cutOff)
 			a.awaitCutOff(cutOff.member.Address)
 			cutOff.awaitCutOff(a.member.Address)
-			if down := a.datapath.DownPeers(); len(down) != 2 || a.count(lb.XDPBeacon) == 0 {
-				t.Errorf("the peers %v are down, and %d beacons have arrived", down, a.count(lb.XDPBeacon))
+			if down := a.datapath.DownPeers(); len(down) != 2 || a.count(terms.XDPBeacon) == 0 {
+				t.Errorf("the peers %v are down, and %d beacons have arrived", down, a.count(terms.XDPBeacon))
 			}
 		})
 	}

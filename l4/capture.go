@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Bounds of a capture.
@@ -28,7 +29,7 @@ const (
 type Capture struct {
 	// Src and Dst select the flow. A zero address or port is a wildcard. ICMP errors sent to Dst match too.
 	Src, Dst netip.AddrPort
-	Protocol lb.Protocol
+	Protocol terms.Protocol
 	Verdict  string    // drop, pass, tx or redirect
 	Reason   lb.Reason // why the verdict was reached
 	Packets  int       // maximum, 1 to MaxCaptured

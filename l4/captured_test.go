@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -58,7 +58,7 @@ func TestACaptureOfRealPackets(t *testing.T) {
 			}
 		}
 	}
-	if seen[ingress][0].Reason != lb.XDPSent || seen[owner][0].Reason != lb.XDPReceived {
+	if seen[ingress][0].Reason != terms.XDPSent || seen[owner][0].Reason != terms.XDPReceived {
 		t.Errorf("first %s, then %s", seen[ingress][0].Reason, seen[owner][0].Reason)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -72,8 +72,8 @@ func TestDroppedPacketsBecomeEvents(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1)
 	n := s.nodes[0]
-	noted := make(chan lb.Event, 10)
-	n.options.Note = func(e lb.Event) { noted <- e }
+	noted := make(chan terms.Event, 10)
+	n.options.Note = func(e terms.Event) { noted <- e }
 	s.check(n.datapath.Close())
 	n.open()
 	s.arriveAt(n)
@@ -89,7 +89,7 @@ func TestDroppedPacketsBecomeEvents(t *testing.T) {
 	}))
 	select {
 	case e := <-noted:
-		if e.Kind != "packet.dropped" || e.Reason != lb.XDPBlocked || e.Subject != vip4.String() {
+		if e.Kind != "packet.dropped" || e.Reason != terms.XDPBlocked || e.Subject != vip4.String() {
 			t.Errorf("event %+v", e)
 		}
 	case <-time.After(5 * time.Second):

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -62,15 +62,15 @@ func TestFramesThatADriverDropsAreCountedInTheirNamespace(t *testing.T) {
 	if n := drops(ingress); n != 0 {
 		t.Fatalf("%d drops on a working link", n)
 	}
-	before := ingress.count(lb.XDPSent)
+	before := ingress.count(terms.XDPSent)
 	// Without GRO, a veth accepts no frames from the XDP program of its other end.
 	s.check(s.router.Do(func() error { return l4test.Ethtool("edge-1", l4test.SetGRO, 0) }))
 	if !poll.Until(time.Minute, time.Millisecond, func() bool {
 		_ = s.client.Do(func() error { _, err := net.DialTimeout("tcp", vip4.String(), 10*time.Millisecond); return err })
-		sent := ingress.count(lb.XDPSent) - before
+		sent := ingress.count(terms.XDPSent) - before
 		return sent > 3 && drops(ingress) >= sent-1 // the last ACK of the echo may have left before
 	}) {
-		t.Errorf("%d drops of %d frames", drops(ingress), ingress.count(lb.XDPSent)-before)
+		t.Errorf("%d drops of %d frames", drops(ingress), ingress.count(terms.XDPSent)-before)
 	}
 	if n := drops(owner); n != 0 {
 		t.Errorf("the other namespace has %d drops", n)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // test/cards runs the real drivers.
@@ -26,7 +26,7 @@ func TestTheHashIsSetOnTheCardsBelowTheTunnel(t *testing.T) {
 func TestFixedHardwareGROUnderGenericXDPIsAProblem(t *testing.T) {
 	t.Parallel()
 	d := &Datapath{host: stacked(&netlink.Device{LinkAttrs: attrs(5, "eth2", 0, 0)}), options: Options{Clustered: true}}
-	d.placed.modes = map[int]lb.FastpathMode{5: lb.FastpathGeneric}
+	d.placed.modes = map[int]terms.FastpathMode{5: terms.FastpathGeneric}
 	features := map[string]string{"eth2 rx-gro": "on", "eth2 rx-gro-hw": "on", "eth2 rx-lro": "off"}
 	d.upkeep.offloads = &settings{
 		get: func(key string) (string, error) { return features[key], nil },

@@ -13,8 +13,8 @@ import (
 	"github.com/gopacket/gopacket/layers"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -81,7 +81,7 @@ func TestNothingMovesWhenAllDaemonsRestart(t *testing.T) {
 	}
 	owner := func(c *conn) string {
 		to := netip.MustParseAddrPort(c.RemoteAddr().String())
-		return l4.OwnerOf(a.datapath, steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: to})
+		return l4.OwnerOf(a.datapath, steering.Tuple{Protocol: terms.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: to})
 	}
 	for _, n := range s.nodes {
 		s.check(n.datapath.Close())
@@ -122,7 +122,7 @@ func TestALocalClientIsServedByItsOwnNode(t *testing.T) {
 		got := make([]byte, 64)
 		n, err := c.Read(got)
 		s.check(err)
-		owner := l4.OwnerOf(a.datapath, steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4})
+		owner := l4.OwnerOf(a.datapath, steering.Tuple{Protocol: terms.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4})
 		if owner != "edge-2" {
 			t.Errorf("the row is %s's", owner)
 		}
@@ -130,7 +130,7 @@ func TestALocalClientIsServedByItsOwnNode(t *testing.T) {
 			t.Errorf("answered by %s", who)
 		}
 	}
-	if n := a.count(lb.XDPSent) + b.count(lb.XDPReceived); n != 0 {
+	if n := a.count(terms.XDPSent) + b.count(terms.XDPReceived); n != 0 {
 		t.Errorf("XDP saw %d packets", n)
 	}
 }
@@ -162,7 +162,7 @@ func TestAFastOpenSYNWithDataIsSteeredAndServed(t *testing.T) {
 		}
 		c.echo()
 	}
-	if sent, got := a.count(lb.XDPSent), b.count(lb.XDPReceived); sent == 0 || got != sent {
+	if sent, got := a.count(terms.XDPSent), b.count(terms.XDPReceived); sent == 0 || got != sent {
 		t.Errorf("%d packets were sent on, %d received", sent, got)
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestANodeWithoutWorkersOwnsNoRow(t *testing.T) {
@@ -19,7 +19,7 @@ func TestANodeWithoutWorkersOwnsNoRow(t *testing.T) {
 		}
 	}
 	for _, flags := range []string{"S", "A"} {
-		if verdict, reason, _ := r.run(segment(flags)); verdict != redirect || reason != lb.XDPSent {
+		if verdict, reason, _ := r.run(segment(flags)); verdict != redirect || reason != terms.XDPSent {
 			t.Errorf("%s: verdict %d for %s", flags, verdict, reason)
 		}
 	}
@@ -28,18 +28,18 @@ func TestANodeWithoutWorkersOwnsNoRow(t *testing.T) {
 func TestARowWithoutACurrentOwnerKeepsTwoPreviousOnes(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1).apply(steeringOf(edge1, only(idle(edge1), idle(edge2), idle(edge3)), idleBut(edge2), idleBut(edge3)))
-	row := rowOf(flowHash(seed, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)))
+	row := rowOf(flowHash(seed, tuple(terms.TCP, client4, 40000, "192.0.2.10", 80)))
 	if owners := r.have.rows[row]; owners&0xffff != 0 || owners>>16&0xffff == 0 || owners>>32&0xffff == 0 {
 		t.Fatalf("the row is %#x", owners)
 	}
 	verdict, reason, out := r.run(segment("A"))
-	if verdict != redirect || reason != lb.XDPSent {
+	if verdict != redirect || reason != terms.XDPSent {
 		t.Fatalf("a segment: verdict %d for %s", verdict, reason)
 	}
 	if o := readOuter(t, out); o.to != edge2.Address || o.place != 0x20 || len(o.extra) != 1 || o.extra[0] != edge3.Address {
 		t.Errorf("a segment goes to %s, then %v", o.to, o.extra)
 	}
-	if verdict, reason, _ := r.run(segment("S")); verdict != drop || reason != lb.XDPNoOwner {
+	if verdict, reason, _ := r.run(segment("S")); verdict != drop || reason != terms.XDPNoOwner {
 		t.Errorf("a SYN: verdict %d for %s", verdict, reason)
 	}
 }
@@ -60,7 +60,7 @@ func TestTheSeedIsNeverOnTheWire(t *testing.T) {
 	other, same := seed, 0
 	other[0]++
 	for port := range uint16(1000) {
-		flow := tuple(lb.TCP, client4, port, "192.0.2.10", 80)
+		flow := tuple(terms.TCP, client4, port, "192.0.2.10", 80)
 		if rowOf(flowHash(seed, flow)) == rowOf(flowHash(other, flow)) {
 			same++
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/gopacket/gopacket/layers"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // answers opens a socket that receives the node's segments to silentClient, until the test
@@ -80,10 +80,10 @@ func TestThePreviousOwnerVerifiesItsSYNCookies(t *testing.T) {
 
 	s.steer(s.only(b), s.only(a), s.only(c)) // the client's ACK follows the membership change
 	s.sendRaw(4001, layers.TCP{ACK: true, Seq: 1001, Ack: cookie + 1})
-	s.await("edge-1 knows its cookie", func() bool { return a.count(lb.XDPFound) == 1 })
+	s.await("edge-1 knows its cookie", func() bool { return a.count(terms.XDPFound) == 1 })
 	s.sendRaw(4002, layers.TCP{ACK: true, Seq: 1001, Ack: cookie + 1})
-	s.await("edge-1 sends on what is no cookie of its own", func() bool { return a.count(lb.XDPForwarded) == 1 })
-	if n := b.count(lb.XDPFound); n != 0 {
+	s.await("edge-1 sends on what is no cookie of its own", func() bool { return a.count(terms.XDPForwarded) == 1 })
+	if n := b.count(terms.XDPFound); n != 0 {
 		t.Errorf("edge-2 took %d segments for its own", n)
 	}
 }

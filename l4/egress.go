@@ -9,9 +9,9 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // egress returns the flags that tell the XDP program how to send through an interface. The flags are bpf.Peer*
@@ -36,14 +36,14 @@ func (p *placement) egress(l netlink.Link) uint16 {
 // allocate the necessary queues only while a native XDP program runs on their own device, and otherwise drop the
 // frames.
 func (p *placement) redirectable(l netlink.Link) bool {
-	native := p.modes[l.Attrs().Index] == lb.FastpathNative
+	native := p.modes[l.Attrs().Index] == terms.FastpathNative
 	switch l.Type() {
 	case "veth":
 		return true
 	case "bond":
 		return native
 	case "device":
-		return netdev.IsEthernet(l) && (native || !slices.Contains(slices.Collect(maps.Values(p.modes)), lb.FastpathNative))
+		return netdev.IsEthernet(l) && (native || !slices.Contains(slices.Collect(maps.Values(p.modes)), terms.FastpathNative))
 	}
 	return false
 }
@@ -56,7 +56,7 @@ func (p *placement) describeLinks(h *netdev.Host) {
 		if !carriesTags(h, device) {
 			continue
 		}
-		if mode != lb.FastpathNative {
+		if mode != terms.FastpathNative {
 			// Let the kernel do the sending, because generic XDP would leave the incoming VLAN tag on the frame.
 			p.byKernel = true
 			continue

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Explain runs the programs on the first packet of a flow, and describes their decisions. It sends nothing, and changes
@@ -118,10 +119,10 @@ func (e *Explanation) explainService(d *Datapath, s *sandbox, f bpf.Flow) (isNAT
 func (e *Explanation) explainSteering(d *Datapath, o runResult) {
 	e.Reason, e.Dropped = lb.Reason(o.Name), o.Verdict == "drop"
 	switch dst := e.Tuple.Dst; e.Reason {
-	case lb.XDPNotVIP:
+	case terms.XDPNotVIP:
 		e.because("%s is not a VIP: packets pass unchanged", dst.Addr())
 		return
-	case lb.XDPNoPort:
+	case terms.XDPNoPort:
 		e.because("%s is the address of a VIP, but port %d/%s is not served: the kernel replies", dst.Addr(), dst.Port(), e.Tuple.Protocol)
 		return
 	}
@@ -173,7 +174,7 @@ func (e *Explanation) explainSlot(d *Datapath, s *sandbox) error {
 	if passes {
 		e.because("sk_lookup selects no slot: the kernel looks for a listening socket")
 	} else {
-		e.Reason, e.Dropped = lb.XDPNoSlot, true
+		e.Reason, e.Dropped = terms.XDPNoSlot, true
 	}
 	return nil
 }

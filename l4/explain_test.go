@@ -11,9 +11,9 @@ import (
 	"github.com/cilium/ebpf/ringbuf"
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -88,11 +88,11 @@ func TestExplainReportsTheBlockThatDropsAClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	explain := r.explainer(s)
-	e := explain(tuple(lb.TCP, "203.0.113.66", 4000, "192.0.2.10", 80))
-	if !e.Dropped || e.Reason != lb.XDPBlocked || e.Node != "" {
+	e := explain(tuple(terms.TCP, "203.0.113.66", 4000, "192.0.2.10", 80))
+	if !e.Dropped || e.Reason != terms.XDPBlocked || e.Node != "" {
 		t.Errorf("a blocked client: %+v", e)
 	}
-	e = explain(tuple(lb.TCP, "203.0.113.7", 4000, "192.0.2.10", 80))
+	e = explain(tuple(terms.TCP, "203.0.113.7", 4000, "192.0.2.10", 80))
 	if e.Dropped || e.Node != "edge-2" {
 		t.Errorf("an exempt client: %+v", e)
 	}
@@ -105,13 +105,13 @@ func TestExplainUsesNoAllowanceOfAClient(t *testing.T) {
 	s.Limits.SYNs, s.Limits.IPv6Prefix = 1, 64
 	r := newRig(t, edge1).apply(s)
 	explain, flow := r.explainer(s), clientFlow(vip6, 4000)
-	if e := explain(flow); e.Reason != lb.XDPLocal {
+	if e := explain(flow); e.Reason != terms.XDPLocal {
 		t.Errorf("before the first SYN: %+v", e)
 	}
-	if _, reason, _ := r.run(to(vip6, 4000, "S")); reason != lb.XDPLocal {
+	if _, reason, _ := r.run(to(vip6, 4000, "S")); reason != terms.XDPLocal {
 		t.Errorf("the first SYN: %s", reason)
 	}
-	if e := explain(flow); !e.Dropped || e.Reason != lb.XDPSynLimited {
+	if e := explain(flow); !e.Dropped || e.Reason != terms.XDPSynLimited {
 		t.Errorf("after the first SYN: %+v", e)
 	}
 }
@@ -134,11 +134,11 @@ func TestExplainFindsTheBackendThatTheProgramSelects(t *testing.T) {
 	}{{next, 1000}, {next, 1001}, {sticky, 1000}} {
 		e := explain(clientFlow(c.service.VIP, uint16(c.port)))
 		_, _, sent := r.run(to(c.service.VIP, c.port, "S"))
-		if got, _ := unwrap(t, c.service.Forward, sent); e.Backend != got || e.Reason != lb.XDPServed || e.VIP != c.service.VIP.String() {
+		if got, _ := unwrap(t, c.service.Forward, sent); e.Backend != got || e.Reason != terms.XDPServed || e.VIP != c.service.VIP.String() {
 			t.Errorf("port %d goes to %s; explained as %+v", c.port, got, e)
 		}
 	}
-	if e := explain(flowTo(vip4, 1000)); e.Service != "" || e.Reason != lb.XDPLocal {
+	if e := explain(flowTo(vip4, 1000)); e.Service != "" || e.Reason != terms.XDPLocal {
 		t.Errorf("a listener is explained as %+v", e)
 	}
 }

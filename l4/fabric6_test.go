@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -34,9 +34,9 @@ func TestAFabricOfIPv6(t *testing.T) {
 		c.echo()
 	}
 	s.await("packets are sent and received over IPv6", func() bool {
-		return ingress.count(lb.XDPSent) > 8 && owner.count(lb.XDPReceived) > 8
+		return ingress.count(terms.XDPSent) > 8 && owner.count(terms.XDPReceived) > 8
 	})
 	s.await("the programs answer each other", func() bool {
-		return ingress.count(lb.XDPHeartbeat) > 0 && owner.count(lb.XDPHeartbeat) > 0 && len(ingress.datapath.SilentPeers()) == 0
+		return ingress.count(terms.XDPHeartbeat) > 0 && owner.count(terms.XDPHeartbeat) > 0 && len(ingress.datapath.SilentPeers()) == 0
 	})
 }

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // PinnedFlows lists the connections and NAT flows that this node serves although another node owns their row. The
@@ -72,7 +72,7 @@ func newClaims(s steering.Steering, owners func(steering.Epoch) []int16) *claims
 		c.epochs = append(c.epochs, claim{e.Digest(), owners(e), int16(self)})
 	}
 	for _, v := range s.VIPs {
-		if v.Protocol == lb.TCP {
+		if v.Protocol == terms.TCP {
 			c.vips[netip.AddrPortFrom(v.Addr, v.Port)] = !slices.Contains(s.LocalOnly, v)
 		}
 	}
@@ -228,7 +228,7 @@ func (i *diagID) tuple(family uint8) steering.Tuple {
 		return netip.AddrFrom16(a).Unmap()
 	}
 	return steering.Tuple{
-		Protocol: lb.TCP,
+		Protocol: terms.TCP,
 		Src:      netip.AddrPortFrom(address(i.Dst), binary.BigEndian.Uint16(i.Dport[:])),
 		Dst:      netip.AddrPortFrom(address(i.Src), binary.BigEndian.Uint16(i.Sport[:])),
 	}

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Two ways to count the connections of each row: the kernel's list of sockets, per
@@ -53,7 +53,7 @@ func BenchmarkARowsFlowsByTheKernelsList(b *testing.B) {
 
 func BenchmarkARowsFlowsByCounters(b *testing.B) {
 	rows := make([]atomic.Uint32, steering.Rows)
-	t := steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort("198.51.100.7:40000"), Dst: netip.MustParseAddrPort("192.0.2.10:80")}
+	t := steering.Tuple{Protocol: terms.TCP, Src: netip.MustParseAddrPort("198.51.100.7:40000"), Dst: netip.MustParseAddrPort("192.0.2.10:80")}
 	n := uint16(0)
 	for b.Loop() {
 		n++

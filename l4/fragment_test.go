@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -66,7 +67,7 @@ func TestFragmentsAreDroppedUnlessTheVIPTakesThem(t *testing.T) {
 	datagram := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(112))
 	for sentence, f := range map[string][]byte{"IPv4": long4(vip4, 40000, "A"), "IPv6": long6(vip6, 40000, "A"), "a datagram": datagram} {
 		for i, part := range split(f, 40, 7)[:3] {
-			if verdict, reason, _ := r.run(part); verdict != drop || reason != lb.XDPFragment {
+			if verdict, reason, _ := r.run(part); verdict != drop || reason != terms.XDPFragment {
 				t.Errorf("%s, %s: verdict %d for %s", sentence, places[i], verdict, reason)
 			}
 		}
@@ -83,17 +84,17 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 			whole    []byte
 			tuple    steering.Tuple
 		}{
-			{"IPv4", long4(vip4, 2000+port, "A"), tuple(lb.TCP, client4, 0, "192.0.2.10", 0)},
-			{"IPv6", long6(vip6, 2000+port, "A"), tuple(lb.TCP, client6, 0, "2001:db8::10", 0)},
+			{"IPv4", long4(vip4, 2000+port, "A"), tuple(terms.TCP, client4, 0, "192.0.2.10", 0)},
+			{"IPv6", long6(vip6, 2000+port, "A"), tuple(terms.TCP, client6, 0, "2001:db8::10", 0)},
 			{"a datagram", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(2000+port, 53), data(112)),
-				tuple(lb.UDP, client4, 0, "192.0.2.10", 0)},
+				tuple(terms.UDP, client4, 0, "192.0.2.10", 0)},
 		} {
 			to := func(f []byte) netip.Addr {
 				verdict, reason, out := r.run(f)
 				switch {
-				case verdict == pass && reason == lb.XDPLocal:
+				case verdict == pass && reason == terms.XDPLocal:
 					return edge1.Address
-				case verdict == redirect && reason == lb.XDPSent:
+				case verdict == redirect && reason == terms.XDPSent:
 					return readOuter(t, out).to
 				}
 				t.Errorf("%s: verdict %d for %s", c.sentence, verdict, reason)
@@ -122,7 +123,7 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 		_, reason, _ := r.run(long4(vip4, 2000+port, "A"))
 		seen[reason] = true
 	}
-	if !seen[lb.XDPLocal] || !seen[lb.XDPSent] {
+	if !seen[terms.XDPLocal] || !seen[terms.XDPSent] {
 		t.Errorf("without the policy 60 ports have one owner: %v", seen)
 	}
 }
@@ -143,9 +144,9 @@ func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 		order    []int
 		want     []lb.Reason
 	}{
-		{"the connection is here", known, []int{0, 1, 2}, []lb.Reason{lb.XDPFound, lb.XDPFound, lb.XDPFound}},
-		{"it is not, the owner before is asked", unknown, []int{0, 1, 2}, []lb.Reason{lb.XDPForwarded, lb.XDPForwarded, lb.XDPForwarded}},
-		{"the last fragment comes before the first", known, []int{2, 0, 1}, []lb.Reason{lb.XDPForwarded, lb.XDPFound, lb.XDPFound}},
+		{"the connection is here", known, []int{0, 1, 2}, []lb.Reason{terms.XDPFound, terms.XDPFound, terms.XDPFound}},
+		{"it is not, the owner before is asked", unknown, []int{0, 1, 2}, []lb.Reason{terms.XDPForwarded, terms.XDPForwarded, terms.XDPForwarded}},
+		{"the last fragment comes before the first", known, []int{2, 0, 1}, []lb.Reason{terms.XDPForwarded, terms.XDPFound, terms.XDPFound}},
 	} {
 		parts := split(c.frame, 40, uint32(len(c.sentence)))
 		for i, n := range c.order {
@@ -158,11 +159,11 @@ func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 	at := newRig(t, edge2).apply(taking(steeringOf(edge2, idleBut(edge1))))
 	for i, part := range split(unknown, 40, 99)[:3] {
 		verdict, reason, out := at.run(at.agreeing(tunnelled(part, 0x20, edge3)))
-		if verdict != redirect || reason != lb.XDPForwarded || readOuter(t, out).to != edge3.Address {
+		if verdict != redirect || reason != terms.XDPForwarded || readOuter(t, out).to != edge3.Address {
 			t.Errorf("at a hop, %s: verdict %d for %s", places[i], verdict, reason)
 		}
 		if verdict, reason, out := at.run(at.agreeing(tunnelled(part, 0x10))); verdict != pass ||
-			reason != lb.XDPReceived || string(out[14:]) != string(part[14:]) {
+			reason != terms.XDPReceived || string(out[14:]) != string(part[14:]) {
 			t.Errorf("at the one owner, %s: verdict %d for %s", places[i], verdict, reason)
 		}
 	}
@@ -180,13 +181,13 @@ func TestFragmentsWithoutAVIPOrServiceAreDropped(t *testing.T) {
 		verdict  uint32
 		reason   lb.Reason
 	}{
-		{"a SYN in fragments", syn, drop, lb.XDPFragment},
-		{"a first fragment without the whole TCP header", second[0], drop, lb.XDPShort},
-		{"a fragment that replaces the flags", second[1], drop, lb.XDPFragment},
-		{"flags that no segment carries", split(long4(vip4, 40000, "SF"), 40, 7)[0], drop, lb.XDPBadFlags},
-		{"a long ping is answered where it arrives", split(ping, 40, 7)[0], pass, lb.XDPICMP},
-		{"and the rest of it", split(ping, 40, 7)[1], pass, lb.XDPICMP},
-		{"an IPv6 fragment with half a header", cut(split(long6(vip6, 1, "A"), 40, 7)[0], 14+40+7), drop, lb.XDPShort},
+		{"a SYN in fragments", syn, drop, terms.XDPFragment},
+		{"a first fragment without the whole TCP header", second[0], drop, terms.XDPShort},
+		{"a fragment that replaces the flags", second[1], drop, terms.XDPFragment},
+		{"flags that no segment carries", split(long4(vip4, 40000, "SF"), 40, 7)[0], drop, terms.XDPBadFlags},
+		{"a long ping is answered where it arrives", split(ping, 40, 7)[0], pass, terms.XDPICMP},
+		{"and the rest of it", split(ping, 40, 7)[1], pass, terms.XDPICMP},
+		{"an IPv6 fragment with half a header", cut(split(long6(vip6, 1, "A"), 40, 7)[0], 14+40+7), drop, terms.XDPShort},
 	} {
 		if verdict, reason, _ := r.run(c.frame); verdict != c.verdict || reason != c.reason {
 			t.Errorf("%s: verdict %d for %s, want %d for %s", c.sentence, verdict, reason, c.verdict, c.reason)
@@ -216,7 +217,7 @@ func TestFragmentsToAServiceGoToOneBackend(t *testing.T) {
 		for port := range 20 {
 			for _, f := range append(split(c.whole(3000+port), 40, uint32(port)), c.whole(3000+port)) {
 				verdict, reason, out := r.run(f)
-				if verdict != redirect || reason != lb.XDPServed {
+				if verdict != redirect || reason != terms.XDPServed {
 					t.Fatalf("%s: verdict %d for %s", c.sentence, verdict, reason)
 				}
 				to[string(out[30:34])] = true

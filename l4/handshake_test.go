@@ -11,7 +11,7 @@ import (
 	"github.com/gopacket/gopacket/layers"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -76,14 +76,14 @@ func TestASYNIsRepeatedAcrossAChangeOfOwner(t *testing.T) {
 	s.sendRaw(4001, syn)
 	s.await("half-open at edge-1", func() bool { return a.halfOpen() == 1 })
 	s.sendRaw(4001, syn) // no change: the same owner has the same connection
-	s.await("edge-1 receives it again", func() bool { return a.count(lb.XDPReceived) == 2 })
+	s.await("edge-1 receives it again", func() bool { return a.count(terms.XDPReceived) == 2 })
 	if a.halfOpen() != 1 || b.halfOpen() != 0 {
 		t.Errorf("without a change: %d and %d half-open", a.halfOpen(), b.halfOpen())
 	}
 
 	s.steer(s.only(b), s.only(a)) // the row is in transition
 	s.sendRaw(4001, syn)
-	s.await("edge-1 knows it", func() bool { return a.count(lb.XDPFound) == 1 })
+	s.await("edge-1 knows it", func() bool { return a.count(terms.XDPFound) == 1 })
 	s.sendRaw(4002, syn) // another connection, which edge-1 does not have
 	s.await("half-open at edge-2", func() bool { return b.halfOpen() == 1 })
 	if a.halfOpen() != 1 || b.halfOpen() != 1 {
@@ -94,8 +94,8 @@ func TestASYNIsRepeatedAcrossAChangeOfOwner(t *testing.T) {
 	// it, because it lacks the server's sequence number, but the test only examines where
 	// it arrives.
 	s.sendRaw(4001, layers.TCP{ACK: true, PSH: true, Seq: 1001, Ack: 1})
-	s.await("edge-1 has the half-open connection", func() bool { return a.count(lb.XDPReceived) == 3 })
-	if n := a.count(lb.XDPConverging) + b.count(lb.XDPConverging); n != 0 {
+	s.await("edge-1 has the half-open connection", func() bool { return a.count(terms.XDPReceived) == 3 })
+	if n := a.count(terms.XDPConverging) + b.count(terms.XDPConverging); n != 0 {
 		t.Errorf("%d packets were held", n)
 	}
 }

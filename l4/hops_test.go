@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // established opens a TCP connection on loopback, and returns the client's next segment.
@@ -83,11 +84,11 @@ func TestASocketKeepsTheSegmentsThatItExpectsOnly(t *testing.T) {
 		seq      uint32
 		reason   lb.Reason
 	}{
-		{"the next segment", next, lb.XDPFound},
-		{"an old segment again", next - 100_000, lb.XDPFound},
-		{"the segment after a lost one", next + 50_000, lb.XDPFound},
-		{"a later connection's", next + 1<<26, lb.XDPForwarded},
-		{"a later connection's, after a wrap of the sequence numbers", next - 1<<26, lb.XDPForwarded},
+		{"the next segment", next, terms.XDPFound},
+		{"an old segment again", next - 100_000, terms.XDPFound},
+		{"the segment after a lost one", next + 50_000, terms.XDPFound},
+		{"a later connection's", next + 1<<26, terms.XDPForwarded},
+		{"a later connection's, after a wrap of the sequence numbers", next - 1<<26, terms.XDPForwarded},
 	} {
 		if _, reason, _ := r.run(segmentAt(c, k.seq)); reason != k.reason {
 			t.Errorf("%s: %s, want %s", k.sentence, reason, k.reason)
@@ -122,30 +123,30 @@ func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 		place    byte
 		extra    []netip.Addr
 	}{
-		{"current owner with the socket", [][]steering.Member{one, two}, known, pass, lb.XDPFound, steering.Member{}, 0, nil},
+		{"current owner with the socket", [][]steering.Member{one, two}, known, pass, terms.XDPFound, steering.Member{}, 0, nil},
 		{"current owner without a socket: the previous owner gets the segment", [][]steering.Member{one, two},
-			unknown, redirect, lb.XDPForwarded, edge2, 0x10, nil},
+			unknown, redirect, terms.XDPForwarded, edge2, 0x10, nil},
 		{"current owner with a listening socket only", [][]steering.Member{one, two}, listening(t),
-			redirect, lb.XDPForwarded, edge2, 0x10, nil},
+			redirect, terms.XDPForwarded, edge2, 0x10, nil},
 		{"current owner: a SYN is not forwarded", [][]steering.Member{one, two}, segment("S"), pass,
-			lb.XDPLocal, steering.Member{}, 0, nil},
+			terms.XDPLocal, steering.Member{}, 0, nil},
 		{"current owner after two previous ones", [][]steering.Member{one, two, three}, unknown,
-			redirect, lb.XDPForwarded, edge2, 0x20, []netip.Addr{edge3.Address}},
+			redirect, terms.XDPForwarded, edge2, 0x20, []netip.Addr{edge3.Address}},
 		{"previous owner with the socket: the current owner still comes first", [][]steering.Member{two, one},
-			known, redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
-		{"second previous owner", [][]steering.Member{two, three, one}, unknown, redirect, lb.XDPSent,
+			known, redirect, terms.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
+		{"second previous owner", [][]steering.Member{two, three, one}, unknown, redirect, terms.XDPSent,
 			edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
-		{"a SYN goes to the newest only", [][]steering.Member{two, three, one}, segment("S"), redirect, lb.XDPSent, edge2, 0x10, nil},
-		{"an RST follows the chain", [][]steering.Member{two, one}, segment("R"), redirect, lb.XDPSent,
+		{"a SYN goes to the newest only", [][]steering.Member{two, three, one}, segment("S"), redirect, terms.XDPSent, edge2, 0x10, nil},
+		{"an RST follows the chain", [][]steering.Member{two, one}, segment("R"), redirect, terms.XDPSent,
 			edge2, 0x20, []netip.Addr{edge1.Address}},
 		{"a fourth owner is forgotten", [][]steering.Member{twoOfFour, three, one, set(edge4)},
-			unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
+			unknown, redirect, terms.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
 		{"unless it has been removed", [][]steering.Member{two, three, one, set(edge4)}, unknown,
-			redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge4.Address}},
+			redirect, terms.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge4.Address}},
 		{"no current owner: a previous one gets its segments", [][]steering.Member{set(steering.Member{}), two},
-			unknown, redirect, lb.XDPSent, edge2, 0x10, nil},
+			unknown, redirect, terms.XDPSent, edge2, 0x10, nil},
 		{"no current owner: a SYN is dropped", [][]steering.Member{set(steering.Member{}), two},
-			segment("S"), drop, lb.XDPNoOwner, steering.Member{}, 0, nil},
+			segment("S"), drop, terms.XDPNoOwner, steering.Member{}, 0, nil},
 	} {
 		verdict, reason, out := r.apply(steeringOf(edge1, c.epochs...)).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
@@ -228,18 +229,18 @@ func TestHopsForwardOrDeliver(t *testing.T) {
 		to       netip.Addr
 		place    byte
 	}{
-		{"the one hop takes it unseen", tunnelled(unknown, 0x10), pass, lb.XDPReceived, netip.Addr{}, 0},
-		{"the last of two does not know the flow", tunnelled(unknown, 0x21, edge2), pass, lb.XDPNoSocket, netip.Addr{}, 0},
-		{"the last of two knows the flow", tunnelled(known, 0x21, edge2), pass, lb.XDPLastHop, netip.Addr{}, 0},
-		{"the first of two knows the flow", tunnelled(known, 0x20, edge3), pass, lb.XDPFound, netip.Addr{}, 0},
-		{"the first of two does not know the flow", tunnelled(unknown, 0x20, edge3), redirect, lb.XDPForwarded, edge3.Address, 0x21},
+		{"the one hop takes it unseen", tunnelled(unknown, 0x10), pass, terms.XDPReceived, netip.Addr{}, 0},
+		{"the last of two does not know the flow", tunnelled(unknown, 0x21, edge2), pass, terms.XDPNoSocket, netip.Addr{}, 0},
+		{"the last of two knows the flow", tunnelled(known, 0x21, edge2), pass, terms.XDPLastHop, netip.Addr{}, 0},
+		{"the first of two knows the flow", tunnelled(known, 0x20, edge3), pass, terms.XDPFound, netip.Addr{}, 0},
+		{"the first of two does not know the flow", tunnelled(unknown, 0x20, edge3), redirect, terms.XDPForwarded, edge3.Address, 0x21},
 		{"the second of three does not know the flow", tunnelled(unknown, 0x31, edge2, edge3), redirect,
-			lb.XDPForwarded, edge3.Address, 0x32},
+			terms.XDPForwarded, edge3.Address, 0x32},
 		{"the first of three does not know an IPv6 flow", tunnelled(segment6("A"), 0x30, edge3, edge1),
-			redirect, lb.XDPForwarded, edge3.Address, 0x31},
-		{"a SYN is taken wherever it comes", tunnelled(segment("S"), 0x20, edge3), pass, lb.XDPReceived, netip.Addr{}, 0},
-		{"the next hop is this node", tunnelled(unknown, 0x20, edge2), pass, lb.XDPNoSocket, netip.Addr{}, 0},
-		{"the next hop is no peer", tunnelled(unknown, 0x20, edge4), drop, lb.XDPUnknownHop, netip.Addr{}, 0},
+			redirect, terms.XDPForwarded, edge3.Address, 0x31},
+		{"a SYN is taken wherever it comes", tunnelled(segment("S"), 0x20, edge3), pass, terms.XDPReceived, netip.Addr{}, 0},
+		{"the next hop is this node", tunnelled(unknown, 0x20, edge2), pass, terms.XDPNoSocket, netip.Addr{}, 0},
+		{"the next hop is no peer", tunnelled(unknown, 0x20, edge4), drop, terms.XDPUnknownHop, netip.Addr{}, 0},
 	} {
 		verdict, reason, out := r.run(r.agreeing(c.frame))
 		if verdict != c.verdict || reason != c.reason {
@@ -274,43 +275,43 @@ func TestForeignTunnelPacketsAreDropped(t *testing.T) {
 		frame    []byte
 		reason   lb.Reason
 	}{
-		{"a header that is not whole", cut(good(), gue+11), lb.XDPBadTunnel},
-		{"hops that are not whole", cut(tunnelled(segment("A"), 0x30, edge1, edge3), gue+12+3), lb.XDPBadTunnel},
-		{"GUE control message", edit(good(), gue, 0x22), lb.XDPBadTunnel},
-		{"GUE version 1", edit(good(), gue, 0x42), lb.XDPBadTunnel},
-		{"GUE flags", edit(good(), gue+2, 0x80), lb.XDPBadTunnel},
-		{"an unknown inner protocol", edit(good(), gue+1, 17), lb.XDPBadTunnel},
-		{"version 2 of the path", edit(good(), gue+4, 0x20), lb.XDPBadTunnel},
-		{"a flag that we do not know", edit(good(), gue+4, 0x12), lb.XDPBadTunnel},
-		{"no hops", edit(good(), gue+5, 0x00), lb.XDPBadTunnel},
-		{"four hops", edit(edit(good(), gue+5, 0x40), gue, 5), lb.XDPBadTunnel},
-		{"more hops than the length says", edit(good(), gue+5, 0x20), lb.XDPBadTunnel},
-		{"an index past the hops", edit(good(), gue+5, 0x11), lb.XDPBadTunnel},
-		{"a fragment", fragment, lb.XDPBadTunnel},
-		{"another tag", edit(good(), gue+8, 0xff), lb.XDPBadTag},
-		{"a stranger", tunnelledFrom(edge4.Address, segment("A"), 0x10), lb.XDPUnknownSender},
-		{"ourselves", tunnelledFrom(edge2.Address, segment("A"), 0x10), lb.XDPUnknownSender},
+		{"a header that is not whole", cut(good(), gue+11), terms.XDPBadTunnel},
+		{"hops that are not whole", cut(tunnelled(segment("A"), 0x30, edge1, edge3), gue+12+3), terms.XDPBadTunnel},
+		{"GUE control message", edit(good(), gue, 0x22), terms.XDPBadTunnel},
+		{"GUE version 1", edit(good(), gue, 0x42), terms.XDPBadTunnel},
+		{"GUE flags", edit(good(), gue+2, 0x80), terms.XDPBadTunnel},
+		{"an unknown inner protocol", edit(good(), gue+1, 17), terms.XDPBadTunnel},
+		{"version 2 of the path", edit(good(), gue+4, 0x20), terms.XDPBadTunnel},
+		{"a flag that we do not know", edit(good(), gue+4, 0x12), terms.XDPBadTunnel},
+		{"no hops", edit(good(), gue+5, 0x00), terms.XDPBadTunnel},
+		{"four hops", edit(edit(good(), gue+5, 0x40), gue, 5), terms.XDPBadTunnel},
+		{"more hops than the length says", edit(good(), gue+5, 0x20), terms.XDPBadTunnel},
+		{"an index past the hops", edit(good(), gue+5, 0x11), terms.XDPBadTunnel},
+		{"a fragment", fragment, terms.XDPBadTunnel},
+		{"another tag", edit(good(), gue+8, 0xff), terms.XDPBadTag},
+		{"a stranger", tunnelledFrom(edge4.Address, segment("A"), 0x10), terms.XDPUnknownSender},
+		{"ourselves", tunnelledFrom(edge2.Address, segment("A"), 0x10), terms.XDPUnknownSender},
 		{"not to a VIP", tunnelled(frame(eth(v4), ip4(client4, "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "A")), 0x10),
-			lb.XDPBadInner},
-		{"a tunnel in the tunnel", tunnelled(good(), 0x10), lb.XDPBadInner},
+			terms.XDPBadInner},
+		{"a tunnel in the tunnel", tunnelled(good(), 0x10), terms.XDPBadInner},
 		{"a ping in the tunnel",
 			tunnelled(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4),
-				&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), 0x10), lb.XDPBadInner},
-		{"a fragment in the tunnel", edit(good(), gue+12+6, 0x20), lb.XDPFragment},
-		{"an inner header that is not whole", cut(good(), gue+12+19), lb.XDPShort},
-		{"an inner packet longer than the tunnel", edit(good(), gue+12+3, 0x70), lb.XDPBadTunnel},
+				&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), 0x10), terms.XDPBadInner},
+		{"a fragment in the tunnel", edit(good(), gue+12+6, 0x20), terms.XDPFragment},
+		{"an inner header that is not whole", cut(good(), gue+12+19), terms.XDPShort},
+		{"an inner packet longer than the tunnel", edit(good(), gue+12+3, 0x70), terms.XDPBadTunnel},
 	} {
 		if verdict, reason, _ := r.run(c.frame); verdict != drop || reason != c.reason {
 			t.Errorf("%s: verdict %d for %s, want drop for %s", c.sentence, verdict, reason, c.reason)
 		}
 	}
-	if verdict, reason, _ := r.run(r.agreeing(padded)); verdict != pass || reason != lb.XDPReceived {
+	if verdict, reason, _ := r.run(r.agreeing(padded)); verdict != pass || reason != terms.XDPReceived {
 		t.Errorf("Ethernet padding behind the packet: verdict %d for %s, want pass", verdict, reason)
 	}
 	deaf := steeringOf(edge2, only(edge1, edge2, edge3))
 	deaf.Tags = nil
-	if verdict, reason, _ := r.apply(deaf).run(good()); verdict != drop || reason != lb.XDPBadTag {
-		t.Errorf("without a tag of our own: verdict %d for %s, want drop for %s", verdict, reason, lb.XDPBadTag)
+	if verdict, reason, _ := r.apply(deaf).run(good()); verdict != drop || reason != terms.XDPBadTag {
+		t.Errorf("without a tag of our own: verdict %d for %s, want drop for %s", verdict, reason, terms.XDPBadTag)
 	}
 }
 
@@ -324,12 +325,12 @@ func TestTunnelsThroughAVLANKeepTheTag(t *testing.T) {
 		}
 		verdict, reason, out := r.run(r.agreeingBehind(in, 4*tags))
 		want := append(bytes.Clone(in[:14+4*tags]), segment("A")[14:]...)
-		if verdict != pass || reason != lb.XDPReceived || !bytes.Equal(out, want) {
+		if verdict != pass || reason != terms.XDPReceived || !bytes.Equal(out, want) {
 			t.Errorf("%d tags: verdict %d for %s, out\n% x, want\n% x", tags, verdict, reason, out, want)
 		}
 		in = append(bytes.Clone(in[:14+4*tags]), tunnelled(segment("A"), 0x20, edge3)[14:]...)
 		verdict, reason, out = r.run(r.agreeingBehind(in, 4*tags))
-		if verdict != redirect || reason != lb.XDPForwarded || !bytes.Equal(out[12:14], []byte{8, 0}) {
+		if verdict != redirect || reason != terms.XDPForwarded || !bytes.Equal(out[12:14], []byte{8, 0}) {
 			t.Errorf("%d tags, sent on: verdict %d for %s, out % x", tags, verdict, reason, out)
 		}
 	}
@@ -338,29 +339,29 @@ func TestTunnelsThroughAVLANKeepTheTag(t *testing.T) {
 func TestForwardingIsGuarded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1).apply(steeringOf(edge1, idleBut(edge2)))
-	if verdict, reason, _ := r.run(edit(segment("A"), 14+8, 1)); verdict != drop || reason != lb.XDPHopLimit {
+	if verdict, reason, _ := r.run(edit(segment("A"), 14+8, 1)); verdict != drop || reason != terms.XDPHopLimit {
 		t.Errorf("TTL 1: verdict %d for %s", verdict, reason)
 	}
-	if verdict, reason, _ := r.run(edit(segment6("A"), 14+7, 1)); verdict != drop || reason != lb.XDPHopLimit {
+	if verdict, reason, _ := r.run(edit(segment6("A"), 14+7, 1)); verdict != drop || reason != terms.XDPHopLimit {
 		t.Errorf("hop limit 1: verdict %d for %s", verdict, reason)
 	}
 	big := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 80, "A"), data(1460))
-	if verdict, reason, _ := r.run(big); verdict != redirect || reason != lb.XDPSent {
+	if verdict, reason, _ := r.run(big); verdict != redirect || reason != terms.XDPSent {
 		t.Errorf("1500 bytes over an MTU of 1600: verdict %d for %s", verdict, reason)
 	}
 	r.ways(func(p *bpf.Peer) { p.MTU = 1539 })
-	if verdict, reason, _ := r.run(big); verdict != redirect || reason != lb.XDPICMPTooBig {
+	if verdict, reason, _ := r.run(big); verdict != redirect || reason != terms.XDPICMPTooBig {
 		t.Errorf("1500 bytes over an MTU of 1539: verdict %d for %s", verdict, reason)
 	}
 	r.ways(func(p *bpf.Peer) { p.ValidUntil = 1 })
 	verdict, reason, out := r.run(segment("A"))
-	if verdict != pass || reason != lb.XDPUnresolved {
+	if verdict != pass || reason != terms.XDPUnresolved {
 		t.Errorf("an expired way: verdict %d for %s", verdict, reason)
 	} else if o := readOuter(t, out); o.to != edge2.Address || !bytes.Equal(out[:6], segment("A")[:6]) {
 		t.Errorf("an expired way: the kernel gets % x", out)
 	}
 	r.ways(func(p *bpf.Peer) { p.ValidUntil, p.Flags = 0, bpf.PeerByKernel })
-	if verdict, reason, _ := r.run(segment("A")); verdict != pass || reason != lb.XDPUnresolved {
+	if verdict, reason, _ := r.run(segment("A")); verdict != pass || reason != terms.XDPUnresolved {
 		t.Errorf("an interface that takes no frames from XDP: verdict %d for %s", verdict, reason)
 	}
 	r.ways(func(p *bpf.Peer) { p.Flags, p.Ifindex = bpf.PeerBounce, 1 }) // 1 is lo, where test packets arrive
@@ -392,26 +393,26 @@ func TestICMPErrorsFollowTheirFlow(t *testing.T) {
 		frame    []byte
 		reason   lb.Reason
 	}{
-		{"fragmentation needed", icmp4(3, quoted4), lb.XDPSent},
-		{"time exceeded", icmp4(11, quoted4), lb.XDPSent},
-		{"parameter problem", icmp4(12, quoted4), lb.XDPSent},
-		{"IPv4 options in the quoted header", icmp4(3, options), lb.XDPSent},
-		{"packet too big", icmp6(2, quoted6), lb.XDPSent},
-		{"IPv6 unreachable", icmp6(1, quoted6), lb.XDPSent},
-		{"a quoted header that is not whole", icmp4(3, quoted4[:19]), lb.XDPICMP},
-		{"quoted ports that are not whole", icmp4(3, quoted4[:23]), lb.XDPICMP},
-		{"a quoted fragment", icmp4(3, later), lb.XDPICMP},
-		{"a quoted packet of another address", icmp4(3, edit(bytes.Clone(quoted4), 15, 77)), lb.XDPICMP},
-		{"a quoted IPv6 packet of another address", icmp6(2, edit(bytes.Clone(quoted6), 23, 77)), lb.XDPICMP},
-		{"a redirect", icmp4(5, quoted4), lb.XDPICMP},
-		{"a neighbour solicitation", icmp6(135, quoted6), lb.XDPICMP},
+		{"fragmentation needed", icmp4(3, quoted4), terms.XDPSent},
+		{"time exceeded", icmp4(11, quoted4), terms.XDPSent},
+		{"parameter problem", icmp4(12, quoted4), terms.XDPSent},
+		{"IPv4 options in the quoted header", icmp4(3, options), terms.XDPSent},
+		{"packet too big", icmp6(2, quoted6), terms.XDPSent},
+		{"IPv6 unreachable", icmp6(1, quoted6), terms.XDPSent},
+		{"a quoted header that is not whole", icmp4(3, quoted4[:19]), terms.XDPICMP},
+		{"quoted ports that are not whole", icmp4(3, quoted4[:23]), terms.XDPICMP},
+		{"a quoted fragment", icmp4(3, later), terms.XDPICMP},
+		{"a quoted packet of another address", icmp4(3, edit(bytes.Clone(quoted4), 15, 77)), terms.XDPICMP},
+		{"a quoted IPv6 packet of another address", icmp6(2, edit(bytes.Clone(quoted6), 23, 77)), terms.XDPICMP},
+		{"a redirect", icmp4(5, quoted4), terms.XDPICMP},
+		{"a neighbour solicitation", icmp6(135, quoted6), terms.XDPICMP},
 	} {
 		verdict, reason, out := r.run(c.frame)
 		if reason != c.reason {
 			t.Errorf("%s: verdict %d for %s, want %s", c.sentence, verdict, reason, c.reason)
 			continue
 		}
-		if reason != lb.XDPSent {
+		if reason != terms.XDPSent {
 			continue
 		}
 		// It has the same owner and ports as the segments of the flow.
@@ -466,10 +467,10 @@ func (r *rig) keepsItsOwnSegmentsOnly(listener string, l net.Listener) {
 		flags    string
 		reason   lb.Reason
 	}{
-		{"its FIN again", next - 1, "FA", lb.XDPFound},
-		{"an acknowledgement", next, "A", lb.XDPFound},
-		{"data of a connection that took the same ports later", next + 70_000, "PA", lb.XDPForwarded},
-		{"data far behind", next - 1<<25, "PA", lb.XDPForwarded},
+		{"its FIN again", next - 1, "FA", terms.XDPFound},
+		{"an acknowledgement", next, "A", terms.XDPFound},
+		{"data of a connection that took the same ports later", next + 70_000, "PA", terms.XDPForwarded},
+		{"data far behind", next - 1<<25, "PA", terms.XDPForwarded},
 	} {
 		segment := tcp(client.Port, server, c.flags)
 		segment.Seq = c.seq
@@ -485,7 +486,7 @@ func TestWithoutAnOwner(t *testing.T) {
 	s := steeringOf(edge1, only(idle(edge1), idle(edge2)))
 	r := newRig(t, edge1).apply(s)
 	for _, f := range [][]byte{segment("S"), segment("A")} {
-		if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPNoOwner {
+		if verdict, reason, _ := r.run(f); verdict != drop || reason != terms.XDPNoOwner {
 			t.Errorf("no slot here: verdict %d for %s", verdict, reason)
 		}
 	}
@@ -493,7 +494,7 @@ func TestWithoutAnOwner(t *testing.T) {
 	s.Binds = []steering.SteeredBind{bind}
 	r.apply(s)
 	for _, f := range [][]byte{segment("S"), segment("A")} {
-		if verdict, reason, _ := r.run(f); verdict != pass || reason != lb.XDPAlone {
+		if verdict, reason, _ := r.run(f); verdict != pass || reason != terms.XDPAlone {
 			t.Errorf("a slot is live here: verdict %d for %s", verdict, reason)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -76,10 +76,10 @@ func TestNodesWithAPrivateNetworkServeListenersAndNAT(t *testing.T) {
 		}
 	}
 	s.exchange(s.flows(), 1000)
-	if b.count(lb.XDPReceived) == 0 {
+	if b.count(terms.XDPReceived) == 0 {
 		t.Error("no packet took the tunnel")
 	}
-	if !poll.Until(time.Minute, 50*time.Millisecond, func() bool { return b.count(lb.XDPHeartbeat) > 0 }) {
+	if !poll.Until(time.Minute, 50*time.Millisecond, func() bool { return b.count(terms.XDPHeartbeat) > 0 }) {
 		t.Error("no heartbeat came from the address that appeared after the start")
 	}
 }

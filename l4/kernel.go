@@ -9,8 +9,8 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // kernel holds the open maps and programs of a datapath.
@@ -34,8 +34,8 @@ type kernel struct {
 // The generic variant avoids a problem in Linux 6.12. When that kernel copies a frame for a multi-buffer program, the
 // length of the Ethernet header is lost. The tc programs then misread the frame, and NAT services reject all
 // connections.
-func (k *kernel) steerPacket(mode lb.FastpathMode) (*ebpf.Program, error) {
-	if mode != lb.FastpathGeneric || k.SteerPacket == nil {
+func (k *kernel) steerPacket(mode terms.FastpathMode) (*ebpf.Program, error) {
+	if mode != terms.FastpathGeneric || k.SteerPacket == nil {
 		return k.SteerPacket, nil
 	}
 	if k.generic != nil {

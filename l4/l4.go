@@ -38,10 +38,10 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // ErrNoTakeover is returned by Open if Options.Replaces is set and the takeover fails. The attached programs keep
@@ -50,7 +50,7 @@ var ErrNoTakeover = errors.New("cannot take over the fast path")
 
 // Options configures a Datapath.
 type Options struct {
-	Mode lb.FastpathMode // "" means auto
+	Mode terms.FastpathMode // "" means auto
 	// Required makes Open fail if an interface does not support Mode.
 	Required bool
 	// Replaces makes Open fail if it cannot take over the programs that an earlier process attached.
@@ -76,7 +76,7 @@ type Options struct {
 	Log *slog.Logger // defaults to slog.Default()
 	// Note receives events about repairs and about dropped packets (at most one event per minute for each drop reason).
 	// Note may be nil.
-	Note func(lb.Event)
+	Note func(terms.Event)
 	// Backend runs the host only as a backend of L4 services, without XDP, as `lbd agent` does.
 	Backend bool
 	// NATFlows limits the number of flows of NAT services. The default is 262144.
@@ -149,7 +149,7 @@ func Open(o Options) (*Datapath, error) {
 		o.Log = slog.Default()
 	}
 	if o.Mode == "" {
-		o.Mode = lb.FastpathAuto
+		o.Mode = terms.FastpathAuto
 	}
 	boot, err := bootID(o.RunDir)
 	if err != nil {
@@ -193,7 +193,7 @@ func (d *Datapath) open() (err error) {
 		return err
 	}
 	if err := d.load(); err != nil {
-		ownsPins := d.options.Mode != lb.FastpathOff && !errors.Is(err, errPinsInUse)
+		ownsPins := d.options.Mode != terms.FastpathOff && !errors.Is(err, errPinsInUse)
 		if d.options.Replaces && ownsPins && pinsIn(d.options.Pins).anyAttached() {
 			return fmt.Errorf("%w: %v", ErrNoTakeover, err)
 		}
@@ -237,7 +237,7 @@ func (d *Datapath) startHeartbeats() {
 
 // load loads the programs and maps into the kernel. An error tells the operator why the fast path is off.
 func (d *Datapath) load() (err error) {
-	if d.options.Mode == lb.FastpathOff {
+	if d.options.Mode == terms.FastpathOff {
 		return errors.New("fastpath.mode is off")
 	}
 	_ = rlimit.RemoveMemlock() // needed before Linux 5.11; if it fails, loading reports that
@@ -333,7 +333,7 @@ func (d *Datapath) migrate() {
 // disable reports that the fast path is off on every interface, and why.
 func (d *Datapath) disable(why string) {
 	for _, name := range d.options.Interfaces {
-		d.report.Interfaces = append(d.report.Interfaces, InterfaceReport{name, lb.FastpathOff, why})
+		d.report.Interfaces = append(d.report.Interfaces, InterfaceReport{name, terms.FastpathOff, why})
 	}
 	d.report.Sockets = SocketReport{Why: why}
 }
@@ -367,7 +367,7 @@ func (d *Datapath) steerSockets() {
 func (d *Datapath) required() error {
 	var errs []error
 	for _, i := range d.report.Interfaces {
-		if i.Mode == lb.FastpathOff {
+		if i.Mode == terms.FastpathOff {
 			errs = append(errs, fmt.Errorf("fastpath is required, but not possible on %s: %s", i.Name, i.Why))
 		}
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/cilium/ebpf/link"
 	"github.com/vishvananda/netlink"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -39,7 +39,7 @@ func TestTheNextDaemonAdoptsPinnedState(t *testing.T) {
 
 	l4.LoadOwnPrograms(&a.options)
 	a.open()
-	if r := a.datapath.Report(); !r.Adopted || r.Mode() != lb.FastpathNative || !r.Sockets.Steered {
+	if r := a.datapath.Report(); !r.Adopted || r.Mode() != terms.FastpathNative || !r.Sockets.Steered {
 		t.Errorf("after the restart: %+v", r)
 	}
 	if a.datapath.Boot() != boot {
@@ -50,7 +50,7 @@ func TestTheNextDaemonAdoptsPinnedState(t *testing.T) {
 		t.Errorf("the saved steering took %d writes after the restart", n)
 	}
 	c.echo()
-	if a.count(lb.XDPSent) == 0 {
+	if a.count(terms.XDPSent) == 0 {
 		t.Error("the counters restarted")
 	}
 }
@@ -70,7 +70,7 @@ func TestAnUpgradeFailsIfItCannotTakeOverThePrograms(t *testing.T) {
 		t.Errorf("Open: %v", err)
 	}
 	n.open()
-	if r := n.datapath.Report(); !r.Adopted || r.Mode() != lb.FastpathNative {
+	if r := n.datapath.Report(); !r.Adopted || r.Mode() != terms.FastpathNative {
 		t.Errorf("the previous daemon finds %+v", r)
 	}
 	c.echo()
@@ -240,9 +240,9 @@ func TestTheVIPsOfAnotherLBDStay(t *testing.T) {
 		slices.Sort(all)
 		return all
 	}
-	other := l4.Options{Mode: lb.FastpathOff, RunDir: t.TempDir()}
-	vips := []steering.VIP{{Addr: vip4.Addr(), Port: 81, Protocol: lb.TCP},
-		{Addr: netip.MustParseAddr("192.0.2.11"), Port: 81, Protocol: lb.TCP}}
+	other := l4.Options{Mode: terms.FastpathOff, RunDir: t.TempDir()}
+	vips := []steering.VIP{{Addr: vip4.Addr(), Port: 81, Protocol: terms.TCP},
+		{Addr: netip.MustParseAddr("192.0.2.11"), Port: 81, Protocol: terms.TCP}}
 	s.check(n.ns.Do(func() error {
 		d, err := l4.Open(other)
 		if err != nil {
@@ -267,7 +267,7 @@ func TestARecreatedInterfaceIsAttachedAgain(t *testing.T) {
 	s.arriveAt(a)
 	s.steer(s.only(b))
 	s.dial(vip4).echo()
-	look := func() lb.FastpathMode {
+	look := func() terms.FastpathMode {
 		s.check(a.ns.Do(func() error { l4.AttachAgain(a.datapath); return nil }))
 		return a.datapath.Report().Mode()
 	}
@@ -278,22 +278,22 @@ func TestARecreatedInterfaceIsAttachedAgain(t *testing.T) {
 		}
 		return netlink.LinkDel(l)
 	}))
-	if mode := look(); mode != lb.FastpathOff {
+	if mode := look(); mode != terms.FastpathOff {
 		t.Errorf("without the interface: %s, %+v", mode, a.datapath.Report())
 	}
 	s.connect(s.router, "edge-1", a.ns, 1, s.mtu)
-	if mode := look(); mode != lb.FastpathNative || attached(a) == 0 {
+	if mode := look(); mode != terms.FastpathNative || attached(a) == 0 {
 		t.Errorf("with another of its name: %s, %+v", mode, a.datapath.Report())
 	}
-	if before := attached(a); look() != lb.FastpathNative || attached(a) != before {
+	if before := attached(a); look() != terms.FastpathNative || attached(a) != before {
 		t.Error("it is attached once more")
 	}
 	s.arriveAt(a)
 	l4.RefreshWays(a.datapath)
 	a.awaitWays()
-	sent := a.count(lb.XDPSent)
-	if c := s.dial(vip4); c.node != "edge-2" || a.count(lb.XDPSent) == sent {
-		t.Errorf("answered by %s; %d packets were sent on", c.node, a.count(lb.XDPSent)-sent)
+	sent := a.count(terms.XDPSent)
+	if c := s.dial(vip4); c.node != "edge-2" || a.count(terms.XDPSent) == sent {
+		t.Errorf("answered by %s; %d packets were sent on", c.node, a.count(terms.XDPSent)-sent)
 	}
 }
 
@@ -312,10 +312,10 @@ func TestTheKernelResolvesPeersWithoutANextHop(t *testing.T) {
 			t.Errorf("%s was answered by %s", vip, c.node)
 		}
 	}
-	if a.count(lb.XDPUnresolved) == 0 || a.count(lb.XDPSent) > 0 {
-		t.Errorf("%d packets went by the kernel, %d by a known way", a.count(lb.XDPUnresolved), a.count(lb.XDPSent))
+	if a.count(terms.XDPUnresolved) == 0 || a.count(terms.XDPSent) > 0 {
+		t.Errorf("%d packets went by the kernel, %d by a known way", a.count(terms.XDPUnresolved), a.count(terms.XDPSent))
 	}
-	if got, sent := b.count(lb.XDPReceived), a.count(lb.XDPUnresolved); got != sent {
+	if got, sent := b.count(terms.XDPReceived), a.count(terms.XDPUnresolved); got != sent {
 		t.Errorf("%d packets were sent, %d received", sent, got)
 	}
 }
@@ -338,7 +338,7 @@ func TestTheReportGivesTheReasonOfEveryLimitation(t *testing.T) {
 		}))
 		return r, err
 	}
-	with := func(mode lb.FastpathMode, required bool, interfaces ...string) l4.Options {
+	with := func(mode terms.FastpathMode, required bool, interfaces ...string) l4.Options {
 		o := n.options
 		o.Mode, o.Required, o.Interfaces = mode, required, interfaces
 		return o
@@ -346,18 +346,18 @@ func TestTheReportGivesTheReasonOfEveryLimitation(t *testing.T) {
 	for _, c := range []struct {
 		sentence string
 		options  l4.Options
-		mode     lb.FastpathMode
+		mode     terms.FastpathMode
 		why      string
 		err      string
 	}{
-		{"a veth takes native XDP", with(lb.FastpathAuto, true, "eth0"), lb.FastpathNative, "", ""},
-		{"lo takes generic XDP only", with(lb.FastpathAuto, true, "lo"), lb.FastpathGeneric, "native: ", ""},
-		{"generic by configuration", with(lb.FastpathGeneric, true, "eth0"), lb.FastpathGeneric, "set by fastpath.mode", ""},
-		{"native or nothing", with(lb.FastpathNative, false, "lo"), lb.FastpathOff, "native: ", ""},
-		{"native or failure", with(lb.FastpathNative, true, "lo"), "", "", "fastpath is required, but not possible on lo: native: "},
-		{"an interface that does not exist", with(lb.FastpathAuto, false, "eth9"), lb.FastpathOff, "find the interface", ""},
-		{"one of two", with(lb.FastpathAuto, false, "eth0", "eth9"), lb.FastpathOff, "", ""},
-		{"off", with(lb.FastpathOff, false, "eth0"), lb.FastpathOff, "fastpath.mode is off", ""},
+		{"a veth takes native XDP", with(terms.FastpathAuto, true, "eth0"), terms.FastpathNative, "", ""},
+		{"lo takes generic XDP only", with(terms.FastpathAuto, true, "lo"), terms.FastpathGeneric, "native: ", ""},
+		{"generic by configuration", with(terms.FastpathGeneric, true, "eth0"), terms.FastpathGeneric, "set by fastpath.mode", ""},
+		{"native or nothing", with(terms.FastpathNative, false, "lo"), terms.FastpathOff, "native: ", ""},
+		{"native or failure", with(terms.FastpathNative, true, "lo"), "", "", "fastpath is required, but not possible on lo: native: "},
+		{"an interface that does not exist", with(terms.FastpathAuto, false, "eth9"), terms.FastpathOff, "find the interface", ""},
+		{"one of two", with(terms.FastpathAuto, false, "eth0", "eth9"), terms.FastpathOff, "", ""},
+		{"off", with(terms.FastpathOff, false, "eth0"), terms.FastpathOff, "fastpath.mode is off", ""},
 	} {
 		r, err := open(c.options)
 		if c.err != "" {
@@ -404,7 +404,7 @@ func TestTheReportNamesForeignPrograms(t *testing.T) {
 	}
 	s.check(l.Close())
 	n.open()
-	if m := n.datapath.Report().Mode(); m != lb.FastpathNative {
+	if m := n.datapath.Report().Mode(); m != terms.FastpathNative {
 		t.Errorf("after the other program went: %s", m)
 	}
 }
@@ -417,7 +417,7 @@ func TestExplainFollowsThePrograms(t *testing.T) {
 	s.arriveAt(a)
 	s.steer(s.only(b))
 	c := s.dial(vip4)
-	flow := steering.Tuple{Protocol: lb.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4}
+	flow := steering.Tuple{Protocol: terms.TCP, Src: netip.MustParseAddrPort(c.LocalAddr().String()), Dst: vip4}
 	ea, err := a.datapath.Explain(flow)
 	if err != nil || ea.VIP == "" || strings.Join(ea.Chain, " ") != "edge-2" || ea.Node != "edge-2" || ea.Slot != -1 {
 		t.Errorf("edge-1: %+v, %v", ea, err)

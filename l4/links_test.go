@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Verdicts of traffic control.
@@ -56,7 +57,7 @@ func TestFramesThroughAVLANCarryItsTag(t *testing.T) {
 		c.links(nil)
 	}
 	peers.ways(func(p *bpf.Peer) { p.Flags, p.ValidUntil = bpf.PeerTagged, 1 })
-	if verdict, reason, _ := peers.run(segment("S")); verdict != pass || reason != lb.XDPUnresolved {
+	if verdict, reason, _ := peers.run(segment("S")); verdict != pass || reason != terms.XDPUnresolved {
 		t.Errorf("expired: verdict %d for %s", verdict, reason)
 	}
 }
@@ -69,7 +70,7 @@ func TestRepliesOnATrunkAreLeftToTheKernel(t *testing.T) {
 	r.links(map[uint32]bpf.Link{1: {Flags: bpf.LinkTrunk}}) // 1 is lo, where test packets arrive
 	defer r.links(nil)
 	verdict, reason, marked := r.run(big)
-	if verdict != pass || reason != lb.XDPICMPTooBig {
+	if verdict != pass || reason != terms.XDPICMPTooBig {
 		t.Fatalf("verdict %d for %s", verdict, reason)
 	}
 	if verdict, _, out := r.control(marked); verdict != tcRedirect || !bytes.Equal(out, reply) {
@@ -86,7 +87,7 @@ func TestAMarkedFrameGoesOnlyToItsOwnDestination(t *testing.T) {
 		if verdict, reason, _ := r.control(marked); verdict != tcRedirect {
 			t.Errorf("%s: verdict %d for %s", forward, verdict, reason)
 		}
-		if verdict, reason, _ := r.control(edit(bytes.Clone(marked), 14+19, 99)); verdict != tcDrop || reason != lb.XDPNoNeighbour {
+		if verdict, reason, _ := r.control(edit(bytes.Clone(marked), 14+19, 99)); verdict != tcDrop || reason != terms.XDPNoNeighbour {
 			t.Errorf("%s, to another address: verdict %d for %s", forward, verdict, reason)
 		}
 	}
@@ -138,7 +139,7 @@ func TestListenersOfAClusterAreNotSteeredInAVRF(t *testing.T) {
 		t.Errorf("without a listener at a VIP: %s", why)
 	}
 	d.steering.Binds[0].Bind = netip.AddrPortFrom(web4.Addr, 80)
-	if mode, why := d.placeAt(inlet{link: h.At(5)}); mode != lb.FastpathOff || !strings.Contains(why, "VRF blue") {
+	if mode, why := d.placeAt(inlet{link: h.At(5)}); mode != terms.FastpathOff || !strings.Contains(why, "VRF blue") {
 		t.Errorf("in the VRF, XDP is %s: %s", mode, why)
 	}
 	if why := d.hiddenByVRF(h.At(4)); why != "" {
@@ -156,13 +157,13 @@ func TestXDPSendsOnlyThroughDevicesThatAcceptItsFrames(t *testing.T) {
 	const kernel = bpf.PeerByKernel
 	for _, c := range []struct {
 		sentence         string
-		modes            map[int]lb.FastpathMode
+		modes            map[int]terms.FastpathMode
 		bond, vlan, card uint16
 	}{
-		{"native on the bond", map[int]lb.FastpathMode{3: lb.FastpathNative}, 0, bpf.PeerTagged, kernel},
-		{"native on the card", map[int]lb.FastpathMode{5: lb.FastpathNative}, kernel, kernel, bpf.PeerBounce},
-		{"generic on the VLAN", map[int]lb.FastpathMode{4: lb.FastpathGeneric}, kernel, kernel, bpf.PeerBounce},
-		{"generic on the trunk", map[int]lb.FastpathMode{3: lb.FastpathGeneric}, kernel, kernel, kernel},
+		{"native on the bond", map[int]terms.FastpathMode{3: terms.FastpathNative}, 0, bpf.PeerTagged, kernel},
+		{"native on the card", map[int]terms.FastpathMode{5: terms.FastpathNative}, kernel, kernel, bpf.PeerBounce},
+		{"generic on the VLAN", map[int]terms.FastpathMode{4: terms.FastpathGeneric}, kernel, kernel, bpf.PeerBounce},
+		{"generic on the trunk", map[int]terms.FastpathMode{3: terms.FastpathGeneric}, kernel, kernel, kernel},
 	} {
 		p := placement{modes: c.modes}
 		p.describeLinks(h)

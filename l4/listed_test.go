@@ -7,9 +7,9 @@ import (
 
 	"github.com/gopacket/gopacket/layers"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestTheProgramDropsExactlyTheListedSourcesThatAreNotExempt(t *testing.T) {
@@ -50,7 +50,7 @@ func TestTheProgramDropsExactlyTheListedSourcesThatAreNotExempt(t *testing.T) {
 			if a.Is4() {
 				f = frame(eth(v4), ip4(a.String(), "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 80, "A"), data(10))
 			}
-			if _, reason, _ := r.run(f); (reason == lb.XDPBlocked) != (list.Contains(a) && !exempt.Contains(a)) {
+			if _, reason, _ := r.run(f); (reason == terms.XDPBlocked) != (list.Contains(a) && !exempt.Contains(a)) {
 				t.Fatalf("%d networks: %s for %s", size, reason, a)
 			}
 		}

@@ -16,8 +16,8 @@ import (
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // If the pinned maps have a different layout, this build creates its own maps beside them. Maps whose keys and values
@@ -293,7 +293,7 @@ func (d *Datapath) program(pin string, l link.Link) (*ebpf.Program, error) {
 		if err != nil {
 			return nil, err
 		}
-		mode := lb.FastpathNative // the default, in case the interface has been deleted
+		mode := terms.FastpathNative // the default, in case the interface has been deleted
 		if iface, err := d.network.LinkByIndex(int(info.XDP().Ifindex)); err == nil {
 			mode = attachedMode(iface.Attrs())
 		}

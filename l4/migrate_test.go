@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -43,10 +43,10 @@ func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
 	undo()
 	undo = func() {}
 	for _, n := range s.nodes {
-		before := n.count(lb.XDPSent) + n.count(lb.XDPReceived)
+		before := n.count(terms.XDPSent) + n.count(terms.XDPReceived)
 		s.check(n.datapath.Close())
 		n.open()
-		if r := n.datapath.Report(); r.Adopted || r.Mode() != lb.FastpathNative || !r.Sockets.Steered {
+		if r := n.datapath.Report(); r.Adopted || r.Mode() != terms.FastpathNative || !r.Sockets.Steered {
 			t.Errorf("%s before it knows what to steer: %+v", n.member.Name, r)
 		}
 		kept.echo()
@@ -54,7 +54,7 @@ func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
 			t.Errorf("%s by the old programs: a new connection went to %s", n.member.Name, c.node)
 		}
 		n.apply()
-		if r := n.datapath.Report(); r.Mode() != lb.FastpathNative || r.Interfaces[0].Why != "" || !r.Sockets.Steered ||
+		if r := n.datapath.Report(); r.Mode() != terms.FastpathNative || r.Interfaces[0].Why != "" || !r.Sockets.Steered ||
 			len(r.Problems) > 0 {
 			t.Errorf("%s after it: %+v", n.member.Name, r)
 		}
@@ -62,7 +62,7 @@ func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
 		if c := s.dial(vip6); c.node != "edge-2" {
 			t.Errorf("%s by the new programs: a new connection went to %s", n.member.Name, c.node)
 		}
-		if now := n.count(lb.XDPSent) + n.count(lb.XDPReceived); now <= before {
+		if now := n.count(terms.XDPSent) + n.count(terms.XDPReceived); now <= before {
 			t.Errorf("%s counted %d packets before and %d after", n.member.Name, before, now)
 		}
 		if dirs, _ := os.ReadDir(n.options.Pins); len(dirs) != 1 || dirs[0].Name() == wide[0].Name() {
@@ -75,7 +75,7 @@ func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
 	if c := s.dial(vip4); c.node != "edge-1" {
 		t.Errorf("a SYN that the owner before was asked about went to %s", c.node)
 	}
-	if n := b.count(lb.XDPUnknownHop); n != 0 {
+	if n := b.count(terms.XDPUnknownHop); n != 0 {
 		t.Errorf("%d packets had an unknown hop", n)
 	}
 	close(stop)

@@ -8,10 +8,10 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // The nodes of the model publish flows and forget epochs by the rules of package retention.
@@ -71,7 +71,7 @@ func (m *model) examine(n *modelNode) {
 	c := newClaims(n.steering(), cachedOwners)
 	var found []steering.PinnedFlow
 	for f := range n.sockets {
-		t := steering.Tuple{Protocol: lb.TCP, Src: netip.AddrPortFrom(f.client(), uint16(f.port)), Dst: netip.AddrPortFrom(f.vip(), 80)}
+		t := steering.Tuple{Protocol: terms.TCP, Src: netip.AddrPortFrom(f.client(), uint16(f.port)), Dst: netip.AddrPortFrom(f.vip(), 80)}
 		found = c.appendSocket(found, t)
 		f.published = owners(n.known, f.row(), nil)[0] != n.member.Name
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A modelNode is a node of the model: programs, maps, and a network namespace with the
@@ -79,9 +80,9 @@ func (f *modelFlow) frames() [][]byte {
 
 func (f *modelFlow) row() int {
 	if f.parts {
-		return rowOf(flowHash(seed, tuple(lb.TCP, f.client().String(), 0, f.vip().String(), 0)))
+		return rowOf(flowHash(seed, tuple(terms.TCP, f.client().String(), 0, f.vip().String(), 0)))
 	}
-	return rowOf(flowHash(seed, tuple(lb.TCP, client4, uint16(f.port), "192.0.2.10", 80)))
+	return rowOf(flowHash(seed, tuple(terms.TCP, client4, uint16(f.port), "192.0.2.10", 80)))
 }
 
 // newModelNode starts a thread in a new network namespace, which ends with it.

@@ -3,8 +3,8 @@ package l4
 import (
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A modelQUIC is a QUIC connection. Each of its packets has another port and ID.
@@ -18,12 +18,12 @@ func (m *model) openQUIC() {
 	port, ingress := m.nextPort(), m.draw(m.live(), "ingress of QUIC")
 	where, reason := m.deliver(quicFrame(port, longHeader(data(8))), ingress)
 	if where == nil {
-		if reason != "lost" && reason != unlisted && reason != lb.XDPNoOwner {
+		if reason != "lost" && reason != unlisted && reason != terms.XDPNoOwner {
 			m.t.Fatalf("an Initial packet is dropped for %s", reason)
 		}
 		return
 	}
-	row := rowOf(flowHash(seed, tuple(lb.UDP, client4, uint16(port), "192.0.2.10", 443)))
+	row := rowOf(flowHash(seed, tuple(terms.UDP, client4, uint16(port), "192.0.2.10", 443)))
 	if want := owners(ingress.known, row, nil)[0]; where.member.Name != want {
 		m.t.Fatalf("an Initial packet came to %s, the row's owner is %s", where, want)
 	}

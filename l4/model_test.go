@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A model is a cluster, its flows and the network between its nodes.
@@ -129,7 +130,7 @@ func (m *model) deliver(f []byte, at *modelNode) (where *modelNode, reason lb.Re
 			return at, why
 		case redirect:
 		default:
-			if (why == lb.XDPUnknownSender || why == lb.XDPUnknownHop) && !m.isCurrent(at) {
+			if (why == terms.XDPUnknownSender || why == terms.XDPUnknownHop) && !m.isCurrent(at) {
 				why = unlisted
 			}
 			return nil, why
@@ -175,7 +176,7 @@ func (m *model) open() {
 	where, reason := m.deliver(f.frame("S"), f.ingress)
 	want := owners(f.ingress.known, f.row(), nil)
 	if where == nil {
-		if reason != "lost" && reason != unlisted && reason != lb.XDPNoOwner {
+		if reason != "lost" && reason != unlisted && reason != terms.XDPNoOwner {
 			m.t.Fatalf("a SYN is dropped for %s", reason)
 		}
 		return

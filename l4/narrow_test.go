@@ -10,7 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
@@ -58,17 +58,17 @@ func checkLearntAndReported(s *site) {
 		}
 		c.echo()
 	}
-	if ingress.count(lb.XDPLearned) == 0 || ingress.count(lb.XDPICMPTooBig) == 0 {
+	if ingress.count(terms.XDPLearned) == 0 || ingress.count(terms.XDPICMPTooBig) == 0 {
 		s.t.Errorf("edge-1 learnt it %d times, and notified clients %d times",
-			ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
+			ingress.count(terms.XDPLearned), ingress.count(terms.XDPICMPTooBig))
 	}
 	l4.RefreshWays(ingress.datapath)
 	if notes := ingress.datapath.Report().Notes; len(notes) != 1 || !strings.Contains(notes[0], "packets of at most 1450 bytes") {
 		s.t.Errorf("the report says %q", notes)
 	}
-	reported := ingress.count(lb.XDPICMPTooBig)
+	reported := ingress.count(terms.XDPICMPTooBig)
 	s.dial(vip4).echo() // the client's host has stored the MTU
-	if n := ingress.count(lb.XDPICMPTooBig); n != reported {
+	if n := ingress.count(terms.XDPICMPTooBig); n != reported {
 		s.t.Errorf("the client got %d more messages", n-reported)
 	}
 }
@@ -86,14 +86,14 @@ func TestTheMTUBehindAHopReachesTheFirstNode(t *testing.T) {
 	old.echo()
 	s.narrow(owner, 1450)
 	old.echo()
-	if hop.count(lb.XDPLearned) == 0 || hop.count(lb.XDPICMPTooBig) == 0 || ingress.count(lb.XDPLearned) == 0 ||
-		ingress.count(lb.XDPICMPTooBig) == 0 {
+	if hop.count(terms.XDPLearned) == 0 || hop.count(terms.XDPICMPTooBig) == 0 || ingress.count(terms.XDPLearned) == 0 ||
+		ingress.count(terms.XDPICMPTooBig) == 0 {
 		t.Errorf("the hop learnt it %d times and notified %d times, the ingress %d and %d",
-			hop.count(lb.XDPLearned), hop.count(lb.XDPICMPTooBig), ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
+			hop.count(terms.XDPLearned), hop.count(terms.XDPICMPTooBig), ingress.count(terms.XDPLearned), ingress.count(terms.XDPICMPTooBig))
 	}
-	reported := ingress.count(lb.XDPICMPTooBig)
+	reported := ingress.count(terms.XDPICMPTooBig)
 	old.echo()
-	if n := ingress.count(lb.XDPICMPTooBig); n != reported {
+	if n := ingress.count(terms.XDPICMPTooBig); n != reported {
 		t.Errorf("the client got %d more messages", n-reported)
 	}
 }

@@ -10,13 +10,13 @@ import (
 	"github.com/gopacket/gopacket"
 	"github.com/gopacket/gopacket/layers"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var resolver4 = steering.VIP{Addr: log4.Addr, Port: 53, Protocol: lb.UDP}
+var resolver4 = steering.VIP{Addr: log4.Addr, Port: 53, Protocol: terms.UDP}
 
 // dnsQuery returns a query for the name servers of the root.
 func dnsQuery(id uint16) []byte {

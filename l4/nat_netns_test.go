@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -42,10 +43,10 @@ func newNATSite(t *testing.T, nodes, mtu int) *natSite {
 			s.check(err)
 			t.Cleanup(stop)
 			backends = append(backends, steering.SteeredBackend{
-				ID: lb.BackendID{Address: at.String()}, Address: at.Addr(), Port: port, Weight: 1, TakesNew: true, KeepsFlows: true,
+				ID: terms.BackendID{Address: at.String()}, Address: at.Addr(), Port: port, Weight: 1, TakesNew: true, KeepsFlows: true,
 			})
 		}
-		for _, protocol := range []lb.Protocol{lb.TCP, lb.UDP} {
+		for _, protocol := range []terms.Protocol{terms.TCP, terms.UDP} {
 			s.services = append(s.services, steering.SteeredService{
 				Name: "echo", VIP: steering.VIP{Addr: vip, Port: 7, Protocol: protocol}, Forward: "nat",
 				IdleTimeout: time.Hour, Backends: backends,
@@ -199,7 +200,7 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 	s.edit(func(one *steering.SteeredService) { one.Backends[1].TakesNew = false })
 	first := s.flows()
 	s.edit(func(one *steering.SteeredService) { one.Backends[0].TakesNew, one.Backends[1].TakesNew = false, true })
-	if open := d.NATFlows(); len(open) != 2 || open[lb.BackendID{Address: "10.0.9.2:7001"}] != 2 {
+	if open := d.NATFlows(); len(open) != 2 || open[terms.BackendID{Address: "10.0.9.2:7001"}] != 2 {
 		t.Errorf("open flows: %v", open)
 	}
 	second := s.flows()
@@ -217,7 +218,7 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 	}
 	next := steering.Tuple{Protocol: s.services[0].VIP.Protocol, Dst: netip.MustParseAddrPort(first[0].RemoteAddr().String())}
 	next.Src = netip.AddrPortFrom(netip.MustParseAddrPort(first[0].LocalAddr().String()).Addr(), 1)
-	if why, err := d.Explain(next); err != nil || why.BackendName() != second[0].Server.String() || why.Reason != lb.XDPLocal {
+	if why, err := d.Explain(next); err != nil || why.BackendName() != second[0].Server.String() || why.Reason != terms.XDPLocal {
 		t.Errorf("a new flow is explained as %+v, %v", why, err)
 	}
 	s.edit(func(one *steering.SteeredService) { one.Backends[0].KeepsFlows = false })
@@ -290,11 +291,11 @@ func TestNATDropsNewFlowsAtItsLimits(t *testing.T) {
 	}
 	s.check(n.ns.Sysctl("net.ipv4.ip_local_port_range", "1024 65533"))
 	n.apply()
-	exceed(lb.XDPNATNoPort, "of the 2 source ports")
+	exceed(terms.XDPNATNoPort, "of the 2 source ports")
 	s.check(n.ns.Sysctl("net.ipv4.ip_local_reserved_ports", "20000-29999"))
 	n.options.NATFlows = 16
 	n.restart()
-	exceed(lb.XDPNATFull, "fastpath.nat_flows")
+	exceed(terms.XDPNATFull, "fastpath.nat_flows")
 }
 
 // narrow lowers the MTU of a route, which the hosts at its ends learn only by ICMP.
@@ -327,7 +328,7 @@ func TestPathMTUDiscoveryWorksThroughNAT(t *testing.T) {
 			narrow(s)
 			s.steer(s.only(s.nodes[1]))
 			s.exchange(slices.DeleteFunc(s.flows(), func(e *l4test.Echo) bool { return !isTCP(e) }), 50_000)
-			if got := s.nodes[0].count(lb.XDPICMPTooBig); got != 0 {
+			if got := s.nodes[0].count(terms.XDPICMPTooBig); got != 0 {
 				t.Errorf("%d segments exceeded the tunnel despite the limit of the MSS", got)
 			}
 		})
@@ -345,7 +346,7 @@ func TestClientsOfNATNoticeAClosedPort(t *testing.T) {
 			t.Errorf("TCP: %v; UDP: %v", tcp, udp)
 		}
 	}
-	if got := s.nodes[0].count(lb.XDPNATReply); got < 4 {
+	if got := s.nodes[0].count(terms.XDPNATReply); got < 4 {
 		t.Errorf("%d errors came from the backend, want 4", got)
 	}
 }

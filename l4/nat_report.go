@@ -6,22 +6,22 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // NATFlows returns the number of open NAT flows on this node, for each backend that has any. If Apply has changed the
 // maps since the flows were last counted, they are counted again. A drain therefore cannot miss a flow.
-func (d *Datapath) NATFlows() map[lb.BackendID]int {
+func (d *Datapath) NATFlows() map[terms.BackendID]int {
 	if d.flows.capacity() == 0 {
 		return nil
 	}
 	open := d.flows.currentCounts().open
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	flows := map[lb.BackendID]int{}
+	flows := map[terms.BackendID]int{}
 	d.eachNATBackend(func(_ steering.SteeredService, b steering.SteeredBackend, number uint32) {
 		if open[number] > 0 {
 			flows[b.ID] += open[number]
@@ -111,7 +111,7 @@ func stateOf(e *bpf.NATEntry) string {
 		return "without a reply from the backend"
 	case e.ClientFIN || e.BackendFIN:
 		return "half-closed"
-	case e.Established || lb.Protocol(e.Other.Protocol) == lb.UDP:
+	case e.Established || terms.Protocol(e.Other.Protocol) == terms.UDP:
 		return "established"
 	}
 	return "half-open"

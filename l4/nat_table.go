@@ -14,9 +14,9 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const (
@@ -271,7 +271,7 @@ func keyOfTuple(t steering.Tuple) *bpf.NATTuple {
 
 func tupleOfKey(key *bpf.NATTuple) steering.Tuple {
 	return steering.Tuple{
-		Protocol: lb.Protocol(key.Protocol),
+		Protocol: terms.Protocol(key.Protocol),
 		Src:      netip.AddrPortFrom(key.Src.Addr(), binary.BigEndian.Uint16(key.Sport[:])),
 		Dst:      netip.AddrPortFrom(key.Dst.Addr(), binary.BigEndian.Uint16(key.Dport[:])),
 	}

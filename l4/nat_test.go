@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A natRig runs the program of NAT services with one backend, b1:8080, and one source port, 2000.
@@ -182,13 +183,13 @@ func TestAHalfOpenOrClosedNATFlowKeepsItsOwnSegmentsOnly(t *testing.T) {
 	}
 	r.segment(40000, 0, "S", first, 0)
 	r.segment(0, 2000, "SA", 500, 0)
-	expect("half-open", 0, lb.XDPFound)
-	expect("half-open", newer, lb.XDPConverging)
+	expect("half-open", 0, terms.XDPFound)
+	expect("half-open", newer, terms.XDPConverging)
 	r.segment(40000, 0, "A", 0, 501)
-	expect("established, within a large window", newer, lb.XDPFound)
+	expect("established, within a large window", newer, terms.XDPFound)
 	r.segment(40000, 0, "R", 0, 0)
-	expect("closed", first, lb.XDPFound)
-	expect("closed", newer, lb.XDPConverging)
+	expect("closed", first, terms.XDPFound)
+	expect("closed", newer, terms.XDPConverging)
 }
 
 func TestThePortOfAnExpiredNATFlowIsReusedWithoutASweep(t *testing.T) {
@@ -234,7 +235,7 @@ func TestALaterFragmentToTheNodeIsNoTunnelPacket(t *testing.T) {
 	ip := ip4(b1, src4.String(), layers.IPProtocolUDP)
 	ip.FragOffset = 185
 	if _, reason, _ := newRig(t, edge1).apply(steeringOf(edge1)).run(frame(eth(v4), ip, udp(1, bpf.TunnelPort),
-		data(30))); reason != lb.XDPNotVIP {
+		data(30))); reason != terms.XDPNotVIP {
 		t.Errorf("a fragment whose data resembles the tunnel port: %s", reason)
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/gopacket/gopacket"
 	"github.com/gopacket/gopacket/layers"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 var (
@@ -74,7 +74,7 @@ func TestARPRequestsForAVIPAreAnsweredInTheKernel(t *testing.T) {
 	r := newReplyingRig(t)
 	for _, sender := range []string{"192.0.2.77", "0.0.0.0"} { // a host, and a probe of a host without an address
 		verdict, reason, out := r.control(arpRequest(sender, "192.0.2.10"))
-		if verdict != tcRedirect || reason != lb.XDPNeighbourReply {
+		if verdict != tcRedirect || reason != terms.XDPNeighbourReply {
 			t.Fatalf("verdict %d for %s", verdict, reason)
 		}
 		p := gopacket.NewPacket(out, layers.LayerTypeEthernet, gopacket.Default)
@@ -106,7 +106,7 @@ func TestSolicitationsForAVIPAreAnsweredInTheKernel(t *testing.T) {
 			net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}, 0x20},
 	} {
 		verdict, reason, out := r.control(solicitation(c.sender, c.to, "2001:db8::10", c.options...))
-		if verdict != tcRedirect || reason != lb.XDPNeighbourReply {
+		if verdict != tcRedirect || reason != terms.XDPNeighbourReply {
 			t.Errorf("%s: verdict %d for %s", c.name, verdict, reason)
 			continue
 		}

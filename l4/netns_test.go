@@ -23,6 +23,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
@@ -113,7 +114,7 @@ func (s *site) addNode(i int, pins string) {
 	s.connect(s.router, name, n.ns, i, s.mtu)
 	n.member = steering.Member{Name: name, Boot: steering.BootID{byte(i)}, Address: prefix("10.0.%d.2/24", i).Addr(), Weight: slots}
 	n.options = l4.Options{
-		Mode: lb.FastpathNative, Required: true, Interfaces: []string{"eth0"}, Address: n.member.Address,
+		Mode: terms.FastpathNative, Required: true, Interfaces: []string{"eth0"}, Address: n.member.Address,
 		Pins: filepath.Join(pins, name), RunDir: s.t.TempDir(), Log: slog.New(slog.DiscardHandler),
 	}
 	l4.BorrowPrograms(s.t, &n.options)
@@ -239,7 +240,7 @@ func (s *site) steer(sets ...[]steering.Member) {
 	for _, n := range s.nodes {
 		n.steering.Self, n.steering.Epochs = n.member.Name, epochs
 		n.steering.Seed, n.steering.Tags = [16]byte{7}, []uint32{42}
-		n.steering.VIPs = []steering.VIP{{Addr: vip4.Addr(), Port: 80, Protocol: lb.TCP}, {Addr: vip6.Addr(), Port: 80, Protocol: lb.TCP}}
+		n.steering.VIPs = []steering.VIP{{Addr: vip4.Addr(), Port: 80, Protocol: terms.TCP}, {Addr: vip6.Addr(), Port: 80, Protocol: terms.TCP}}
 		n.apply()
 	}
 	for _, n := range s.nodes {
@@ -359,10 +360,10 @@ func TestAConnectionThroughAnotherNode(t *testing.T) {
 		}
 		c.echo()
 	}
-	if n := ingress.count(lb.XDPSent); n < 8 {
+	if n := ingress.count(terms.XDPSent); n < 8 {
 		t.Errorf("the ingress sent %d packets on", n)
 	}
-	if sent, got := ingress.count(lb.XDPSent), owner.count(lb.XDPReceived); got != sent {
+	if sent, got := ingress.count(terms.XDPSent), owner.count(terms.XDPReceived); got != sent {
 		t.Errorf("%d packets were sent, %d received", sent, got)
 	}
 }
@@ -380,7 +381,7 @@ func TestTheMSSLeavesRoomForTheTunnelHeader(t *testing.T) {
 	for _, vip := range []netip.AddrPort{vip4, vip6} {
 		s.dial(vip).echo()
 	}
-	if n := ingress.count(lb.XDPTooBig); n != 0 {
+	if n := ingress.count(terms.XDPTooBig); n != 0 {
 		t.Errorf("%d packets were too big", n)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // The kernel suspends GRO on an interface with a generic XDP program, but not on the network cards below that
@@ -87,7 +88,7 @@ func (d *Datapath) cardsBelowGenericXDP() (cards []netlink.Link) {
 	}
 	for index, mode := range d.placed.modes {
 		l := d.host.At(index)
-		if !forwards || mode != lb.FastpathGeneric || l == nil {
+		if !forwards || mode != terms.FastpathGeneric || l == nil {
 			continue
 		}
 		for _, card := range d.host.Cards(l) {
@@ -116,7 +117,7 @@ func (d *Datapath) suspectGRO(l netlink.Link) error {
 	}
 	var count uint64
 	for i, n := range sums {
-		if reason := lb.Reason(bpf.Reasons[i].Name); reason == lb.XDPTooBig || reason == lb.XDPICMPTooBig {
+		if reason := lb.Reason(bpf.Reasons[i].Name); reason == terms.XDPTooBig || reason == terms.XDPICMPTooBig {
 			count += n
 		}
 	}

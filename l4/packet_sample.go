@@ -15,6 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A PacketSample is a packet that the programs received, together with the programs' verdict.
@@ -65,7 +66,7 @@ const dropEvery = time.Minute
 
 // A dropReporter turns samples of dropped packets into events.
 type dropReporter struct {
-	note     func(lb.Event)
+	note     func(terms.Event)
 	total    func() ([]uint64, error) // the counter of each reason
 	reported map[lb.Reason]time.Time
 	counted  map[lb.Reason]uint64 // the counter at the last event
@@ -88,7 +89,7 @@ func (t *dropReporter) add(s PacketSample, now time.Time) {
 		}
 		t.counted[s.Reason] = totals[i]
 	}
-	t.note(lb.Event{Time: s.At.UTC(), Kind: "packet.dropped", Subject: packet.to, Reason: s.Reason, Detail: detail})
+	t.note(terms.Event{Time: s.At.UTC(), Kind: "packet.dropped", Subject: packet.to, Reason: s.Reason, Detail: detail})
 }
 
 // runDrops reports dropped packets until the ring is closed.

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -60,7 +61,7 @@ func TestDroppedPacketsAreSampled(t *testing.T) {
 	bad := segment("SF")
 	r.run(bad)
 	seen := drops()
-	if len(seen) != 1 || seen[0].Verdict != "drop" || seen[0].Reason != lb.XDPBadFlags ||
+	if len(seen) != 1 || seen[0].Verdict != "drop" || seen[0].Reason != terms.XDPBadFlags ||
 		!bytes.Equal(seen[0].Frame, bad) || seen[0].Length != len(bad) {
 		t.Fatalf("of a packet that was sent and one that was dropped is shown %+v", seen)
 	}
@@ -85,22 +86,22 @@ func TestDroppedPacketsAreSampled(t *testing.T) {
 }
 
 func TestEachReasonHasOneEventPerMinute(t *testing.T) {
-	var events []lb.Event
+	var events []terms.Event
 	counts := make([]uint64, len(bpf.Reasons))
-	reporter := dropReporter{func(e lb.Event) { events = append(events, e) },
+	reporter := dropReporter{func(e terms.Event) { events = append(events, e) },
 		func() ([]uint64, error) { return counts, nil }, map[lb.Reason]time.Time{}, map[lb.Reason]uint64{}}
 	begin := time.Now()
 	for i := range 3 * 60 {
 		now := begin.Add(time.Duration(i) * time.Second)
-		counts[reasonIndex(lb.XDPBadFlags)] += 100
-		reporter.add(PacketSample{At: now, Reason: lb.XDPBadFlags, Frame: segment("SF")}, now)
-		reporter.add(PacketSample{At: now, Reason: lb.XDPFragment, Frame: segment("A")}, now)
+		counts[reasonIndex(terms.XDPBadFlags)] += 100
+		reporter.add(PacketSample{At: now, Reason: terms.XDPBadFlags, Frame: segment("SF")}, now)
+		reporter.add(PacketSample{At: now, Reason: terms.XDPFragment, Frame: segment("A")}, now)
 	}
 	if len(events) != 6 {
 		t.Fatalf("%d events in three minutes about two reasons: %v", len(events), events)
 	}
 	want := "dropped tcp 198.51.100.7:40000 > 192.0.2.10:80 [FS]"
-	if e := events[0]; e.Kind != "packet.dropped" || e.Subject != "192.0.2.10:80" || e.Reason != lb.XDPBadFlags || e.Detail != want {
+	if e := events[0]; e.Kind != "packet.dropped" || e.Subject != "192.0.2.10:80" || e.Reason != terms.XDPBadFlags || e.Detail != want {
 		t.Errorf("the first is %+v", e)
 	}
 	if e := events[2]; e.Detail != want+"; 6000 packets for this reason in the last 1m0s" {
@@ -171,13 +172,13 @@ func TestACaptureMatchesItsFilter(t *testing.T) {
 		{"everything", Capture{}, "syn bad six tagged tunnel udp icmp other options arp"},
 		{"a VIP's port", Capture{Dst: address("192.0.2.10:80")}, "syn bad tagged tunnel icmp"},
 		{"an address", Capture{Dst: address("192.0.2.10")}, "syn bad tagged tunnel udp icmp"},
-		{"an IPv6 VIP behind options", Capture{Dst: address("[2001:db8::10]:80"), Protocol: lb.TCP}, "six options"},
-		{"a flow", Capture{Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: lb.TCP},
+		{"an IPv6 VIP behind options", Capture{Dst: address("[2001:db8::10]:80"), Protocol: terms.TCP}, "six options"},
+		{"a flow", Capture{Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: terms.TCP},
 			"syn bad tagged tunnel icmp"},
 		{"a client", Capture{Src: address("198.51.100.7")}, "syn bad tagged tunnel other icmp"},
-		{"UDP", Capture{Protocol: lb.UDP}, "tunnel udp icmp"},
+		{"UDP", Capture{Protocol: terms.UDP}, "tunnel udp icmp"},
 		{"dropped packets", Capture{Verdict: "drop"}, "bad"},
-		{"a reason", Capture{Reason: lb.XDPReceived}, "tunnel"},
+		{"a reason", Capture{Reason: terms.XDPReceived}, "tunnel"},
 		{"another port", Capture{Dst: address("192.0.2.10:81")}, "icmp"},
 	} {
 		c.capture.Packets, c.capture.For, c.capture.Snaplen = 100, time.Minute, 256
@@ -204,7 +205,7 @@ func TestACaptureMatchesItsFilter(t *testing.T) {
 	// The sample is short, but the filter compares the complete headers, without remains of
 	// an earlier packet.
 	narrow := Capture{
-		Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: lb.TCP, Packets: 100, For: time.Minute, Snaplen: 64,
+		Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: terms.TCP, Packets: 100, For: time.Minute, Snaplen: 64,
 	}
 	r.Filter.Put(uint32(0), narrow.filter())
 	other := frame(eth(v4), ip4("198.51.100.8", "192.0.2.10", layers.IPProtocolTCP), tcp(40001, 80, "S"), data(10))
@@ -265,7 +266,7 @@ func TestOtherToolsReadCaptures(t *testing.T) {
 	at := time.Unix(1_700_000_000, 123456789)
 	for i, f := range [][]byte{segment("S"), segment6("SF"), segment("A")[:61]} {
 		s := PacketSample{
-			At: at, Verdict: verdicts[1+i], action: uint64(1 + i), Reason: lb.XDPBadFlags, Ifindex: 3 + i%2, Length: 100, Frame: f,
+			At: at, Verdict: verdicts[1+i], action: uint64(1 + i), Reason: terms.XDPBadFlags, Ifindex: 3 + i%2, Length: 100, Frame: f,
 		}
 		if err := p.Write(s); err != nil {
 			t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -30,11 +31,11 @@ var (
 	edge1  = steering.Member{Name: "edge-1", Boot: steering.BootID{1}, Address: netip.MustParseAddr("10.0.0.1"), Weight: 4}
 	edge2  = steering.Member{Name: "edge-2", Boot: steering.BootID{2}, Address: netip.MustParseAddr("10.0.0.2"), Weight: 4}
 	edge3  = steering.Member{Name: "edge-3", Boot: steering.BootID{3}, Address: netip.MustParseAddr("10.0.0.3"), Weight: 4}
-	vip4   = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: lb.TCP}
-	vip6   = steering.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 80, Protocol: lb.TCP}
-	dns    = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 53, Protocol: lb.UDP}
-	any4   = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Protocol: lb.TCP}
-	local  = steering.VIP{Addr: netip.MustParseAddr("127.0.0.1"), Protocol: lb.TCP}
+	vip4   = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: terms.TCP}
+	vip6   = steering.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 80, Protocol: terms.TCP}
+	dns    = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 53, Protocol: terms.UDP}
+	any4   = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Protocol: terms.TCP}
+	local  = steering.VIP{Addr: netip.MustParseAddr("127.0.0.1"), Protocol: terms.TCP}
 	seed   = [16]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
 	macs   = [2][6]byte{{2, 0, 0, 0, 0, 2}, {2, 0, 0, 0, 0, 1}}
 	fabric = uint32(7) // the interface towards the peers

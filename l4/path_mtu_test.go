@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // complaint is the ICMP error of a router for a packet that exceeded its MTU. It quotes the
@@ -63,19 +64,19 @@ func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
 			return 0
 		}()
 		_, reason, sent := r.run(long(1500))
-		if reason != lb.XDPSent {
+		if reason != terms.XDPSent {
 			t.Fatalf("%s: %s", c.sentence, reason)
 		}
-		if verdict, reason, _ := r.run(complaint(sent, 1450, c.quoted)); verdict != drop || reason != lb.XDPLearned {
+		if verdict, reason, _ := r.run(complaint(sent, 1450, c.quoted)); verdict != drop || reason != terms.XDPLearned {
 			t.Errorf("%s: a router with an MTU of 1450: verdict %d for %s", c.sentence, verdict, reason)
 		}
 		// The limit applies at once, and the client receives it.
 		verdict, reason, out := r.run(long(1500))
-		if verdict != redirect || reason != lb.XDPICMPTooBig {
+		if verdict != redirect || reason != terms.XDPICMPTooBig {
 			t.Fatalf("%s: the client's next packet: verdict %d for %s", c.sentence, verdict, reason)
 		}
 		checkTooBig(t, c.sentence, long(1500), out, 14, 1450-c.overhead)
-		if _, reason, _ := r.run(long(1450 - c.overhead)); reason != lb.XDPSent {
+		if _, reason, _ := r.run(long(1450 - c.overhead)); reason != terms.XDPSent {
 			t.Errorf("%s: a packet of the reported size: %s", c.sentence, reason)
 		}
 		// Refreshes of the next hops keep it for ten minutes.
@@ -95,7 +96,7 @@ func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
 		}
 		// A reported MTU below the minimum counts as the minimum.
 		_, _, sent = r.run(long(1450 - c.overhead))
-		if _, reason, _ := r.run(complaint(sent, 68, c.quoted)); reason != lb.XDPLearned {
+		if _, reason, _ := r.run(complaint(sent, 68, c.quoted)); reason != terms.XDPLearned {
 			t.Errorf("%s: an MTU of 68: %s", c.sentence, reason)
 		}
 		if got := r.path(index).MTU; int(got) != c.least {
@@ -125,28 +126,28 @@ func TestICMPWithoutTheTagIsIgnored(t *testing.T) {
 		verdict  uint32
 		reason   lb.Reason
 	}{
-		{"another tag", with(good, quoted+20+8+8, 0xff), drop, lb.XDPBadTag},
-		{"a router that quotes eight bytes only, so no tag", complaint(sent, 1300, 28), pass, lb.XDPNotVIP},
-		{"about a service's GUE, which has no tag", with(complaint(stranger, 1300, 548), quoted+20+8+8, 0xff), pass, lb.XDPNotVIP},
-		{"about a packet to an unknown address", complaint(stranger, 1300, 548), drop, lb.XDPUnknownSender},
-		{"about a packet of another address", with(good, quoted+15, 77), pass, lb.XDPNotVIP},
-		{"about another port", with(good, quoted+22, 77), pass, lb.XDPNotVIP},
-		{"the packet would have fitted", complaint(sent, 1500, 548), pass, lb.XDPNotVIP},
-		{"host unreachable", with(good, 14+20+1, 1), pass, lb.XDPNotVIP},
+		{"another tag", with(good, quoted+20+8+8, 0xff), drop, terms.XDPBadTag},
+		{"a router that quotes eight bytes only, so no tag", complaint(sent, 1300, 28), pass, terms.XDPNotVIP},
+		{"about a service's GUE, which has no tag", with(complaint(stranger, 1300, 548), quoted+20+8+8, 0xff), pass, terms.XDPNotVIP},
+		{"about a packet to an unknown address", complaint(stranger, 1300, 548), drop, terms.XDPUnknownSender},
+		{"about a packet of another address", with(good, quoted+15, 77), pass, terms.XDPNotVIP},
+		{"about another port", with(good, quoted+22, 77), pass, terms.XDPNotVIP},
+		{"the packet would have fitted", complaint(sent, 1500, 548), pass, terms.XDPNotVIP},
+		{"host unreachable", with(good, 14+20+1, 1), pass, terms.XDPNotVIP},
 		{"a ping to the node", frame(eth(v4), ip4(client4, "10.0.0.1", layers.IPProtocolICMPv4),
-			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), pass, lb.XDPNotVIP},
+			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), pass, terms.XDPNotVIP},
 	} {
 		if verdict, reason, out := r.run(c.frame); verdict != c.verdict || reason != c.reason ||
 			verdict == pass && !bytes.Equal(out, c.frame) {
 			t.Errorf("%s: verdict %d for %s, want %d for %s", c.sentence, verdict, reason, c.verdict, c.reason)
 		}
 	}
-	if _, reason, _ := r.run(big); reason != lb.XDPSent {
+	if _, reason, _ := r.run(big); reason != terms.XDPSent {
 		t.Errorf("the packet is sent no more: %s", reason)
 	}
 	deaf := steeringOf(edge1, only(edge2))
 	deaf.Tags = nil
-	if _, reason, _ := r.apply(deaf).run(good); reason != lb.XDPBadTag {
+	if _, reason, _ := r.apply(deaf).run(good); reason != terms.XDPBadTag {
 		t.Errorf("without a tag of our own: %s", reason)
 	}
 }
@@ -166,15 +167,15 @@ func TestAHopReportsASmallMTUToTheSenderOfTheTunnel(t *testing.T) {
 	})
 	_, _, sent := ingress.run(big)
 	verdict, reason, tooBig := hop.run(sent)
-	if verdict != redirect || reason != lb.XDPICMPTooBig {
+	if verdict != redirect || reason != terms.XDPICMPTooBig {
 		t.Fatalf("the hop: verdict %d for %s", verdict, reason)
 	}
 	checkTooBig(t, "the hop", sent, tooBig, 14, 1450)
-	if verdict, reason, _ := ingress.run(tooBig); verdict != drop || reason != lb.XDPLearned {
+	if verdict, reason, _ := ingress.run(tooBig); verdict != drop || reason != terms.XDPLearned {
 		t.Errorf("the node that sent the tunnel: verdict %d for %s", verdict, reason)
 	}
 	verdict, reason, out := ingress.run(big)
-	if verdict != redirect || reason != lb.XDPICMPTooBig {
+	if verdict != redirect || reason != terms.XDPICMPTooBig {
 		t.Fatalf("the client's next packet: verdict %d for %s", verdict, reason)
 	}
 	checkTooBig(t, "the client", big, out, 14, 1450-48)
@@ -182,7 +183,7 @@ func TestAHopReportsASmallMTUToTheSenderOfTheTunnel(t *testing.T) {
 		gopacket.Payload(frame(ip4("192.0.2.10", client4, layers.IPProtocolTCP), tcp(80, 40000, "A"), data(1400))))
 	ingress.ways(func(*bpf.Peer) {})
 	_, _, sent = ingress.run(icmp)
-	if verdict, reason, _ := hop.run(sent); verdict != drop || reason != lb.XDPTooBig {
+	if verdict, reason, _ := hop.run(sent); verdict != drop || reason != terms.XDPTooBig {
 		t.Errorf("an ICMP error caused an ICMP error: verdict %d for %s", verdict, reason)
 	}
 }

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A PathProber tests whether backends receive the packets of services without NAT. It sends a SYN to the VIP the same
@@ -131,12 +131,12 @@ func (p *PathProber) judge(ctx context.Context, probe pathProbe, r probeReply, m
 }
 
 // sendsDatagram reports whether the probe tests a UDP port.
-func (p pathProbe) sendsDatagram() bool { return p.VIP.Protocol == lb.UDP && p.VIP.Port != 0 }
+func (p pathProbe) sendsDatagram() bool { return p.VIP.Protocol == terms.UDP && p.VIP.Port != 0 }
 
 // needsListener reports whether the probe goes to the TCP port that clients use. Such a probe succeeds only if a server
 // listens on that port. For any other probe, every reply counts as a success, because even an RST shows that the
 // backend receives packets for the VIP.
-func (p pathProbe) needsListener() bool { return p.VIP.Protocol == lb.TCP && p.VIP.Port != 0 }
+func (p pathProbe) needsListener() bool { return p.VIP.Protocol == terms.TCP && p.VIP.Port != 0 }
 
 // refusal returns the error for a closed port.
 func (p pathProbe) refusal() error {

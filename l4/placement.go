@@ -8,15 +8,15 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // placement describes where the programs run.
 type placement struct {
-	modes    map[int]lb.FastpathMode // mode of the XDP program, keyed by interface index
-	finders  map[int]bool            // indexes of the interfaces with the program of bpf/neighbour.c
+	modes    map[int]terms.FastpathMode // mode of the XDP program, keyed by interface index
+	finders  map[int]bool               // indexes of the interfaces with the program of bpf/neighbour.c
 	links    map[uint32]bpf.Link
 	problems []string
 	byKernel bool // the kernel, not XDP, sends all frames to peers and backends
@@ -26,7 +26,7 @@ type placement struct {
 // programs from all other interfaces. Attachments that are already right are left alone.
 func (d *Datapath) place() {
 	inlets, before := d.inlets(), d.placed
-	d.placed = placement{modes: map[int]lb.FastpathMode{}, finders: map[int]bool{}}
+	d.placed = placement{modes: map[int]terms.FastpathMode{}, finders: map[int]bool{}}
 	candidates := map[int]bool{}
 	for _, in := range inlets {
 		if in.link == nil {
@@ -101,32 +101,32 @@ func (d *Datapath) lowestFirst(a, b inlet) int {
 
 // placeAt attaches the XDP program so that the program sees an inlet's packets. It returns the resulting mode, and an
 // explanation if the mode is not native or the program runs on another interface.
-func (d *Datapath) placeAt(in inlet) (lb.FastpathMode, string) {
+func (d *Datapath) placeAt(in inlet) (terms.FastpathMode, string) {
 	l := in.link
 	if why := cmp.Or(unfit(d.host, l), d.hiddenByVRF(l)); why != "" {
-		return lb.FastpathOff, why
+		return terms.FastpathOff, why
 	}
 	if lower := d.placed.below(d.host, l, in.named); lower != nil {
 		return d.placed.modes[lower.Attrs().Index], "the program runs on " + lower.Attrs().Name
 	}
-	if trunk := trunkOf(d.host, l); trunk != nil && d.options.Mode != lb.FastpathGeneric && attachedMode(l.Attrs()) == lb.FastpathOff {
+	if trunk := trunkOf(d.host, l); trunk != nil && d.options.Mode != terms.FastpathGeneric && attachedMode(l.Attrs()) == terms.FastpathOff {
 		if why := unfit(d.host, trunk); why != "" {
-			return lb.FastpathOff, why
+			return terms.FastpathOff, why
 		}
-		if d.placeOn(trunk, lb.FastpathNative).mode == lb.FastpathNative {
-			return lb.FastpathNative, "the program runs on " + trunk.Attrs().Name
+		if d.placeOn(trunk, terms.FastpathNative).mode == terms.FastpathNative {
+			return terms.FastpathNative, "the program runs on " + trunk.Attrs().Name
 		}
 	}
 	result := d.placeOn(l, d.options.Mode)
 	return result.mode, result.why
 }
 
-func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
+func (d *Datapath) placeOn(l netlink.Link, mode terms.FastpathMode) attempt {
 	index := l.Attrs().Index
 	last, tried := d.attach.tried[index]
-	lost := tried && last.mode != lb.FastpathOff && attachedMode(l.Attrs()) == lb.FastpathOff
+	lost := tried && last.mode != terms.FastpathOff && attachedMode(l.Attrs()) == terms.FastpathOff
 	result := d.attach.attachXDP(d.host, l, mode, d.kernel)
-	if result.mode == lb.FastpathOff {
+	if result.mode == terms.FastpathOff {
 		return result
 	}
 	d.placed.modes[index] = result.mode

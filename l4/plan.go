@@ -10,9 +10,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A Steering may fill at most half of each map. The reason is that during Apply, a map holds the entries of both the
@@ -180,7 +180,7 @@ func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tab
 
 // bindKey returns the map key for a listening address. 0.0.0.0 stands for every IPv4 address, and :: for every address.
 func bindKey(b netip.AddrPort) bpf.BindKey {
-	return bpf.BindKey{Address: bpf.AddressOf(b.Addr()), Port: b.Port(), Protocol: uint8(lb.TCP)}
+	return bpf.BindKey{Address: bpf.AddressOf(b.Addr()), Port: b.Port(), Protocol: uint8(terms.TCP)}
 }
 
 // planRows numbers the peers, and writes the rows with these numbers.
@@ -384,7 +384,7 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 			// IP fragments that carry no port are treated as if they were sent to the port in AnyUDP. QUIC ports drop
 			// fragments, so any other UDP port is preferred.
 			value.AnyUDP = cmp.Or(value.AnyUDP, port.Port)
-		case v.Protocol == lb.UDP:
+		case v.Protocol == terms.UDP:
 			value.AnyUDP = port.Port
 		default:
 			value.AnyTCP = port.Port

@@ -7,9 +7,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // backend is the part of a backend's map entry that the planner decides. The next hop is filled in separately.
@@ -117,7 +117,7 @@ func numbersOf(have tables) map[steering.VIP]uint32 {
 		for _, p := range ports.Port[:ports.Ports] {
 			if p.Service != 0 {
 				numbers[steering.VIP{
-					Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: lb.Protocol(p.Protocol),
+					Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: terms.Protocol(p.Protocol),
 				}] = uint32(p.Service)
 			}
 		}

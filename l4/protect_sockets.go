@@ -7,14 +7,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // protectSockets attaches the socket filter in bpf/protect_socket.c to each protected listener, unless XDP already
 // checks that listener's packets. It removes the filter from all other sockets.
 func (d *Datapath) protectSockets() error {
-	hasXDP := slices.ContainsFunc(d.report.Interfaces, func(i InterfaceReport) bool { return i.Mode != lb.FastpathOff })
+	hasXDP := slices.ContainsFunc(d.report.Interfaces, func(i InterfaceReport) bool { return i.Mode != terms.FastpathOff })
 	for _, b := range d.steering.Binds {
 		var err error
 		if d.kernel != nil && slices.Contains(d.steering.Protected, b.Bind) && !(hasXDP && d.isVIP(b.Bind.Addr())) {

@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -46,7 +47,7 @@ func TestABlockOfAllIPv6SourcesMatchesNoIPv4Source(t *testing.T) {
 		frame(eth(v4), ip4("198.51.100.7", "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 80, "S"), data(10)),
 		frame(eth(v6), ip6("2001:db8:1::7", "2001:db8::10", layers.IPProtocolTCP), tcp(40000, 80, "S"), data(10)),
 	})
-	if seen[lb.XDPBlocked] != 1 {
+	if seen[terms.XDPBlocked] != 1 {
 		t.Errorf("got %v, want one blocked packet", seen)
 	}
 }
@@ -73,13 +74,13 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 		verdict  uint32
 		reason   lb.Reason
 	}{
-		{"a blocked network", from("198.51.100.8", "A"), drop, lb.XDPBlocked},
-		{"the longest prefix counts", from("198.51.100.7", "A"), pass, lb.XDPLocal},
-		{"another network", from("203.0.113.1", "A"), pass, lb.XDPLocal},
-		{"a blocked IPv6 network", from6("2001:db8:bad::1"), drop, lb.XDPBlocked},
-		{"another IPv6 network", from6("2001:db8:900d::1"), pass, lb.XDPLocal},
+		{"a blocked network", from("198.51.100.8", "A"), drop, terms.XDPBlocked},
+		{"the longest prefix counts", from("198.51.100.7", "A"), pass, terms.XDPLocal},
+		{"another network", from("203.0.113.1", "A"), pass, terms.XDPLocal},
+		{"a blocked IPv6 network", from6("2001:db8:bad::1"), drop, terms.XDPBlocked},
+		{"another IPv6 network", from6("2001:db8:900d::1"), pass, terms.XDPLocal},
 		{"no VIP: sources are not blocked there",
-			frame(eth(v4), ip4("198.51.100.8", "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "S")), pass, lb.XDPNotVIP},
+			frame(eth(v4), ip4("198.51.100.8", "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "S")), pass, terms.XDPNotVIP},
 	} {
 		if verdict, reason, _ := r.run(c.frame); verdict != c.verdict || reason != c.reason {
 			t.Errorf("%s: verdict %d for %s, want %d for %s", c.sentence, verdict, reason, c.verdict, c.reason)
@@ -97,15 +98,15 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 		return r.reasons(frames)
 	}
 	syns := count(35, func(int) []byte { return from("203.0.113.2", "S") })
-	if syns[lb.XDPLocal] < 10 || syns[lb.XDPLocal] > 20 || syns[lb.XDPSynLimited] < 10 {
+	if syns[terms.XDPLocal] < 10 || syns[terms.XDPLocal] > 20 || syns[terms.XDPSynLimited] < 10 {
 		t.Errorf("10 SYNs a second: %v", syns)
 	}
 	packets := count(100, func(int) []byte { return from("203.0.113.3", "A") })
-	if packets[lb.XDPLocal] < 40 || packets[lb.XDPLocal] > 80 || packets[lb.XDPRateLimited] < 20 {
+	if packets[terms.XDPLocal] < 40 || packets[terms.XDPLocal] > 80 || packets[terms.XDPRateLimited] < 20 {
 		t.Errorf("40 packets a second: %v", packets)
 	}
 	wide := count(100, func(i int) []byte { return from6(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 15: byte(i)}).String()) })
-	if wide[lb.XDPRateLimited] < 20 {
+	if wide[terms.XDPRateLimited] < 20 {
 		t.Errorf("addresses of one IPv6 /64 count together: %v", wide)
 	}
 	for _, bits := range []int{64, 56} {
@@ -114,21 +115,21 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 		home := count(100, func(i int) []byte {
 			return from6(netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 6: 1, 7: byte(i)}).String())
 		})
-		if limited := home[lb.XDPRateLimited] > 0; limited != (bits == 56) {
+		if limited := home[terms.XDPRateLimited] > 0; limited != (bits == 56) {
 			t.Errorf("100 networks of one /56, with a /%d as a source: %v", bits, home)
 		}
 	}
 	exempt := count(100, func(int) []byte { return from("198.51.100.7", "S") })
-	if exempt[lb.XDPLocal] != 100 {
+	if exempt[terms.XDPLocal] != 100 {
 		t.Errorf("an exempt source was limited: %v", exempt)
 	}
 	if many := count(60, func(i int) []byte {
 		return from(netip.AddrFrom4([4]byte{203, 0, 114, byte(i)}).String(), "S")
-	}); many[lb.XDPLocal] != 60 {
+	}); many[terms.XDPLocal] != 60 {
 		t.Errorf("others have limits of their own: %v", many)
 	}
 	r.apply(steeringOf(edge1))
-	if _, reason, _ := r.run(from("198.51.100.8", "A")); reason != lb.XDPLocal {
+	if _, reason, _ := r.run(from("198.51.100.8", "A")); reason != terms.XDPLocal {
 		t.Errorf("without a rule: %s", reason)
 	}
 }
@@ -170,7 +171,7 @@ func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
 		r.apply(c.steering).reachAll(func(b *bpf.Backend) { b.MTU = 1500 })
 		r.ways(func(p *bpf.Peer) { p.MTU = 1500 })
 		verdict, reason, out := r.run(c.frame)
-		if verdict != redirect || reason != lb.XDPICMPTooBig {
+		if verdict != redirect || reason != terms.XDPICMPTooBig {
 			t.Errorf("%s: verdict %d for %s", c.sentence, verdict, reason)
 			continue
 		}
@@ -179,14 +180,14 @@ func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
 	quoted := frame(ip4("192.0.2.10", client4, layers.IPProtocolTCP), tcp(80, 40000, "A"), data(1400))
 	err := frame(eth(v4), ip4("203.0.113.1", "192.0.2.10", layers.IPProtocolICMPv4),
 		&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, gopacket.Payload(quoted))
-	if verdict, reason, _ := r.run(err); verdict != drop || reason != lb.XDPTooBig {
+	if verdict, reason, _ := r.run(err); verdict != drop || reason != terms.XDPTooBig {
 		t.Errorf("an ICMP error that is too big: verdict %d for %s, but these must cause no message", verdict, reason)
 	}
 	reported := 0
 	for range 2000 {
-		if _, reason, _ := r.run(long(web4)); reason == lb.XDPICMPTooBig {
+		if _, reason, _ := r.run(long(web4)); reason == terms.XDPICMPTooBig {
 			reported++
-		} else if reason != lb.XDPTooBig {
+		} else if reason != terms.XDPTooBig {
 			t.Fatalf("dropped for %s", reason)
 		}
 	}

@@ -15,11 +15,12 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/quicid"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 var (
-	quic4      = steering.VIP{Addr: vip4.Addr, Port: 443, Protocol: lb.UDP}
-	quic6      = steering.VIP{Addr: vip6.Addr, Port: 443, Protocol: lb.UDP}
+	quic4      = steering.VIP{Addr: vip4.Addr, Port: 443, Protocol: terms.UDP}
+	quic6      = steering.VIP{Addr: vip6.Addr, Port: 443, Protocol: terms.UDP}
 	quicSecret = []byte("the secret of the tests")
 )
 
@@ -79,14 +80,14 @@ func TestQUICPacketsGoToTheNodeInTheirID(t *testing.T) {
 		to       steering.Member
 		reason   lb.Reason
 	}{
-		{"a short header of this node", shortHeader(idOf(edge1)), edge1, lb.XDPQUICLocal},
-		{"a long header of this node", longHeader(idOf(edge1)), edge1, lb.XDPQUICLocal},
-		{"a short header of a node that drains", shortHeader(idOf(edge3)), edge3, lb.XDPQUICSent},
-		{"a long header of that node", longHeader(idOf(edge3)), edge3, lb.XDPQUICSent},
-		{"an ID of the client", longHeader(data(8)), edge2, lb.XDPSent},
-		{"an ID of the client with our length", longHeader(data(quicid.Len)), edge2, lb.XDPSent},
-		{"a longer ID that begins like ours", longHeader(append(idOf(edge3), 0)), edge2, lb.XDPSent},
-		{"a short header of no member", shortHeader(idOf(stranger)), edge1, lb.XDPQUICUnknown},
+		{"a short header of this node", shortHeader(idOf(edge1)), edge1, terms.XDPQUICLocal},
+		{"a long header of this node", longHeader(idOf(edge1)), edge1, terms.XDPQUICLocal},
+		{"a short header of a node that drains", shortHeader(idOf(edge3)), edge3, terms.XDPQUICSent},
+		{"a long header of that node", longHeader(idOf(edge3)), edge3, terms.XDPQUICSent},
+		{"an ID of the client", longHeader(data(8)), edge2, terms.XDPSent},
+		{"an ID of the client with our length", longHeader(data(quicid.Len)), edge2, terms.XDPSent},
+		{"a longer ID that begins like ours", longHeader(append(idOf(edge3), 0)), edge2, terms.XDPSent},
+		{"a short header of no member", shortHeader(idOf(stranger)), edge1, terms.XDPQUICUnknown},
 	} {
 		for name, f := range map[string][]byte{
 			"IPv4":             quicFrame(9, c.packet),
@@ -114,9 +115,9 @@ func TestQUICConnectionsOfADeadNodeAreResetAfterRowsConverge(t *testing.T) {
 		converging bool
 		reason     lb.Reason
 	}{
-		{"only gossip has lost the node", nil, true, lb.XDPQUICSent},
-		{"it may be cut off", []string{edge3.Name}, true, lb.XDPConverging},
-		{"it is dead", []string{edge3.Name}, false, lb.XDPQUICUnknown},
+		{"only gossip has lost the node", nil, true, terms.XDPQUICSent},
+		{"it may be cut off", []string{edge3.Name}, true, terms.XDPConverging},
+		{"it is dead", []string{edge3.Name}, false, terms.XDPQUICUnknown},
 	} {
 		s.Gone = c.gone
 		r.apply(s).converge(c.converging)
@@ -147,14 +148,14 @@ func TestIncompleteQUICPacketsAreDropped(t *testing.T) {
 	s.Fragments = []netip.Addr{quic4.Addr}
 	r := newRig(t, edge1).apply(s)
 	f := quicFrame(9, shortHeader(idOf(edge1)))
-	if _, reason := r.receiver(t, cut(f, 14+20+8+17)); reason != lb.XDPShort {
+	if _, reason := r.receiver(t, cut(f, 14+20+8+17)); reason != terms.XDPShort {
 		t.Errorf("17 bytes: %s", reason)
 	}
 	parts := split(f, 32, 1)
-	if _, reason := r.receiver(t, parts[0]); reason != lb.XDPFragment {
+	if _, reason := r.receiver(t, parts[0]); reason != terms.XDPFragment {
 		t.Errorf("the first fragment: %s", reason)
 	}
-	if _, reason := r.receiver(t, parts[1]); reason != lb.XDPLocal {
+	if _, reason := r.receiver(t, parts[1]); reason != terms.XDPLocal {
 		t.Errorf("a later fragment, which may be for the other UDP port: %s", reason)
 	}
 }
@@ -170,11 +171,11 @@ func TestQUICPacketsMustFitIntoATunnelAtEveryNode(t *testing.T) {
 			t.Errorf("MTU %d: notes %v", mtu, d.notes)
 		}
 		packet := append(shortHeader(idOf(edge1)), data(1500)...)
-		if _, reason, _ := r.run(quicFrame(9, packet[:longest-28])); reason != lb.XDPQUICLocal {
+		if _, reason, _ := r.run(quicFrame(9, packet[:longest-28])); reason != terms.XDPQUICLocal {
 			t.Errorf("MTU %d, %d bytes: %s", mtu, longest, reason)
 		}
 		_, reason, out := r.run(quicFrame(9, packet[:longest-27]))
-		if reported := int(binary.BigEndian.Uint16(out[14+20+6:])); reason != lb.XDPICMPTooBig || reported != longest {
+		if reported := int(binary.BigEndian.Uint16(out[14+20+6:])); reason != terms.XDPICMPTooBig || reported != longest {
 			t.Errorf("MTU %d, one byte more: %s with the MTU %d", mtu, reason, reported)
 		}
 	}
@@ -194,7 +195,7 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 	}
 	for _, self := range []steering.Member{a, edge3} {
 		s := withQUIC(steeringOf(self, only(idle(edge3), a, b)))
-		if to, reason := newRig(t, self).apply(s).receiver(t, quicFrame(9, shortHeader(idOf(b)))); to != b.Address || reason != lb.XDPSent {
+		if to, reason := newRig(t, self).apply(s).receiver(t, quicFrame(9, shortHeader(idOf(b)))); to != b.Address || reason != terms.XDPSent {
 			t.Errorf("%s sends the packet to %s for %s", self.Name, to, reason)
 		}
 		if p := quicProblems(s); len(p) != 1 || !strings.Contains(p[0], a.Name+" and "+b.Name) {
@@ -219,7 +220,7 @@ func TestMembersThatShareThePlaceOfACopyGetTheirPackets(t *testing.T) {
 			t.Errorf("%s: there is no copy", when)
 		}
 		for _, m := range []steering.Member{a, b} {
-			if to, reason := r.receiver(t, quicFrame(9, shortHeader(idOf(m)))); to != m.Address || reason != lb.XDPQUICSent {
+			if to, reason := r.receiver(t, quicFrame(9, shortHeader(idOf(m)))); to != m.Address || reason != terms.XDPQUICSent {
 				t.Errorf("%s: a packet of %s goes to %s for %s", when, m.Name, to, reason)
 			}
 		}

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Network managers remove routes, reset sysctls and re-create interfaces. So the Datapath compares the kernel's state
@@ -39,7 +39,7 @@ type upkeep struct {
 
 	problems []string
 	notes    []string
-	events   []lb.Event
+	events   []terms.Event
 }
 
 func newUpkeep(o Options) upkeep {
@@ -95,7 +95,7 @@ func (d *Datapath) reconcile() (repaired bool) {
 		d.reconcileAttachments()
 		d.reconcileTraffic()
 	}
-	var events []lb.Event
+	var events []terms.Event
 	if d.upkeep.sockets != nil { // hold events until the first Apply, as their receiver may not exist yet
 		events, d.upkeep.events = d.upkeep.events, nil
 	}
@@ -193,6 +193,6 @@ func (d *Datapath) changed(c change, iface, detail string) {
 // event queues an event, because Options.Note must not run under the lock.
 func (d *Datapath) event(kind, subject, detail string) {
 	if len(d.upkeep.events) < maxEvents {
-		d.upkeep.events = append(d.upkeep.events, lb.Event{Kind: kind, Subject: subject, Detail: detail})
+		d.upkeep.events = append(d.upkeep.events, terms.Event{Kind: kind, Subject: subject, Detail: detail})
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cilium/ebpf/link"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -19,8 +19,8 @@ func TestChangesOfOtherSoftwareAreRepairedAndReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
 	a, b := s.nodes[0], s.nodes[1]
-	events := make(chan lb.Event, 1024)
-	a.reopen(func(o *l4.Options) { o.Announce, o.Note = o.Interfaces, func(e lb.Event) { events <- e } })
+	events := make(chan terms.Event, 1024)
+	a.reopen(func(o *l4.Options) { o.Announce, o.Note = o.Interfaces, func(e terms.Event) { events <- e } })
 	s.arriveAt(a)
 	s.steer(s.only(a, b))
 	a.announce("eth0")

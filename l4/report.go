@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Report describes how the fast path runs, with the reason for every limitation.
@@ -24,9 +25,9 @@ type Report struct {
 
 // InterfaceReport is how XDP runs on one interface.
 type InterfaceReport struct {
-	Name string          `json:"name"`
-	Mode lb.FastpathMode `json:"mode"`          // native, generic or off
-	Why  string          `json:"why,omitempty"` // reason, unless the mode is native
+	Name string             `json:"name"`
+	Mode terms.FastpathMode `json:"mode"`          // native, generic or off
+	Why  string             `json:"why,omitempty"` // reason, unless the mode is native
 }
 
 // SocketReport describes whether sk_lookup assigns new connections to slots.
@@ -36,17 +37,17 @@ type SocketReport struct {
 }
 
 // Mode returns the worst mode of all interfaces, or off if there are no interfaces.
-func (r Report) Mode() lb.FastpathMode {
+func (r Report) Mode() terms.FastpathMode {
 	if len(r.Interfaces) == 0 {
-		return lb.FastpathOff
+		return terms.FastpathOff
 	}
-	worst := lb.FastpathNative
+	worst := terms.FastpathNative
 	for _, i := range r.Interfaces {
 		switch i.Mode {
-		case lb.FastpathOff:
-			return lb.FastpathOff
-		case lb.FastpathGeneric:
-			worst = lb.FastpathGeneric
+		case terms.FastpathOff:
+			return terms.FastpathOff
+		case terms.FastpathGeneric:
+			worst = terms.FastpathGeneric
 		}
 	}
 	return worst

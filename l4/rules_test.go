@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // words edits the fields of bpf.Node that change without an Apply.
@@ -54,15 +55,15 @@ func TestARowInTransitionSendsSYNsToThePreviousOwner(t *testing.T) {
 		extra    []netip.Addr
 	}{
 		{"current owner: the previous one gets the SYN first, then this node", [][]steering.Member{one, two},
-			inTransition, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
+			inTransition, false, redirect, terms.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
 		{"previous owner without the half-open connection: on to the current owner", [][]steering.Member{two, one},
-			inTransition, false, redirect, lb.XDPForwarded, edge2, 0, nil},
+			inTransition, false, redirect, terms.XDPForwarded, edge2, 0, nil},
 		{"neither owner is this node", [][]steering.Member{three, two}, inTransition, false, redirect,
-			lb.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
+			terms.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
 		{"a previous owner that is down gets no SYN", [][]steering.Member{one, two}, inTransition,
-			true, pass, lb.XDPLocal, steering.Member{}, 0, nil},
-		{"the transition is over", [][]steering.Member{one, two}, over, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
-		{"there is no previous owner", [][]steering.Member{one}, inTransition, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
+			true, pass, terms.XDPLocal, steering.Member{}, 0, nil},
+		{"the transition is over", [][]steering.Member{one, two}, over, false, pass, terms.XDPLocal, steering.Member{}, 0, nil},
+		{"there is no previous owner", [][]steering.Member{one}, inTransition, false, pass, terms.XDPLocal, steering.Member{}, 0, nil},
 	} {
 		r.apply(steeringOf(edge1, c.epochs...)).words(c.age)
 		if c.down {
@@ -89,12 +90,12 @@ func TestTheLastHopAcceptsAForwardedSYN(t *testing.T) {
 	asks := func(place byte, hops ...steering.Member) []byte {
 		return edit(r.agreeing(tunnelled(segment("S"), place, hops...)), 42+4, 0x11)
 	}
-	if verdict, reason, out := r.run(asks(0x20, edge3)); verdict != redirect || reason != lb.XDPForwarded {
+	if verdict, reason, out := r.run(asks(0x20, edge3)); verdict != redirect || reason != terms.XDPForwarded {
 		t.Errorf("no half-open connection: verdict %d for %s", verdict, reason)
 	} else if o := readOuter(t, out); o.to != edge3.Address || o.flags != 1 {
 		t.Errorf("no half-open connection: sent to %s, flags %d", o.to, o.flags)
 	}
-	if verdict, reason, _ := r.run(asks(0x21, edge2)); verdict != pass || reason != lb.XDPReceived {
+	if verdict, reason, _ := r.run(asks(0x21, edge2)); verdict != pass || reason != terms.XDPReceived {
 		t.Errorf("the last hop: verdict %d for %s", verdict, reason)
 	}
 }
@@ -112,21 +113,21 @@ func TestUnknownSegmentsAreDroppedWhileRowsConverge(t *testing.T) {
 		reason   lb.Reason
 		settled  lb.Reason // the reason without convergence
 	}{
-		{"our row, no socket", [][]steering.Member{set(edge2)}, unknown, drop, lb.XDPConverging, lb.XDPLocal},
-		{"our row, an RST", [][]steering.Member{set(edge2)}, segment("R"), drop, lb.XDPConverging, lb.XDPLocal},
-		{"our row, and the socket is here", [][]steering.Member{set(edge2)}, known, pass, lb.XDPFound, lb.XDPLocal},
-		{"our row, a SYN", [][]steering.Member{set(edge2)}, segment("S"), pass, lb.XDPLocal, lb.XDPLocal},
+		{"our row, no socket", [][]steering.Member{set(edge2)}, unknown, drop, terms.XDPConverging, terms.XDPLocal},
+		{"our row, an RST", [][]steering.Member{set(edge2)}, segment("R"), drop, terms.XDPConverging, terms.XDPLocal},
+		{"our row, and the socket is here", [][]steering.Member{set(edge2)}, known, pass, terms.XDPFound, terms.XDPLocal},
+		{"our row, a SYN", [][]steering.Member{set(edge2)}, segment("S"), pass, terms.XDPLocal, terms.XDPLocal},
 		{"from a peer as the one owner, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x10),
-			drop, lb.XDPConverging, lb.XDPReceived},
+			drop, terms.XDPConverging, terms.XDPReceived},
 		{"from a peer as the one owner, and the socket is here", [][]steering.Member{set(edge2)},
-			tunnelled(known, 0x10), pass, lb.XDPReceived, lb.XDPReceived},
+			tunnelled(known, 0x10), pass, terms.XDPReceived, terms.XDPReceived},
 		{"from a peer as the last, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x21, edge2),
-			drop, lb.XDPConverging, lb.XDPNoSocket},
-		{"from a peer, a SYN", [][]steering.Member{set(edge2)}, tunnelled(segment("S"), 0x10), pass, lb.XDPReceived, lb.XDPReceived},
+			drop, terms.XDPConverging, terms.XDPNoSocket},
+		{"from a peer, a SYN", [][]steering.Member{set(edge2)}, tunnelled(segment("S"), 0x10), pass, terms.XDPReceived, terms.XDPReceived},
 		{"a previous owner still gets the segment", [][]steering.Member{set(edge2), set(edge3)},
-			unknown, redirect, lb.XDPForwarded, lb.XDPForwarded},
+			unknown, redirect, terms.XDPForwarded, terms.XDPForwarded},
 		{"a hop before the last still forwards", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x20, edge3),
-			redirect, lb.XDPForwarded, lb.XDPForwarded},
+			redirect, terms.XDPForwarded, terms.XDPForwarded},
 	} {
 		r.apply(steeringOf(edge2, c.epochs...)).convergingNow()
 		f := bytes.Clone(c.frame)
@@ -151,7 +152,7 @@ func TestAViewMismatchDropsUnknownSegmentsBriefly(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge2).apply(steeringOf(edge2, idleBut(edge1)))
 	f := tunnelled(segment("A"), 0x10) // its view is 0
-	if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPConverging {
+	if verdict, reason, _ := r.run(f); verdict != drop || reason != terms.XDPConverging {
 		t.Errorf("the first packet of another view: verdict %d for %s", verdict, reason)
 	}
 	mismatch := func() (d bpf.ViewMismatch) {
@@ -168,11 +169,11 @@ func TestAViewMismatchDropsUnknownSegmentsBriefly(t *testing.T) {
 	if err := r.ViewMismatch.Put(uint32(0), d); err != nil {
 		t.Fatal(err)
 	}
-	if verdict, reason, _ := r.run(f); verdict != pass || reason != lb.XDPReceived {
+	if verdict, reason, _ := r.run(f); verdict != pass || reason != terms.XDPReceived {
 		t.Errorf("3 s later without another sign: verdict %d for %s", verdict, reason)
 	}
 	r.apply(steeringOf(edge2, idleBut(edge1), idleBut(edge2)))
-	if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPConverging {
+	if verdict, reason, _ := r.run(f); verdict != drop || reason != terms.XDPConverging {
 		t.Errorf("this node's view changed meanwhile: verdict %d for %s", verdict, reason)
 	}
 	d = mismatch()
@@ -180,7 +181,7 @@ func TestAViewMismatchDropsUnknownSegmentsBriefly(t *testing.T) {
 	if err := r.ViewMismatch.Put(uint32(0), d); err != nil {
 		t.Fatal(err)
 	}
-	if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPConverging {
+	if verdict, reason, _ := r.run(f); verdict != drop || reason != terms.XDPConverging {
 		t.Errorf("after 11 s without a mismatch: verdict %d for %s", verdict, reason)
 	}
 }
@@ -204,9 +205,9 @@ func TestAnACKScanIsForwardedUpToALimit(t *testing.T) {
 		sent, ended := 0, 0
 		for range 40 { // the clock may tick meanwhile
 			switch verdict, reason, _ := r.run(c.frame()); {
-			case verdict == redirect && reason == lb.XDPForwarded:
+			case verdict == redirect && reason == terms.XDPForwarded:
 				sent++
-			case verdict == pass && reason == lb.XDPForwardLimit:
+			case verdict == pass && reason == terms.XDPForwardLimit:
 				ended++
 			default:
 				t.Errorf("%s: verdict %d for %s", c.sentence, verdict, reason)
@@ -239,18 +240,18 @@ func TestAPartiallyDeployedVIPIsServedByTheReceivingNode(t *testing.T) {
 		to       steering.Member
 		extra    []netip.Addr
 	}{
-		{"a SYN of another's row", here(steeringOf(edge1, set(edge2))), segment("S"), pass, lb.XDPLocalOnly, steering.Member{}, nil},
+		{"a SYN of another's row", here(steeringOf(edge1, set(edge2))), segment("S"), pass, terms.XDPLocalOnly, steering.Member{}, nil},
 		{"a datagram of another's row", here(steeringOf(edge1, set(edge2))),
 			frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)),
-			pass, lb.XDPLocalOnly, steering.Member{}, nil},
-		{"a segment whose socket is here", here(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, steering.Member{}, nil},
+			pass, terms.XDPLocalOnly, steering.Member{}, nil},
+		{"a segment whose socket is here", here(steeringOf(edge1, set(edge2))), known, pass, terms.XDPFound, steering.Member{}, nil},
 		{"a segment of an older connection goes to the row's owner", here(steeringOf(edge1, set(edge2))),
-			unknown, redirect, lb.XDPForwarded, edge2, nil},
-		{"also with a previous owner", here(steeringOf(edge1, set(edge2), set(edge3))), unknown, redirect, lb.XDPForwarded, edge2, nil},
+			unknown, redirect, terms.XDPForwarded, edge2, nil},
+		{"also with a previous owner", here(steeringOf(edge1, set(edge2), set(edge3))), unknown, redirect, terms.XDPForwarded, edge2, nil},
 		{"all members serve it again: a SYN goes to the owner", before(steeringOf(edge1, set(edge2))),
-			segment("S"), redirect, lb.XDPSent, edge2, nil},
+			segment("S"), redirect, terms.XDPSent, edge2, nil},
 		{"connections from before are found on this node", before(steeringOf(edge1, set(edge2))),
-			known, pass, lb.XDPFound, steering.Member{}, nil},
+			known, pass, terms.XDPFound, steering.Member{}, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
@@ -296,23 +297,23 @@ func TestAWithdrawnVIPIsServedByTheFailoverOwner(t *testing.T) {
 		to       []steering.Member
 	}{
 		{"a SYN of our row", away(steeringOf(edge1, most(edge1)), edge2.Name), segment("S"), redirect,
-			lb.XDPSent, []steering.Member{edge2}},
+			terms.XDPSent, []steering.Member{edge2}},
 		{"a SYN of a row whose owner also lacks the VIP", away(steeringOf(edge1, most(edge3)), edge2.Name),
-			segment("S"), redirect, lb.XDPSent, []steering.Member{edge2}},
+			segment("S"), redirect, terms.XDPSent, []steering.Member{edge2}},
 		{"a SYN of a row whose owner serves it", away(steeringOf(edge1, most(edge3)), edge2.Name, edge3.Name),
-			segment("S"), redirect, lb.XDPSent, []steering.Member{edge3}},
-		{"a SYN, and no member serves the VIP", away(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
-		{"a segment whose socket is here", away(steeringOf(edge1, most(edge1)), edge2.Name), known, pass, lb.XDPFound, nil},
+			segment("S"), redirect, terms.XDPSent, []steering.Member{edge3}},
+		{"a SYN, and no member serves the VIP", away(steeringOf(edge1, most(edge1))), segment("S"), pass, terms.XDPLocal, nil},
+		{"a segment whose socket is here", away(steeringOf(edge1, most(edge1)), edge2.Name), known, pass, terms.XDPFound, nil},
 		{"a segment of a connection on the failover owner", away(steeringOf(edge1, most(edge1)), edge2.Name),
-			unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
+			unknown, redirect, terms.XDPForwarded, []steering.Member{edge2}},
 		{"or on the owner of the row", away(steeringOf(edge1, most(edge3)), edge2.Name), unknown,
-			redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
+			redirect, terms.XDPForwarded, []steering.Member{edge2, edge3}},
 		{"or on the previous owner", away(steeringOf(edge1, most(edge1), most(edge3)), edge2.Name),
-			unknown, redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
-		{"the VIP is back: a SYN of this node's row", before(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
+			unknown, redirect, terms.XDPForwarded, []steering.Member{edge2, edge3}},
+		{"the VIP is back: a SYN of this node's row", before(steeringOf(edge1, most(edge1))), segment("S"), pass, terms.XDPLocal, nil},
 		{"connections of the failover owner are found there", before(steeringOf(edge1, most(edge1))),
-			unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
-		{"and those of this node are found here", before(steeringOf(edge1, most(edge1))), known, pass, lb.XDPFound, nil},
+			unknown, redirect, terms.XDPForwarded, []steering.Member{edge2}},
+		{"and those of this node are found here", before(steeringOf(edge1, most(edge1))), known, pass, terms.XDPFound, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(bytes.Clone(c.frame))
 		if verdict != c.verdict || reason != c.reason {
@@ -347,7 +348,7 @@ func TestANodeWithoutASupervisorResetsNothingWhilePeersHaveOtherRows(t *testing.
 	r := newRig(t, edge2).apply(steeringOf(edge2, idleBut(edge2))).settled()
 	after := func(heartbeat []byte, want lb.Reason) {
 		t.Helper()
-		if _, reason, _ := r.run(heartbeat); reason != lb.XDPHeartbeat {
+		if _, reason, _ := r.run(heartbeat); reason != terms.XDPHeartbeat {
 			t.Fatalf("the heartbeat: %s", reason)
 		}
 		if _, reason, _ := r.run(segment("A")); reason != want {
@@ -363,16 +364,16 @@ func TestANodeWithoutASupervisorResetsNothingWhilePeersHaveOtherRows(t *testing.
 		}
 		r.settled()
 	}
-	after(r.agreeing(question(edge1.Address, 7)), lb.XDPLocal)
-	after(edit(question(edge1.Address, 7), 42+1, heartbeatCompatible), lb.XDPLocal)
-	after(question(edge1.Address, 8), lb.XDPConverging)
+	after(r.agreeing(question(edge1.Address, 7)), terms.XDPLocal)
+	after(edit(question(edge1.Address, 7), 42+1, heartbeatCompatible), terms.XDPLocal)
+	after(question(edge1.Address, 8), terms.XDPConverging)
 	if until := r.convergingUntil(); until == 0 || until > monotonic()+uint64(convergingFor) {
 		t.Errorf("the rows converge until %d, and now is %d", until, monotonic())
 	}
 	differedFor(maxHeld*heartbeatEvery - time.Minute)
-	after(question(edge1.Address, 9), lb.XDPConverging)
+	after(question(edge1.Address, 9), terms.XDPConverging)
 	differedFor(maxHeld * heartbeatEvery)
-	after(question(edge1.Address, 10), lb.XDPLocal)
+	after(question(edge1.Address, 10), terms.XDPLocal)
 }
 
 func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
@@ -380,7 +381,7 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 	r := newRig(t, edge2).apply(steeringOf(edge2, only(edge1, edge2)))
 	answer := func() *liveness {
 		verdict, reason, out := r.run(question(edge1.Address, 7))
-		if verdict != redirect || reason != lb.XDPHeartbeat {
+		if verdict != redirect || reason != terms.XDPHeartbeat {
 			t.Fatalf("verdict %d for %s", verdict, reason)
 		}
 		p := gopacket.NewPacket(out, layers.LayerTypeEthernet, gopacket.Default)
@@ -415,14 +416,14 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 		"an answer": edit(question(edge1.Address, 7), 42+1, 2), "another kind": edit(question(edge1.Address, 7), 42+1, 9),
 		"another length": edit(question(edge1.Address, 7), 42, 0x25), "half of it": cut(question(edge1.Address, 7), 42+17),
 	} {
-		if verdict, reason, _ := r.run(f); verdict != drop || reason != lb.XDPBadTunnel {
+		if verdict, reason, _ := r.run(f); verdict != drop || reason != terms.XDPBadTunnel {
 			t.Errorf("%s: verdict %d for %s", sentence, verdict, reason)
 		}
 	}
-	if verdict, reason, _ := r.run(edit(question(edge1.Address, 7), 42+8, 0)); verdict != drop || reason != lb.XDPBadTag {
+	if verdict, reason, _ := r.run(edit(question(edge1.Address, 7), 42+8, 0)); verdict != drop || reason != terms.XDPBadTag {
 		t.Errorf("another tag: verdict %d for %s", verdict, reason)
 	}
-	if verdict, reason, _ := r.run(question(edge4.Address, 7)); verdict != drop || reason != lb.XDPUnknownSender {
+	if verdict, reason, _ := r.run(question(edge4.Address, 7)); verdict != drop || reason != terms.XDPUnknownSender {
 		t.Errorf("a stranger: verdict %d for %s", verdict, reason)
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A sandbox is a second instance of the programs that is not attached anywhere, and runs single packets with
@@ -138,7 +138,7 @@ const ethernetHeader = 14 // bytes
 // frameOf returns a packet of a flow. A UDP payload begins like the first datagram of a QUIC connection.
 func frameOf(t steering.Tuple, flags byte) []byte {
 	transport := []byte{12: 5 << 4, 13: flags, 19: 0}
-	if t.Protocol == lb.UDP {
+	if t.Protocol == terms.UDP {
 		// UDP length; then a QUIC long header with version 1 and an 8-byte connection ID.
 		transport = []byte{5: 64, 8: 0xc0, 12: 1, 13: 8, 63: 0}
 	}

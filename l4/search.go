@@ -12,9 +12,9 @@ import (
 
 	"github.com/cilium/ebpf"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // In a search, the BPF programs ask a service's backends which of them has a given TCP connection (bpf/search.h). User
@@ -32,7 +32,7 @@ type searches struct {
 func searchingServices(t tables) map[uint32]netip.AddrPort {
 	all := map[uint32]netip.AddrPort{}
 	for vip, number := range numbersOf(t) {
-		if vip.Protocol == lb.TCP && t.services[number].Forward != bpf.ForwardNAT {
+		if vip.Protocol == terms.TCP && t.services[number].Forward != bpf.ForwardNAT {
 			all[number] = netip.AddrPortFrom(vip.Addr, vip.Port)
 		}
 	}
@@ -220,7 +220,7 @@ func (d *Datapath) silentNotes() (notes []string) {
 	for _, s := range d.steering.Services {
 		for _, b := range s.Backends {
 			target := agentTarget{b.Address, netip.AddrPortFrom(s.VIP.Addr.Unmap(), s.VIP.Port)}
-			if b.TakesNew && s.VIP.Protocol == lb.TCP && d.searches.probes.hasFailed(target) {
+			if b.TakesNew && s.VIP.Protocol == terms.TCP && d.searches.probes.hasFailed(target) {
 				notes = append(notes,
 					fmt.Sprintf("service %s: %s answers no queries on UDP port %d, so connections can be lost if both the pool "+
 						"and their node change; run lbd agent there, and permit that port in both directions",

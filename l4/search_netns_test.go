@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l4"
@@ -50,7 +50,7 @@ func TestConnectionsOfServicesOutliveChangesOfPoolAndNode(t *testing.T) {
 			}
 		}
 	}
-	if a.count(lb.XDPQuery) == 0 || b.count(lb.XDPQuery) == 0 {
+	if a.count(terms.XDPQuery) == 0 || b.count(terms.XDPQuery) == 0 {
 		t.Error("a node has not searched")
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -67,7 +68,7 @@ func (f *farm) send(node *rig, frame []byte) (host int, got []byte, reason lb.Re
 		if verdict != redirect || f.cutOff[int(out[5])] {
 			return -1, nil, reason
 		}
-		if reason == lb.XDPQuery {
+		if reason == terms.XDPQuery {
 			f.queries++
 		}
 		host = int(out[5])
@@ -163,7 +164,7 @@ func TestPacketsThatNoMessageCarriesFindTheirBackendWhenRepeated(t *testing.T) {
 		f.serve(node, 0)
 		f.open(node, port)
 		f.serve(node, 1)
-		if host, _, reason := f.send(node, packet); host != -1 || reason != lb.XDPSearchEnded {
+		if host, _, reason := f.send(node, packet); host != -1 || reason != terms.XDPSearchEnded {
 			t.Errorf("port %d: the first packet reached host %d (%s)", port, host, reason)
 		}
 		if host, _, reason := f.send(node, packet); host != 0 {
@@ -181,7 +182,7 @@ func TestOnlyASegmentThatAllBackendsDenyIsReset(t *testing.T) {
 	}
 	f.cutOff[2] = true
 	f.serve(node, 0)
-	if host, _, reason := f.send(node, to(web4, 2, "A")); host != -1 || reason != lb.XDPSearchEnded {
+	if host, _, reason := f.send(node, to(web4, 2, "A")); host != -1 || reason != terms.XDPSearchEnded {
 		t.Errorf("with a silent backend: host %d (%s)", host, reason)
 	}
 }
@@ -223,7 +224,7 @@ func TestStraySegmentsOfAClientLeaveOthersTheirSearches(t *testing.T) {
 		stray := frame(eth(v4), ip4("198.51.100.99", web4.Addr.String(), layers.IPProtocolTCP), tcp(port, 8443, "A"))
 		_, _, sent := node.run(stray)
 		_, returned := f.agents[1].filter(f.agents[1].AcceptPacket, sent)
-		if _, reason, _ := node.run(returned); reason == lb.XDPSearchLimit {
+		if _, reason, _ := node.run(returned); reason == terms.XDPSearchLimit {
 			break
 		}
 		for range 50 { // faster than the account fills again
@@ -253,7 +254,7 @@ func TestThePreviousBackendIsAskedWithoutABudget(t *testing.T) {
 		t.Errorf("the segment of a connection reached host %d (%s)", host, reason)
 	}
 	f.queries = 0
-	if _, _, reason := f.send(node, to(web4, 2, "A")); reason != lb.XDPSearchLimit || f.queries != 1 {
+	if _, _, reason := f.send(node, to(web4, 2, "A")); reason != terms.XDPSearchLimit || f.queries != 1 {
 		t.Errorf("a stray segment ended with %s after %d queries", reason, f.queries)
 	}
 }
@@ -267,20 +268,20 @@ func TestANodeAcceptsOnlyTheMessagesOfItsBackends(t *testing.T) {
 		tamper            func([]byte)
 		reason            lb.Reason
 	}{
-		{"another sender", "ipip", func(m []byte) { m[14+15] = 99 }, lb.XDPBadTunnel},
-		{"another service", "ipip", func(m []byte) { m[query+12+32+3]++ }, lb.XDPBadTunnel},
-		{"a packet to another host", "ipip", func(m []byte) { m[packet+19] = 99 }, lb.XDPSearchEnded},
-		{"a packet to another port", "ipip", func(m []byte) { m[packet+23] = 22 }, lb.XDPSearchEnded},
-		{"an answer to no query", "ipip", func(m []byte) { m[query+1] = 19 }, lb.XDPSearchEnded},
+		{"another sender", "ipip", func(m []byte) { m[14+15] = 99 }, terms.XDPBadTunnel},
+		{"another service", "ipip", func(m []byte) { m[query+12+32+3]++ }, terms.XDPBadTunnel},
+		{"a packet to another host", "ipip", func(m []byte) { m[packet+19] = 99 }, terms.XDPSearchEnded},
+		{"a packet to another port", "ipip", func(m []byte) { m[packet+23] = 22 }, terms.XDPSearchEnded},
+		{"an answer to no query", "ipip", func(m []byte) { m[query+1] = 19 }, terms.XDPSearchEnded},
 		{"an answer with the tag of another client", "ipip", func(m []byte) {
 			if m[query+1] == 19 {
 				m[query+12+15]++
 				m[packet+15]++
 			}
-		}, lb.XDPSearchEnded},
-		{"a SYN", "ipip", func(m []byte) { m[packet+20+13] = 2 }, lb.XDPSearchEnded},
-		{"another tag", "ipip", func(m []byte) { m[query+8]++ }, lb.XDPSearchEnded},
-		{"an answer without a sender", "l2", func(m []byte) { m[14+1] = 19 }, lb.XDPNotIP},
+		}, terms.XDPSearchEnded},
+		{"a SYN", "ipip", func(m []byte) { m[packet+20+13] = 2 }, terms.XDPSearchEnded},
+		{"another tag", "ipip", func(m []byte) { m[query+8]++ }, terms.XDPSearchEnded},
+		{"an answer without a sender", "l2", func(m []byte) { m[14+1] = 19 }, terms.XDPNotIP},
 	} {
 		f.forward, f.tamper = c.forward, c.tamper
 		f.serve(node)

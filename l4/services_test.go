@@ -15,15 +15,16 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/siphash"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The services use other ports of the VIPs that workers serve.
 var (
-	web4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 8443, Protocol: lb.TCP}
-	web6 = steering.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 8443, Protocol: lb.TCP}
-	log4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.20"), Port: 514, Protocol: lb.UDP}
-	log6 = steering.VIP{Addr: netip.MustParseAddr("2001:db8::20"), Port: 514, Protocol: lb.UDP}
+	web4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 8443, Protocol: terms.TCP}
+	web6 = steering.VIP{Addr: netip.MustParseAddr("2001:db8::10"), Port: 8443, Protocol: terms.TCP}
+	log4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.20"), Port: 514, Protocol: terms.UDP}
+	log6 = steering.VIP{Addr: netip.MustParseAddr("2001:db8::20"), Port: 514, Protocol: terms.UDP}
 	src4 = netip.MustParseAddr("10.0.0.1")
 	src6 = netip.MustParseAddr("fd00::1")
 )
@@ -37,7 +38,7 @@ func service(vip steering.VIP, forward string, backends ...string) steering.Stee
 	s := steering.SteeredService{Name: "s", VIP: vip, Forward: forward, IdleTimeout: time.Minute, AffinityTimeout: time.Hour}
 	for _, b := range backends {
 		s.Backends = append(s.Backends, steering.SteeredBackend{
-			ID: lb.BackendID{Pool: "p", Address: b}, Address: netip.MustParseAddr(b), Weight: 1, TakesNew: true, KeepsFlows: true,
+			ID: terms.BackendID{Pool: "p", Address: b}, Address: netip.MustParseAddr(b), Weight: 1, TakesNew: true, KeepsFlows: true,
 		})
 	}
 	return s
@@ -74,17 +75,17 @@ func (r *rig) serve(all ...steering.SteeredService) *rig {
 
 func to(vip steering.VIP, sport int, flags string) []byte {
 	src, l3, ip := client4, eth(v4), layers.IPProtocolTCP
-	if vip.Protocol == lb.UDP {
+	if vip.Protocol == terms.UDP {
 		ip = layers.IPProtocolUDP
 	}
 	if vip.Addr.Is6() {
 		l3, src = eth(v6), client6
-		if vip.Protocol == lb.UDP {
+		if vip.Protocol == terms.UDP {
 			return frame(l3, ip6(src, vip.Addr.String(), ip), udp(sport, int(vip.Port)), data(30))
 		}
 		return frame(l3, ip6(src, vip.Addr.String(), ip), tcp(sport, int(vip.Port), flags), data(30))
 	}
-	if vip.Protocol == lb.UDP {
+	if vip.Protocol == terms.UDP {
 		return frame(l3, ip4(src, vip.Addr.String(), ip), udp(sport, int(vip.Port)), data(30))
 	}
 	return frame(l3, ip4(src, vip.Addr.String(), ip), tcp(sport, int(vip.Port), flags), data(30))
@@ -151,7 +152,7 @@ func TestAServiceSendsToItsBackend(t *testing.T) {
 				r.serve(service(vip, forward, b))
 				f := to(vip, 40000, "S")
 				verdict, reason, out := r.run(f)
-				if verdict != redirect || reason != lb.XDPServed {
+				if verdict != redirect || reason != terms.XDPServed {
 					t.Errorf("%s: verdict %d for %s", name, verdict, reason)
 					continue
 				}
@@ -180,7 +181,7 @@ func TestAServiceTakesTagsAway(t *testing.T) {
 		tagged = append(tagged[:22], plain[14:]...)
 		_, _, want := r.run(plain)
 		verdict, reason, out := r.run(tagged)
-		if verdict != redirect || reason != lb.XDPServed || !bytes.Equal(out, want) {
+		if verdict != redirect || reason != terms.XDPServed || !bytes.Equal(out, want) {
 			t.Errorf("%s: verdict %d for %s:\n% x, want\n% x", forward, verdict, reason, out, want)
 		}
 	}
@@ -190,7 +191,7 @@ func TestAServiceTakesTagsAway(t *testing.T) {
 func (r *rig) backendOf(f []byte) string {
 	r.t.Helper()
 	verdict, reason, out := r.run(f)
-	if verdict != redirect || reason != lb.XDPServed {
+	if verdict != redirect || reason != terms.XDPServed {
 		r.t.Fatalf("verdict %d for %s", verdict, reason)
 	}
 	at, _ := netip.AddrFromSlice(out[30:34])
@@ -208,7 +209,7 @@ func TestTheRingIsTheSameInGoAndC(t *testing.T) {
 		seen := map[string]int{}
 		for port := range 300 {
 			got := r.backendOf(to(web4, 1000+port, "A"))
-			hash := flowHash(seed, tuple(lb.TCP, client4, uint16(1000+port), "192.0.2.10", 8443))
+			hash := flowHash(seed, tuple(terms.TCP, client4, uint16(1000+port), "192.0.2.10", 8443))
 			if byClient {
 				hash = clientHash(seed, netip.MustParseAddr(client4))
 			}
@@ -273,8 +274,8 @@ func TestAFloodOfDatagramsEvictsNoSession(t *testing.T) {
 	drained := service(log4, "ipip", b1, b2)
 	drained.Backends[0].TakesNew = false
 	r.serve(drained).age(30 * time.Second)
-	bucket := flowHash(seed, tuple(lb.UDP, client4, 1000, log4.Addr.String(), log4.Port)) % bpf.FlowBuckets
-	flood := steering.Tuple{Protocol: lb.UDP, Dst: netip.AddrPortFrom(log4.Addr, log4.Port)}
+	bucket := flowHash(seed, tuple(terms.UDP, client4, 1000, log4.Addr.String(), log4.Port)) % bpf.FlowBuckets
+	flood := steering.Tuple{Protocol: terms.UDP, Dst: netip.AddrPortFrom(log4.Addr, log4.Port)}
 	for n, sent := 0, 0; sent < 2*bpf.FlowWays; n++ {
 		flood.Src = netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(n >> 24), byte(n >> 16)}), uint16(n))
 		if flowHash(seed, flood)%bpf.FlowBuckets == bucket {
@@ -291,7 +292,7 @@ func TestAFloodOfDatagramsEvictsNoSession(t *testing.T) {
 func TestAClientWithAffinityKeepsItsHost(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	ports := []steering.VIP{web4, {Addr: web4.Addr, Port: 8080, Protocol: lb.TCP}}
+	ports := []steering.VIP{web4, {Addr: web4.Addr, Port: 8080, Protocol: terms.TCP}}
 	serve := func(drained int, backends ...string) {
 		var all []steering.SteeredService
 		for _, vip := range ports {
@@ -366,7 +367,7 @@ func TestABackendOfWeight0KeepsItsClientsAndGetsNoOthers(t *testing.T) {
 func TestAffinityAtOnePortOutlastsVisitsToOthers(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	other := steering.VIP{Addr: web4.Addr, Port: 8080, Protocol: lb.TCP}
+	other := steering.VIP{Addr: web4.Addr, Port: 8080, Protocol: terms.TCP}
 	serve := func(web []string, others ...string) {
 		long, short := service(web4, "ipip", web...), service(other, "ipip", others...)
 		long.ByClient, long.AffinityTimeout, short.ByClient, short.AffinityTimeout = true, 8*time.Hour, true, time.Minute
@@ -424,22 +425,22 @@ func TestPacketsThatAServiceCannotSend(t *testing.T) {
 		verdict  uint32
 		reason   lb.Reason
 	}{
-		{"no backend takes it", down, nil, to(web4, 1, "S"), drop, lb.XDPNoBackend},
-		{"no backend at all", service(web4, "ipip"), nil, to(web4, 1, "A"), drop, lb.XDPNoBackend},
-		{"its TTL is used up", service(web4, "gue", b1), nil, expired, drop, lb.XDPHopLimit},
-		{"the frame is not whole", service(web4, "ipip", b1), nil, cut(to(web4, 1, "S"), 14+20+20+5), drop, lb.XDPShort},
+		{"no backend takes it", down, nil, to(web4, 1, "S"), drop, terms.XDPNoBackend},
+		{"no backend at all", service(web4, "ipip"), nil, to(web4, 1, "A"), drop, terms.XDPNoBackend},
+		{"its TTL is used up", service(web4, "gue", b1), nil, expired, drop, terms.XDPHopLimit},
+		{"the frame is not whole", service(web4, "ipip", b1), nil, cut(to(web4, 1, "S"), 14+20+20+5), drop, terms.XDPShort},
 		{"the backend is this node", service(web4, "ipip", b1), func(b *bpf.Backend) { b.Flags |= bpf.BackendHere },
-			to(web4, 1, "S"), pass, lb.XDPServedHere},
-		{"no route", service(web4, "ipip", b1), func(b *bpf.Backend) { b.ValidUntil = 0 }, to(web4, 1, "S"), pass, lb.XDPUnresolved},
+			to(web4, 1, "S"), pass, terms.XDPServedHere},
+		{"no route", service(web4, "ipip", b1), func(b *bpf.Backend) { b.ValidUntil = 0 }, to(web4, 1, "S"), pass, terms.XDPUnresolved},
 		{"a bridge, encapsulated: the kernel sends", service(web4, "gue", b1), func(b *bpf.Backend) {
 			b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel
-		}, to(web4, 1, "S"), pass, lb.XDPUnresolved},
+		}, to(web4, 1, "S"), pass, terms.XDPUnresolved},
 		{"a bridge, by MAC address", service(web4, "l2", b1), func(b *bpf.Backend) {
 			b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel
-		}, to(web4, 1, "S"), pass, lb.XDPUnresolved},
+		}, to(web4, 1, "S"), pass, terms.XDPUnresolved},
 		{"back where it came from, with XDP_TX", service(web4, "l2", b1), func(b *bpf.Backend) {
 			b.Flags, b.Ifindex = b.Flags|bpf.BackendBounce, 1
-		}, to(web4, 1, "S"), bounce, lb.XDPServed},
+		}, to(web4, 1, "S"), bounce, terms.XDPServed},
 	} {
 		r.serve(c.service)
 		if c.edit != nil {
@@ -501,7 +502,7 @@ func TestICMPErrorsGoToTheBackendOfTheirFlow(t *testing.T) {
 		for _, vip := range []steering.VIP{web4, log4} {
 			// The packet of the backend, with the VIP as its source, as a router quotes it.
 			quoted := frame(ip4(vip.Addr.String(), client4, layers.IPProtocolTCP), tcp(int(vip.Port), sport, "A"))
-			if vip.Protocol == lb.UDP {
+			if vip.Protocol == terms.UDP {
 				quoted = frame(ip4(vip.Addr.String(), client4, layers.IPProtocolUDP), udp(int(vip.Port), sport), data(8))
 			}
 			want := r.backendOf(to(vip, sport, "A"))
@@ -514,7 +515,7 @@ func TestICMPErrorsGoToTheBackendOfTheirFlow(t *testing.T) {
 					t.Fatalf("%s about a flow of %s from port %d went to %s, the flow to %s", sentence, vip, sport, got, want)
 				}
 			}
-			if _, reason, _ := r.run(icmp(3, quoted[:22])); reason != lb.XDPICMP {
+			if _, reason, _ := r.run(icmp(3, quoted[:22])); reason != terms.XDPICMP {
 				t.Fatalf("a quote without whole ports left by %s", reason)
 			}
 		}
@@ -544,7 +545,7 @@ func TestARangeServesItsPortsAndPortZeroTheOthers(t *testing.T) {
 		r := newRig(t, edge1).serve(steered.Services...)
 		for port, want := range map[uint16]string{1: b3, 30199: b3, 30200: b1, 30208: b1, 30300: b1, 30301: b2, 30302: b3, 65535: b3} {
 			_, reason, sent := r.run(to(at(port), 40000, "S"))
-			if reason != lb.XDPServed {
+			if reason != terms.XDPServed {
 				t.Fatalf("%s: %s", at(port), reason)
 			}
 			got, _ := unwrap(t, "ipip", sent)

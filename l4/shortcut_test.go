@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -48,8 +49,8 @@ func TestTheShortcutHasTheResultsOfTheGeneralCode(t *testing.T) {
 		t.Error("no connection was recorded")
 	}
 	for _, reason := range []lb.Reason{
-		lb.XDPServed, lb.XDPServedHere, lb.XDPUnresolved, lb.XDPNoBackend, lb.XDPTooBig, lb.XDPHopLimit, lb.XDPShort, lb.XDPBlocked,
-		lb.XDPBadFlags, lb.XDPBadHeader, lb.XDPNoPort, lb.XDPNotVIP, lb.XDPLocal, lb.XDPSent,
+		terms.XDPServed, terms.XDPServedHere, terms.XDPUnresolved, terms.XDPNoBackend, terms.XDPTooBig, terms.XDPHopLimit, terms.XDPShort, terms.XDPBlocked,
+		terms.XDPBadFlags, terms.XDPBadHeader, terms.XDPNoPort, terms.XDPNotVIP, terms.XDPLocal, terms.XDPSent,
 	} {
 		if seen[reason] == 0 {
 			t.Errorf("no packet left by %s: %v", reason, seen)
@@ -72,8 +73,8 @@ func (r *rig) outcome(frame []byte) outcome {
 	before := r.weightedTraffic()
 	verdict, reason, out := r.run(frame)
 	after := r.weightedTraffic()
-	if reason == lb.XDPICMPTooBig || reason == lb.XDPTooBig { // the rate limit of ICMP decides between them
-		verdict, reason, out = drop, lb.XDPTooBig, nil
+	if reason == terms.XDPICMPTooBig || reason == terms.XDPTooBig { // the rate limit of ICMP decides between them
+		verdict, reason, out = drop, terms.XDPTooBig, nil
 	}
 	if len(out) >= 16 && bytes.Equal(out[12:16], shortcutTag) {
 		out = slices.Delete(out, 12, 16)

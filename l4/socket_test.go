@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // choose returns the cookie of the socket that a connection is given to, 0 for
@@ -67,7 +67,7 @@ func bindOf(t testing.TB, l net.Listener) steering.SteeredBind {
 func (r *rig) spread(bind netip.AddrPort, n int) map[uint64]int {
 	got := map[uint64]int{}
 	for i := range n {
-		cookie, _ := r.choose(tuple(lb.TCP, fmt.Sprintf("198.51.100.%d", i%250), uint16(1000+i), bind.Addr().String(), bind.Port()))
+		cookie, _ := r.choose(tuple(terms.TCP, fmt.Sprintf("198.51.100.%d", i%250), uint16(1000+i), bind.Addr().String(), bind.Port()))
 		got[cookie]++
 	}
 	return got
@@ -111,7 +111,7 @@ func TestNewConnectionsSpreadOverLiveSlots(t *testing.T) {
 	all[0].Close()
 	all[1].Close()
 	all[3].Close()
-	if cookie, on := r.choose(tuple(lb.TCP, "1.2.3.4", 5, bind.Bind.Addr().String(), bind.Bind.Port())); cookie != 0 || on {
+	if cookie, on := r.choose(tuple(terms.TCP, "1.2.3.4", 5, bind.Bind.Addr().String(), bind.Bind.Port())); cookie != 0 || on {
 		t.Errorf("all sockets are gone: chose %d, goes on %v; want the connection refused", cookie, on)
 	}
 }
@@ -127,7 +127,7 @@ func TestANodeWithoutTunnelsLeavesTheSlotsToTheReceiveQueues(t *testing.T) {
 			s.Tags = []uint32{1}
 		}
 		s.Binds = []steering.SteeredBind{bind}
-		cookie, on := r.apply(s).choose(tuple(lb.TCP, "1.2.3.4", 5, bind.Bind.Addr().String(), bind.Bind.Port()))
+		cookie, on := r.apply(s).choose(tuple(terms.TCP, "1.2.3.4", 5, bind.Bind.Addr().String(), bind.Bind.Port()))
 		if (cookie != 0) != c.selects || !on {
 			t.Errorf("%+v: selected socket %d, continues %t", c, cookie, on)
 		}
@@ -161,7 +161,7 @@ func TestTheMostSpecificBindWins(t *testing.T) {
 		if netip.MustParseAddr(c.dst).Is6() {
 			src = "2001:db8::77"
 		}
-		got, on := r.choose(tuple(lb.TCP, src, 1234, c.dst, c.port))
+		got, on := r.choose(tuple(terms.TCP, src, 1234, c.dst, c.port))
 		want := uint64(0)
 		if c.want != nil {
 			want, _ = cookieOf(c.want[0])

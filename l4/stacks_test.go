@@ -11,9 +11,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -45,7 +45,7 @@ func newLANSite(t *testing.T) *lanSite {
 	}
 	b.reopen(func(o *l4.Options) { o.Address = b.member.Address })
 	a.reopen(func(o *l4.Options) {
-		o.Address, o.Mode, o.Required, o.Clustered = a.member.Address, lb.FastpathAuto, false, true
+		o.Address, o.Mode, o.Required, o.Clustered = a.member.Address, terms.FastpathAuto, false, true
 		o.Interfaces, o.Announce = []string{"up0"}, []string{"up0"}
 	})
 	s.startAgent(a.options.Pins + "-agent")
@@ -56,14 +56,14 @@ func newLANSite(t *testing.T) *lanSite {
 		t.Cleanup(stop)
 		for vip, host := range map[netip.Addr]string{vip4.Addr(): "10.0.7.21", vip6.Addr(): "fd00:7::21"} {
 			backend := steering.SteeredBackend{
-				ID: lb.BackendID{Address: host}, Address: netip.MustParseAddr(host), Weight: 1, TakesNew: true, KeepsFlows: true,
+				ID: terms.BackendID{Address: host}, Address: netip.MustParseAddr(host), Weight: 1, TakesNew: true, KeepsFlows: true,
 			}
 			if forward == "nat" {
 				backend.Port = port
 			}
 			for _, n := range s.nodes {
 				n.steering.Services = append(n.steering.Services, steering.SteeredService{
-					Name: forward, VIP: steering.VIP{Addr: vip, Port: port, Protocol: lb.TCP}, Forward: forward, IdleTimeout: time.Hour,
+					Name: forward, VIP: steering.VIP{Addr: vip, Port: port, Protocol: terms.TCP}, Forward: forward, IdleTimeout: time.Hour,
 					Backends: []steering.SteeredBackend{backend},
 				})
 			}
@@ -88,7 +88,7 @@ func (s *lanSite) startAgent(pins string) {
 		}
 		defer d.Close()
 		return d.Apply(steering.Steering{
-			VIPs: []steering.VIP{{Addr: vip4.Addr(), Protocol: lb.TCP}, {Addr: vip6.Addr(), Protocol: lb.TCP}},
+			VIPs: []steering.VIP{{Addr: vip4.Addr(), Protocol: terms.TCP}, {Addr: vip6.Addr(), Protocol: terms.TCP}},
 			Sources: []steering.SteeredSource{
 				{Prefix: prefix("10.0.%d.0/24", 7), Trusted: true}, {Prefix: prefix("fd00:%d::/64", 7), Trusted: true},
 			},
@@ -128,15 +128,15 @@ func TestEveryModeWorksOnStackedInterfaces(t *testing.T) {
 	low := enslave("low") + ";link set low mtu 1600 up"
 	for _, c := range []struct {
 		name, create, stack string // commands of ip
-		mode                lb.FastpathMode
+		mode                terms.FastpathMode
 		filter              bool // in place of TCX, from this case on
 	}{
-		{"bridge", "up0 type bridge", enslave("up0"), lb.FastpathGeneric, false},
-		{"bond", "up0 " + bond, enslave("up0"), lb.FastpathNative, false},
-		{"VLAN", "link eth0 up0 " + vlan, "link set eth0 up", lb.FastpathNative, false},
-		{"VLAN on a bond", "low " + bond, low + ";link add link low up0 " + vlan, lb.FastpathNative, false},
-		{"bridge on a bond", "low " + bond, low + ";link add up0 type bridge;link set low master up0", lb.FastpathGeneric, false},
-		{"macvlan", "link eth0 mv0 type macvlan mode bridge", "link property add dev mv0 altname up0", lb.FastpathGeneric, true},
+		{"bridge", "up0 type bridge", enslave("up0"), terms.FastpathGeneric, false},
+		{"bond", "up0 " + bond, enslave("up0"), terms.FastpathNative, false},
+		{"VLAN", "link eth0 up0 " + vlan, "link set eth0 up", terms.FastpathNative, false},
+		{"VLAN on a bond", "low " + bond, low + ";link add link low up0 " + vlan, terms.FastpathNative, false},
+		{"bridge on a bond", "low " + bond, low + ";link add up0 type bridge;link set low master up0", terms.FastpathGeneric, false},
+		{"macvlan", "link eth0 mv0 type macvlan mode bridge", "link property add dev mv0 altname up0", terms.FastpathGeneric, true},
 	} {
 		if a.ns.Command("ip", strings.Fields("link add "+c.create)...).Run() != nil {
 			t.Logf("%s: the kernel lacks this type", c.name)
@@ -154,17 +154,17 @@ func TestEveryModeWorksOnStackedInterfaces(t *testing.T) {
 		}
 		a.reconcile()
 		a.wantInterfaces("up0 " + string(c.mode))
-		replies := a.count(lb.XDPNeighbourReply)
+		replies := a.count(terms.XDPNeighbourReply)
 		a.announce("up0")
 		s.ip(s.router, "neighbour flush all")
 		s.ip(b.ns, "neighbour flush all")
 		s.ip(s.backend, "neighbour flush all")
 		s.steer(s.only(b))
-		if a.merges("eth0") != (c.mode == lb.FastpathNative) {
+		if a.merges("eth0") != (c.mode == terms.FastpathNative) {
 			t.Errorf("%s: GRO of the card is %t", c.name, a.merges("eth0"))
 		}
 		s.wantEveryMode(c.name)
-		if a.count(lb.XDPNeighbourReply) < replies+2 {
+		if a.count(terms.XDPNeighbourReply) < replies+2 {
 			t.Errorf("%s: the program has not replied to both lookups", c.name)
 		}
 		for _, l := range []struct {

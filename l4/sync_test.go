@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -41,7 +42,7 @@ func anySteering(t *rapid.T) steering.Steering {
 	s.VIPs = nil
 	for i := range rapid.IntRange(0, 5).Draw(t, "vips") {
 		address := netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(1, 3).Draw(t, "address"))})
-		s.VIPs = append(s.VIPs, steering.VIP{Addr: address, Port: uint16(80 * (i % 3)), Protocol: lb.TCP})
+		s.VIPs = append(s.VIPs, steering.VIP{Addr: address, Port: uint16(80 * (i % 3)), Protocol: terms.TCP})
 	}
 	for i := range rapid.IntRange(0, 3).Draw(t, "binds") {
 		b := steering.SteeredBind{Bind: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), 80)}
@@ -186,7 +187,7 @@ func TestTheOrderOfWrites(t *testing.T) {
 func TestImpossiblePlansFail(t *testing.T) {
 	many := steeringOf(edge1)
 	for i := range bpf.VIPPorts + 1 {
-		many.VIPs = append(many.VIPs, steering.VIP{Addr: dns.Addr, Port: uint16(1000 + i), Protocol: lb.TCP})
+		many.VIPs = append(many.VIPs, steering.VIP{Addr: dns.Addr, Port: uint16(1000 + i), Protocol: terms.TCP})
 	}
 	wide := steeringOf(edge1)
 	wide.Binds = []steering.SteeredBind{{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: make([]int, bpf.BindSlots+1)}}
@@ -239,7 +240,7 @@ func TestMembersWithConflictingAddressesAreSkipped(t *testing.T) {
 
 func TestReasonsAreOneList(t *testing.T) {
 	known := map[string]bool{}
-	for _, r := range []lb.Reason{lb.XDPNotIP, lb.XDPLocal, lb.XDPSent, lb.XDPNoSlot} {
+	for _, r := range []lb.Reason{terms.XDPNotIP, terms.XDPLocal, terms.XDPSent, terms.XDPNoSlot} {
 		known[string(r)] = true
 	}
 	for _, r := range bpf.Reasons {

@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func cut(frame []byte, n int) []byte { return frame[:n] }
@@ -38,28 +39,28 @@ func TestOtherTrafficPassesUnchanged(t *testing.T) {
 		frame    []byte
 		reason   lb.Reason
 	}{
-		{"ARP", frame(eth(layers.EthernetTypeARP), data(28)), lb.XDPNotIP},
-		{"IPv4 to another address", frame(eth(v4), ip4(client4, "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "S")), lb.XDPNotVIP},
-		{"IPv6 to another address", frame(eth(v6), ip6(client6, "2001:db8::99", layers.IPProtocolTCP), tcp(1, 80, "S")), lb.XDPNotVIP},
+		{"ARP", frame(eth(layers.EthernetTypeARP), data(28)), terms.XDPNotIP},
+		{"IPv4 to another address", frame(eth(v4), ip4(client4, "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "S")), terms.XDPNotVIP},
+		{"IPv6 to another address", frame(eth(v6), ip6(client6, "2001:db8::99", layers.IPProtocolTCP), tcp(1, 80, "S")), terms.XDPNotVIP},
 		{"a fragment to another address",
 			frame(eth(v4), &layers.IPv4{
 				Version: 4, TTL: 9, Flags: layers.IPv4MoreFragments, Protocol: 6, SrcIP: net.IP{1, 1, 1, 1}, DstIP: net.IP{2, 2, 2, 2},
-			}, data(64)), lb.XDPNotVIP},
-		{"an IPv4 header that is not whole", cut(segment("S"), 14+19), lb.XDPNotIP},
-		{"an IPv6 header that is not whole", cut(segment6("S"), 14+39), lb.XDPNotIP},
+			}, data(64)), terms.XDPNotVIP},
+		{"an IPv4 header that is not whole", cut(segment("S"), 14+19), terms.XDPNotIP},
+		{"an IPv6 header that is not whole", cut(segment6("S"), 14+39), terms.XDPNotIP},
 		{"three VLAN tags", frame(eth(layers.EthernetTypeDot1Q), vlan(1, layers.EthernetTypeDot1Q),
 			vlan(2, layers.EthernetTypeDot1Q), vlan(3, v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP),
-			tcp(1, 80, "S")), lb.XDPNotIP},
+			tcp(1, 80, "S")), terms.XDPNotIP},
 		{"TCP to a VIP's port that nothing serves",
-			frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 81, "S")), lb.XDPNoPort},
-		{"UDP to a TCP port", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 80), data(4)), lb.XDPNoPort},
-		{"SCTP to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolSCTP), data(40)), lb.XDPNoPort},
+			frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 81, "S")), terms.XDPNoPort},
+		{"UDP to a TCP port", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 80), data(4)), terms.XDPNoPort},
+		{"SCTP to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolSCTP), data(40)), terms.XDPNoPort},
 		{"ping to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4),
-			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), lb.XDPICMP},
+			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), terms.XDPICMP},
 		{"ping to an IPv6 VIP", frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolICMPv6),
-			&layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(128, 0)}, data(56)), lb.XDPICMP},
+			&layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(128, 0)}, data(56)), terms.XDPICMP},
 		{"UDP to our address on another port",
-			frame(eth(v4), ip4("10.0.0.2", "10.0.0.1", layers.IPProtocolUDP), udp(1, 6081), data(40)), lb.XDPNotVIP},
+			frame(eth(v4), ip4("10.0.0.2", "10.0.0.1", layers.IPProtocolUDP), udp(1, 6081), data(40)), terms.XDPNotVIP},
 	} {
 		verdict, reason, out := r.run(c.frame)
 		if verdict != pass || reason != c.reason || !bytes.Equal(out, c.frame) {
@@ -92,32 +93,32 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 		frame    []byte
 		reason   lb.Reason
 	}{
-		{"a TCP header that is not whole", cut(tcp4(), 14+20+19), lb.XDPShort},
+		{"a TCP header that is not whole", cut(tcp4(), 14+20+19), terms.XDPShort},
 		{"a UDP header that is not whole",
-			cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 53)), 14+20+7), lb.XDPShort},
+			cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 53)), 14+20+7), terms.XDPShort},
 		{"an ICMP header that is not whole",
-			cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), data(8)), 14+20+7), lb.XDPShort},
-		{"a frame that is shorter than its packet says", cut(tcp4(), 14+20+20+5), lb.XDPShort},
-		{"version 5 in an IPv4 frame", edit(tcp4(), 14, 0x55), lb.XDPBadHeader},
-		{"an IPv4 header of four words", edit(tcp4(), 14, 0x44), lb.XDPBadHeader},
-		{"a packet shorter than its own header", edit(edit(tcp4(), 16, 0), 17, 19), lb.XDPBadHeader},
-		{"version 4 in an IPv6 frame", edit(segment6("S"), 14, 0x40), lb.XDPBadHeader},
-		{"the first of several fragments", frame(eth(v4), &first, data(64)), lb.XDPFragment},
-		{"a later fragment", frame(eth(v4), &later, data(64)), lb.XDPFragment},
-		{"SYN and ACK", segment("SA"), lb.XDPBadFlags},
-		{"SYN and FIN", segment("SF"), lb.XDPBadFlags},
-		{"SYN and RST", segment("SR"), lb.XDPBadFlags},
-		{"no flags at all", segment(""), lb.XDPBadFlags},
-		{"FIN, PSH and URG", segment("FPU"), lb.XDPBadFlags},
-		{"FIN without ACK", segment("F"), lb.XDPBadFlags},
-		{"five IPv6 extension headers", frame(options(5)...), lb.XDPExtensions},
-		{"an IPv6 extension that is not whole", cut(frame(options(1)...), 14+40+7), lb.XDPShort},
+			cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), data(8)), 14+20+7), terms.XDPShort},
+		{"a frame that is shorter than its packet says", cut(tcp4(), 14+20+20+5), terms.XDPShort},
+		{"version 5 in an IPv4 frame", edit(tcp4(), 14, 0x55), terms.XDPBadHeader},
+		{"an IPv4 header of four words", edit(tcp4(), 14, 0x44), terms.XDPBadHeader},
+		{"a packet shorter than its own header", edit(edit(tcp4(), 16, 0), 17, 19), terms.XDPBadHeader},
+		{"version 4 in an IPv6 frame", edit(segment6("S"), 14, 0x40), terms.XDPBadHeader},
+		{"the first of several fragments", frame(eth(v4), &first, data(64)), terms.XDPFragment},
+		{"a later fragment", frame(eth(v4), &later, data(64)), terms.XDPFragment},
+		{"SYN and ACK", segment("SA"), terms.XDPBadFlags},
+		{"SYN and FIN", segment("SF"), terms.XDPBadFlags},
+		{"SYN and RST", segment("SR"), terms.XDPBadFlags},
+		{"no flags at all", segment(""), terms.XDPBadFlags},
+		{"FIN, PSH and URG", segment("FPU"), terms.XDPBadFlags},
+		{"FIN without ACK", segment("F"), terms.XDPBadFlags},
+		{"five IPv6 extension headers", frame(options(5)...), terms.XDPExtensions},
+		{"an IPv6 extension that is not whole", cut(frame(options(1)...), 14+40+7), terms.XDPShort},
 	} {
 		if verdict, reason, _ := r.run(c.frame); verdict != drop || reason != c.reason {
 			t.Errorf("%s: verdict %d for %s, want drop for %s", c.sentence, verdict, reason, c.reason)
 		}
 	}
-	if verdict, reason, _ := r.run(frame(options(4)...)); verdict != redirect || reason != lb.XDPSent {
+	if verdict, reason, _ := r.run(frame(options(4)...)); verdict != redirect || reason != terms.XDPSent {
 		t.Errorf("four IPv6 extension headers: verdict %d for %s, want redirect", verdict, reason)
 	}
 }
@@ -131,8 +132,8 @@ func TestRowsOfTheNodePassWithoutALookup(t *testing.T) {
 		r.apply(s)
 		for _, f := range [][]byte{segment("S"), segment("A"), segment("FA"), segment("R"), segment6("S"), segment6("PA")} {
 			verdict, reason, out := r.run(f)
-			if verdict != pass || reason != lb.XDPLocal || !bytes.Equal(out, f) {
-				t.Errorf("%s: verdict %d for %s, want pass for %s, unchanged", name, verdict, reason, lb.XDPLocal)
+			if verdict != pass || reason != terms.XDPLocal || !bytes.Equal(out, f) {
+				t.Errorf("%s: verdict %d for %s, want pass for %s, unchanged", name, verdict, reason, terms.XDPLocal)
 			}
 		}
 	}
@@ -148,24 +149,24 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 		l3       int
 		tuple    steering.Tuple
 	}{
-		{"an IPv4 SYN", segment("S"), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
-		{"a TCP Fast Open SYN, with its cookie and data, is a SYN", fastOpen(), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
-		{"an IPv4 segment", segment("A"), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
-		{"an IPv6 SYN", segment6("S"), 14, tuple(lb.TCP, client6, 40000, "2001:db8::10", 80)},
+		{"an IPv4 SYN", segment("S"), 14, tuple(terms.TCP, client4, 40000, "192.0.2.10", 80)},
+		{"a TCP Fast Open SYN, with its cookie and data, is a SYN", fastOpen(), 14, tuple(terms.TCP, client4, 40000, "192.0.2.10", 80)},
+		{"an IPv4 segment", segment("A"), 14, tuple(terms.TCP, client4, 40000, "192.0.2.10", 80)},
+		{"an IPv6 SYN", segment6("S"), 14, tuple(terms.TCP, client6, 40000, "2001:db8::10", 80)},
 		{"a datagram", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)),
-			14, tuple(lb.UDP, client4, 9, "192.0.2.10", 53)},
+			14, tuple(terms.UDP, client4, 9, "192.0.2.10", 53)},
 		{"any port", frame(eth(v4), ip4(client4, "192.0.2.11", layers.IPProtocolTCP), tcp(9, 4711, "S"), data(10)),
-			14, tuple(lb.TCP, client4, 9, "192.0.2.11", 4711)},
+			14, tuple(terms.TCP, client4, 9, "192.0.2.11", 4711)},
 		{"one VLAN tag", frame(eth(layers.EthernetTypeDot1Q), vlan(5, v4),
-			ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)), 18, tuple(lb.TCP, client4, 9, "192.0.2.10", 80)},
+			ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)), 18, tuple(terms.TCP, client4, 9, "192.0.2.10", 80)},
 		{"two VLAN tags",
 			frame(eth(layers.EthernetTypeQinQ), vlan(5, layers.EthernetTypeDot1Q), vlan(6, v6),
 				ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)),
-			22, tuple(lb.TCP, client6, 9, "2001:db8::10", 80)},
+			22, tuple(terms.TCP, client6, 9, "2001:db8::10", 80)},
 	} {
 		verdict, reason, out := r.run(c.frame)
-		if verdict != redirect || reason != lb.XDPSent {
-			t.Errorf("%s: verdict %d for %s, want redirect for %s", c.sentence, verdict, reason, lb.XDPSent)
+		if verdict != redirect || reason != terms.XDPSent {
+			t.Errorf("%s: verdict %d for %s, want redirect for %s", c.sentence, verdict, reason, terms.XDPSent)
 			continue
 		}
 		o := readOuter(t, out)
@@ -185,7 +186,7 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 	}
 }
 
-func tuple(p lb.Protocol, src string, sport uint16, dst string, dport uint16) steering.Tuple {
+func tuple(p terms.Protocol, src string, sport uint16, dst string, dport uint16) steering.Tuple {
 	return steering.Tuple{
 		Protocol: p,
 		Src:      netip.AddrPortFrom(netip.MustParseAddr(src), sport),
@@ -274,7 +275,7 @@ func TestTheOwnerDecapsulatesThePacket(t *testing.T) {
 	} {
 		_, _, sent := ingress.run(f)
 		verdict, reason, out := owner.run(sent)
-		if verdict != pass || reason != lb.XDPReceived {
+		if verdict != pass || reason != terms.XDPReceived {
 			t.Errorf("%s: verdict %d for %s", sentence, verdict, reason)
 		}
 		if len(out) > 14 && !bytes.Equal(out[14:], aged(f[14:])) {
@@ -292,7 +293,7 @@ func TestTheHashIsTheSameInGoAndC(t *testing.T) {
 	t.Parallel()
 	members := only(edge1, edge2, edge3)
 	s := steeringOf(edge1, members)
-	s.VIPs = append(s.VIPs, steering.VIP{Addr: vip6.Addr, Protocol: lb.TCP})
+	s.VIPs = append(s.VIPs, steering.VIP{Addr: vip6.Addr, Protocol: terms.TCP})
 	r := newRig(t, edge1).apply(s)
 	owners := Owners(members)
 	random := rand.New(rand.NewPCG(1, 2))
@@ -304,21 +305,21 @@ func TestTheHashIsTheSameInGoAndC(t *testing.T) {
 			var a [4]byte
 			binary.BigEndian.PutUint32(a[:], random.Uint32())
 			src := netip.AddrFrom4(a).String()
-			tu = tuple(lb.TCP, src, sport, "192.0.2.11", dport)
+			tu = tuple(terms.TCP, src, sport, "192.0.2.11", dport)
 			f = frame(eth(v4), ip4(src, "192.0.2.11", layers.IPProtocolTCP), tcp(int(sport), int(dport), "S"))
 		} else {
 			a := [16]byte{0x20, 1}
 			binary.BigEndian.PutUint64(a[4:], random.Uint64())
 			binary.BigEndian.PutUint32(a[12:], random.Uint32())
 			src := netip.AddrFrom16(a).String()
-			tu = tuple(lb.TCP, src, sport, "2001:db8::10", dport)
+			tu = tuple(terms.TCP, src, sport, "2001:db8::10", dport)
 			f = frame(eth(v6), ip6(src, "2001:db8::10", layers.IPProtocolTCP), tcp(int(sport), int(dport), "S"))
 		}
 		hash := flowHash(seed, tu)
 		owner := members[owners[rowOf(hash)]]
 		verdict, reason, out := r.run(f)
 		if owner.Name == "edge-1" {
-			if verdict != pass || reason != lb.XDPLocal {
+			if verdict != pass || reason != terms.XDPLocal {
 				t.Fatalf("%s: verdict %d for %s; in Go it is ours", tu, verdict, reason)
 			}
 			continue

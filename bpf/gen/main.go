@@ -1,6 +1,6 @@
 // Command gen writes the generated files of package bpf. It is run by go generate, and has two subcommands.
 //
-// "gen reasons" reads the list of reasons in ../reason.go, and writes reason.h and reason.go.
+// "gen reasons" reads the list of reasons in ../internal/terms/reason.go, and writes reason.h and reason.go.
 //
 // "gen sum FILE…" writes checksums to sources.sum. They cover the compiled objects, their C sources, the Go file with
 // the compiler flags, and each FILE.
@@ -30,7 +30,7 @@ func main() {
 	var err error
 	switch os.Args[1] {
 	case "reasons":
-		err = reasons("../reason.go")
+		err = reasons("../internal/terms/reason.go")
 	case "sum":
 		err = sum(os.Args[2:])
 	default:

@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -214,7 +214,7 @@ func (c *ctl) edit(cmd *cobra.Command, e api.BackendEdit, id string, a api.Chang
 }
 
 // backendID parses a POOL/ADDRESS argument, such as app/10.0.1.1:8080.
-func backendID(text string) (id lb.BackendID, err error) {
+func backendID(text string) (id terms.BackendID, err error) {
 	if err := id.UnmarshalText([]byte(text)); err != nil || id.Pool == "" || id.Address == "" {
 		return id, usage{fmt.Errorf("%q: expected POOL/ADDRESS, such as app/10.0.1.1:8080", text)}
 	}

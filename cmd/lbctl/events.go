@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func (c *ctl) events() *cobra.Command {
@@ -21,7 +21,7 @@ func (c *ctl) events() *cobra.Command {
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print the new events of this node until interrupted")
 	cmd.Flags().IntVarP(&last, "last", "n", 50, "number of past events to print")
 	cmd.Flags().BoolVar(&all, "all", false, "include epoch events, which follow each change of cluster membership")
-	isHidden := func(e lb.Event) bool { return !all && api.IsRoutine(e) }
+	isHidden := func(e terms.Event) bool { return !all && api.IsRoutine(e) }
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
@@ -47,7 +47,7 @@ func (c *ctl) events() *cobra.Command {
 				return err
 			}
 		}
-		return untilInterrupted(cmd, c.client().Watch(cmd.Context(), after, func(e lb.Event) error {
+		return untilInterrupted(cmd, c.client().Watch(cmd.Context(), after, func(e terms.Event) error {
 			if isHidden(e) {
 				return nil
 			}
@@ -58,16 +58,16 @@ func (c *ctl) events() *cobra.Command {
 	return cmd
 }
 
-func eventTable(list []lb.Event) *table {
+func eventTable(list []terms.Event) *table {
 	t := &table{heads: []string{"TIME", "EVENT", "SUBJECT", "REASON", "DETAIL"}}
 	for _, e := range list {
 		t.add(fmt.Sprint(e.Seq), stamp(e.Time), e.Kind, e.Subject, e.Reason, e.Detail)
 	}
-	return withColumn(t, 1, "NODE", list, func(e lb.Event) string { return e.Node })
+	return withColumn(t, 1, "NODE", list, func(e terms.Event) string { return e.Node })
 }
 
 // printEvent prints an event as one line of text or JSON.
-func (c *ctl) printEvent(e lb.Event) error {
+func (c *ctl) printEvent(e terms.Event) error {
 	if c.format == "json" {
 		return json.NewEncoder(c.out).Encode(e)
 	}

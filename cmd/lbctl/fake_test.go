@@ -12,13 +12,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -31,7 +31,7 @@ type fakeNode struct {
 	counter  int
 	drains   int // questions until a draining thing is empty
 	late     int // overrides that a worker does not apply in time
-	events   []lb.Event
+	events   []terms.Event
 	more     chan struct{}
 	refuse   *admin.Error
 	looks    int    // at the traffic
@@ -96,7 +96,7 @@ func newFakeNode(owner string) *fakeNode {
 			Weight: 5, Configured: 2, Requests: 8123, Failures: 2, Check: "status 200", Since: long,
 		},
 	}
-	n.events = []lb.Event{{Seq: 1, Time: long, Kind: "backend.down", Subject: "app/10.0.1.1:8080", Detail: "connect: connection refused"}}
+	n.events = []terms.Event{{Seq: 1, Time: long, Kind: "backend.down", Subject: "app/10.0.1.1:8080", Detail: "connect: connection refused"}}
 	return n
 }
 
@@ -141,7 +141,7 @@ func (n *fakeNode) Backends(context.Context) ([]admin.Backend, error) {
 func (n *fakeNode) Samples() []stats.Sample { return nil }
 func (n *fakeNode) Ready() error            { return nil }
 
-func (n *fakeNode) Events(after uint64) ([]lb.Event, <-chan struct{}) {
+func (n *fakeNode) Events(after uint64) ([]terms.Event, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.events[min(after, uint64(len(n.events))):], n.more
@@ -283,7 +283,7 @@ func fakeStory(b admin.Backend) admin.BackendExplanation {
 			"drained by an operator; 3 requests in progress can finish"},
 		Checks: []api.CheckResult{{Time: long, Took: 1500 * time.Microsecond, Detail: "connect: connection refused"},
 			{Time: long, OK: true, Took: 2 * time.Second, Detail: "status 200"}},
-		Events: []lb.Event{{Seq: 1, Time: long, Kind: "backend.down", Subject: b.ID, Detail: "connect: connection refused"}},
+		Events: []terms.Event{{Seq: 1, Time: long, Kind: "backend.down", Subject: b.ID, Detail: "connect: connection refused"}},
 		Audit: []admin.AuditEntry{
 			{
 				Time: long, By: "uid 0 (pid 4711)", Method: "POST", Path: "/v1/backends/override", Subject: "backend " +
@@ -494,7 +494,7 @@ func (n *fakeNode) SetBackendOverride(_ context.Context, o api.BackendOverride, 
 	return noBackend(o.ID.String())
 }
 
-func (n *fakeNode) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
+func (n *fakeNode) BackendDrain(ctx context.Context, id terms.BackendID) ([]api.DrainProgress, error) {
 	all, _ := n.Backends(ctx)
 	for _, b := range all {
 		if b.ID == id.String() && b.Active == 0 && b.State != "draining" {

@@ -12,9 +12,9 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -80,7 +80,7 @@ func tell(ts *testscript.TestScript, n *fakeNode, args []string) {
 	case "problem":
 		n.status.Problems = append(n.status.Problems, api.Problem{Subject: args[1], Text: args[2], Do: args[3]})
 	case "event":
-		n.events = append(n.events, lb.Event{Seq: uint64(len(n.events) + 1), Time: long, Kind: args[1], Subject: args[2], Detail: args[3]})
+		n.events = append(n.events, terms.Event{Seq: uint64(len(n.events) + 1), Time: long, Kind: args[1], Subject: args[2], Detail: args[3]})
 	case "drains": // how many questions until it is empty
 		n.drains, _ = strconv.Atoi(args[1])
 	case "late": // how many overrides a worker does not apply in time

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // lines is an output that calls f for each line.
@@ -37,7 +37,7 @@ func TestEventsAreWatchedUntilInterrupted(t *testing.T) {
 		switch {
 		case strings.Contains(line, "backend.down"):
 			n.mu.Lock()
-			n.events = append(n.events, lb.Event{Seq: 2, Time: long, Kind: "backend.up", Subject: "app/10.0.1.1:8080"})
+			n.events = append(n.events, terms.Event{Seq: 2, Time: long, Kind: "backend.up", Subject: "app/10.0.1.1:8080"})
 			close(n.more)
 			n.more = make(chan struct{})
 			n.mu.Unlock()

@@ -10,9 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -77,7 +77,7 @@ func checkTable(all []api.CheckResult) *table {
 	return t
 }
 
-func explanationEvents(all []lb.Event) *table {
+func explanationEvents(all []terms.Event) *table {
 	t := &table{heads: []string{"TIME", "EVENT", "SUBJECT", "REASON", "DETAIL"}}
 	for _, e := range all {
 		t.add("", stamp(e.Time), e.Kind, e.Subject, e.Reason, e.Detail)

@@ -25,8 +25,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 
 	"github.com/cirque-lb/lb/internal/api"
@@ -45,7 +45,7 @@ type fake struct {
 	ask    api.ChangeOptions
 	err    error
 	ready  error
-	events []lb.Event
+	events []terms.Event
 	more   chan struct{}
 	sample []stats.Sample
 }
@@ -83,12 +83,12 @@ func (f *fake) Backends(context.Context) ([]Backend, error) {
 }
 func (f *fake) Samples() []stats.Sample { return f.sample }
 func (f *fake) Ready() error            { return f.ready }
-func (f *fake) Events(after uint64) ([]lb.Event, <-chan struct{}) {
+func (f *fake) Events(after uint64) ([]terms.Event, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.events[min(after, uint64(len(f.events))):], f.more
 }
-func (f *fake) tell(e lb.Event) {
+func (f *fake) tell(e terms.Event) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	e.Seq = uint64(len(f.events) + 1)
@@ -119,13 +119,13 @@ func (f *fake) Diff(_ context.Context, d api.Draft) (api.ChangeResult, error) {
 		Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Fatal: []string{file, string(text)},
 	}, f.heard()
 }
-func (f *fake) BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error) {
+func (f *fake) BackendDrain(context.Context, terms.BackendID) ([]api.DrainProgress, error) {
 	return []api.DrainProgress{{Node: "edge-1", State: api.DrainBusy, Active: 2}}, nil
 }
 
 func (f *fake) ExplainBackend(_ context.Context, id string) (BackendExplanation, error) {
 	return BackendExplanation{
-		Backend: Backend{ID: id}, Verdict: "gets requests", Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{},
+		Backend: Backend{ID: id}, Verdict: "gets requests", Why: []string{}, Checks: []api.CheckResult{}, Events: []terms.Event{},
 	}, f.heard()
 }
 func (f *fake) Cache(context.Context) (Cache, error) {
@@ -326,12 +326,12 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	if a, err := c.Diff(ctx, api.Draft{Text: []byte("x"), Name: "g.yaml"}); err != nil || a.Fatal[0] != "g.yaml" || a.Fatal[1] != "x" {
 		t.Errorf("diff: %v %v", a, err)
 	}
-	if _, err := c.EditBackend(ctx, api.BackendEdit{Action: "remove", ID: lb.BackendID{Pool: "app", Address: "a:1"}},
+	if _, err := c.EditBackend(ctx, api.BackendEdit{Action: "remove", ID: terms.BackendID{Pool: "app", Address: "a:1"}},
 		api.ChangeOptions{Match: "9@x"}); err != nil || f.ask.Match != "9@x" || f.edit.ID.Address != "a:1" {
 		t.Errorf("edit: %+v %v", f.edit, err)
 	}
 	drain := true
-	if err := c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "a:1"}, Drain: &drain},
+	if err := c.SetBackendOverride(ctx, api.BackendOverride{ID: terms.BackendID{Pool: "app", Address: "a:1"}, Drain: &drain},
 		api.ChangeOptions{Match: "8@x"}); err != nil || f.ask.Match != "8@x" || f.order.ID.String() != "app/a:1" || !*f.order.Drain {
 		t.Errorf("order: %+v %v", f.order, err)
 	}
@@ -547,14 +547,14 @@ func TestTheDocumentHasItsGenerationAsTag(t *testing.T) {
 
 func TestWatchGetsOldEventsAndNewOnes(t *testing.T) {
 	f, c, _ := served(t)
-	f.tell(lb.Event{Kind: "one"})
-	f.tell(lb.Event{Kind: "two"})
+	f.tell(terms.Event{Kind: "one"})
+	f.tell(terms.Event{Kind: "two"})
 	var kinds []string
 	enough := errors.New("enough")
-	err := c.Watch(t.Context(), 1, func(e lb.Event) error {
+	err := c.Watch(t.Context(), 1, func(e terms.Event) error {
 		kinds = append(kinds, fmt.Sprintf("%d %s", e.Seq, e.Kind))
 		if len(kinds) == 1 {
-			f.tell(lb.Event{Kind: "three"})
+			f.tell(terms.Event{Kind: "three"})
 			return nil
 		}
 		return enough

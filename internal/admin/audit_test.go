@@ -16,8 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // audited is a fake behind a real socket, with an audit log in a file.
@@ -60,7 +60,7 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 	ctx := t.Context()
 	drain := true
 	c.Status(ctx)
-	c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, Drain: &drain},
+	c.SetBackendOverride(ctx, api.BackendOverride{ID: terms.BackendID{Pool: "app", Address: "10.0.0.1:80"}, Drain: &drain},
 		api.ChangeOptions{})
 	c.Apply(ctx, api.Draft{Text: []byte("pools: {}\n"), Name: "f.yaml"}, api.ChangeOptions{DryRun: true})
 	f.err = &Error{Status: http.StatusConflict, Code: CodeConflict, Detail: "another generation runs"}
@@ -140,7 +140,7 @@ func TestAnExplanationListsTheChangesOfOperators(t *testing.T) {
 	drain := true
 	for _, address := range []string{"10.0.0.1:80", "10.0.0.1:8080", "10.0.0.1:80"} {
 		if err := c.SetBackendOverride(t.Context(),
-			api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: address}, Drain: &drain}, api.ChangeOptions{}); err != nil {
+			api.BackendOverride{ID: terms.BackendID{Pool: "app", Address: address}, Drain: &drain}, api.ChangeOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}

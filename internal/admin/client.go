@@ -15,9 +15,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // maxAnswer limits the size of a response, in bytes.
@@ -138,7 +138,7 @@ func (c *Client) History(ctx context.Context) (h []api.HistoryEntry, err error) 
 }
 
 // Events lists the events after a sequence number, oldest first.
-func (c *Client) Events(ctx context.Context, after uint64) (e []lb.Event, err error) {
+func (c *Client) Events(ctx context.Context, after uint64) (e []terms.Event, err error) {
 	return e, c.get(ctx, fmt.Sprintf("/v1/events?after=%d", after), &e)
 }
 

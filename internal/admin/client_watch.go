@@ -8,12 +8,12 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Watch calls f for every event after a sequence number, until ctx ends, f fails or the
 // node disconnects.
-func (c *Client) Watch(ctx context.Context, after uint64, f func(lb.Event) error) error {
+func (c *Client) Watch(ctx context.Context, after uint64, f func(terms.Event) error) error {
 	res, err := c.send(ctx, "GET", fmt.Sprintf("/v1/events?after=%d", after), http.Header{"Accept": {"text/event-stream"}}, nil)
 	if err != nil {
 		return err
@@ -26,7 +26,7 @@ func (c *Client) Watch(ctx context.Context, after uint64, f func(lb.Event) error
 		if !ok {
 			continue
 		}
-		var e lb.Event
+		var e terms.Event
 		if err := json.Unmarshal([]byte(data), &e); err != nil {
 			return &Unreachable{Path: c.path, Err: fmt.Errorf("read an event: %w", err)}
 		}

@@ -16,10 +16,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/browsertest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -36,7 +36,7 @@ type busy struct {
 
 func newBusy() busy {
 	b := busy{newFake(), time.Now()}
-	for _, e := range []lb.Event{
+	for _, e := range []terms.Event{
 		{Kind: "config.start", Subject: "41@edge-1", Detail: "the file configures listeners, routes, pools and services"},
 		{Kind: "backend.down", Subject: "shop/10.0.1.2:8080", Detail: "status 503 " + hostile},
 		{Kind: "epoch.created", Subject: "7@edge-2", Detail: "edge-3 joined"},

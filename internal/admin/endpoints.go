@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // access is the permission that an endpoint requires.
@@ -90,7 +90,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/version", everyUser, "Version of the running lbd", nil, nil, Version{},
 			part(c, func(s Status) Version { return thisVersion(s.Version) })},
 		{"GET", "/v1/events", everyUser, "Events after a sequence number; with Accept: text/event-stream, a stream of new events",
-			[]param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []lb.Event{}, a.events},
+			[]param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []terms.Event{}, a.events},
 		{"GET", "/v1/cache", everyUser,
 			"Memory use and hit ratios of the HTTP cache, and reasons why responses were not stored", nil, nil, Cache{}, read(c.Cache)},
 		{"POST", "/v1/cache/explain", operator,
@@ -378,7 +378,7 @@ func (c *call) answer(done api.ChangeResult, err error) error {
 }
 
 func (a *endpointServer) backendDrain(c *call) error {
-	var id lb.BackendID
+	var id terms.BackendID
 	if err := id.UnmarshalText([]byte(c.r.URL.Query().Get("id"))); err != nil {
 		return badRequest("id: %v", err)
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // keepAliveEvery is the interval of keep-alives on a stream without events.
@@ -25,7 +25,7 @@ func (a *endpointServer) events(c *call) error {
 	}
 	list, _ := a.control.Events(after)
 	if list == nil {
-		list = []lb.Event{}
+		list = []terms.Event{}
 	}
 	return writeJSON(c.w, list)
 }

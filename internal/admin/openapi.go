@@ -4,8 +4,8 @@ import (
 	"reflect"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // openAPI serves the OpenAPI 3.1 description, which is generated from the table of
@@ -75,7 +75,7 @@ func (e endpoint) success(s *schemas) object {
 	if e.out == nil {
 		out["content"] = object{"application/json": object{"schema": object{"type": "object"}}}
 	}
-	if _, ok := e.out.([]lb.Event); ok {
+	if _, ok := e.out.([]terms.Event); ok {
 		out["content"].(object)["text/event-stream"] = object{"schema": object{"type": "string"}}
 	}
 	return out

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // object is a JSON object of a schema.
@@ -103,7 +103,7 @@ var outputs = map[string]any{
 	"cache": Cache{}, "cache-purge": api.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []api.CacheObject{},
 	"service": Service{}, "workers": []api.Worker{}, "crashes": []stats.Crash{}, "crash": stats.Crash{}, "key-rings": []KeyRing{},
 	"recovery": Recovery{}, "connections": stats.Connections{}, "clients": stats.Clients{}, "bans": []api.Ban{}, "ban": api.BanResult{},
-	"event": lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
+	"event": terms.Event{}, "events": []terms.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
 }
 
 // Schema returns the JSON Schema for one of lbctl's outputs, such as "status". It looks the name up among the built-in

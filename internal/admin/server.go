@@ -16,9 +16,9 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -30,7 +30,7 @@ type Control interface {
 	RecentTraffic(context.Context) (*verdict.Report, error)
 	Backends(context.Context) ([]Backend, error)
 	ExplainBackend(ctx context.Context, backend string) (BackendExplanation, error)
-	BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error)
+	BackendDrain(context.Context, terms.BackendID) ([]api.DrainProgress, error)
 	Traffic(context.Context) (Traffic, error)
 	Cache(context.Context) (Cache, error)
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)
@@ -47,7 +47,7 @@ type Control interface {
 	Ready() error                                                                       // the reason to send this node no traffic, or nil
 	// Events returns the events after a sequence number, oldest first, and a channel that is closed when the next event
 	// occurs.
-	Events(after uint64) ([]lb.Event, <-chan struct{})
+	Events(after uint64) ([]terms.Event, <-chan struct{})
 	// Points returns the chart points added since the given position, oldest first, going back at most an hour. It also
 	// returns the position to pass to the next call.
 	Points(after int) (points []Point, last int)

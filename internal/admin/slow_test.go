@@ -15,8 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // pipes is a listener of connections in memory, which have a bubble's clock.
@@ -158,7 +158,7 @@ func TestAWatcherThatDoesNotReadIsCutOff(t *testing.T) {
 		defer c.Close()
 		io.WriteString(c, "GET /v1/events HTTP/1.1\r\nHost: lbd\r\nAccept: text/event-stream\r\n\r\n")
 		for range 100 {
-			f.tell(lb.Event{Kind: strings.Repeat("x", 1000)})
+			f.tell(terms.Event{Kind: strings.Repeat("x", 1000)})
 		}
 		time.Sleep(writeTimeout + time.Second)
 		synctest.Wait()
@@ -190,7 +190,7 @@ func TestAWatcherThatReadsStays(t *testing.T) {
 			close(got)
 		}()
 		time.Sleep(time.Hour)
-		f.tell(lb.Event{Kind: "late"})
+		f.tell(terms.Event{Kind: "late"})
 		synctest.Wait()
 		select {
 		case text, open := <-got:

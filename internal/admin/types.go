@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -224,7 +225,7 @@ type BackendExplanation struct {
 	Verdict string            `json:"verdict"` // whether the backend gets requests, in a sentence
 	Why     []string          `json:"why"`     // reasons for the verdict, one sentence each
 	Checks  []api.CheckResult `json:"checks"`  // last health checks, newest first
-	Events  []lb.Event        `json:"events"`  // events of the backend and its pool, oldest first
+	Events  []terms.Event     `json:"events"`  // events of the backend and its pool, oldest first
 	Audit   []AuditEntry      `json:"audit"`   // changes by operators, oldest first
 
 	// Failed is filled in by lbctl from /v1/failures, because reading failed requests needs more permissions.

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -94,10 +94,10 @@ func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 
 // sumEvents merges the events of several nodes in time order. If they recorded the start or end of the same problem
 // within a minute, that event is listed only once.
-func sumEvents(all []answer[[]lb.Event], _ []string) []lb.Event {
-	events := []lb.Event{}
+func sumEvents(all []answer[[]terms.Event], _ []string) []terms.Event {
+	events := []terms.Event{}
 	last := map[[2]string]int{}
-	for _, e := range byTime(all, func(e *lb.Event) (*string, *time.Time) { return &e.Node, &e.Time }) {
+	for _, e := range byTime(all, func(e *terms.Event) (*string, *time.Time) { return &e.Node, &e.Time }) {
 		if e.Kind == verdict.ProblemStart || e.Kind == verdict.ProblemEnd {
 			key := verdict.EventKey(e)
 			if i, known := last[key]; known && events[i].Kind == e.Kind && e.Time.Sub(events[i].Time) < time.Minute {
@@ -109,7 +109,7 @@ func sumEvents(all []answer[[]lb.Event], _ []string) []lb.Event {
 		events = append(events, e)
 	}
 	excess := len(events) - maxMerged
-	events = slices.DeleteFunc(events, func(e lb.Event) bool { // the oldest routine events are dropped first
+	events = slices.DeleteFunc(events, func(e terms.Event) bool { // the oldest routine events are dropped first
 		if excess <= 0 || !api.IsRoutine(e) {
 			return false
 		}

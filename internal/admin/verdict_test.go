@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -53,12 +53,12 @@ func TestTheStatusJudgesTheSumOfTheNodes(t *testing.T) {
 
 func TestTheEventsOfAClusterHaveEachProblemOnceDespiteAWrongClock(t *testing.T) {
 	const ahead = 2 * time.Hour
-	event := func(kind string, at time.Duration) lb.Event {
-		return lb.Event{Time: time.Unix(0, 0).Add(at), Kind: kind, Subject: "route shop", Reason: "errors"}
+	event := func(kind string, at time.Duration) terms.Event {
+		return terms.Event{Time: time.Unix(0, 0).Add(at), Kind: kind, Subject: "route shop", Reason: "errors"}
 	}
-	got := sumEvents([]answer[[]lb.Event]{
-		{"a", []lb.Event{event(verdict.ProblemStart, 0), event(verdict.ProblemEnd, time.Minute)}, clockOffset{}},
-		{"b", []lb.Event{event(verdict.ProblemStart, ahead+5*time.Second)}, clockOffset{"b", ahead, ahead}},
+	got := sumEvents([]answer[[]terms.Event]{
+		{"a", []terms.Event{event(verdict.ProblemStart, 0), event(verdict.ProblemEnd, time.Minute)}, clockOffset{}},
+		{"b", []terms.Event{event(verdict.ProblemStart, ahead+5*time.Second)}, clockOffset{"b", ahead, ahead}},
 	}, nil)
 	if len(got) != 2 || got[0].Node != "a,b" || got[1].Kind != verdict.ProblemEnd {
 		t.Errorf("got %+v", got)

@@ -3,9 +3,9 @@ package api
 import (
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // ChangeOptions control how a node carries out a requested change.
@@ -146,21 +146,21 @@ type HistoryEntry struct {
 
 // BackendEdit is a change to one backend in the shared configuration.
 type BackendEdit struct {
-	Action string       `json:"action"` // add | set | remove
-	ID     lb.BackendID `json:"id"`
-	Weight *int         `json:"weight,omitempty"`
-	Backup *bool        `json:"backup,omitempty"`
+	Action string          `json:"action"` // add | set | remove
+	ID     terms.BackendID `json:"id"`
+	Weight *int            `json:"weight,omitempty"`
+	Backup *bool           `json:"backup,omitempty"`
 }
 
 // BackendOverride changes the operator override of a backend. A nil field leaves its part
 // unchanged.
 type BackendOverride struct {
-	ID          lb.BackendID `json:"id"`
-	Drain       *bool        `json:"drain,omitempty"`
-	Disable     *bool        `json:"disable,omitempty"`
-	Weight      *int         `json:"weight,omitempty"`
-	ClearWeight bool         `json:"clear_weight,omitempty"` // use the configured weight again
-	Node        string       `json:"node,omitempty"`         // if set, limits the change to this node
+	ID          terms.BackendID `json:"id"`
+	Drain       *bool           `json:"drain,omitempty"`
+	Disable     *bool           `json:"disable,omitempty"`
+	Weight      *int            `json:"weight,omitempty"`
+	ClearWeight bool            `json:"clear_weight,omitempty"` // use the configured weight again
+	Node        string          `json:"node,omitempty"`         // if set, limits the change to this node
 }
 
 // MaxWeight is the highest weight of a backend.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Problem describes something that makes a node degraded, and how to fix it.
@@ -69,8 +69,8 @@ const (
 
 // HealthReport is the state of a backend that has a health check.
 type HealthReport struct {
-	ID     lb.BackendID
-	Health lb.Health
+	ID     terms.BackendID
+	Health terms.Health
 	Since  time.Time // when Health last changed; zero while it is unknown
 	Reason string    // the result that caused the change
 	Streak int       // equal results in a row, the last one included
@@ -238,4 +238,4 @@ func (p BGPPeer) Name() string {
 
 // IsRoutine reports whether an event is just cluster bookkeeping. Every membership change causes several epoch events
 // on every node, so a list of limited length should drop these before other events.
-func IsRoutine(e lb.Event) bool { return strings.HasPrefix(e.Kind, "epoch.") }
+func IsRoutine(e terms.Event) bool { return strings.HasPrefix(e.Kind, "epoch.") }

@@ -20,9 +20,9 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 	"github.com/cirque-lb/lb/internal/syslog"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7/setting"
 )
 
@@ -134,7 +134,7 @@ type WorkerSettings struct {
 type FastpathSettings struct {
 	// Mode of the XDP programs. `native` runs them in the network driver, `generic` in the kernel's
 	// network stack. `auto` tries native, then generic, and continues without XDP if both fail.
-	Mode lb.FastpathMode `yaml:"mode" default:"auto" one:"auto|native|generic|off"`
+	Mode terms.FastpathMode `yaml:"mode" default:"auto" one:"auto|native|generic|off"`
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `yaml:"required"`
 	// Network interfaces that receive packets to VIPs. lbd attaches its packet-forwarding program (XDP) to them.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // This file lists the differences between two configurations, as `lbctl` shows them.
@@ -37,7 +37,7 @@ type Change struct {
 	Old  string `json:"old,omitempty"`
 	New  string `json:"new,omitempty"`
 	// Backend is set when the change adds, removes or changes a backend.
-	Backend *lb.BackendID `json:"backend,omitempty"`
+	Backend *terms.BackendID `json:"backend,omitempty"`
 }
 
 func (c Change) String() string {
@@ -83,7 +83,7 @@ func (d *differ) add(kind ChangeKind, path, old, new string) {
 	}
 	c := Change{Kind: kind, Path: path, Old: old, New: new}
 	if d.backend != "" {
-		c.Backend = &lb.BackendID{Pool: d.pool, Address: d.backend}
+		c.Backend = &terms.BackendID{Pool: d.pool, Address: d.backend}
 	}
 	d.changes = append(d.changes, c)
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/goccy/go-yaml/ast"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Options configures Parse.
@@ -241,7 +241,9 @@ func (c *Config) Listener(name string) *Listener {
 }
 
 // ID is the backend's identity in a pool.
-func (b Backend) ID(pool string) lb.BackendID { return lb.BackendID{Pool: pool, Address: b.Address} }
+func (b Backend) ID(pool string) terms.BackendID {
+	return terms.BackendID{Pool: pool, Address: b.Address}
+}
 
 // Files returns the names of the files that the workers need, sorted and without duplicates. These are certificates,
 // keys and CAs. Files used by filters are included if Options.Filters was set. The cluster key is left out, because

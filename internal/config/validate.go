@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/syslog"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // validator checks the values of a decoded configuration against each other. It skips fields
@@ -265,10 +265,10 @@ func (v *validator) binds() {
 	}
 	type place struct {
 		netip.AddrPort
-		protocol lb.Protocol
+		protocol terms.Protocol
 	}
 	seen := map[place]owner{}
-	claimAs := func(a netip.AddrPort, p lb.Protocol, o owner) {
+	claimAs := func(a netip.AddrPort, p terms.Protocol, o owner) {
 		if !a.IsValid() || a.Port() == 0 {
 			return
 		}
@@ -282,7 +282,7 @@ func (v *validator) binds() {
 		}
 		seen[place{a, p}] = o
 	}
-	claim := func(a netip.AddrPort, o owner) { claimAs(a, lb.TCP, o) }
+	claim := func(a netip.AddrPort, o owner) { claimAs(a, terms.TCP, o) }
 	if v.config.Cluster != nil {
 		claim(v.config.Cluster.Bind, owner{&v.config.Cluster.Bind, "cluster"})
 		if v.config.Cache.Share {
@@ -298,7 +298,7 @@ func (v *validator) binds() {
 		for i, bind := range l.Binds {
 			claim(bind, owner{&l.Binds[i], fmt.Sprintf("listener %q", l.Name)})
 			if l.HTTP3 {
-				claimAs(bind, lb.UDP, owner{&l.HTTP3, fmt.Sprintf("http3 of listener %q", l.Name)})
+				claimAs(bind, terms.UDP, owner{&l.HTTP3, fmt.Sprintf("http3 of listener %q", l.Name)})
 			}
 		}
 	}

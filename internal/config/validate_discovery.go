@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // missingBackends requires that each pool lists backends, discovers them, or leaves the choice of backend to a filter.
@@ -57,7 +57,7 @@ func (v *validator) discover(p *Pool) {
 func (v *validator) discoveredPorts() {
 	tcp, udp := v.config.ProxiedPools(), map[string]bool{}
 	for _, s := range v.config.Services {
-		if s.Transport() == lb.UDP {
+		if s.Transport() == terms.UDP {
 			udp[s.Pool] = true
 		} else {
 			tcp[s.Pool] = true

@@ -4,14 +4,14 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // taker is a listener or service that receives packets at an address, together with its `fragments` setting.
 type taker struct {
 	name      string
 	at        netip.AddrPort
-	protocol  lb.Protocol
+	protocol  terms.Protocol
 	bind      any // the field with the taker's address, for the position of errors
 	fragments *Fragments
 	service   *Service
@@ -27,14 +27,14 @@ func (t taker) sharesFragments(other taker) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return t.protocol == lb.UDP && a.Pool == b.Pool && a.Forward == b.Forward && !a.IsNAT()
+	return t.protocol == terms.UDP && a.Pool == b.Pool && a.Forward == b.Forward && !a.IsNAT()
 }
 
 // fragments checks that all listeners and services at an address treat fragments alike. Only the first fragment of a
 // packet has ports, so the later fragments are assigned by address alone.
 func (v *validator) fragments() {
 	first := map[netip.Addr]taker{}
-	alone := map[netip.Addr]map[lb.Protocol]taker{}
+	alone := map[netip.Addr]map[terms.Protocol]taker{}
 	for _, t := range v.takers() {
 		a := t.at.Addr().Unmap()
 		if !a.IsValid() || a.IsUnspecified() {
@@ -43,7 +43,7 @@ func (v *validator) fragments() {
 		one, known := first[a]
 		switch {
 		case !known:
-			first[a], alone[a] = t, map[lb.Protocol]taker{}
+			first[a], alone[a] = t, map[terms.Protocol]taker{}
 		case *one.fragments != *t.fragments:
 			v.errorf(v.said(t), CodeFragments, "write the same value in both",
 				"%s at %s has fragments: %s, and %s has fragments: %s", t.name, a, *t.fragments, one.name, *one.fragments)
@@ -72,7 +72,7 @@ func (v *validator) said(t taker) any {
 func (v *validator) takers() (all []taker) {
 	for _, l := range v.config.Listeners {
 		for i, bind := range l.Binds {
-			all = append(all, taker{fmt.Sprintf("listener %q", l.Name), bind, lb.TCP, &l.Binds[i], &l.Fragments, nil})
+			all = append(all, taker{fmt.Sprintf("listener %q", l.Name), bind, terms.TCP, &l.Binds[i], &l.Fragments, nil})
 		}
 	}
 	for _, s := range v.config.Services {

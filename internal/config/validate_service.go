@@ -6,15 +6,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Transport is the protocol of the service's packets.
-func (s *Service) Transport() lb.Protocol {
+func (s *Service) Transport() terms.Protocol {
 	if s.Protocol == "udp" {
-		return lb.UDP
+		return terms.UDP
 	}
-	return lb.TCP
+	return terms.TCP
 }
 
 // IsNAT reports whether nodes translate the flows of the service.
@@ -25,7 +25,7 @@ func (s *Service) Idle() time.Duration {
 	switch {
 	case s.IdleTimeout > 0:
 		return s.IdleTimeout
-	case s.Transport() == lb.UDP:
+	case s.Transport() == terms.UDP:
 		return 30 * time.Second
 	}
 	return 2*time.Hour + 4*time.Minute // RFC 5382, REQ-5
@@ -34,7 +34,7 @@ func (s *Service) Idle() time.Duration {
 func (v *validator) service(s *Service) {
 	switch {
 	case s.IdleTimeout == 0 || s.IsNAT():
-	case s.Transport() == lb.TCP:
+	case s.Transport() == terms.TCP:
 		v.errorf(&s.IdleTimeout, CodeServiceNAT, "remove it, or set forward to nat",
 			"idle_timeout has no effect on service %q, because its backends decide when a connection ends", s.Name)
 	case s.Affinity != "":
@@ -54,7 +54,7 @@ func (v *validator) service(s *Service) {
 	case a.IsUnspecified() || a.IsLoopback() || a.IsMulticast() || a.IsLinkLocalUnicast():
 		v.errorf(&s.Bind, CodeServiceBind, "give it an address of its own, which the network routes to this node",
 			"service %q cannot be at %s: its packets are forwarded to backends, which must have the same address", s.Name, a)
-	case v.config.Fastpath.Mode == lb.FastpathOff:
+	case v.config.Fastpath.Mode == terms.FastpathOff:
 		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.mode to auto",
 			"service %q needs the fast path, and fastpath.mode is off", s.Name)
 	case len(v.config.Fastpath.Interfaces) == 0:

@@ -3,8 +3,8 @@ package state
 import (
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Select decides which backends of a pool may get new traffic, and gives a reason for each one. The proxy, the L4
@@ -28,11 +28,11 @@ func Select(p Policy, backends []Backend) Selection {
 	s := Selection{Verdicts: make([]Verdict, len(backends))}
 	var up, backups, lastResort, regular []int
 	hasChecked := p.HasCheck && slices.ContainsFunc(backends, func(b Backend) bool {
-		return b.Health == lb.Up && b.Verdict() == Usable || b.Verdict() == Busy
+		return b.Health == terms.Up && b.Verdict() == Usable || b.Verdict() == Busy
 	})
 	for i, b := range backends {
 		v := b.Verdict()
-		yields := hasChecked && !p.AwaitsCheck && b.Health == lb.Unknown
+		yields := hasChecked && !p.AwaitsCheck && b.Health == terms.Unknown
 		if !v.IsExcluded() && (yields || p.awaits(b)) && !p.OneAtATime {
 			v = Unchecked
 		}
@@ -166,7 +166,9 @@ func PolicyOf(p *config.Pool) Policy {
 	}
 }
 
-func (p Policy) awaits(b Backend) bool { return p.AwaitsCheck && b.Health == lb.Unknown && !b.Serves }
+func (p Policy) awaits(b Backend) bool {
+	return p.AwaitsCheck && b.Health == terms.Unknown && !b.Serves
+}
 
 // primary returns the index of the only backend that may serve, or -1 if the list order decides. A worker receives a
 // new configuration first, and only later the state that names the pool's primary. In between, the worker keeps the
@@ -185,7 +187,7 @@ func (p Policy) primary(backends []Backend) int {
 type Backend struct {
 	Weight  int // the configured weight, before any override
 	Backup  bool
-	Health  lb.Health
+	Health  terms.Health
 	Admin   Admin
 	Ejected bool // ejected because its requests are failing
 	// Serves is set if the backend was selected last time. If the health check is reconfigured, this backend keeps
@@ -196,7 +198,7 @@ type Backend struct {
 }
 
 // Backend returns the input to Select for a configured backend, including its health and its override.
-func (s *State) Backend(id lb.BackendID, weight int, backup bool) Backend {
+func (s *State) Backend(id terms.BackendID, weight int, backup bool) Backend {
 	return Backend{Weight: weight, Backup: backup, Health: s.HealthOf(id), Admin: s.Admin[id], Primary: s.Primaries[id.Pool] == id.Address}
 }
 
@@ -209,9 +211,9 @@ func (b Backend) Verdict() Verdict {
 		return Drained
 	case b.Admin.WeightOr(b.Weight) <= 0:
 		return ZeroWeight
-	case b.Health == lb.Down:
+	case b.Health == terms.Down:
 		return Down
-	case b.Health == lb.Busy:
+	case b.Health == terms.Busy:
 		return Busy
 	case b.Ejected:
 		return Ejected

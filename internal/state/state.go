@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // QuietTime is how long a node must have no connection before it counts as empty. A single count of zero is not enough.
@@ -46,10 +46,10 @@ func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessi
 type State struct {
 	// Health lists the backends that fail their check. Up lists, for each pool, the backends that pass. HealthOf
 	// combines the two maps.
-	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
-	Up     map[string]AddressSet      `json:"up,omitempty"`
+	Health map[terms.BackendID]terms.Health `json:"health,omitempty"`
+	Up     map[string]AddressSet            `json:"up,omitempty"`
 
-	Admin map[lb.BackendID]Admin `json:"admin,omitempty"`
+	Admin map[terms.BackendID]Admin `json:"admin,omitempty"`
 	// Primaries maps each pool with config.Pool.KeepsPrimary to the address of the only backend that may serve it.
 	Primaries map[string]string `json:"primaries,omitempty"`
 	// Writers lists, for each pool with `balance: first`, the backend addresses that may get traffic. It is sent only
@@ -85,20 +85,20 @@ type State struct {
 }
 
 // OutOfService reports whether a backend is down, drained or disabled.
-func (s *State) OutOfService(id lb.BackendID) bool {
+func (s *State) OutOfService(id terms.BackendID) bool {
 	a := s.Admin[id]
-	return s.Health[id] == lb.Down || a.Drain || a.Disable
+	return s.Health[id] == terms.Down || a.Drain || a.Disable
 }
 
 // MayWrite reports whether s.Writers allows the backend to serve its pool.
-func (s *State) MayWrite(id lb.BackendID) bool {
+func (s *State) MayWrite(id terms.BackendID) bool {
 	writers, isListed := s.Writers[id.Pool]
 	return !isListed || slices.Contains(writers, id.Address)
 }
 
 // Disabled returns the backends whose current requests must be aborted because of an override.
-func (s *State) Disabled() map[lb.BackendID]bool {
-	disabled := map[lb.BackendID]bool{}
+func (s *State) Disabled() map[terms.BackendID]bool {
+	disabled := map[terms.BackendID]bool{}
 	for id, a := range s.Admin {
 		if a.Disable || a.Cut {
 			disabled[id] = true
@@ -124,11 +124,11 @@ type CacheNode struct {
 	Weight  int            `json:"weight"`
 }
 
-// HealthOf returns the result of a backend's check, or lb.Unknown if there is none.
-func (s *State) HealthOf(id lb.BackendID) lb.Health {
+// HealthOf returns the result of a backend's check, or terms.Unknown if there is none.
+func (s *State) HealthOf(id terms.BackendID) terms.Health {
 	h := s.Health[id]
-	if h == lb.Unknown && s.Up[id.Pool].Contains(id.Address) {
-		return lb.Up
+	if h == terms.Unknown && s.Up[id.Pool].Contains(id.Address) {
+		return terms.Up
 	}
 	return h
 }

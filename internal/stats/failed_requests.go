@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -65,7 +66,7 @@ func (c Cause) String() string {
 }
 
 // BackendID identifies the backend, if Backend is set.
-func (c Cause) BackendID() lb.BackendID { return lb.BackendID{Pool: c.Pool, Address: c.Backend} }
+func (c Cause) BackendID() terms.BackendID { return terms.BackendID{Pool: c.Pool, Address: c.Backend} }
 
 // GRPCCode is a grpc-status. Successful calls and plain HTTP requests have 0.
 type GRPCCode uint8

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Sample is one metric value. Unless Gauge is set, the value is cumulative since the worker started. Name is the
@@ -50,13 +51,13 @@ type Bucket struct {
 
 // BackendLoad is the current use of a backend by one worker.
 type BackendLoad struct {
-	ID          lb.BackendID `json:"id"`
-	Active      int          `json:"active"`      // requests and tunnels in progress
-	Connections int          `json:"connections"` // open, idle ones included
-	Requests    uint64       `json:"requests"`    // since the worker started
-	Failures    uint64       `json:"failures"`    // failed attempts and 5xx responses
-	Latency     *Timing      `json:"latency,omitempty"`
-	Ejected     *Ejection    `json:"ejected,omitempty"`
+	ID          terms.BackendID `json:"id"`
+	Active      int             `json:"active"`      // requests and tunnels in progress
+	Connections int             `json:"connections"` // open, idle ones included
+	Requests    uint64          `json:"requests"`    // since the worker started
+	Failures    uint64          `json:"failures"`    // failed attempts and 5xx responses
+	Latency     *Timing         `json:"latency,omitempty"`
+	Ejected     *Ejection       `json:"ejected,omitempty"`
 	// Serves means that the worker has selected this backend for traffic (see state.Backend.Serves). It is reported
 	// only for pools in which a new backend must pass its check before it gets traffic.
 	Serves bool `json:"serves,omitempty"`

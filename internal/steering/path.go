@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // BackendPath describes how the packets of a service without NAT reach one of its backends.
@@ -25,9 +25,9 @@ const pathPrefix = "service:"
 func PathPool(service string) string { return pathPrefix + service }
 
 // PathID returns the ID for the health of the path from a service to a backend.
-func PathID(service, backend string) lb.BackendID {
-	return lb.BackendID{Pool: PathPool(service), Address: backend}
+func PathID(service, backend string) terms.BackendID {
+	return terms.BackendID{Pool: PathPool(service), Address: backend}
 }
 
 // IsPath reports whether an ID is a result of PathID.
-func IsPath(id lb.BackendID) bool { return strings.HasPrefix(id.Pool, pathPrefix) }
+func IsPath(id terms.BackendID) bool { return strings.HasPrefix(id.Pool, pathPrefix) }

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // VIP is an address, port and protocol that this node serves although no interface owns the
@@ -17,7 +17,7 @@ import (
 type VIP struct {
 	Addr     netip.Addr
 	Port     uint16
-	Protocol lb.Protocol
+	Protocol terms.Protocol
 }
 
 func (v VIP) String() string {
@@ -39,7 +39,7 @@ func (v VIP) Compare(o VIP) int {
 
 // Tuple identifies a flow by the addresses and ports in the client's packets.
 type Tuple struct {
-	Protocol lb.Protocol
+	Protocol terms.Protocol
 	Src, Dst netip.AddrPort
 }
 
@@ -243,7 +243,7 @@ func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 
 // SteeredBackend is a backend of a SteeredService.
 type SteeredBackend struct {
-	ID         lb.BackendID
+	ID         terms.BackendID
 	Address    netip.Addr
 	Port       uint16 // destination port after NAT, if the service has a single port; 0 means unchanged
 	Weight     int    // relative share of new flows

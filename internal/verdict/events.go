@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // The kinds of events about problems. The event's Reason holds the kind of the problem.
@@ -35,12 +36,12 @@ type Tracker struct {
 }
 
 type openProblem struct {
-	start       lb.Event
+	start       terms.Event
 	absentSince time.Time // zero while the problem lasts
 }
 
 // NewTracker returns a Tracker that continues from the events of an earlier supervisor.
-func NewTracker(past []lb.Event) *Tracker {
+func NewTracker(past []terms.Event) *Tracker {
 	t := &Tracker{open: map[[2]string]*openProblem{}}
 	for _, e := range past {
 		switch e.Kind {
@@ -55,7 +56,7 @@ func NewTracker(past []lb.Event) *Tracker {
 
 // EventKey identifies the problem that an event is about. A problem without a kind is identified by its text with the
 // digits removed.
-func EventKey(e lb.Event) [2]string {
+func EventKey(e terms.Event) [2]string {
 	text, _, _ := strings.Cut(e.Detail, relatedMark)
 	if e.Kind == ProblemEnd {
 		_, text, _ = strings.Cut(text, endMark)
@@ -65,7 +66,7 @@ func EventKey(e lb.Event) [2]string {
 
 // Update returns an event for each problem that has started or ended. Pass it the current problems without calling Fold
 // on them. Otherwise a problem that Fold has merged into another would seem to have ended.
-func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []lb.Event) {
+func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []terms.Event) {
 	present := map[[2]string]bool{}
 	for _, p := range problems {
 		present[EventKey(startOf(p, now))] = true
@@ -78,7 +79,7 @@ func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []lb.Eve
 			o.absentSince = now
 		case now.Sub(o.absentSince).Round(Step) >= endAfter:
 			text, _, _ := strings.Cut(o.start.Detail, relatedMark)
-			events = append(events, lb.Event{Time: now, Kind: ProblemEnd, Subject: o.start.Subject, Reason: o.start.Reason,
+			events = append(events, terms.Event{Time: now, Kind: ProblemEnd, Subject: o.start.Subject, Reason: o.start.Reason,
 				Detail: "lasted " + o.absentSince.Sub(o.start.Time).Round(time.Second).String() + endMark + text})
 			delete(t.open, key)
 		}
@@ -92,8 +93,8 @@ func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []lb.Eve
 	return events
 }
 
-func startOf(p api.Problem, now time.Time) lb.Event {
-	return lb.Event{
+func startOf(p api.Problem, now time.Time) terms.Event {
+	return terms.Event{
 		Time: now, Kind: ProblemStart, Subject: p.Subject, Reason: lb.Reason(p.Kind),
 		Detail: strings.Join(append([]string{p.Text}, p.Related...), relatedMark),
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // History counts a node's requests in each step of the last hour. The exported fields pass to the next supervisor as
@@ -213,7 +213,7 @@ func (h *History) Changed(text string, edits map[string]Edit) {
 //
 // Only the backends in the inService map are reported. The caller leaves out those that already have a problem, or that
 // an operator has excluded. A map value is true if a hash or session affinity selects the backend (see Backend.Bound).
-func (h *History) Report(node string, inService map[lb.BackendID]bool, pools map[string]string) *Report {
+func (h *History) Report(node string, inService map[terms.BackendID]bool, pools map[string]string) *Report {
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes),
 		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},
 		Short: windowOf(h.last, h.recent[0], inService), Long: windowOf(h.last, h.marks[0], inService)}

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -158,7 +159,7 @@ func TestFewOrOldErrorsAndExpensiveRequestsAreNoProblem(t *testing.T) {
 
 func TestABackendIsSlowIfTheBalancerHasFoundItSlow(t *testing.T) {
 	for i, b := range []Backend{{Slowness: 5, Slowest: .25}, {Slowest: .25}, {Slowness: 2, Slowest: .25}, {Slowness: 5, Slowest: .025}} {
-		got, _ := Judge(&Report{Long: Window{Backends: map[lb.BackendID]Backend{{Pool: "app", Address: "a:80"}: b}}})
+		got, _ := Judge(&Report{Long: Window{Backends: map[terms.BackendID]Backend{{Pool: "app", Address: "a:80"}: b}}})
 		if (len(got) == 1) != (i == 0) {
 			t.Errorf("%+v: got %+v", b, got)
 		}
@@ -241,7 +242,7 @@ func TestProblemsThatNameEachOtherAreNotLost(t *testing.T) {
 }
 
 func TestAProblemHasOneStartAndOneEnd(t *testing.T) {
-	var events []lb.Event
+	var events []terms.Event
 	tracker := NewTracker(nil)
 	for i, step := range "-xx-xUx----U---" { // x: the problem is present; U: an upgrade
 		var problems []api.Problem

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Report describes the recent traffic of one node, or the summed traffic of several nodes. A Report contains no text
@@ -66,11 +67,11 @@ type Edit struct {
 
 // A Window holds recent details that are too large to keep for an hour.
 type Window struct {
-	Length   time.Duration            `json:"length"`
-	Latency  map[string]Latency       `json:"latency,omitempty"`  // by route
-	Backends map[lb.BackendID]Backend `json:"backends,omitempty"` // backends in service that had requests or are ejected
-	Queues   map[string]Queue         `json:"queues,omitempty"`   // by pool
-	Limits   []Limit                  `json:"limits,omitempty"`
+	Length   time.Duration               `json:"length"`
+	Latency  map[string]Latency          `json:"latency,omitempty"`  // by route
+	Backends map[terms.BackendID]Backend `json:"backends,omitempty"` // backends in service that had requests or are ejected
+	Queues   map[string]Queue            `json:"queues,omitempty"`   // by pool
+	Limits   []Limit                     `json:"limits,omitempty"`
 }
 
 // Latency holds two histograms with the bounds stats.TimingBounds.

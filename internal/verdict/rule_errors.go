@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const (
@@ -170,7 +171,7 @@ func since(change string) string {
 
 // failsWithItsPool reports whether the rest of a backend's pool is doing no better. In that case draining the backend
 // would not help. The fault lies in the application, for example a page that raises an exception on every backend.
-func (r *Report) failsWithItsPool(id lb.BackendID) bool {
+func (r *Report) failsWithItsPool(id terms.BackendID) bool {
 	own, inService := r.Long.Backends[id]
 	rest := r.Long.restOfPool(id)
 	return inService && rest.Failures*own.Requests >= own.Failures*rest.Requests/4 &&
@@ -178,7 +179,7 @@ func (r *Report) failsWithItsPool(id lb.BackendID) bool {
 }
 
 // restOfPool adds up the other backends in a pool.
-func (w *Window) restOfPool(id lb.BackendID) (rest Backend) {
+func (w *Window) restOfPool(id terms.BackendID) (rest Backend) {
 	for other, b := range w.Backends {
 		if other.Pool == id.Pool && other != id {
 			rest.Requests, rest.Failures, rest.Rejected = rest.Requests+b.Requests, rest.Failures+b.Failures, rest.Rejected+b.Rejected
@@ -187,7 +188,7 @@ func (w *Window) restOfPool(id lb.BackendID) (rest Backend) {
 	return rest
 }
 
-func (w *Window) backendIDs() []lb.BackendID {
+func (w *Window) backendIDs() []terms.BackendID {
 	return slices.SortedFunc(maps.Keys(w.Backends), compareIDs)
 }
 

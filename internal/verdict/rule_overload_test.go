@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
@@ -31,7 +31,7 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 		o := c.overload
 		o.Pool, o.Clients, o.Requests = "app", clients, 100
 		load := stats.BackendLoad{
-			ID: lb.BackendID{Pool: "app", Address: "a"}, Requests: uint64(c.sent), Active: c.active,
+			ID: terms.BackendID{Pool: "app", Address: "a"}, Requests: uint64(c.sent), Active: c.active,
 			Latency: &stats.Timing{Counts: []uint64{300}},
 		}
 		var h History

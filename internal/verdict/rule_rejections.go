@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Many 404s or 429s do not prove a fault, because one scanner can send a hundred times as many requests as all real
@@ -269,7 +270,7 @@ func (r *Report) unusual(f *Failure) outage {
 //   - The pattern appears in the long window.
 //   - The rest of the pool rejects almost nothing.
 //   - The rejections have lasted for three bands.
-func (r *Report) rejectsAlone(id lb.BackendID) *Window {
+func (r *Report) rejectsAlone(id terms.BackendID) *Window {
 	if s := r.Short.Backends[id]; s.Requests-s.Rejected >= max(fewFailures, s.Rejected) { // the backend has been repaired
 		return nil
 	}
@@ -298,7 +299,7 @@ func (r *Report) rejectsAlone(id lb.BackendID) *Window {
 	return nil
 }
 
-func (r *Report) rejectionsAt(id lb.BackendID) (all []Failure) {
+func (r *Report) rejectionsAt(id terms.BackendID) (all []Failure) {
 	for i := range r.Failures {
 		if f := &r.Failures[i]; isBackendsRejection(f.Cause) && f.Cause.BackendID() == id {
 			all = append(all, *f)

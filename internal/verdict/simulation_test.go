@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A flow is a stream of equal requests. Unless lbd rejects them, they go to the backends a and b of the pool app.
@@ -48,7 +49,7 @@ type simulatedNode struct {
 	total    uint64
 	routes   map[string]*stats.Series
 	failures map[stats.Cause]uint64
-	backends map[lb.BackendID]*stats.BackendLoad
+	backends map[terms.BackendID]*stats.BackendLoad
 	cache    map[string]float64
 }
 
@@ -106,7 +107,7 @@ func simulate(t *testing.T, seed uint64, nodes int) *simulation {
 	for range nodes {
 		n := &simulatedNode{
 			routes: map[string]*stats.Series{}, failures: map[stats.Cause]uint64{},
-			backends: map[lb.BackendID]*stats.BackendLoad{}, cache: map[string]float64{},
+			backends: map[terms.BackendID]*stats.BackendLoad{}, cache: map[string]float64{},
 		}
 		n.history.Begin(s.now, n.stats())
 		s.nodes = append(s.nodes, n)
@@ -165,7 +166,7 @@ func (s *simulation) status() (lines, notes []string) {
 	for i, n := range s.nodes {
 		n.history.Add(s.now, n.stats())
 		reports = append(reports, n.history.Report(fmt.Sprint("n", i+1),
-			map[lb.BackendID]bool{{Pool: "app", Address: "a:80"}: false, {Pool: "app", Address: "b:80"}: false}, nil))
+			map[terms.BackendID]bool{{Pool: "app", Address: "a:80"}: false, {Pool: "app", Address: "b:80"}: false}, nil))
 	}
 	problems, notes := Judge(reports...)
 	for _, p := range Fold(problems) {

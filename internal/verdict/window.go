@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // limitCounters lists the metrics behind Window.Limits. Each entry holds a metric's name, the label that names the
@@ -21,9 +21,9 @@ var limitCounters = [][3]string{
 // maxBackends bounds the backends in a window. Backends with failures are kept first.
 const maxBackends = 500
 
-func windowOf(now, then reading, inService map[lb.BackendID]bool) Window {
+func windowOf(now, then reading, inService map[terms.BackendID]bool) Window {
 	w := Window{Length: max(now.time.Sub(then.time).Round(time.Second), time.Second), Latency: map[string]Latency{},
-		Backends: map[lb.BackendID]Backend{}, Queues: queuesOf(now.stats, then.stats)}
+		Backends: map[terms.BackendID]Backend{}, Queues: queuesOf(now.stats, then.stats)}
 	for _, s := range now.stats.Routes.Since(then.stats.Routes) {
 		w.Latency[s.Name] = Latency{Now: &stats.Timing{Counts: s.Buckets[:]}}
 	}
@@ -41,8 +41,8 @@ func windowOf(now, then reading, inService map[lb.BackendID]bool) Window {
 	return w
 }
 
-func (w *Window) addBackends(now, then stats.Stats, inService map[lb.BackendID]bool) {
-	earlier, rejected := map[lb.BackendID]stats.BackendLoad{}, map[lb.BackendID]float64{}
+func (w *Window) addBackends(now, then stats.Stats, inService map[terms.BackendID]bool) {
+	earlier, rejected := map[terms.BackendID]stats.BackendLoad{}, map[terms.BackendID]float64{}
 	for _, l := range then.Backends {
 		if l.Requests > 0 || l.Failures > 0 {
 			earlier[l.ID] = l
@@ -72,7 +72,7 @@ func (w *Window) addBackends(now, then stats.Stats, inService map[lb.BackendID]b
 		w.Backends[l.ID] = b
 	}
 	if len(w.Backends) > maxBackends {
-		ids := slices.SortedFunc(maps.Keys(w.Backends), func(a, b lb.BackendID) int {
+		ids := slices.SortedFunc(maps.Keys(w.Backends), func(a, b terms.BackendID) int {
 			return cmp.Or(cmp.Compare(w.Backends[b].trouble(), w.Backends[a].trouble()), compareIDs(a, b))
 		})
 		for _, id := range ids[maxBackends:] {
@@ -89,7 +89,7 @@ func (b Backend) trouble() float64 {
 	return b.Failures + float64(b.Slowness) + b.Rejected/max(b.Requests, 1)
 }
 
-func compareIDs(a, b lb.BackendID) int {
+func compareIDs(a, b terms.BackendID) int {
 	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
 }
 

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/flows"
 	"github.com/cirque-lb/lb/internal/testing/lan"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -226,7 +226,7 @@ func (s *site) countEvents(since time.Time) error {
 		return nil
 	}
 	for _, name := range nodes {
-		var events []lb.Event
+		var events []terms.Event
 		body, err := s.Node(name).Request(http.MethodGet, "/v1/events", "")
 		if err := errors.Join(err, json.Unmarshal(body, &events)); err != nil {
 			return err

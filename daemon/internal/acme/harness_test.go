@@ -16,13 +16,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/acme/acmetest"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -41,7 +41,7 @@ type rack struct {
 	nodes   []*testNode
 	turn    int
 	answer  func(http.ResponseWriter, *http.Request) bool // replaces the workers; nil: does not
-	events  []lb.Event
+	events  []terms.Event
 	records string // directory
 	acme    string // more settings of the section acme
 }
@@ -140,7 +140,7 @@ func (r *rack) start(names ...string) {
 		o := Options{
 			Node: name, Dir: r.records + "/" +
 				name, Programs: r.records, Log: slog.New(slog.NewTextHandler(r.ca.Log, nil)), Now: r.clock.now,
-			Note: func(e lb.Event) { r.mu.Lock(); defer r.mu.Unlock(); r.events = append(r.events, e) },
+			Note: func(e terms.Event) { r.mu.Lock(); defer r.mu.Unlock(); r.events = append(r.events, e) },
 		}
 		o.Resolvers = []string{r.ca.Resolver}
 		o.Read = func(file string) ([]byte, error) {
@@ -221,7 +221,7 @@ func (r *rack) until(what string, is func() bool) {
 }
 
 // noted returns the events of a kind.
-func (r *rack) noted(kind string) (all []lb.Event) {
+func (r *rack) noted(kind string) (all []terms.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, e := range r.events {

@@ -24,11 +24,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Options configures a Manager.
@@ -48,7 +48,7 @@ type Options struct {
 	Requests func() []stats.CertificateRequest
 	// Requested is a channel that receives a signal when the Requests function has new domains to return.
 	Requested <-chan struct{}
-	Note      func(lb.Event)
+	Note      func(terms.Event)
 	Log       *slog.Logger
 	Version   string
 	Now       func() time.Time // defaults to time.Now

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // These limits apply to on-demand certificates.
@@ -142,7 +142,7 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 		err = m.storage.save(orderKind+w.id, 0, m.now().Add(keepOrder), o)
 	}
 	if err != nil && ctx.Err() == nil {
-		m.opts.Note(lb.Event{Kind: "certificate.failed", Subject: domain, Detail: errorText(err)})
+		m.opts.Note(terms.Event{Kind: "certificate.failed", Subject: domain, Detail: errorText(err)})
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/mholt/acmez/v3"
 	"github.com/mholt/acmez/v3/acme"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // certificate is the record of an issued certificate.
@@ -201,7 +201,7 @@ func (m *Manager) failed(names []string, err error, advice string, wait time.Dur
 	if wait > 0 {
 		detail += "; next attempt in " + wait.Round(time.Second).String()
 	}
-	m.opts.Note(lb.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
+	m.opts.Note(terms.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
 }
 
 // errNotDue ends a renewal that was started only because this node's clock is wrong.
@@ -374,7 +374,7 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 		Admitted:  t.state.Admitted,
 		Requester: t.state.Requester, Rejected: t.state.Rejected}
 	err = t.save()
-	t.m.opts.Note(lb.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
+	t.m.opts.Note(terms.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
 		Detail: fmt.Sprintf("by %s, valid until %s", leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateOnly))})
 	return err
 }

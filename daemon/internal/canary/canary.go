@@ -17,10 +17,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Errors of Set.Command.
@@ -42,7 +42,7 @@ type Set struct {
 	// old state: the higher Run makes the new state win.
 	Removed []removed `json:"removed,omitempty"`
 
-	events  []lb.Event
+	events  []terms.Event
 	changed bool
 }
 
@@ -187,7 +187,7 @@ func (s *Set) report(c *progress) {
 	if c.Decision.Reason != "" {
 		detail += ": " + c.Decision.Reason
 	}
-	s.events = append(s.events, lb.Event{Kind: c.Decision.Event, Subject: "canary " + c.config.Canary, Detail: detail})
+	s.events = append(s.events, terms.Event{Kind: c.Decision.Event, Subject: "canary " + c.config.Canary, Detail: detail})
 }
 
 // Configure starts the canaries that are new in a configuration, and removes the canaries that are no longer in it.
@@ -282,7 +282,7 @@ func (s *Set) Comparing() (some, uncounted bool) {
 }
 
 // TakeChanges returns the events since the last call, and whether the Set needs to be saved again.
-func (s *Set) TakeChanges() (events []lb.Event, changed bool) {
+func (s *Set) TakeChanges() (events []terms.Event, changed bool) {
 	events, changed = s.events, s.changed
 	s.events, s.changed = nil, false
 	return events, changed

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -16,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const (
@@ -41,7 +41,7 @@ type Options struct {
 
 	View     func() View
 	Outcomes func() map[string]stats.CanaryOutcomes // sums the counters of all workers; may block
-	Event    func(lb.Event)
+	Event    func(terms.Event)
 	// Changed is called when State changes in a way that affects the workers or the status. It must not block.
 	Changed func()
 }

@@ -4,12 +4,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestTheFileOfOneNodeDoesNotRestartACanary(t *testing.T) {
@@ -39,7 +39,7 @@ pools: { app: { backends: [] }, next: { backends: [] } }`), config.Options{})
 			o := Options{
 				Node: "self", Cluster: network.Member("self"), DataDir: datadir.Dir{Path: t.TempDir()},
 				Now: time.Now, View: func() View { return view },
-				Outcomes: func() map[string]stats.CanaryOutcomes { return nil }, Event: func(lb.Event) {}, Changed: func() {},
+				Outcomes: func() map[string]stats.CanaryOutcomes { return nil }, Event: func(terms.Event) {}, Changed: func() {},
 			}
 			var controller *Controller
 			for i, next := range []*config.Config{with, {}, with} {

@@ -13,8 +13,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // These are the operations that a supervisor requests from a worker, with their request and reply types. Each is safe
@@ -109,8 +109,8 @@ type SlotThread struct {
 
 // ServedRequest asks whether a backend has sent a good response within the given time.
 type ServedRequest struct {
-	Backend lb.BackendID  `json:"backend"`
-	Within  time.Duration `json:"within"` // ns
+	Backend terms.BackendID `json:"backend"`
+	Within  time.Duration   `json:"within"` // ns
 }
 
 // Pong is the reply to OpPing.

@@ -14,11 +14,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -45,7 +45,7 @@ var saves = []struct {
 var onTrial = &api.Trial{Back: state.Generation{Counter: 2, Node: "edge-1"}, Until: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), By: "test"}
 
 func drained(address string) Overrides {
-	return Overrides{Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: address}: {Drain: true}}}
+	return Overrides{Backends: map[terms.BackendID]state.Admin{{Pool: "app", Address: address}: {Drain: true}}}
 }
 
 func answers(address string) map[string][]config.Backend {

@@ -24,10 +24,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const overridesFile = "drains.json"
@@ -70,7 +70,7 @@ type Record struct {
 // Overrides are the operator overrides of this node.
 type Overrides struct {
 	// Backends is not saved with the other fields. The `override` package saves backend overrides separately.
-	Backends map[lb.BackendID]state.Admin `json:"backends,omitempty"`
+	Backends map[terms.BackendID]state.Admin `json:"backends,omitempty"`
 	// DrainSince is when this node began to drain, or zero if it is not draining.
 	DrainSince time.Time `json:"drain_since,omitzero"`
 	// Listeners maps the name of each drained listener to the time when its drain began.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func record(n uint64) Record {
@@ -78,12 +78,12 @@ func flip(path string) error {
 func TestCorruptOverridesAreReported(t *testing.T) {
 	s := Dir{t.TempDir()}
 	if err := s.WriteOverrides(Overrides{
-		Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: "a:1"}: {Drain: true}},
+		Backends: map[terms.BackendID]state.Admin{{Pool: "app", Address: "a:1"}: {Drain: true}},
 	}); err != nil {
 		t.Fatal(err)
 	}
 	o, warnings, err := s.ReadOverrides()
-	if err != nil || warnings != nil || !o.Backends[lb.BackendID{Pool: "app", Address: "a:1"}].Drain {
+	if err != nil || warnings != nil || !o.Backends[terms.BackendID{Pool: "app", Address: "a:1"}].Drain {
 		t.Fatalf("read %v %v %v, want the drain", o, warnings, err)
 	}
 	if err := flip(s.overridesPath()); err != nil {

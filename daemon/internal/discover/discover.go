@@ -22,9 +22,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Source returns backends. Its methods are called by one goroutine at a time.
@@ -117,13 +117,13 @@ const (
 type Options struct {
 	// Note receives an event when a source begins to fail, recovers or skips entries. Note must not block, and may be
 	// nil.
-	Note func(lb.Event)
+	Note func(terms.Event)
 	Open func(config.Discovery) Source // defaults to this package's Open
 }
 
 // Set watches sources. Create it with New, and stop it with Close.
 type Set struct {
-	note          func(lb.Event)
+	note          func(terms.Event)
 	open          func(config.Discovery) Source
 	ctx           context.Context
 	cancel        context.CancelFunc
@@ -164,7 +164,7 @@ type watch struct {
 // New returns a Set without sources.
 func New(o Options) *Set {
 	if o.Note == nil {
-		o.Note = func(lb.Event) {}
+		o.Note = func(terms.Event) {}
 	}
 	if o.Open == nil {
 		o.Open = Open
@@ -399,7 +399,7 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	mended := w.err != nil && w.watchFailures < 2
 	if mended {
 		w.err, w.failing, w.fails = nil, time.Time{}, 0
-		s.note(lb.Event{Kind: "discovery.recovered", Subject: w.name})
+		s.note(terms.Event{Kind: "discovery.recovered", Subject: w.name})
 	}
 	if mended || differs {
 		s.signal()
@@ -421,7 +421,7 @@ func (s *Set) noteSkipped(w *watch, all []error) {
 	}
 	w.skipped, w.reasons = len(all), named
 	if len(all) > 0 {
-		s.note(lb.Event{Kind: "discovery.skipped", Subject: w.name, Detail: named})
+		s.note(terms.Event{Kind: "discovery.skipped", Subject: w.name, Detail: named})
 	}
 	s.signal()
 }
@@ -435,7 +435,7 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	w.failures++
 	if w.err == nil {
 		w.failing = time.Now()
-		s.note(lb.Event{Kind: "discovery.failed", Subject: w.name, Detail: api.Public(err)})
+		s.note(terms.Event{Kind: "discovery.failed", Subject: w.name, Detail: api.Public(err)})
 	}
 	if w.err == nil || w.err.Error() != err.Error() {
 		s.signal()

@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // fakeSource is a source with answers from the test.
@@ -66,7 +66,7 @@ func inBubble(t *testing.T, f func(t *testing.T, r *rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &rig{t: t, sources: map[string]*fakeSource{"a": {}, "b": {}}}
 		r.Set = New(Options{
-			Note: func(e lb.Event) { r.notes = append(r.notes, strings.TrimSpace(e.Kind+" "+e.Subject+" "+e.Detail)) },
+			Note: func(e terms.Event) { r.notes = append(r.notes, strings.TrimSpace(e.Kind+" "+e.Subject+" "+e.Detail)) },
 			Open: func(d config.Discovery) Source { return r.sources[d.File] },
 		})
 		defer r.Close()

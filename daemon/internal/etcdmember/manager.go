@@ -28,10 +28,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Intervals and time limits.
@@ -61,7 +61,7 @@ type Options struct {
 	BinaryDirs        []string // searched for lbd-store before PATH
 	Cluster           Cluster
 	Draining          func() bool // reports whether the node is draining for maintenance
-	Note              func(lb.Event)
+	Note              func(terms.Event)
 	Log               *slog.Logger
 }
 
@@ -517,7 +517,7 @@ func (m *Manager) do(ctx context.Context, f func(context.Context) error) error {
 }
 
 func (m *Manager) note(kind, format string, args ...any) {
-	m.opts.Note(lb.Event{Time: time.Now(), Kind: kind, Subject: m.opts.Node, Detail: fmt.Sprintf(format, args...)})
+	m.opts.Note(terms.Event{Time: time.Now(), Kind: kind, Subject: m.opts.Node, Detail: fmt.Sprintf(format, args...)})
 }
 
 // report logs the error from an operation that is repeated every round, but only when the error changes.

@@ -19,10 +19,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -131,7 +131,7 @@ func (h *host) start() {
 	m := Open(Options{
 		Node: h.name, DataDir: h.dataDir(), RunDir: h.runDir(), BinaryDirs: []string{h.root, filepath.Dir(testenv.Binary(t, binaryName))},
 		Cluster: gossip, Draining: h.draining.Load, Log: log,
-		Note: func(e lb.Event) { log.Info(e.Kind, "detail", e.Detail) },
+		Note: func(e terms.Event) { log.Info(e.Kind, "detail", e.Detail) },
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup

@@ -8,13 +8,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -22,7 +22,7 @@ import (
 // and load.
 func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport) []admin.Backend {
 	loads := loadsOf(stats)
-	probed := map[lb.BackendID]api.HealthReport{}
+	probed := map[terms.BackendID]api.HealthReport{}
 	for _, r := range reports {
 		probed[r.ID] = r
 	}
@@ -35,8 +35,8 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			// HealthOf may return Unknown for a new backend that has already passed its check, so look at the probe
 			// results too.
 			health := s.State.HealthOf(id)
-			if health == lb.Unknown && (p.Check == nil || probed[id].Health == lb.Up) {
-				health = lb.Up
+			if health == terms.Unknown && (p.Check == nil || probed[id].Health == terms.Up) {
+				health = terms.Up
 			}
 			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
 			all[len(all)-1].Standby = standbys[id]
@@ -68,8 +68,8 @@ func backendsIn(pool string, s *node.Snapshot, stats stats.Stats, reports []api.
 }
 
 // loadsOf adds up the load of each backend over all workers.
-func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
-	loads := map[lb.BackendID]stats.BackendLoad{}
+func loadsOf(all stats.Stats) map[terms.BackendID]stats.BackendLoad {
+	loads := map[terms.BackendID]stats.BackendLoad{}
 	for _, l := range all.Backends {
 		sum := loads[l.ID]
 		sum.Add(l)
@@ -80,7 +80,7 @@ func loadsOf(all stats.Stats) map[lb.BackendID]stats.BackendLoad {
 	return loads
 }
 
-func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
+func backendOf(b *config.Backend, id terms.BackendID, h terms.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
 	out := admin.Backend{
 		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
 		Weight: a.WeightOr(b.Weight), Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
@@ -98,7 +98,7 @@ func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l
 	return out
 }
 
-func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
+func backendState(h terms.Health, a state.Admin, l stats.BackendLoad) string {
 	switch {
 	case a.Disable:
 		return "disabled"
@@ -125,12 +125,12 @@ func factsOf(b admin.Backend) state.Backend {
 	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Primary: b.Primary, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
 		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of}
 	switch b.Health {
-	case lb.Up.String():
-		facts.Health = lb.Up
-	case lb.Down.String():
-		facts.Health = lb.Down
-	case lb.Busy.String():
-		facts.Health = lb.Busy
+	case terms.Up.String():
+		facts.Health = terms.Up
+	case terms.Down.String():
+		facts.Health = terms.Down
+	case terms.Busy.String():
+		facts.Health = terms.Busy
 	}
 	return facts
 }
@@ -222,7 +222,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			all = append(all, pathProblem(b))
 			continue
 		}
-		if b.Health == lb.Busy.String() && !b.Drain && !b.Disable {
+		if b.Health == terms.Busy.String() && !b.Drain && !b.Disable {
 			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: verdict.KindBusy,
 				Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
 				Do:   "check whether it is overloaded or hangs; add capacity, or raise its limit or check.timeout"})
@@ -233,7 +233,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 				Do: cmp.Or(b.CheckFix, "check the network between this node and the backend; the other nodes reach it")})
 			continue
 		}
-		if b.Health == lb.Down.String() && !b.Drain && !b.Disable && !b.Standby {
+		if b.Health == terms.Down.String() && !b.Drain && !b.Disable && !b.Standby {
 			do := "fix the backend, or run lbctl backend drain " + b.ID
 			if byRole[b.Pool] {
 				do = "fix the backend, unless it is a standby; do not drain a standby, or it cannot take over"
@@ -293,7 +293,7 @@ const returnTime = 10 * time.Second
 // awaitChecks turns the problems of freshly undrained backends into notes. A deploy typically drains a server, restarts
 // it, and undrains it at once. At that moment the health check still shows the failure from the restart, although
 // nothing is wrong.
-func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.Time) {
+func awaitChecks(s *admin.Status, c *config.Config, events []terms.Event, now time.Time) {
 	undrained := map[string]time.Time{}
 	for _, e := range events {
 		if e.Kind == "backend.undrain" {
@@ -323,7 +323,7 @@ func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Prob
 		if b.Primary {
 			primary[b.Pool] = b.Address
 		}
-		if b.Primary || b.Health == lb.Up.String() && !factsOf(b).Verdict().IsExcluded() {
+		if b.Primary || b.Health == terms.Up.String() && !factsOf(b).Verdict().IsExcluded() {
 			claims[b.Pool] = append(claims[b.Pool], b.Address)
 		}
 	}

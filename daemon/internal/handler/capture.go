@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -84,10 +85,10 @@ func captureOf(o admin.CaptureRequest) (l4.Capture, error) {
 	for _, word := range strings.FieldsFunc(o.Flow, func(r rune) bool { return strings.ContainsRune(" ,>→", r) }) {
 		switch word {
 		case "tcp":
-			c.Protocol = lb.TCP
+			c.Protocol = terms.TCP
 			continue
 		case "udp":
-			c.Protocol = lb.UDP
+			c.Protocol = terms.UDP
 			continue
 		}
 		end, err := parseEnd(word)

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -25,8 +25,8 @@ func TestACaptureIsAskedForInWords(t *testing.T) {
 		"":                                       defaults,
 		"192.0.2.10:80":                          with(func(c *l4.Capture) { c.Dst = vip }),
 		"192.0.2.10":                             with(func(c *l4.Capture) { c.Dst = netip.AddrPortFrom(vip.Addr(), 0) }),
-		"udp 192.0.2.10:80":                      with(func(c *l4.Capture) { c.Dst, c.Protocol = vip, lb.UDP }),
-		"tcp 198.51.100.7:40000 > 192.0.2.10:80": with(func(c *l4.Capture) { c.Src, c.Dst, c.Protocol = client, vip, lb.TCP }),
+		"udp 192.0.2.10:80":                      with(func(c *l4.Capture) { c.Dst, c.Protocol = vip, terms.UDP }),
+		"tcp 198.51.100.7:40000 > 192.0.2.10:80": with(func(c *l4.Capture) { c.Src, c.Dst, c.Protocol = client, vip, terms.TCP }),
 		"198.51.100.7:40000 192.0.2.10:80":       with(func(c *l4.Capture) { c.Src, c.Dst = client, vip }),
 	} {
 		if got, err := captureOf(admin.CaptureRequest{Flow: flow}); err != nil || got != want {
@@ -52,7 +52,7 @@ func (s seeing) Capture(_ context.Context, _ l4.Capture, see func(l4.PacketSampl
 		return l4.Captured{}, s.err
 	}
 	return l4.Captured{Packets: 1}, see(l4.PacketSample{
-		At: time.Now(), Verdict: "drop", Reason: lb.XDPNoOwner, Ifindex: 1, Length: 60, Frame: make([]byte, 60),
+		At: time.Now(), Verdict: "drop", Reason: terms.XDPNoOwner, Ifindex: 1, Length: 60, Frame: make([]byte, 60),
 	})
 }
 

@@ -11,10 +11,10 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Keyring changes the cluster keys at run time. It updates cluster.key_file, and everything that depends on the keys:
@@ -24,7 +24,7 @@ type Keyring struct {
 	File    string // cluster.key_file, or "" if there is none
 	Cluster *cluster.Cluster
 	Changed func([]cluster.Key) // receives the new keys once the cluster uses them
-	Note    func(lb.Event)
+	Note    func(terms.Event)
 
 	mu sync.Mutex // serializes changes
 }
@@ -68,7 +68,7 @@ func (r *Keyring) change(o admin.KeyChange, by string) error {
 		if err := r.save(keys); err != nil {
 			return err
 		}
-		r.Note(lb.Event{
+		r.Note(terms.Event{
 			Kind: "cluster.key", Subject: keys[0].Name(),
 			Detail: fmt.Sprintf("%s by %s; the node now has %d keys", o.Action, by, len(keys)),
 		})

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -27,7 +27,7 @@ func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.
 		if err := os.WriteFile(file, []byte(older.String()+"\n"), 0o640); err != nil {
 			t.Fatal(err)
 		}
-		rings = append(rings, &Keyring{File: file, Cluster: c, Note: func(lb.Event) {}, Changed: func([]cluster.Key) {}})
+		rings = append(rings, &Keyring{File: file, Cluster: c, Note: func(terms.Event) {}, Changed: func([]cluster.Key) {}})
 	}
 	for deadline := time.Now().Add(10 * time.Second); len(rings[0].Cluster.KeyRings()) < 2 && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond)

@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -66,11 +67,11 @@ func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) 
 // backend.
 func (e *explanation) droppedPackets() {
 	p := e.out.Packet
-	if p == nil || p.Reason == lb.XDPNoBackend {
+	if p == nil || p.Reason == terms.XDPNoBackend {
 		return
 	}
 	switch why := p.Blocked; {
-	case why != "" && p.Reason == lb.XDPBlocked:
+	case why != "" && p.Reason == terms.XDPBlocked:
 		e.out.Verdict = fmt.Sprintf("dropped (%s): %s", p.Reason, why)
 	case p.Dropped:
 		e.out.Verdict = fmt.Sprintf("dropped by the fast path (%s)", p.Reason)
@@ -99,7 +100,7 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 	if w := e.out.Packet; w.Service != "" {
 		e.out.Verdict = fmt.Sprintf("service %s sends the flow to backend %s", w.Service, w.Backend)
 		if w.Backend == "" {
-			e.out.Verdict = fmt.Sprintf("service %s drops the flow: it has no usable backend (%s)", w.Service, lb.XDPNoBackend)
+			e.out.Verdict = fmt.Sprintf("service %s drops the flow: it has no usable backend (%s)", w.Service, terms.XDPNoBackend)
 		}
 		if e.fromThisNode(t.Src.Addr()) {
 			e.out.Verdict = fmt.Sprintf("service %s does not get the flow, because %s", w.Service, localClients)
@@ -130,14 +131,14 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 // parseTuple parses "tcp 198.51.100.7:40000 > 192.0.2.10:80". The protocol and the arrow
 // are optional.
 func parseTuple(text string) (steering.Tuple, error) {
-	t := steering.Tuple{Protocol: lb.TCP}
+	t := steering.Tuple{Protocol: terms.TCP}
 	var ends []netip.AddrPort
 	for _, word := range strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,>→", r) }) {
 		switch word {
 		case "tcp", "-":
 			continue
 		case "udp":
-			t.Protocol = lb.UDP
+			t.Protocol = terms.UDP
 			continue
 		}
 		end, err := netip.ParseAddrPort(strings.TrimSuffix(word, "-"))
@@ -318,7 +319,7 @@ func (e *explanation) from(client string, u *url.URL, dst netip.AddrPort) error 
 	} else if dst.Addr().IsUnspecified() && src.Addr().Is4() {
 		dst = netip.AddrPortFrom(netip.IPv4Unspecified(), dst.Port())
 	}
-	return e.packet(steering.Tuple{Protocol: lb.TCP, Src: src, Dst: dst})
+	return e.packet(steering.Tuple{Protocol: terms.TCP, Src: src, Dst: dst})
 }
 
 // request builds the request to explain. If the request has X-Forwarded-Proto or trusted.header, and no client address
@@ -442,12 +443,12 @@ func (e *explanation) pool(name string) (balance string) {
 
 // backendChoices describes in words what state.Select decided about each backend in a pool.
 func backendChoices(
-	p *config.Pool, backends []admin.Backend, loads map[lb.BackendID]stats.BackendLoad,
+	p *config.Pool, backends []admin.Backend, loads map[terms.BackendID]stats.BackendLoad,
 ) ([]admin.BackendChoice, state.Availability) {
 	facts := make([]state.Backend, len(backends))
 	for i, b := range backends {
 		facts[i] = factsOf(b)
-		facts[i].Serves = loads[lb.BackendID{Pool: b.Pool, Address: b.Address}].Serves
+		facts[i].Serves = loads[terms.BackendID{Pool: b.Pool, Address: b.Address}].Serves
 	}
 	s := state.Select(state.PolicyOf(p), facts)
 	choices := make([]admin.BackendChoice, len(backends))

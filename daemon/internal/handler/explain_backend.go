@@ -8,12 +8,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // ExplainBackend explains the state of a backend.
@@ -34,13 +34,13 @@ func (c adminHandler) ExplainBackend(ctx context.Context, id string) (admin.Back
 const maxEvents = 20
 
 func explainBackend(
-	s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, events []lb.Event, name string,
+	s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, events []terms.Event, name string,
 ) (admin.BackendExplanation, error) {
-	var id lb.BackendID
+	var id terms.BackendID
 	if err := id.UnmarshalText([]byte(name)); err != nil {
 		return admin.BackendExplanation{}, err
 	}
-	out := admin.BackendExplanation{Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{}}
+	out := admin.BackendExplanation{Why: []string{}, Checks: []api.CheckResult{}, Events: []terms.Event{}}
 	at := -1
 	all := backendsIn(id.Pool, s, stats, reports)
 	for i, b := range all {
@@ -69,7 +69,7 @@ func explainBackend(
 	return out, nil
 }
 
-func reportOf(reports []api.HealthReport, id lb.BackendID) api.HealthReport {
+func reportOf(reports []api.HealthReport, id terms.BackendID) api.HealthReport {
 	for _, r := range reports {
 		if r.ID == id {
 			return r
@@ -80,7 +80,7 @@ func reportOf(reports []api.HealthReport, id lb.BackendID) api.HealthReport {
 
 // concerns reports whether an event is about a backend. That is the case if the backend is the event's subject, or if
 // the event says that discovery added or removed the backend.
-func concerns(e lb.Event, id lb.BackendID, p *config.Pool) bool {
+func concerns(e terms.Event, id terms.BackendID, p *config.Pool) bool {
 	switch e.Subject {
 	case id.String():
 		return true
@@ -143,7 +143,7 @@ func checkReason(p *config.Pool, r api.HealthReport) string {
 	case r.ByPeers:
 		return fmt.Sprintf("%s other nodes check the backend (%s), and this node uses their result: %s since %s (%s)",
 			number(r.PeersUp+r.PeersDown), checkText(c), r.Health, timeText(r.Since), r.Reason)
-	case r.Health == lb.Unknown && p.AwaitsCheck():
+	case r.Health == terms.Unknown && p.AwaitsCheck():
 		return fmt.Sprintf("the health check (%s) has not passed yet, and a new backend gets no traffic until then", checkText(c))
 	case len(r.Last) == 0:
 		return fmt.Sprintf("the first health check (%s) is not finished, so the backend gets traffic only if no other is up", checkText(c))
@@ -153,7 +153,7 @@ func checkReason(p *config.Pool, r api.HealthReport) string {
 		last = "passed"
 	}
 	text := fmt.Sprintf("the health check (%s) %s %s: %s", checkText(c), last, streak(r.Streak), r.Last[0].Detail)
-	if r.Health == lb.Unknown {
+	if r.Health == terms.Unknown {
 		return fmt.Sprintf("%s; until it passes once or fails %d times in a row, the backend gets traffic only if no other is up",
 			text, c.Fall)
 	}

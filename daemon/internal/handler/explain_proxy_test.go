@@ -9,11 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 )
 
@@ -97,12 +97,12 @@ func randomPools(r *rand.Rand, addresses []string) string {
 }
 
 func setRandomState(r *rand.Rand, s *node.Snapshot) {
-	s.State = state.State{Health: map[lb.BackendID]lb.Health{}, Admin: map[lb.BackendID]state.Admin{}, Primaries: map[string]string{}}
+	s.State = state.State{Health: map[terms.BackendID]terms.Health{}, Admin: map[terms.BackendID]state.Admin{}, Primaries: map[string]string{}}
 	s.Overrides.Backends = s.State.Admin
 	for _, p := range s.Config.Pools {
 		for _, b := range p.Backends {
 			if p.Check != nil {
-				s.State.Health[b.ID(p.Name)] = []lb.Health{lb.Unknown, lb.Up, lb.Down, lb.Busy}[r.IntN(4)]
+				s.State.Health[b.ID(p.Name)] = []terms.Health{terms.Unknown, terms.Up, terms.Down, terms.Busy}[r.IntN(4)]
 			}
 			if p.KeepsPrimary() && r.IntN(3) == 0 {
 				s.State.Primaries[p.Name] = b.Address

@@ -13,7 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/acme"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
@@ -22,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 	"github.com/cirque-lb/lb/l4"
 )
@@ -210,7 +210,7 @@ func checkReady(s *node.Snapshot) error {
 	return nil
 }
 
-func (c adminHandler) Events(after uint64) ([]lb.Event, <-chan struct{}) {
+func (c adminHandler) Events(after uint64) ([]terms.Event, <-chan struct{}) {
 	return c.parts.Node.Events(after)
 }
 
@@ -276,7 +276,7 @@ func (c adminHandler) SetBackendOverride(ctx context.Context, o api.BackendOverr
 	return apiError(c.parts.Node.SetBackendOverride(ctx, o, a))
 }
 
-func (c adminHandler) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
+func (c adminHandler) BackendDrain(ctx context.Context, id terms.BackendID) ([]api.DrainProgress, error) {
 	all, err := c.parts.Node.BackendDrain(ctx, id)
 	return all, apiError(err)
 }

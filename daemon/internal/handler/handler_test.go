@@ -22,6 +22,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const shop = `
@@ -48,9 +49,9 @@ pools:
 `
 
 var (
-	first  = lb.BackendID{Pool: "app", Address: "127.0.0.1:9001"}
-	second = lb.BackendID{Pool: "app", Address: "127.0.0.1:9002"}
-	spare  = lb.BackendID{Pool: "spare", Address: "127.0.0.1:9009"}
+	first  = terms.BackendID{Pool: "app", Address: "127.0.0.1:9001"}
+	second = terms.BackendID{Pool: "app", Address: "127.0.0.1:9002"}
+	spare  = terms.BackendID{Pool: "spare", Address: "127.0.0.1:9009"}
 )
 
 // snapshot is a serving node with the shop's configuration.
@@ -64,9 +65,9 @@ func snapshot(t *testing.T) *node.Snapshot {
 	return &node.Snapshot{
 		Name: "edge-1", Version: "1", Serving: true, Ready: true, Weight: 2, Generation: node.Generation{Counter: 42, Node: "edge-1"},
 		Owner: datadir.OwnedFile, File: "/f.yaml", Config: c, Fastpath: node.Fastpath{Mode: "native"},
-		State:     state.State{Health: map[lb.BackendID]lb.Health{first: lb.Down, second: lb.Up}},
-		Overrides: datadir.Overrides{Backends: map[lb.BackendID]state.Admin{}},
-		VIPs:      []steering.VIP{{Addr: web.Addr(), Port: 80, Protocol: lb.TCP}},
+		State:     state.State{Health: map[terms.BackendID]terms.Health{first: terms.Down, second: terms.Up}},
+		Overrides: datadir.Overrides{Backends: map[terms.BackendID]state.Admin{}},
+		VIPs:      []steering.VIP{{Addr: web.Addr(), Port: 80, Protocol: terms.TCP}},
 		Sockets:   []steering.SteeredBind{{Bind: web, Live: []bool{true, false}}},
 	}
 }
@@ -137,7 +138,7 @@ func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
 func TestOrdersAreNoProblemsButAnEmptyPoolIs(t *testing.T) {
 	s := snapshot(t)
 	s.State.Health = nil
-	s.Overrides.Backends = map[lb.BackendID]state.Admin{first: {Drain: true}, spare: {Disable: true}}
+	s.Overrides.Backends = map[terms.BackendID]state.Admin{first: {Drain: true}, spare: {Disable: true}}
 	got := statusOf(s, stats.Stats{Backends: []stats.BackendLoad{{ID: first, Active: 2}, {ID: first, Active: 1}}}, nil, nil)
 	if len(got.Problems) != 1 || got.Problems[0].Subject != "pool spare" {
 		t.Errorf("problems %+v, want the pool spare's", got.Problems)
@@ -199,7 +200,7 @@ func (quiet) Reports() []api.HealthReport {
 }
 func (quiet) Explain(t steering.Tuple) (node.Path, bool) {
 	if netip.MustParsePrefix("203.0.113.0/24").Contains(t.Src.Addr()) {
-		return node.Path{Reason: lb.XDPBlocked, Dropped: true, Row: -1, Slot: -1}, true
+		return node.Path{Reason: terms.XDPBlocked, Dropped: true, Row: -1, Slot: -1}, true
 	}
 	return node.Path{VIP: "192.0.2.10:80/tcp", Row: 9, Chain: []string{"edge-2", "edge-1"}, Node: "edge-2", Slot: -1}, true
 }
@@ -356,8 +357,8 @@ pools: { imap: { backends: ["127.0.0.1:9001", "127.0.0.1:9002"] }, empty: { back
 }
 
 func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
-	s, backup := snapshot(t), lb.BackendID{Pool: "app", Address: "127.0.0.1:9003"}
-	s.State.Health[backup] = lb.Up
+	s, backup := snapshot(t), terms.BackendID{Pool: "app", Address: "127.0.0.1:9003"}
+	s.State.Health[backup] = terms.Up
 	q := admin.ExplainRequest{URL: "http://a.shop.example/api/x", Header: map[string]string{"x-canary": "1"}}
 	whys := func() map[string]string {
 		out := map[string]string{}
@@ -373,13 +374,13 @@ func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
 	if d := cmp.Diff(want, whys()); d != "" {
 		t.Errorf("backends (-want +got):\n%s", d)
 	}
-	s.State.Health = map[lb.BackendID]lb.Health{first: lb.Down, second: lb.Busy}
+	s.State.Health = map[terms.BackendID]terms.Health{first: terms.Down, second: terms.Busy}
 	want[second.String()], want[backup.String()] = "busy, but used because no other backend is left", "has not passed its check yet"
 	if d := cmp.Diff(want, whys()); d != "" {
 		t.Errorf("backends (-want +got):\n%s", d)
 	}
 	zero := 0
-	s.Overrides.Backends = map[lb.BackendID]state.Admin{first: {Disable: true}, second: {Weight: &zero}}
+	s.Overrides.Backends = map[terms.BackendID]state.Admin{first: {Disable: true}, second: {Weight: &zero}}
 	want = map[string]string{
 		"app/127.0.0.1:9001": "disabled by an operator", "app/127.0.0.1:9002": "the weight is 0", "app/127.0.0.1:9003": "unknown",
 	}
@@ -399,7 +400,7 @@ func TestExplainKnowsOfEjections(t *testing.T) {
 
 // Each worker ejects for itself, and the last backends serve although ejected.
 func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
-	third := lb.BackendID{Pool: "app", Address: "127.0.0.1:9003"}
+	third := terms.BackendID{Pool: "app", Address: "127.0.0.1:9003"}
 	for _, c := range []struct {
 		name          string
 		first, second int // how many of the two workers have ejected each backend
@@ -416,7 +417,7 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := snapshot(t)
-			s.State.Health = map[lb.BackendID]lb.Health{first: lb.Up, second: lb.Up}
+			s.State.Health = map[terms.BackendID]terms.Health{first: terms.Up, second: terms.Up}
 			s.Overrides.Backends[third] = state.Admin{Drain: true}
 			stats := stats.Stats{Backends: []stats.BackendLoad{ejectedBy(first, c.first), ejectedBy(second, c.second)}}
 			got := statusOf(s, stats, nil, nil)
@@ -435,7 +436,7 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 }
 
 // ejectedBy returns the sum of two workers, of which some have ejected a backend.
-func ejectedBy(id lb.BackendID, workers int) stats.BackendLoad {
+func ejectedBy(id terms.BackendID, workers int) stats.BackendLoad {
 	l := stats.BackendLoad{ID: id, Workers: 2, Ejecting: workers}
 	if workers > 0 {
 		l.Ejected = &stats.Ejection{Reason: lb.Outlier, Until: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Times: 1}
@@ -509,7 +510,7 @@ func TestParseTupleReadsWhatPeopleWrite(t *testing.T) {
 			t.Errorf("%q is %v (%v)", text, got, err)
 		}
 	}
-	if got, err := parseTuple("udp [2001:db8::1]:5 [2001:db8::2]:53"); err != nil || got.Protocol != lb.UDP || got.Dst.Port() != 53 {
+	if got, err := parseTuple("udp [2001:db8::1]:5 [2001:db8::2]:53"); err != nil || got.Protocol != terms.UDP || got.Dst.Port() != 53 {
 		t.Errorf("%v %v", got, err)
 	}
 }

@@ -6,11 +6,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -20,7 +20,7 @@ func (c adminHandler) RecentTraffic(context.Context) (*verdict.Report, error) {
 }
 
 func (c adminHandler) recentTraffic(s *node.Snapshot) *verdict.Report {
-	inService := map[lb.BackendID]bool{}
+	inService := map[terms.BackendID]bool{}
 	for _, p := range s.Config.Pools {
 		for _, b := range p.Backends {
 			id := b.ID(p.Name)
@@ -129,7 +129,7 @@ func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
 }
 
 // lastChange describes the last change among some events, or returns "".
-func lastChange(events []lb.Event) string {
+func lastChange(events []terms.Event) string {
 	for _, e := range slices.Backward(events) {
 		at := " at " + e.Time.UTC().Format(time.TimeOnly) + " UTC"
 		switch e.Kind {

@@ -7,18 +7,18 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
 // markPaths records, for each backend, the services that cannot reach the backend. If none of the pool's services can
 // reach it, and the proxy does not use the pool, the backend is marked as down.
-func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]api.HealthReport) {
+func markPaths(all []admin.Backend, s *node.Snapshot, probed map[terms.BackendID]api.HealthReport) {
 	if len(s.Config.Services) == 0 {
 		return
 	}
@@ -28,13 +28,13 @@ func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]ap
 	}
 	for i := range all {
 		b := &all[i]
-		if b.Health == lb.Down.String() {
+		if b.Health == terms.Down.String() {
 			continue // already down; keep the more useful reason from the pool's health check
 		}
 		var first api.HealthReport
 		for _, v := range services[b.Pool] {
 			id := steering.PathID(v.Name, b.Address)
-			if s.State.Health[id] != lb.Down {
+			if s.State.Health[id] != terms.Down {
 				continue
 			}
 			b.DownFor = append(b.DownFor, v.Name)
@@ -45,9 +45,9 @@ func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]ap
 		}
 		if b.DownFor != nil && len(b.DownFor) == len(services[b.Pool]) && !proxied[b.Pool] {
 			if !b.Drain && !b.Disable {
-				b.State = lb.Down.String()
+				b.State = terms.Down.String()
 			}
-			b.Health, b.Since = lb.Down.String(), first.Since
+			b.Health, b.Since = terms.Down.String(), first.Since
 		}
 	}
 }
@@ -118,7 +118,7 @@ func (e *explanation) serviceAt(host string, port uint16) (found *config.Service
 	// If host is a name instead of an IP address, the result is the zero Addr, which matches no service.
 	address, _ := netip.ParseAddr(host)
 	for _, v := range e.s.Config.Services {
-		if v.Bind.Addr() == address.Unmap() && v.Bind.HasPort(port) && v.Transport() == lb.TCP && (found == nil || v.Bind.Port() != 0) {
+		if v.Bind.Addr() == address.Unmap() && v.Bind.HasPort(port) && v.Transport() == terms.TCP && (found == nil || v.Bind.Port() != 0) {
 			found = v
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
@@ -13,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -77,7 +77,7 @@ func listenersOf(s *node.Snapshot, stats stats.Stats) []admin.Listener {
 			Name: l.Name, Bind: l.Bind.String(), Protocol: string(l.Protocol), Scope: "local",
 			Requests: requests[l.Name], Connections: connections[l.Name],
 		}
-		if slices.Contains(s.VIPs, steering.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}) {
+		if slices.Contains(s.VIPs, steering.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: terms.TCP}) {
 			a.Scope = "vip"
 		}
 		for _, b := range s.Sockets {

@@ -18,12 +18,12 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -243,7 +243,7 @@ func (r *Timeline) setPools(c *config.Config) {
 }
 
 // report implements verdict.History.Report. The report is empty until Run has begun.
-func (r *Timeline) report(node string, inService map[lb.BackendID]bool) *verdict.Report {
+func (r *Timeline) report(node string, inService map[terms.BackendID]bool) *verdict.Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.last.time.IsZero() {

@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Traffic returns the cumulative counters of listeners and backends.
@@ -32,7 +32,7 @@ func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, 
 	out.Routes, out.Hosts = countersOf(stats.Routes), countersOf(stats.Hosts)
 	loads := loadsOf(stats)
 	for _, b := range backendsOf(s, stats, reports) {
-		l := loads[lb.BackendID{Pool: b.Pool, Address: b.Address}]
+		l := loads[terms.BackendID{Pool: b.Pool, Address: b.Address}]
 		out.Backends = append(out.Backends, admin.TrafficCounters{
 			Name: b.ID, State: b.State, Connections: b.Connections, Active: b.Active,
 			Requests: float64(b.Requests), Errors: float64(b.Failures), Latency: latencyOf(l.Latency),

@@ -6,9 +6,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // If a backend is configured by host name, its override is saved and shared under that name. Each node resolves the
@@ -16,13 +16,13 @@ import (
 // force when the name moves to a new address.
 
 // overridesInForce returns the overrides of backends by address. Called by the loop in Node.Run.
-func (n *Node) overridesInForce() map[lb.BackendID]state.Admin {
+func (n *Node) overridesInForce() map[terms.BackendID]state.Admin {
 	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
 }
 
 // byAddress returns the overrides in saved, keyed by address. An override for a host name is replaced by one override
 // for each address to which the name resolves in configs. A name without addresses keeps its entry.
-func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) map[lb.BackendID]state.Admin {
+func byAddress(saved map[terms.BackendID]state.Admin, configs ...*config.Config) map[terms.BackendID]state.Admin {
 	if len(saved) == 0 {
 		return saved
 	}
@@ -47,18 +47,18 @@ func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) ma
 
 // namedBackends returns the host name from which each backend's address was resolved. For example, it maps the backend
 // 10.0.0.1:80 to the backend app.example.com:80 of the same pool. c may be nil.
-func namedBackends(c *config.Config) map[lb.BackendID]lb.BackendID {
+func namedBackends(c *config.Config) map[terms.BackendID]terms.BackendID {
 	if c == nil {
 		return nil
 	}
-	names := map[lb.BackendID]lb.BackendID{}
+	names := map[terms.BackendID]terms.BackendID{}
 	for _, p := range c.Pools {
 		if p.Names == nil {
 			continue
 		}
 		for _, b := range p.Backends {
 			if b.Name != "" {
-				names[b.ID(p.Name)] = lb.BackendID{Pool: p.Name, Address: b.Name}
+				names[b.ID(p.Name)] = terms.BackendID{Pool: p.Name, Address: b.Name}
 			}
 		}
 	}
@@ -66,7 +66,7 @@ func namedBackends(c *config.Config) map[lb.BackendID]lb.BackendID {
 }
 
 // listsName reports whether id.Address is a host name that the backend's pool lists.
-func listsName(c *config.Config, id lb.BackendID) bool {
+func listsName(c *config.Config, id terms.BackendID) bool {
 	p := c.Pool(id.Pool)
 	return p != nil && slices.Contains(p.Names, id.Address)
 }
@@ -87,7 +87,7 @@ func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done fun
 
 // checkOverriddenByName rejects a command that tries to cancel an override for a single address, when the override was
 // set on a host name. For example, a drain of app.example.com:80 cannot be ended for only one of that name's addresses.
-func (n *Node) checkOverriddenByName(c *config.Config, id lb.BackendID, cancels bool) error {
+func (n *Node) checkOverriddenByName(c *config.Config, id terms.BackendID, cancels bool) error {
 	if name, ok := namedBackends(c)[id]; ok && cancels && n.backends.State().Has(name) && !n.backends.State().Has(id) {
 		return fail(Conflict, "repeat the command with "+name.String(), "backend %s has an override that was set on its host name", id)
 	}

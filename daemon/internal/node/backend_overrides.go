@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/override"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -72,7 +72,7 @@ func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a
 // takesLastBackend reports whether a command would leave some traffic without a usable backend, according to this
 // node's health checks.
 func takesLastBackend(now *Snapshot, overrides *override.State, o api.BackendOverride) bool {
-	view := func(saved map[lb.BackendID]state.Admin) poolView {
+	view := func(saved map[terms.BackendID]state.Admin) poolView {
 		return newPoolView(now.Config, state.State{Health: now.State.Health, Up: now.State.Up, Admin: byAddress(saved, now.Config)})
 	}
 	before, after := overrides.Preview(o, cmp.Or(o.Node, now.Name))
@@ -93,11 +93,11 @@ func (n *Node) unsavedOverride(err error) error {
 	return because(err, Unwritable, datadir.WriteHint, "the override cannot be saved, so it was not applied")
 }
 
-func overrideEvent(o api.BackendOverride, by string) lb.Event {
+func overrideEvent(o api.BackendOverride, by string) terms.Event {
 	if o.Node != "" {
 		by += ", only on " + o.Node
 	}
-	e := lb.Event{Kind: "backend.undrain", Subject: o.ID.String(), Detail: "by " + by}
+	e := terms.Event{Kind: "backend.undrain", Subject: o.ID.String(), Detail: "by " + by}
 	switch {
 	case o.Disable != nil && *o.Disable:
 		e.Kind = "backend.disable"
@@ -142,7 +142,7 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 }
 
 // BackendDrain returns the progress of a backend's drain on every node. The list is empty if the backend was removed.
-func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
+func (n *Node) BackendDrain(ctx context.Context, id terms.BackendID) ([]api.DrainProgress, error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return nil, err
 	}
@@ -169,7 +169,7 @@ func (n *Node) followBackendOverrides() {
 }
 
 // countDrained implements override.Options.Count.
-func (n *Node) countDrained(ctx context.Context) (map[lb.BackendID]int, error) {
+func (n *Node) countDrained(ctx context.Context) (map[terms.BackendID]int, error) {
 	if err := n.Turn(); err != nil {
 		return nil, err
 	}
@@ -178,7 +178,7 @@ func (n *Node) countDrained(ctx context.Context) (map[lb.BackendID]int, error) {
 	if err := n.awaitOverrides(ctx); err != nil || len(overrides) == 0 {
 		return nil, err
 	}
-	busy := map[lb.BackendID]int{}
+	busy := map[terms.BackendID]int{}
 	for id, a := range overrides {
 		forwards := a.Drain && !a.Cut && !a.Since.IsZero() && hasUncountedFlows(now.Config, id)
 		if (a.KeepSessions || forwards) && !a.Disable {

@@ -6,20 +6,20 @@ import (
 	"maps"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/canary"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // BackupOverrides are the operator overrides that a backup includes. A backup leaves out node drains, and backend
 // overrides that apply to only one node, because a new host does not need them.
 type BackupOverrides struct {
-	Backends  map[lb.BackendID]state.Admin `json:"backends,omitempty"`
-	Listeners map[string]time.Time         `json:"listeners,omitempty"` // when each listener's drain began
-	Canaries  map[string]canary.Decision   `json:"canaries,omitempty"`
+	Backends  map[terms.BackendID]state.Admin `json:"backends,omitempty"`
+	Listeners map[string]time.Time            `json:"listeners,omitempty"` // when each listener's drain began
+	Canaries  map[string]canary.Decision      `json:"canaries,omitempty"`
 }
 
 // CheckBackup rejects a backup taken on a witness. A witness has no listeners, so restoring its backup would close the
@@ -67,7 +67,7 @@ func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api
 	}
 	err := n.saveOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
 		return datadir.Overrides{Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
-	}, lb.Event{Kind: "node.restore", Subject: n.booted.Node.Name, Detail: "overrides of a backup, by " + a.By})
+	}, terms.Event{Kind: "node.restore", Subject: n.booted.Node.Name, Detail: "overrides of a backup, by " + a.By})
 	if err != nil && !errors.Is(err, datadir.ErrHanging) || a.DryRun {
 		return err
 	}

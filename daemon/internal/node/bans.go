@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/ban"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -84,7 +84,7 @@ func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	if reason != "" {
 		detail += ": " + reason
 	}
-	n.event(lb.Event{Kind: "ban.added", Subject: r.Network.String(), Detail: detail})
+	n.event(terms.Event{Kind: "ban.added", Subject: r.Network.String(), Detail: detail})
 	return change, nil
 }
 
@@ -97,7 +97,7 @@ func (n *Node) removeBan(network netip.Prefix, by string) (ban.Change, error) {
 		}
 		return nil, fail(NotFound, hint, "there is no ban of exactly %s", network)
 	}
-	n.event(lb.Event{Kind: "ban.removed", Subject: network.String(), Detail: "by " + by})
+	n.event(terms.Event{Kind: "ban.removed", Subject: network.String(), Detail: "by " + by})
 	return change, nil
 }
 
@@ -199,8 +199,8 @@ func (n *Node) runRules(ctx context.Context) {
 	}
 }
 
-func automaticBanEvent(b api.Ban) lb.Event {
-	e := lb.Event{
+func automaticBanEvent(b api.Ban) terms.Event {
+	e := terms.Event{
 		Kind: "ban.added", Subject: b.Network.String(),
 		Detail: fmt.Sprintf("until %s by rule %s: %s", formatTime(b.Until), b.Rule, b.Reason),
 	}

@@ -11,11 +11,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -99,7 +99,7 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 			"generation", first.name(), "error", lc.reload.Text)
 	}
 	if lc.state.reverted != nil {
-		lc.host.event(lb.Event{Kind: "config.reverted", Subject: first.name().String(), Detail: action})
+		lc.host.event(terms.Event{Kind: "config.reverted", Subject: first.name().String(), Detail: action})
 	}
 	owner := "the " + string(first.owner)
 	switch {
@@ -108,7 +108,7 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 	case lc.origin.Compiled != nil:
 		owner = lc.origin.displayName()
 	}
-	lc.host.event(lb.Event{
+	lc.host.event(terms.Event{
 		Kind: "config.start", Subject: first.name().String(), Detail: owner + " configures listeners, routes, pools and services",
 	})
 	return nil
@@ -447,7 +447,7 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		lc.recordReload(e)
 		lc.host.event(e.event(then))
 		if then.trial != nil && now.trial == nil {
-			lc.host.event(lb.Event{
+			lc.host.event(terms.Event{
 				Kind: "config.unconfirmed", Subject: then.name().String(),
 				Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed",
 					then.shownTrial().Back, formatTime(then.trial.Until)),
@@ -465,7 +465,7 @@ func unbuilt(err error, now running, built []api.BuildResult) error {
 	return &Error{Kind: Unbuilt, Text: text, Err: err, Workers: built}
 }
 
-func (e edit) event(then running) lb.Event {
+func (e edit) event(then running) terms.Event {
 	kind := "config.applied"
 	switch {
 	case e.follows:
@@ -473,7 +473,7 @@ func (e edit) event(then running) lb.Event {
 	case strings.HasPrefix(e.action, "revert"):
 		kind = "config.reverted"
 	}
-	return lb.Event{Kind: kind, Subject: then.name().String(), Detail: e.action + " by " + e.By}
+	return terms.Event{Kind: kind, Subject: then.name().String(), Detail: e.action + " by " + e.By}
 }
 
 // rejected records an event for a failed edit. If the edit was a reload, the failure also appears in the status. Other
@@ -486,7 +486,7 @@ func (lc *Lifecycle) rejected(e edit, err error) {
 	if e.action == poolsAction {
 		return // the caller reports the error, because it knows the Go fields
 	}
-	lc.host.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
+	lc.host.event(terms.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
 	if e.action != reloadAction || e.DryRun {
 		return
 	}

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A trial is the period in which a change made with --confirm must be confirmed. If no confirmation arrives, lbd
@@ -72,7 +72,7 @@ func (lc *Lifecycle) Confirm(ctx context.Context, a api.ChangeOptions) (api.Chan
 	lc.host.doUnlessStopped(func() {
 		now.trial, lc.reversion.err = nil, nil
 		lc.host.use(now)
-		lc.host.event(lb.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
+		lc.host.event(terms.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
 	return api.ChangeResult{Generation: now.generation}, nil
 }
@@ -106,7 +106,7 @@ func (lc *Lifecycle) confirmShared(ctx context.Context, a api.ChangeOptions) (ap
 	if err != nil || a.DryRun {
 		return api.ChangeResult{Generation: now.name(), DryRun: a.DryRun}, lc.storeError(err)
 	}
-	lc.host.event(lb.Event{Kind: "config.confirmed", Subject: result.Revision.Generation.String(), Detail: "by " + a.By})
+	lc.host.event(terms.Event{Kind: "config.confirmed", Subject: result.Revision.Generation.String(), Detail: "by " + a.By})
 	return api.ChangeResult{Generation: result.Revision.Generation, Nodes: lc.awaitRevision(ctx, result.Revision, 0)}, nil
 }
 

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -17,7 +17,7 @@ func (lc *Lifecycle) differences(old, then running) []api.Difference {
 	if len(changes) == 0 {
 		return nil
 	}
-	loads := map[lb.BackendID]stats.BackendLoad{}
+	loads := map[terms.BackendID]stats.BackendLoad{}
 	// Fetch the backends' load only if a backend is removed. With 10 000 backends, fetching it costs as much as the
 	// change itself.
 	if slices.ContainsFunc(changes, removesBackend) {
@@ -39,7 +39,7 @@ func (lc *Lifecycle) differences(old, then running) []api.Difference {
 func removesBackend(c config.Change) bool { return c.Kind == config.Removed && c.Backend != nil }
 
 // breaks describes how a change would disrupt clients, or returns "".
-func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
+func breaks(c config.Change, loads map[terms.BackendID]stats.BackendLoad) string {
 	if !removesBackend(c) {
 		return ""
 	}

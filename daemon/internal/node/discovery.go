@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -236,8 +236,8 @@ const maxFoundEvents = 20
 
 // foundEvents returns one event for each pool whose discovered backends changed. The event names the added and removed
 // backends.
-func foundEvents(old, then *config.Config) []lb.Event {
-	var all []lb.Event
+func foundEvents(old, then *config.Config) []terms.Event {
+	var all []terms.Event
 	for _, p := range then.Pools {
 		was := old.Pool(p.Name)
 		if p.Discover == nil && p.Names == nil || was == nil || was == p || len(all) == maxFoundEvents {
@@ -257,7 +257,7 @@ func foundEvents(old, then *config.Config) []lb.Event {
 		if p.Discover != nil {
 			parts = append(parts, "by "+p.Discover.String())
 		}
-		all = append(all, lb.Event{Kind: "pool.discovered", Subject: p.Name, Detail: strings.Join(parts, " ")})
+		all = append(all, terms.Event{Kind: "pool.discovered", Subject: p.Name, Detail: strings.Join(parts, " ")})
 	}
 	return all
 }

@@ -7,9 +7,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // diskRetryEvery is the interval between test writes after a write has failed.
@@ -58,7 +58,7 @@ func (n *Node) tickDisk() {
 		n.doUnlessStopped(func() {
 			d.trying, d.after = false, n.opts.Now().Add(diskRetryEvery)
 			if d.err != nil && err == nil {
-				n.event(lb.Event{Kind: "data_dir.recovered", Subject: n.dataDir.Path})
+				n.event(terms.Event{Kind: "data_dir.recovered", Subject: n.dataDir.Path})
 			}
 			d.err = err
 		})

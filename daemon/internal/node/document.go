@@ -8,11 +8,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // These are the edit actions that some steps of a change treat specially.
@@ -256,7 +256,7 @@ func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
 
 // entry looks up a backend by its address or its configured host name, and returns nil if there is none. The pool must
 // exist.
-func entry(now running, id lb.BackendID) *config.Backend {
+func entry(now running, id terms.BackendID) *config.Backend {
 	if listsName(now.config, id) {
 		return backend(now.listed.Pool(id.Pool), id.Address)
 	}
@@ -275,6 +275,6 @@ func backend(p *config.Pool, address string) *config.Backend {
 	return nil
 }
 
-func noBackend(id lb.BackendID) error {
+func noBackend(id terms.BackendID) error {
 	return fail(NotFound, "`lbctl backend list` lists the backends as POOL/ADDRESS", "there is no backend %s", id)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // drain tracks the drain of this node, of a listener or of a backend. docs/internals/upgrade.md has a diagram of a
@@ -43,7 +44,7 @@ func (n *Node) expire(d *drain) bool {
 		if d.object == "backend" {
 			rest = "requests are aborted"
 		}
-		n.event(lb.Event{Kind: d.object + ".drain-overdue", Subject: d.subject, Reason: lb.Draining,
+		n.event(terms.Event{Kind: d.object + ".drain-overdue", Subject: d.subject, Reason: lb.Draining,
 			Detail: fmt.Sprintf("after %s; the remaining %s", timeout, rest)})
 	}
 	return true
@@ -54,7 +55,7 @@ func (n *Node) setEmpty(d *drain, empty bool) bool {
 	ended := empty && !d.empty
 	d.empty = empty
 	if ended {
-		n.event(lb.Event{Kind: d.object + ".empty", Subject: d.subject, Reason: lb.Draining})
+		n.event(terms.Event{Kind: d.object + ".empty", Subject: d.subject, Reason: lb.Draining})
 	}
 	return ended
 }
@@ -111,7 +112,7 @@ func drainsThat[K comparable, D any](all map[K]D, match func(D) bool) (out map[K
 func (n *Node) countDrains() {
 	listeners, backends := maps.Clone(n.listenerDrains), maps.Clone(n.backendDrains)
 	maps.DeleteFunc(listeners, func(_ string, d *listenerDrain) bool { return d.withdrawing || d.closed && d.empty })
-	maps.DeleteFunc(backends, func(_ lb.BackendID, d *drain) bool { return d.empty })
+	maps.DeleteFunc(backends, func(_ terms.BackendID, d *drain) bool { return d.empty })
 	if n.counting || n.nodeDrain.done == nil && len(listeners) == 0 && len(backends) == 0 {
 		return
 	}

@@ -4,11 +4,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // tickBackendDrains updates the drains of backends, and reports whether anything changed.
@@ -28,13 +28,13 @@ func (n *Node) tickBackendDrains() bool {
 // updateBackendDrains starts and ends drains of configured backends according to the overrides, and reports whether any
 // drain ended.
 func (n *Node) updateBackendDrains() bool {
-	starts := map[lb.BackendID]time.Time{}
+	starts := map[terms.BackendID]time.Time{}
 	for id, a := range n.overrides.Backends {
 		if a.Drain && (n.backendDrains[id] != nil || configures(n.running.config, id)) {
 			starts[id] = a.Since
 		}
 	}
-	return updateDrains(n.backendDrains, starts, func(id lb.BackendID, started time.Time) *drain {
+	return updateDrains(n.backendDrains, starts, func(id terms.BackendID, started time.Time) *drain {
 		d := n.newDrain("backend", id.String(), started)
 		d.keepsSessions = n.opts.Now().Sub(d.since) < sessionTime(n.running.config, id)
 		return &d
@@ -42,7 +42,7 @@ func (n *Node) updateBackendDrains() bool {
 }
 
 // sessionTime returns how long a draining backend keeps getting the requests of its sticky sessions.
-func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
+func sessionTime(c *config.Config, id terms.BackendID) time.Duration {
 	if p := c.Pool(id.Pool); p != nil && p.Sticky != nil {
 		return p.Sticky.DrainTimeout
 	}
@@ -55,7 +55,7 @@ func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
 func (n *Node) firstState(c *config.Config) state.State {
 	f := plan.Observed{
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
-		Canaries: n.canaries.State().Shares, SessionBackends: map[lb.BackendID]bool{},
+		Canaries: n.canaries.State().Shares, SessionBackends: map[terms.BackendID]bool{},
 	}
 	f.Overrides.Backends = byAddress(n.backends.State().Backends, c)
 	for id, a := range f.Overrides.Backends {
@@ -75,13 +75,13 @@ func (n *Node) endSessions(d *drain) bool {
 	return true
 }
 
-func configures(c *config.Config, id lb.BackendID) bool {
+func configures(c *config.Config, id terms.BackendID) bool {
 	p := c.Pool(id.Pool)
 	return p != nil && backend(p, id.Address) != nil || listsName(c, id)
 }
 
-func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stats) {
-	left := map[lb.BackendID]int{}
+func (n *Node) countBackendRequests(drains map[terms.BackendID]*drain, s stats.Stats) {
+	left := map[terms.BackendID]int{}
 	for _, b := range s.Backends {
 		left[b.ID] += b.Active
 	}
@@ -95,7 +95,7 @@ func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stat
 
 // hasUncountedFlows reports whether a backend belongs to an L4 service whose backends reply directly to clients. Nodes
 // do not count such flows, so the drain is complete only after drain.timeout.
-func hasUncountedFlows(c *config.Config, id lb.BackendID) bool {
+func hasUncountedFlows(c *config.Config, id terms.BackendID) bool {
 	return slices.ContainsFunc(c.Services, func(s *config.Service) bool {
 		return s.Pool == id.Pool && !s.IsNAT()
 	}) && configures(c, id)

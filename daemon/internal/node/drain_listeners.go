@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A listener drains in three steps:
@@ -68,7 +69,7 @@ func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api
 			o.Listeners[name] = n.opts.Now().UTC()
 		}
 		return o, nil
-	}, lb.Event{Kind: "listener." + verb(drain), Subject: name, Detail: "by " + a.By})
+	}, terms.Event{Kind: "listener." + verb(drain), Subject: name, Detail: "by " + a.By})
 }
 
 func (n *Node) openListener(ctx context.Context, name string) error {
@@ -148,7 +149,7 @@ func (n *Node) closeListener(name string, d *listenerDrain) {
 				n.log.Warn("close a drained listener", "listener", name, "err", err)
 				return
 			case closed:
-				n.event(lb.Event{Kind: "listener.closed", Subject: name, Reason: lb.Draining, Detail: "new connections are rejected"})
+				n.event(terms.Event{Kind: "listener.closed", Subject: name, Reason: lb.Draining, Detail: "new connections are rejected"})
 			}
 			d.closed = true
 			n.datapath.force = true

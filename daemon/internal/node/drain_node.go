@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // cutTime is how long the workers get to close the remaining connections of an overdue drain.
@@ -30,7 +31,7 @@ func (n *Node) Leave(ctx context.Context) error {
 	var done chan struct{}
 	err := n.do(func() {
 		if !n.nodeDrain.leaving {
-			n.event(lb.Event{Kind: "node.leave", Subject: n.booted.Node.Name, Reason: lb.Draining})
+			n.event(terms.Event{Kind: "node.leave", Subject: n.booted.Node.Name, Reason: lb.Draining})
 		}
 		n.nodeDrain.leaving = true
 		n.updateNodeDrain()

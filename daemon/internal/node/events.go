@@ -15,8 +15,8 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // ringSize is how many events the ring holds. A full ring normally drops its oldest event to make room. But routine
@@ -34,7 +34,7 @@ const (
 // is rewritten when it reaches 2*ringSize lines. Events that cannot be written stay in memory.
 type ring struct {
 	mu      sync.Mutex    // guards the fields below
-	events  []lb.Event    // oldest first
+	events  []terms.Event // oldest first
 	routine int           // number of routine events in events
 	lastSeq uint64        // sequence number of the newest event; numbering starts at 1
 	more    chan struct{} // closed by the next event
@@ -45,7 +45,7 @@ type ring struct {
 	torn  bool     // the last line is incomplete
 }
 
-func (r *ring) add(e lb.Event) {
+func (r *ring) add(e terms.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.lastSeq++
@@ -58,7 +58,7 @@ func (r *ring) add(e lb.Event) {
 	}
 }
 
-func (r *ring) keep(e lb.Event) {
+func (r *ring) keep(e terms.Event) {
 	r.events = append(r.events, e)
 	if api.IsRoutine(e) {
 		r.routine++
@@ -78,7 +78,7 @@ func (r *ring) keep(e lb.Event) {
 
 // after returns the events after a sequence number, oldest first. It also returns a channel that is closed when the
 // next event arrives.
-func (r *ring) after(seq uint64) ([]lb.Event, <-chan struct{}) {
+func (r *ring) after(seq uint64) ([]terms.Event, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := r.since(seq)
@@ -88,9 +88,9 @@ func (r *ring) after(seq uint64) ([]lb.Event, <-chan struct{}) {
 	return out, r.more
 }
 
-func (r *ring) since(seq uint64) []lb.Event {
+func (r *ring) since(seq uint64) []terms.Event {
 	first := sort.Search(len(r.events), func(i int) bool { return r.events[i].Seq > seq })
-	return append([]lb.Event(nil), r.events[first:]...)
+	return append([]terms.Event(nil), r.events[first:]...)
 }
 
 // keepIn loads the events saved at path, and appends future events to that file.
@@ -102,7 +102,7 @@ func (r *ring) keepIn(path string) error {
 		return fmt.Errorf("read the saved events: %w", err)
 	}
 	for line := range bytes.Lines(text) {
-		var e lb.Event
+		var e terms.Event
 		if json.Unmarshal(line, &e) == nil && e.Seq > r.lastSeq {
 			r.lastSeq = e.Seq
 			r.keep(e)
@@ -132,7 +132,7 @@ func (r *ring) rewrite() error {
 	return nil
 }
 
-func line(e lb.Event) []byte {
+func line(e terms.Event) []byte {
 	text, err := json.Marshal(e)
 	if err != nil {
 		return nil // skip the event; Marshal fails for a time after the year 9999
@@ -140,7 +140,7 @@ func line(e lb.Event) []byte {
 	return append(text, '\n')
 }
 
-func (r *ring) write(e lb.Event) {
+func (r *ring) write(e terms.Event) {
 	if r.file == nil {
 		return
 	}
@@ -181,7 +181,7 @@ const (
 
 // recallEvents fills the ring from the copy in data_dir, if the ring is empty.
 func (n *Node) recallEvents() {
-	var saved []lb.Event
+	var saved []terms.Event
 	if all, _ := n.events.after(0); len(all) > 0 || n.dataDir.Load(eventsCopy, &saved) != "" {
 		return
 	}
@@ -208,7 +208,7 @@ func (n *Node) runCopyEvents(ctx context.Context) {
 }
 
 // event saves and logs an event. All events of a node pass through it.
-func (n *Node) event(e lb.Event) {
+func (n *Node) event(e terms.Event) {
 	if e.Time.IsZero() {
 		e.Time = n.opts.Now()
 	}
@@ -233,4 +233,4 @@ func levelOf(kind string) slog.Level {
 
 // Events returns the events after a sequence number, oldest first. It also returns a channel that is closed when the
 // next event arrives.
-func (n *Node) Events(after uint64) ([]lb.Event, <-chan struct{}) { return n.events.after(after) }
+func (n *Node) Events(after uint64) ([]terms.Event, <-chan struct{}) { return n.events.after(after) }

@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
-func testEvent(n int) lb.Event { return lb.Event{Kind: "test", Detail: fmt.Sprint(n)} }
+func testEvent(n int) terms.Event { return terms.Event{Kind: "test", Detail: fmt.Sprint(n)} }
 
 // numbers verifies that a ring has exactly the events from first to last.
 func numbers(t *testing.T, r *ring, first, last int) {
@@ -102,7 +102,7 @@ func TestEventsStayInMemoryIfTheyCannotBeSaved(t *testing.T) {
 func TestTheRingDropsTheOldestEvents(t *testing.T) {
 	var r ring
 	for i := range ringSize + 10 {
-		r.add(lb.Event{Subject: fmt.Sprint(i)})
+		r.add(terms.Event{Subject: fmt.Sprint(i)})
 	}
 	all, more := r.after(0)
 	if len(all) != ringSize || all[0].Seq != 11 || all[ringSize-1].Seq != ringSize+10 {
@@ -111,7 +111,7 @@ func TestTheRingDropsTheOldestEvents(t *testing.T) {
 	if rest, _ := r.after(ringSize + 8); len(rest) != 2 {
 		t.Errorf("%d events after the last but two, want 2", len(rest))
 	}
-	r.add(lb.Event{})
+	r.add(terms.Event{})
 	select {
 	case <-more:
 	default:
@@ -121,9 +121,9 @@ func TestTheRingDropsTheOldestEvents(t *testing.T) {
 
 func TestEpochsDisplaceNoOtherEvents(t *testing.T) {
 	var r ring
-	r.add(lb.Event{Kind: "problem.start"})
+	r.add(terms.Event{Kind: "problem.start"})
 	for range 3 * ringSize {
-		r.add(lb.Event{Kind: "epoch.received"})
+		r.add(terms.Event{Kind: "epoch.received"})
 	}
 	if all, _ := r.after(0); len(all) != ringSize || all[0].Kind != "problem.start" || all[ringSize-1].Seq != 3*ringSize+1 {
 		t.Errorf("%d events, of which the first is %+v", len(all), all[0])

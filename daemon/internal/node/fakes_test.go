@@ -13,7 +13,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -22,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // diary records the calls of the fakes in order.
@@ -52,7 +52,7 @@ func (d *diary) take() string {
 type fakeSupervisor struct {
 	diary   *diary
 	changed chan struct{}
-	events  chan lb.Event
+	events  chan terms.Event
 	held    atomic.Bool
 
 	mu      sync.Mutex // guards the fields below
@@ -69,7 +69,7 @@ type fakeSupervisor struct {
 }
 
 func newFakeSupervisor(d *diary) *fakeSupervisor {
-	return &fakeSupervisor{diary: d, changed: make(chan struct{}, 1), events: make(chan lb.Event, 8), live: []bool{true, true}}
+	return &fakeSupervisor{diary: d, changed: make(chan struct{}, 1), events: make(chan terms.Event, 8), live: []bool{true, true}}
 }
 
 func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
@@ -276,7 +276,7 @@ func (f *fakeSupervisor) Unapplied(*config.Config) []string { return nil }
 func (f *fakeSupervisor) PathProblems() []api.Problem       { return nil }
 func (f *fakeSupervisor) Notes() []string                   { return nil }
 func (f *fakeSupervisor) Changed() <-chan struct{}          { return f.changed }
-func (f *fakeSupervisor) Events() <-chan lb.Event           { return f.events }
+func (f *fakeSupervisor) Events() <-chan terms.Event        { return f.events }
 func (f *fakeSupervisor) set(change func()) {
 	f.mu.Lock()
 	change()
@@ -291,7 +291,7 @@ func (f *fakeSupervisor) set(change func()) {
 type fakeMonitor struct {
 	diary  *diary
 	mu     sync.Mutex // guards health
-	health map[lb.BackendID]lb.Health
+	health map[terms.BackendID]terms.Health
 }
 
 func (m *fakeMonitor) Update(t []plan.Target, _ map[string]bool) {
@@ -299,7 +299,7 @@ func (m *fakeMonitor) Update(t []plan.Target, _ map[string]bool) {
 }
 
 // Results also lists the backends that are up in the first map, so that the diary can name them.
-func (m *fakeMonitor) Results() (map[lb.BackendID]lb.Health, map[string]state.AddressSet) {
+func (m *fakeMonitor) Results() (map[terms.BackendID]terms.Health, map[string]state.AddressSet) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.health), nil
@@ -307,7 +307,7 @@ func (m *fakeMonitor) Results() (map[lb.BackendID]lb.Health, map[string]state.Ad
 
 func (m *fakeMonitor) Reports() []api.HealthReport { return nil }
 
-func (m *fakeMonitor) set(id lb.BackendID, h lb.Health) {
+func (m *fakeMonitor) set(id terms.BackendID, h terms.Health) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.health[id] = h
@@ -438,7 +438,7 @@ func (d *fakeDatapath) CutOffPeers() []netip.Addr { return nil }
 func (d *fakeDatapath) DeadPeers() []netip.Addr { return nil }
 
 func (d *fakeDatapath) PinnedFlows() ([]steering.PinnedFlow, error) { return nil, nil }
-func (d *fakeDatapath) NATFlows() map[lb.BackendID]int              { return nil }
+func (d *fakeDatapath) NATFlows() map[terms.BackendID]int           { return nil }
 func (d *fakeDatapath) EndNATFlows() (int, error)                   { return 0, nil }
 
 // fakeCluster is a cluster of two.

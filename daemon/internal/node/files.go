@@ -14,13 +14,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/pace"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -164,7 +164,7 @@ func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 		for _, note := range dropped[:min(len(dropped), words.MaxNamed)] {
 			detail += "; " + note.Message
 		}
-		lc.host.event(lb.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: detail})
+		lc.host.event(terms.Event{Kind: "files.renewed", Subject: someFiles(renewed), Detail: detail})
 	}
 	lc.host.doUnlessStopped(func() { lc.noteFiles(then.badFiles) })
 	// A failed read, as for lack of descriptors, may succeed later without a change of the file.
@@ -194,11 +194,11 @@ func (lc *Lifecycle) noteFiles(err error) {
 	}
 	lc.badFiles = lines
 	if lines == nil {
-		lc.host.event(lb.Event{Kind: "files.recovered", Subject: lc.origin.displayName()})
+		lc.host.event(terms.Event{Kind: "files.recovered", Subject: lc.origin.displayName()})
 		return
 	}
 	lc.fileReloads.rejected.Add(1)
-	lc.host.event(lb.Event{Kind: "files.rejected", Subject: lc.origin.displayName(), Detail: strings.Join(lines, "; ")})
+	lc.host.event(terms.Event{Kind: "files.rejected", Subject: lc.origin.displayName(), Detail: strings.Join(lines, "; ")})
 }
 
 // maxFileTroubles limits how many file errors the status lists.

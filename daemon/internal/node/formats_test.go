@@ -3,10 +3,10 @@ package node
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )
 
@@ -18,7 +18,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		gossiptest.Format(vipsTopic),
 		gossiptest.Format(primariesTopic),
 		golden.JSON[plan.Primaries]("data-"+primariesFile),
-		golden.JSON[[]lb.Event]("data-"+eventsCopy),
+		golden.JSON[[]terms.Event]("data-"+eventsCopy),
 		golden.JSON[savedVIPHistory]("run-vips.json"),
 		golden.JSON[banRequest]("call-"+banTopic+".json"),
 		golden.JSON[pieceRequest]("call-"+pieceTopic+".json"),

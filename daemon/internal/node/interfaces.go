@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Supervisor starts and watches the worker processes, and owns every listening socket.
@@ -53,7 +54,7 @@ type Supervisor interface {
 	// Changed returns a channel that signals when the workers or the sockets have changed. Several changes may share
 	// one signal.
 	Changed() <-chan struct{}
-	Events() <-chan lb.Event
+	Events() <-chan terms.Event
 }
 
 // Certificates obtains certificates from a CA automatically.
@@ -110,7 +111,7 @@ type Datapath interface {
 	PinnedFlows() ([]steering.PinnedFlow, error)
 	// EndNATFlows removes all flows of NAT services, and returns how many there were.
 	EndNATFlows() (int, error)
-	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
+	NATFlows() map[terms.BackendID]int // open flows of NAT services, counted after the last Apply
 	Samples() []stats.Sample
 }
 
@@ -133,7 +134,9 @@ type Fastpath struct {
 
 // Forwards reports whether the XDP program is attached to at least one interface.
 func (f Fastpath) Forwards() bool {
-	attached := func(mode string) bool { return mode == string(lb.FastpathNative) || mode == string(lb.FastpathGeneric) }
+	attached := func(mode string) bool {
+		return mode == string(terms.FastpathNative) || mode == string(terms.FastpathGeneric)
+	}
 	return attached(f.Mode) || slices.ContainsFunc(slices.Collect(maps.Values(f.Interfaces)), attached)
 }
 
@@ -167,7 +170,7 @@ type Monitor interface {
 	Update(targets []plan.Target, unchanged map[string]bool)
 	// Results returns two maps, which the caller then owns. The first holds the backends that are down or busy. The
 	// second holds the addresses of the healthy backends, by pool.
-	Results() (failing map[lb.BackendID]lb.Health, up map[string]state.AddressSet)
+	Results() (failing map[terms.BackendID]terms.Health, up map[string]state.AddressSet)
 	Reports() []api.HealthReport // sorted by identity
 }
 

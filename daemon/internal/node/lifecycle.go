@@ -9,13 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Lifecycle takes a configuration from its text to the workers. Each command supplies only the next text, in the
@@ -76,7 +76,7 @@ type host interface {
 	Stats() stats.Stats
 	AwaitServing(context.Context) error
 	Wake()
-	event(lb.Event)
+	event(terms.Event)
 	doUnlessStopped(func())
 	unwritten(error)
 	overrideUpcoming(context.Context, *config.Config) (done func())

@@ -25,7 +25,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/ban"
 	"github.com/cirque-lb/lb/daemon/internal/canary"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
@@ -40,6 +39,7 @@ import (
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Options supplies the components that a node coordinates.
@@ -129,7 +129,7 @@ type Node struct {
 	banned         banView
 	nodeDrain      nodeDrain
 	listenerDrains map[string]*listenerDrain
-	backendDrains  map[lb.BackendID]*drain
+	backendDrains  map[terms.BackendID]*drain
 	counting       bool // countDrains is in progress
 	sharing        sharing
 	disagreement   disagreement
@@ -211,7 +211,7 @@ func New(o Options) (*Node, error) {
 		overrideChanges: newSemaphore(),
 		overrides:       o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true},
 		loadWarnings:   o.State.warnings,
-		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
+		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[terms.BackendID]*drain{},
 		disk: diskState{err: o.State.lockErr},
 	}
 	if t := o.State.trial; t != nil { // move the deadline to this process's monotonic clock
@@ -268,7 +268,7 @@ func cause(err error, c *config.Config) error {
 	switch {
 	case err != nil:
 		return err
-	case c.Fastpath.Mode == lb.FastpathOff:
+	case c.Fastpath.Mode == terms.FastpathOff:
 		return errors.New("fastpath.mode is off")
 	}
 	return errors.New("the fast path was not opened")
@@ -444,7 +444,7 @@ func (n *Node) doUnlessStopped(f func()) { _ = n.do(f) }
 func (n *Node) Turn() error { return n.do(func() {}) }
 
 // Note records an event from the monitor, the cluster or the datapath, and makes the loop reconcile. Note never blocks.
-func (n *Node) Note(e lb.Event) {
+func (n *Node) Note(e terms.Event) {
 	n.event(e)
 	n.Wake()
 }

@@ -20,11 +20,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
@@ -197,10 +197,10 @@ func (l *lab) command(name string, args []string, body string) string {
 		n, _ := strconv.Atoi(args[1])
 		l.workers.set(func() { l.workers.stats.Backends = []stats.BackendLoad{{ID: backendID(args[0]), Active: n}} })
 	case "health":
-		h := lb.Unknown
+		h := terms.Unknown
 		h.UnmarshalText([]byte(args[1]))
 		l.monitor.set(backendID(args[0]), h)
-		l.node.Note(lb.Event{Kind: "backend." + args[1], Subject: args[0]})
+		l.node.Note(terms.Event{Kind: "backend." + args[1], Subject: args[0]})
 	case "datapath":
 		var err error
 		if args[0] != "ok" {
@@ -297,7 +297,7 @@ func option(args []string, name string) string {
 
 func (l *lab) start(how string) string {
 	l.workers = newFakeSupervisor(l.diary)
-	l.monitor = &fakeMonitor{diary: l.diary, health: map[lb.BackendID]lb.Health{}}
+	l.monitor = &fakeMonitor{diary: l.diary, health: map[terms.BackendID]terms.Health{}}
 	l.path = &fakeDatapath{diary: l.diary}
 	if l.cluster == nil { // the other node keeps its records
 		l.cluster = newFakeCluster(l.diary)

@@ -8,17 +8,17 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
 // changeOverrides computes new drains of the node and its listeners, saves them, and returns
 // when the workers and the fast path have applied them.
 func (n *Node) changeOverrides(
-	ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e lb.Event,
+	ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e terms.Event,
 ) error {
 	if err := n.saveOverrides(ctx, a, next, e); err != nil || a.DryRun {
 		return err
@@ -26,7 +26,7 @@ func (n *Node) changeOverrides(
 	return n.awaitOverrides(ctx)
 }
 
-func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e lb.Event) error {
+func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e terms.Event) error {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a api.Cha
 			o.DrainSince = time.Time{}
 		}
 		return o, nil
-	}, lb.Event{Kind: "node." + verb(drain), Subject: self, Detail: "by " + a.By})
+	}, terms.Event{Kind: "node." + verb(drain), Subject: self, Detail: "by " + a.By})
 }
 
 func verb(drain bool) string {
@@ -200,7 +200,7 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.C
 		case err != nil:
 			return because(err, Unwritable, datadir.WriteHint, "the worker was not changed")
 		}
-		n.event(lb.Event{Kind: "worker." + verb(drain), Subject: "worker " + name, Detail: "by " + a.By})
+		n.event(terms.Event{Kind: "worker." + verb(drain), Subject: "worker " + name, Detail: "by " + a.By})
 		return nil
 	})
 }
@@ -209,9 +209,9 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.C
 func (n *Node) Upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		self := n.booted.Node.Name
-		n.event(lb.Event{Kind: "node.upgrade", Subject: self, Detail: "by " + a.By})
+		n.event(terms.Event{Kind: "node.upgrade", Subject: self, Detail: "by " + a.By})
 		if err := n.opts.Supervisor.Upgrade(ctx, binary); err != nil {
-			n.event(lb.Event{Kind: "node.upgrade-failed", Subject: self, Detail: api.Public(err)})
+			n.event(terms.Event{Kind: "node.upgrade-failed", Subject: self, Detail: api.Public(err)})
 			return because(err, NotReady, "", "the upgrade failed and the old workers keep serving")
 		}
 		return nil
@@ -241,7 +241,7 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 // because the next supervisor replaces the workers.
 func (n *Node) AnnounceUpgrade(ctx context.Context, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(context.Context) error {
-		n.event(lb.Event{Kind: "node.upgrade", Subject: n.booted.Node.Name, Detail: "by " + a.By})
+		n.event(terms.Event{Kind: "node.upgrade", Subject: n.booted.Node.Name, Detail: "by " + a.By})
 		return nil
 	})
 }

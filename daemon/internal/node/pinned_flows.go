@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // When a row moves to another node, the row's existing connections stay on this node until they end. This node
@@ -140,7 +141,7 @@ func (n *Node) endNATFlows() {
 		n.log.Warn("end the NAT flows of a drained node", "err", err)
 	}
 	if ended > 0 {
-		n.event(lb.Event{Kind: "node.flows-ended", Subject: n.booted.Node.Name, Reason: lb.Draining,
+		n.event(terms.Event{Kind: "node.flows-ended", Subject: n.booted.Node.Name, Reason: lb.Draining,
 			Detail: fmt.Sprintf("%d flows of NAT services were left after drain.timeout", ended)})
 	}
 }
@@ -153,9 +154,9 @@ func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Pinn
 	}
 	switch now := n.countPinnedFlows(); {
 	case now.Excess > 0 && before.Excess == 0:
-		n.event(lb.Event{Kind: "flows.exceeded", Subject: n.booted.Node.Name, Detail: now.excessText()})
+		n.event(terms.Event{Kind: "flows.exceeded", Subject: n.booted.Node.Name, Detail: now.excessText()})
 	case now.Excess == 0 && before.Excess > 0:
-		n.event(lb.Event{Kind: "flows.recovered", Subject: n.booted.Node.Name})
+		n.event(terms.Event{Kind: "flows.recovered", Subject: n.booted.Node.Name})
 	}
 }
 

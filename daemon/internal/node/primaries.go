@@ -4,9 +4,9 @@ import (
 	"context"
 	"maps"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/gossip"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const primariesFile = "primaries.json" // in data_dir
@@ -47,7 +47,7 @@ func (n *Node) updatePrimaries(f plan.Observed) plan.Primaries {
 	}
 	for pool, primary := range next {
 		if primary.Address != p.current[pool].Address {
-			n.event(lb.Event{Kind: "pool.primary", Subject: pool, Detail: primary.Address})
+			n.event(terms.Event{Kind: "pool.primary", Subject: pool, Detail: primary.Address})
 		}
 	}
 	select {

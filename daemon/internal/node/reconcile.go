@@ -8,13 +8,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // reconcile compares the desired state with the applied state, applies the differences, and publishes a snapshot.
@@ -145,12 +145,12 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 
 // withoutNewChecks takes the map `up` and deletes the pools that are still waiting for their first check results; see
 // firstProbesTime.
-func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
+func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[terms.BackendID]terms.Health) map[string]state.AddressSet {
 	n.newChecks.expire(n.opts.Now())
 	for _, p := range n.running.config.Pools {
 		// Deleting a pool from `up` makes its healthy backends look unchecked. That is harmful if the pool also has a
 		// busy backend, because state.Select prefers busy backends to unchecked ones. So keep such a pool in the map.
-		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy }
+		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == terms.Busy }
 		if _, isNew := n.newChecks[p.Name]; isNew && up[p.Name].Len() < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
 			delete(up, p.Name)
 		}
@@ -160,7 +160,7 @@ func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.B
 
 // disputes returns the backends whose check fails only on this node. The result is empty unless the configuration has
 // L4 services.
-func disputes(o Options, c *config.Config, health map[lb.BackendID]lb.Health) plan.Disputes {
+func disputes(o Options, c *config.Config, health map[terms.BackendID]terms.Health) plan.Disputes {
 	if len(c.Services) == 0 {
 		return plan.Disputes{}
 	}
@@ -258,10 +258,10 @@ func (n *Node) steer(s steering.Steering) {
 	case n.datapath.err != nil:
 		n.datapath.retry = n.opts.Now().Add(retryEvery)
 		if before == nil || before.Error() != n.datapath.err.Error() {
-			n.event(lb.Event{Kind: "fastpath.error", Subject: n.running.config.Node.Name, Detail: n.datapath.err.Error()})
+			n.event(terms.Event{Kind: "fastpath.error", Subject: n.running.config.Node.Name, Detail: n.datapath.err.Error()})
 		}
 	case before != nil:
-		n.event(lb.Event{Kind: "fastpath.recovered", Subject: n.running.config.Node.Name})
+		n.event(terms.Event{Kind: "fastpath.recovered", Subject: n.running.config.Node.Name})
 	}
 }
 

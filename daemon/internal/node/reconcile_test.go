@@ -10,16 +10,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestPlanFollowsTheTranscripts(t *testing.T) {
 	transcripts(t, "testdata/plan", func(t *testing.T, script func(func(command) string)) {
-		f := plan.Observed{Fastpath: "off", Health: map[lb.BackendID]lb.Health{}}
+		f := plan.Observed{Fastpath: "off", Health: map[terms.BackendID]terms.Health{}}
 		script(func(c command) string { return planCommand(t, &f, c) })
 	})
 }
@@ -39,7 +39,7 @@ func planCommand(t *testing.T, f *plan.Observed, c command) string {
 	case "slots-gone":
 		f.SlotsGone = true
 	case "health":
-		h := lb.Unknown
+		h := terms.Unknown
 		h.UnmarshalText([]byte(args[1]))
 		f.Health[backendID(args[0])] = h
 	case "drain-backend":
@@ -83,8 +83,8 @@ func slotSockets(f *plan.Observed, live string) []steering.SteeredBind {
 	return all
 }
 
-func backendID(text string) lb.BackendID {
-	var id lb.BackendID
+func backendID(text string) terms.BackendID {
+	var id terms.BackendID
 	id.UnmarshalText([]byte(text))
 	return id
 }
@@ -143,13 +143,13 @@ func describe(d plan.Desired, targets []plan.Target) string {
 	return b.String()
 }
 
-func sortedIDs[V any](m map[lb.BackendID]V) []lb.BackendID {
-	return slices.SortedFunc(maps.Keys(m), func(a, b lb.BackendID) int { return strings.Compare(a.String(), b.String()) })
+func sortedIDs[V any](m map[terms.BackendID]V) []terms.BackendID {
+	return slices.SortedFunc(maps.Keys(m), func(a, b terms.BackendID) int { return strings.Compare(a.String(), b.String()) })
 }
 
-func withOverride(all map[lb.BackendID]state.Admin, id string, a state.Admin) map[lb.BackendID]state.Admin {
+func withOverride(all map[terms.BackendID]state.Admin, id string, a state.Admin) map[terms.BackendID]state.Admin {
 	if all == nil {
-		all = map[lb.BackendID]state.Admin{}
+		all = map[terms.BackendID]state.Admin{}
 	}
 	all[backendID(id)] = a
 	return all

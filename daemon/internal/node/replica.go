@@ -10,12 +10,12 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -85,7 +85,7 @@ func (n *Node) share() {
 		before := s.Drift
 		s.State = n.replica.State()
 		if s.Drift != nil && (before == nil || before.SharedGeneration != s.Drift.SharedGeneration) {
-			n.event(lb.Event{Kind: "config.drift", Subject: s.Drift.SharedGeneration.String(),
+			n.event(terms.Event{Kind: "config.drift", Subject: s.Drift.SharedGeneration.String(),
 				Detail: fmt.Sprintf("this node cannot apply the shared configuration, so generation %s stays in use: %s",
 					n.running.name(), firstLine(s.Drift.Text))})
 		}

@@ -10,13 +10,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -267,7 +267,7 @@ func (lc *Lifecycle) emptiedPools(now, then running, e edit) (all config.Errors)
 	s.Health = maps.Clone(s.Health)
 	after := newPoolView(then.config, s)
 	// Ignore the results of a changed check, because the edit may be fixing that check.
-	maps.DeleteFunc(s.Health, func(id lb.BackendID, _ lb.Health) bool {
+	maps.DeleteFunc(s.Health, func(id terms.BackendID, _ terms.Health) bool {
 		a, b := before.pools[id.Pool], after.pools[id.Pool]
 		return a != b && a != nil && b != nil && !config.Equal(a.Check, b.Check)
 	})

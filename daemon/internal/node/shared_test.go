@@ -14,12 +14,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -278,8 +278,8 @@ func TestARestoreOnAHangingDiskAppliesAllOverrides(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
 	n := startWithHangingDisk(t)
-	id := lb.BackendID{Pool: "app", Address: "127.0.0.1:9001"}
-	err := n.RestoreOverrides(t.Context(), BackupOverrides{Backends: map[lb.BackendID]state.Admin{id: {Drain: true}}}, api.ChangeOptions{})
+	id := terms.BackendID{Pool: "app", Address: "127.0.0.1:9001"}
+	err := n.RestoreOverrides(t.Context(), BackupOverrides{Backends: map[terms.BackendID]state.Admin{id: {Drain: true}}}, api.ChangeOptions{})
 	if err == nil || !strings.Contains(err.Error(), "a restart may undo it") {
 		t.Errorf("got the error %v, want one that says that the overrides are not saved", err)
 	}

@@ -3,9 +3,9 @@ package node
 import (
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Standbys returns the backends that are expected to fail their check, and so should not be reported as failed. There
@@ -18,10 +18,10 @@ import (
 //
 // Only the nodes that probe a backend can see why it is down. The other nodes treat a possible standby as a real one,
 // and leave it to the probing nodes to report a failure.
-func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]bool {
+func Standbys(c *config.Config, reports []api.HealthReport) map[terms.BackendID]bool {
 	up := map[string][]api.HealthReport{}
 	for _, r := range reports {
-		if r.Health == lb.Up {
+		if r.Health == terms.Up {
 			up[r.ID.Pool] = append(up[r.ID.Pool], r)
 		}
 	}
@@ -36,10 +36,10 @@ func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]boo
 			writers[agent{up[p.Name][0].ID.Address, int(p.Check.Port)}] = up[p.Name][0]
 		}
 	}
-	standbys := map[lb.BackendID]bool{}
+	standbys := map[terms.BackendID]bool{}
 	for _, r := range reports {
 		p := pools[r.ID.Pool]
-		if r.Health != lb.Down || p == nil || p.Check == nil {
+		if r.Health != terms.Down || p == nil || p.Check == nil {
 			continue
 		}
 		var last api.Refusal

@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestAServerThatPassedBesideTheWriterIsNoStandby(t *testing.T) {
@@ -23,9 +23,9 @@ func TestAServerThatPassedBesideTheWriterIsNoStandby(t *testing.T) {
 		{"a switchover", day, now.Add(-3 * time.Second), true},
 		{"an old primary returns and is demoted", now.Add(-15 * time.Second), day, true},
 	} {
-		down := api.HealthReport{ID: lb.BackendID{Pool: "app", Address: "a:80"}, Health: lb.Down, Since: now, UpSince: tc.wasUp,
+		down := api.HealthReport{ID: terms.BackendID{Pool: "app", Address: "a:80"}, Health: terms.Down, Since: now, UpSince: tc.wasUp,
 			Last: []api.CheckResult{{Refusal: api.Declined}}}
-		other := api.HealthReport{ID: lb.BackendID{Pool: "app", Address: "b:80"}, Health: lb.Up, Since: tc.otherIsUp}
+		other := api.HealthReport{ID: terms.BackendID{Pool: "app", Address: "b:80"}, Health: terms.Up, Since: tc.otherIsUp}
 		if got := Standbys(c, []api.HealthReport{down, other})[down.ID]; got != tc.standby {
 			t.Errorf("%s: standby is %v", tc.name, got)
 		}

@@ -5,10 +5,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // statsFresh is the maximum age of cached statistics. The cache lets many readers share one request to the workers.
@@ -68,12 +68,12 @@ func (n *Node) Explain(t steering.Tuple) (Path, bool) {
 }
 
 // withNATFlows adds the flows of NAT services to the workers' connections, so that drains also wait for NAT flows.
-func withNATFlows(s stats.Stats, flows map[lb.BackendID]int) stats.Stats {
+func withNATFlows(s stats.Stats, flows map[terms.BackendID]int) stats.Stats {
 	if len(flows) == 0 {
 		return s
 	}
 	s.Backends = slices.Clone(s.Backends)
-	index := make(map[lb.BackendID]int, len(s.Backends))
+	index := make(map[terms.BackendID]int, len(s.Backends))
 	for i, b := range s.Backends {
 		index[b.ID] = i
 	}

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // spreadTime is a grace period for a VIP that is new to the cluster. During this period, all peers are assumed to serve
@@ -82,12 +82,12 @@ func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	}
 	for _, v := range vips {
 		if !slices.Contains(n.applied.Steering.LocalOnly, v) {
-			n.event(lb.Event{Kind: "vip.partial", Subject: v.String(), Detail: detail})
+			n.event(terms.Event{Kind: "vip.partial", Subject: v.String(), Detail: detail})
 		}
 	}
 	for _, v := range n.applied.Steering.LocalOnly {
 		if !slices.Contains(vips, v) {
-			n.event(lb.Event{Kind: "vip.complete", Subject: v.String()})
+			n.event(terms.Event{Kind: "vip.complete", Subject: v.String()})
 		}
 	}
 }

@@ -7,15 +7,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 var (
-	web  = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: lb.TCP}
-	mail = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Port: 25, Protocol: lb.TCP}
+	web  = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: terms.TCP}
+	mail = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Port: 25, Protocol: terms.TCP}
 )
 
 func TestServedVIPsArePublished(t *testing.T) {

@@ -12,16 +12,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var first, second = lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, lb.BackendID{Pool: "app", Address: "10.0.0.2:80"}
+var first, second = terms.BackendID{Pool: "app", Address: "10.0.0.1:80"}, terms.BackendID{Pool: "app", Address: "10.0.0.2:80"}
 
 // cluster has real controllers whose gossip and goroutines advance only when the test says so.
 type cluster struct {
@@ -43,7 +43,7 @@ type node struct {
 	store   datadir.Dir
 	config  *config.Config
 	side    int // nodes with the same number reach each other
-	busy    map[lb.BackendID]int
+	busy    map[terms.BackendID]int
 	now     time.Time
 }
 
@@ -63,7 +63,7 @@ func newCluster(t failer, dir string, names ...string) *cluster {
 	return c
 }
 
-func listing(ids ...lb.BackendID) *config.Config {
+func listing(ids ...terms.BackendID) *config.Config {
 	var addresses []string
 	for _, id := range ids {
 		addresses = append(addresses, fmt.Sprintf("%q", id.Address))
@@ -81,7 +81,7 @@ func (n *node) start() {
 	var warning string
 	n.Controller, warning = New(Options{
 		Node: n.name, Cluster: n, DataDir: n.store, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return n.now },
-		Count: func(context.Context) (map[lb.BackendID]int, error) { return n.busy, nil }, Event: func(lb.Event) {}, Changed: func() {},
+		Count: func(context.Context) (map[terms.BackendID]int, error) { return n.busy, nil }, Event: func(terms.Event) {}, Changed: func() {},
 	})
 	if warning != "" {
 		n.cluster.t.Fatalf("%s", warning)
@@ -148,7 +148,7 @@ func (n *node) command(o api.BackendOverride) Receipt {
 	return r
 }
 
-func (n *node) drain(id lb.BackendID, drain bool) Receipt {
+func (n *node) drain(id terms.BackendID, drain bool) Receipt {
 	return n.command(api.BackendOverride{ID: id, Drain: &drain})
 }
 
@@ -267,12 +267,12 @@ func TestProgressAddsUpTheNodesThatHaveConfirmed(t *testing.T) {
 	check("[{a none 0} {b none 0} {z none 0}]")
 	a.drain(first, true)
 	check("[{a empty 0} {b pending 0} {z pending 0}]")
-	b.busy, z.side = map[lb.BackendID]int{first: 2}, 1
+	b.busy, z.side = map[terms.BackendID]int{first: 2}, 1
 	c.settle()
 	check("[{a empty 0} {b busy 2} {z unreachable 0}]")
-	b.busy = map[lb.BackendID]int{first: 0}
+	b.busy = map[terms.BackendID]int{first: 0}
 	for i := range 1000 {
-		b.busy[lb.BackendID{Pool: "a", Address: fmt.Sprint(i)}] = 1
+		b.busy[terms.BackendID{Pool: "a", Address: fmt.Sprint(i)}] = 1
 	}
 	c.settle()
 	check("[{a empty 0} {b pending 0} {z unreachable 0}]")
@@ -295,9 +295,9 @@ func TestTheLargestTableFitsIntoGossip(t *testing.T) {
 	testenv.SkipIfShort(t)
 	c := newCluster(t, t.TempDir(), "a", "b")
 	a, b := c.nodes[0], c.nodes[1]
-	all := map[lb.BackendID]state.Admin{}
+	all := map[terms.BackendID]state.Admin{}
 	for i := range maxMarks {
-		all[lb.BackendID{
+		all[terms.BackendID{
 			Pool: fmt.Sprint("pool-", i%977), Address: fmt.Sprintf("10.%d.%d.%d:8080", i%251, i%241, i%239),
 		}] = state.Admin{Drain: true}
 	}

@@ -23,12 +23,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const (
@@ -54,9 +54,9 @@ type Options struct {
 	//
 	// Before counting, the function waits until the workers and the fast path have applied the latest overrides. It
 	// must set its own timeout for that wait.
-	Count func(context.Context) (map[lb.BackendID]int, error)
+	Count func(context.Context) (map[terms.BackendID]int, error)
 	// Event is called when an override changes, except for changes made by a command on this node. It must not block.
-	Event   func(lb.Event)
+	Event   func(terms.Event)
 	Changed func() // called after State changes; must not block
 }
 
@@ -85,8 +85,8 @@ type Controller struct {
 
 // State is the immutable state of a Controller.
 type State struct {
-	Backends map[lb.BackendID]state.Admin // the overrides in force on this node
-	Unsaved  error                        // why the overrides in force could not be saved, or nil
+	Backends map[terms.BackendID]state.Admin // the overrides in force on this node
+	Unsaved  error                           // why the overrides in force could not be saved, or nil
 
 	replica replica
 }
@@ -119,23 +119,23 @@ func (c *Controller) Command(o api.BackendOverride, by string) (Receipt, error) 
 }
 
 // Restore replaces all overrides with those from a backup. In other respects, Restore behaves like Command.
-func (c *Controller) Restore(overrides map[lb.BackendID]state.Admin, by string) (Receipt, error) {
+func (c *Controller) Restore(overrides map[terms.BackendID]state.Admin, by string) (Receipt, error) {
 	return c.execute(func(t table) (table, dot) {
 		return t.without(func(mark) bool { return true }).with(c.writer, marksOf(overrides, c.origin(by)))
 	})
 }
 
 // Shared returns the overrides that are not limited to a node.
-func (s *State) Shared() map[lb.BackendID]state.Admin { return s.replica.Table.overrides("") }
+func (s *State) Shared() map[terms.BackendID]state.Admin { return s.replica.Table.overrides("") }
 
 // Preview returns a node's overrides as they are now, and as they would be after a command.
-func (s *State) Preview(o api.BackendOverride, node string) (before, after map[lb.BackendID]state.Admin) {
+func (s *State) Preview(o api.BackendOverride, node string) (before, after map[terms.BackendID]state.Admin) {
 	next, _ := s.replica.Table.commanded(o, "preview", mark{})
 	return s.replica.Table.overrides(node), next.overrides(node)
 }
 
 // Has reports whether a backend has an override on any node.
-func (s *State) Has(id lb.BackendID) bool {
+func (s *State) Has(id terms.BackendID) bool {
 	return slices.ContainsFunc(s.replica.Table.Marks, func(m mark) bool { return m.ID == id })
 }
 
@@ -196,12 +196,12 @@ func (c *Controller) Configure(now *config.Config, shared bool) {
 
 // finder returns a function that says whether a backend is listed in c, was discovered, or is absent. If c is nil,
 // finder returns nil.
-func finder(c *config.Config) func(lb.BackendID) presence {
+func finder(c *config.Config) func(terms.BackendID) presence {
 	if c == nil {
 		return nil
 	}
 	pools := map[string]map[string]presence{}
-	return func(id lb.BackendID) presence {
+	return func(id terms.BackendID) presence {
 		if p := c.Pool(id.Pool); p != nil && pools[id.Pool] == nil {
 			pools[id.Pool] = map[string]presence{}
 			for _, b := range p.Backends {
@@ -247,7 +247,7 @@ func (c *Controller) report(old, next *State) {
 	}
 	for _, m := range next.replica.Table.on(c.opts.Node) {
 		if !old.replica.Table.received(m.dot) {
-			e := lb.Event{Kind: "backend." + string(m.Kind), Subject: m.ID.String(), Detail: "by " + m.By}
+			e := terms.Event{Kind: "backend." + string(m.Kind), Subject: m.ID.String(), Detail: "by " + m.By}
 			if m.Kind == weight {
 				e.Detail = fmt.Sprint(m.Weight, " ", e.Detail)
 			}
@@ -260,9 +260,9 @@ func (c *Controller) report(old, next *State) {
 			cause = "the backend was removed"
 		}
 		if is := next.Backends[id]; (was.Drain || was.Disable) && !is.Drain && !is.Disable {
-			c.opts.Event(lb.Event{Kind: "backend.undrain", Subject: id.String(), Detail: cause})
+			c.opts.Event(terms.Event{Kind: "backend.undrain", Subject: id.String(), Detail: cause})
 		} else if was.Weight != nil && is.Weight == nil {
-			c.opts.Event(lb.Event{Kind: "backend.weight", Subject: id.String(), Detail: "as configured, " + cause})
+			c.opts.Event(terms.Event{Kind: "backend.weight", Subject: id.String(), Detail: "as configured, " + cause})
 		}
 	}
 }

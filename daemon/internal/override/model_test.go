@@ -10,9 +10,9 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // The model keeps every command, with the commands that its node had received. The controllers
@@ -22,7 +22,7 @@ import (
 type past map[*command]bool
 
 type command struct {
-	id     lb.BackendID
+	id     terms.BackendID
 	kind   kind   // "": the backend was removed and added again
 	node   string // "": all
 	set    bool
@@ -58,8 +58,8 @@ func (p past) excepted(c *command, node string) bool {
 	return false
 }
 
-func (p past) overrides(node string) map[lb.BackendID]state.Admin {
-	all := map[lb.BackendID]state.Admin{}
+func (p past) overrides(node string) map[terms.BackendID]state.Admin {
+	all := map[terms.BackendID]state.Admin{}
 	for c := range p {
 		if !c.set || c.node != "" && c.node != node || p.replaced(c) || p.excepted(c, node) {
 			continue
@@ -74,8 +74,8 @@ func (p past) overrides(node string) map[lb.BackendID]state.Admin {
 	return all
 }
 
-func describe(all map[lb.BackendID]state.Admin) (text string) {
-	for _, id := range []lb.BackendID{first, second} {
+func describe(all map[terms.BackendID]state.Admin) (text string) {
+	for _, id := range []terms.BackendID{first, second} {
 		a := all[id]
 		text += fmt.Sprintf(" %s drain=%v disable=%v", id, a.Drain, a.Disable)
 		if a.Weight != nil {
@@ -133,7 +133,7 @@ func (m *model) settle() {
 func (m *model) command(t *rapid.T) {
 	n := m.pick(t)
 	c := &command{
-		id: rapid.SampledFrom([]lb.BackendID{first, first, second}).Draw(t, "backend"), set: rapid.Bool().Draw(t, "set"),
+		id: rapid.SampledFrom([]terms.BackendID{first, first, second}).Draw(t, "backend"), set: rapid.Bool().Draw(t, "set"),
 		kind: rapid.SampledFrom([]kind{drain, drain, disable, weight}).Draw(t, "kind"), weight: rapid.IntRange(0, 3).Draw(t, "weight"),
 		node: rapid.SampledFrom([]string{"", "", "", "a", "b"}).Draw(t, "only"),
 	}

@@ -5,18 +5,18 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // replica is one node's copy of the table, together with that node's own observations. A replica uses no I/O and no
 // clock, and is saved as JSON across restarts. Its methods replace the maps instead of modifying them, so a copy of a
 // replica is a snapshot.
 type replica struct {
-	Table    table                      `json:"table"`
-	Backends map[lb.BackendID]backend   `json:"backends,omitempty"` // the backends that have overrides
-	Since    map[lb.BackendID]time.Time `json:"since,omitempty"`    // start of each drain on this node
+	Table    table                         `json:"table"`
+	Backends map[terms.BackendID]backend   `json:"backends,omitempty"` // the backends that have overrides
+	Since    map[terms.BackendID]time.Time `json:"since,omitempty"`    // start of each drain on this node
 }
 
 // presence says whether a backend is in this node's configuration, and if so, whether the backend was listed or
@@ -79,7 +79,7 @@ func (t table) commanded(o api.BackendOverride, writer string, origin mark) (tab
 }
 
 // marksOf returns marks that reproduce the given overrides. The remaining fields of each mark are copied from origin.
-func marksOf(overrides map[lb.BackendID]state.Admin, origin mark) (marks []mark) {
+func marksOf(overrides map[terms.BackendID]state.Admin, origin mark) (marks []mark) {
 	for id, a := range overrides {
 		for k, set := range map[kind]bool{drain: a.Drain, disable: a.Disable, weight: a.Weight != nil} {
 			m := origin
@@ -97,8 +97,8 @@ func marksOf(overrides map[lb.BackendID]state.Admin, origin mark) (marks []mark)
 
 // overrides returns the overrides that the marks put in force on a node. If concurrent commands set different weights,
 // the lowest wins.
-func (t table) overrides(node string) map[lb.BackendID]state.Admin {
-	all := map[lb.BackendID]state.Admin{}
+func (t table) overrides(node string) map[terms.BackendID]state.Admin {
+	all := map[terms.BackendID]state.Admin{}
 	for _, m := range t.on(node) {
 		a := all[m.ID]
 		switch m.Kind {
@@ -121,12 +121,12 @@ func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 // observe updates the replica after a configuration change. When this node removes a backend, the backend's overrides
 // stay in the table. Otherwise nodes that still have the backend would start sending it requests again. The overrides
 // end when an operator adds the backend again, or when replica.collect removes them.
-func (r *replica) observe(find func(lb.BackendID) presence) {
-	dots := map[lb.BackendID][]dot{}
+func (r *replica) observe(find func(terms.BackendID) presence) {
+	dots := map[terms.BackendID][]dot{}
 	for _, m := range r.Table.Marks {
 		dots[m.ID] = append(dots[m.ID], m.dot)
 	}
-	next, ended := map[lb.BackendID]backend{}, map[dot]bool{}
+	next, ended := map[terms.BackendID]backend{}, map[dot]bool{}
 	for id := range dots {
 		b := r.Backends[id]
 		switch now := find(id); {
@@ -195,8 +195,8 @@ func (r *replica) hasEnding() bool {
 //
 // A starting node has no requests to abort, so it does use the timestamp. Otherwise it would restart an old drain, and
 // send sticky sessions back to a backend that was already empty.
-func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.BackendID]state.Admin {
-	all, since := r.Table.overrides(node), map[lb.BackendID]time.Time{}
+func (r *replica) inForce(node string, now time.Time, starting bool) map[terms.BackendID]state.Admin {
+	all, since := r.Table.overrides(node), map[terms.BackendID]time.Time{}
 	for _, m := range r.Table.on(node) {
 		if m.Kind != drain {
 			continue

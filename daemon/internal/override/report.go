@@ -6,9 +6,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const listSize = 16 << 10 // maximum bytes for each list of backends in a report
@@ -19,10 +19,10 @@ var reportTopic = gossip.Topic[report]{Spec: gossip.OverridesApplied}
 type report struct {
 	// Applied has an entry for each lbd process that has issued commands. The value is the sequence number of the last
 	// change from that process that this node has applied.
-	Applied map[string]uint64    `json:"applied"`
-	Busy    map[lb.BackendID]int `json:"busy,omitempty"`   // requests left on each drained backend
-	More    bool                 `json:"more,omitempty"`   // Busy is incomplete
-	Absent  []lb.BackendID       `json:"absent,omitempty"` // backends that have marks but are not in the node's configuration
+	Applied map[string]uint64       `json:"applied"`
+	Busy    map[terms.BackendID]int `json:"busy,omitempty"`   // requests left on each drained backend
+	More    bool                    `json:"more,omitempty"`   // Busy is incomplete
+	Absent  []terms.BackendID       `json:"absent,omitempty"` // backends that have marks but are not in the node's configuration
 }
 
 // peer is another node that has not left the cluster.
@@ -45,8 +45,8 @@ func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
 	return len(busy) == 0
 }
 
-func newReport(r replica, busy map[lb.BackendID]int) report {
-	out := report{Applied: map[string]uint64{}, Busy: map[lb.BackendID]int{}}
+func newReport(r replica, busy map[terms.BackendID]int) report {
+	out := report{Applied: map[string]uint64{}, Busy: map[terms.BackendID]int{}}
 	for name, w := range r.Table.Writers {
 		out.Applied[name] = w.Last
 	}
@@ -63,8 +63,8 @@ func newReport(r replica, busy map[lb.BackendID]int) report {
 }
 
 // fitting sorts the backends by name, and returns as many as fit into listSize.
-func fitting(all []lb.BackendID) []lb.BackendID {
-	slices.SortFunc(all, func(a, b lb.BackendID) int {
+func fitting(all []terms.BackendID) []terms.BackendID {
+	slices.SortFunc(all, func(a, b terms.BackendID) int {
 		return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
 	})
 	size := 0
@@ -109,7 +109,7 @@ func (c *Controller) Confirmations(r Receipt) (pending, unreachable []string) {
 }
 
 // Progress returns the state of a backend's drain on every node, starting with this node.
-func (c *Controller) Progress(ctx context.Context, id lb.BackendID) []api.DrainProgress {
+func (c *Controller) Progress(ctx context.Context, id terms.BackendID) []api.DrainProgress {
 	s, self := c.State(), peer{name: c.opts.Node, alive: true}
 	if busy, err := c.opts.Count(ctx); err == nil {
 		self.report = newReport(s.replica, nil)
@@ -126,7 +126,7 @@ func (c *Controller) Progress(ctx context.Context, id lb.BackendID) []api.DrainP
 
 // progress returns the state of a backend's drain on one node. t must contain only that backend's drain and disable
 // marks.
-func (t table) progress(p peer, id lb.BackendID) api.DrainProgress {
+func (t table) progress(p peer, id terms.BackendID) api.DrainProgress {
 	marks := t.on(p.name)
 	confirmed := slices.ContainsFunc(marks, func(m mark) bool { return p.report.has(m.dot) })
 	// Do not count the drain as confirmed if the peer has applied a command that this node has not received yet. That

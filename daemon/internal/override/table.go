@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // maxWriters limits how many writers a table remembers after all their marks are gone. A writer is an lbd process that
@@ -50,10 +50,10 @@ const (
 // mark is one override of a backend.
 type mark struct {
 	dot
-	ID     lb.BackendID `json:"id"`
-	Kind   kind         `json:"kind"`
-	Node   string       `json:"node,omitempty"` // empty for all nodes
-	Weight int          `json:"weight,omitempty"`
+	ID     terms.BackendID `json:"id"`
+	Kind   kind            `json:"kind"`
+	Node   string          `json:"node,omitempty"` // empty for all nodes
+	Weight int             `json:"weight,omitempty"`
 	// Lifts, if set, identifies a cluster-wide mark that this mark cancels on Node only. For example, a backend can be
 	// drained on all nodes and then undrained on one.
 	Lifts dot    `json:"lifts,omitzero"`

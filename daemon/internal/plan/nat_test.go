@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestANodeWithOnlyANATServiceOwnsRowsAndSkipsItsOwnBackends(t *testing.T) {
@@ -40,8 +40,8 @@ pools: { p: { check: { tcp: true, down: close }, backends: ["10.0.0.2:80"] } }
 	}
 	id := c.Pools[0].Backends[0].ID("p")
 	for _, disputed := range []bool{false, true} {
-		f := Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}}
-		f.Disputes.Backends = map[lb.BackendID]bool{id: disputed}
+		f := Observed{Config: c, Health: map[terms.BackendID]terms.Health{id: terms.Down}}
+		f.Disputes.Backends = map[terms.BackendID]bool{id: disputed}
 		if b := services(f)[0].Backends[0]; b.TakesNew || b.KeepsFlows != disputed {
 			t.Errorf("disputed %t: %+v", disputed, b)
 		}

@@ -5,10 +5,10 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A path is the route that packets take from a non-NAT service to one of its backends. Packets on a path are addressed
@@ -48,7 +48,7 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 // first non-NAT UDP service that has this pool and serves the port being checked.
 func CheckPath(c *config.Config, pool string, at netip.AddrPort) (path steering.BackendPath, found bool) {
 	for _, s := range c.Services {
-		if s.Pool == pool && !s.IsNAT() && s.Transport() == lb.UDP && s.Bind.HasPort(at.Port()) {
+		if s.Pool == pool && !s.IsNAT() && s.Transport() == terms.UDP && s.Bind.HasPort(at.Port()) {
 			path = pathOf(s)
 			path.VIP.Port, path.Backend = at.Port(), netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 			return path, true
@@ -76,16 +76,16 @@ func pathOf(s *config.Service) steering.BackendPath {
 
 // Disputes lists the backends that are down or busy from this node's point of view, but up for all other nodes.
 type Disputes struct {
-	Backends map[lb.BackendID]bool
+	Backends map[terms.BackendID]bool
 	// Replying lists the service paths on which a disputed backend answered the last probe. The service's packets
 	// evidently reach that backend, and only this node's health check fails. The service therefore keeps using the
 	// backend.
-	Replying map[lb.BackendID]bool
+	Replying map[terms.BackendID]bool
 }
 
 // DisputesOf finds the disputes in the reports of all targets.
 func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
-	d := Disputes{Backends: map[lb.BackendID]bool{}, Replying: map[lb.BackendID]bool{}}
+	d := Disputes{Backends: map[terms.BackendID]bool{}, Replying: map[terms.BackendID]bool{}}
 	for _, r := range reports {
 		if r.Disputed {
 			d.Backends[r.ID] = true
@@ -100,7 +100,7 @@ func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
 	}
 	for _, r := range reports {
 		s := byPathPool[r.ID.Pool]
-		if s != nil && d.Backends[lb.BackendID{Pool: s.Pool, Address: r.ID.Address}] && r.Detail() == pathOf(s).Replied() {
+		if s != nil && d.Backends[terms.BackendID{Pool: s.Pool, Address: r.ID.Address}] && r.Detail() == pathOf(s).Replied() {
 			d.Replying[r.ID] = true
 		}
 	}
@@ -111,7 +111,7 @@ func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
 // no backend, it ignores the health of the paths. The paths may then only seem to be down: a firewall could be dropping
 // the replies to probes, while the replies to clients get through.
 func reachableBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
-	all := serviceBackends(f, s, p, func(b *config.Backend) bool { return f.Health[steering.PathID(s.Name, b.Address)] != lb.Down })
+	all := serviceBackends(f, s, p, func(b *config.Backend) bool { return f.Health[steering.PathID(s.Name, b.Address)] != terms.Down })
 	for _, b := range all {
 		if b.TakesNew {
 			return all

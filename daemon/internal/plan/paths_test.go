@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestAServiceAvoidsPathsThatAreDownUnlessNoneIsLeft(t *testing.T) {
@@ -25,9 +25,9 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", { address: "10.0.0.3:53",
 	if len(targets) != 3 {
 		t.Fatalf("got %v, want the paths of the service without NAT", targets)
 	}
-	health := map[lb.BackendID]lb.Health{}
+	health := map[terms.BackendID]terms.Health{}
 	for i, want := range []string{"[false true false]", "[false false true]", "[true true false]"} {
-		health[targets[i].ID] = lb.Down
+		health[targets[i].ID] = terms.Down
 		var takes [2][]bool
 		for n, s := range services(Observed{Config: c, Health: health}) {
 			for _, b := range s.Backends {
@@ -51,7 +51,7 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53"] } }
 	if err != nil {
 		t.Fatal(err)
 	}
-	health := map[lb.BackendID]lb.Health{steering.PathID("tcp", "10.0.0.1:53"): lb.Down, steering.PathID("udp", "10.0.0.1:53"): lb.Down}
+	health := map[terms.BackendID]terms.Health{steering.PathID("tcp", "10.0.0.1:53"): terms.Down, steering.PathID("udp", "10.0.0.1:53"): terms.Down}
 	for _, s := range services(Observed{Config: c, Health: health}) {
 		if b := s.Backends[0]; b.TakesNew || b.KeepsFlows != (s.Name == "tcp") {
 			t.Errorf("%s: the backend takes new flows: %t, and keeps open ones: %t", s.Name, b.TakesNew, b.KeepsFlows)
@@ -83,10 +83,10 @@ pools: { p: { backends: ["10.0.0.1:80", "10.0.0.2:80"] } }
 		{"this node cannot probe", api.CheckResult{OK: true, Detail: "not probed"}, true, false},
 	} {
 		reports := []api.HealthReport{
-			{ID: id, Health: lb.Down, Disputed: k.disputed},
-			{ID: path.ID, Health: lb.Up, Last: []api.CheckResult{k.probe, replied}},
+			{ID: id, Health: terms.Down, Disputed: k.disputed},
+			{ID: path.ID, Health: terms.Up, Last: []api.CheckResult{k.probe, replied}},
 		}
-		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{id: lb.Down}, Disputes: DisputesOf(c, reports)})
+		all := services(Observed{Config: c, Health: map[terms.BackendID]terms.Health{id: terms.Down}, Disputes: DisputesOf(c, reports)})
 		if direct, nat := all[0].Backends[0].TakesNew, all[1].Backends[0].TakesNew; direct != k.takes || nat {
 			t.Errorf("%s: the backend takes new flows: %t, and by NAT: %t; want %t and false", k.name, direct, nat, k.takes)
 		}
@@ -127,7 +127,7 @@ pools: { p: { check: { tcp: true, down: `+k.down+` }, backends: ["10.0.0.1:80", 
 			t.Fatal(err)
 		}
 		backends := c.Pools[0].Backends
-		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{backends[0].ID("p"): lb.Down, backends[1].ID("p"): lb.Up}})
+		all := services(Observed{Config: c, Health: map[terms.BackendID]terms.Health{backends[0].ID("p"): terms.Down, backends[1].ID("p"): terms.Up}})
 		if b := all[0].Backends[0]; b.KeepsFlows != k.keeps || b.TakesNew {
 			t.Errorf("%+v: got %+v", k, b)
 		}
@@ -137,12 +137,12 @@ pools: { p: { check: { tcp: true, down: `+k.down+` }, backends: ["10.0.0.1:80", 
 func TestAHealthyBackendOfWeight0KeepsItsClients(t *testing.T) {
 	for _, k := range []struct {
 		service string
-		health  lb.Health
+		health  terms.Health
 		keeps   bool
 	}{
-		{"affinity: client", lb.Up, true},
-		{"affinity: client", lb.Down, false},
-		{"forward: gue", lb.Up, false},
+		{"affinity: client", terms.Up, true},
+		{"affinity: client", terms.Down, false},
+		{"forward: gue", terms.Up, false},
 	} {
 		c, err := config.Parse([]byte(`
 fastpath: { interfaces: [eth0] }
@@ -153,7 +153,7 @@ pools: { p: { check: { tcp: true }, backends: [{ address: "10.0.0.1:21", weight:
 			t.Fatal(err)
 		}
 		backends := c.Pools[0].Backends
-		all := services(Observed{Config: c, Health: map[lb.BackendID]lb.Health{backends[0].ID("p"): k.health, backends[1].ID("p"): lb.Up}})
+		all := services(Observed{Config: c, Health: map[terms.BackendID]terms.Health{backends[0].ID("p"): k.health, backends[1].ID("p"): terms.Up}})
 		if b := all[0].Backends[0]; b.KeepsClients != k.keeps || b.TakesNew {
 			t.Errorf("%+v: got %+v", k, b)
 		}

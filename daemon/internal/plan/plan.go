@@ -16,12 +16,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -37,10 +37,10 @@ type Observed struct {
 
 	OverdueListeners     map[string]bool // listeners whose drain has exceeded drain.timeout
 	WithdrawingListeners map[string]bool // listeners drained so recently that some peers may not know it yet
-	OverdueBackends      map[lb.BackendID]bool
-	SessionBackends      map[lb.BackendID]bool // drained backends that keep their sticky sessions
+	OverdueBackends      map[terms.BackendID]bool
+	SessionBackends      map[terms.BackendID]bool // drained backends that keep their sticky sessions
 
-	Health    map[lb.BackendID]lb.Health // see state.State
+	Health    map[terms.BackendID]terms.Health // see state.State
 	Up        map[string]state.AddressSet
 	Primaries Primaries
 	Disputes  Disputes
@@ -162,9 +162,9 @@ func withdrawn(f Observed) (vips []steering.VIP) {
 
 // vipsOf returns a listener's VIP for TCP, and also for UDP if it serves HTTP/3.
 func vipsOf(l *config.Listener) []steering.VIP {
-	vips := []steering.VIP{{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}}
+	vips := []steering.VIP{{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: terms.TCP}}
 	if l.HTTP3 {
-		vips = append(vips, steering.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.UDP})
+		vips = append(vips, steering.VIP{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: terms.UDP})
 	}
 	return vips
 }
@@ -273,7 +273,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 			if !slices.Contains(s.VIPs, v) {
 				s.VIPs = append(s.VIPs, v)
 			}
-			if v.Protocol == lb.UDP {
+			if v.Protocol == terms.UDP {
 				// Set Self even on a standalone node, because QUIC connection IDs always identify the node.
 				s.Self, s.QUIC = f.Config.Node.Name, append(s.QUIC, v)
 			}
@@ -345,13 +345,13 @@ func overrideNotes(c *config.Config, o datadir.Overrides) []string {
 	if len(o.Backends) == 0 {
 		return notes
 	}
-	configured := map[lb.BackendID]bool{}
+	configured := map[terms.BackendID]bool{}
 	for _, p := range c.Pools {
 		for _, b := range p.Backends {
 			configured[b.ID(p.Name)] = true
 		}
 		for _, name := range p.Names {
-			configured[lb.BackendID{Pool: p.Name, Address: name}] = true
+			configured[terms.BackendID{Pool: p.Name, Address: name}] = true
 		}
 	}
 	var here, gone []string
@@ -387,7 +387,7 @@ func overrideText(a state.Admin) string {
 
 // Target is a backend with a check.
 type Target struct {
-	ID    lb.BackendID
+	ID    terms.BackendID
 	Check config.Check
 	Name  string               // the host name and port that resolved to the address, if any
 	IPv6  netip.Addr           // fallback address; see config.Backend.IPv6
@@ -405,7 +405,7 @@ func (d Desired) AttractsMoreThan(old *Desired) bool {
 }
 
 // backendOverrides returns the overrides of backends, with the phase of each drain.
-func (f *Observed) backendOverrides() map[lb.BackendID]state.Admin {
+func (f *Observed) backendOverrides() map[terms.BackendID]state.Admin {
 	overrides := f.Overrides.Backends
 	if len(f.OverdueBackends)+len(f.SessionBackends) == 0 {
 		return overrides

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // An old primary database that restarts after a failover still claims to be the primary. When that database is demoted,
@@ -45,7 +45,7 @@ func NextPrimaries(f Observed, peers []Primaries) Primaries {
 }
 
 func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Primaries) Primary {
-	passes := func(i int) bool { return i >= 0 && facts[i].Health == lb.Up && facts[i].Verdict() == state.Usable }
+	passes := func(i int) bool { return i >= 0 && facts[i].Health == terms.Up && facts[i].Verdict() == state.Usable }
 	own.Passes = passes(own.indexIn(p))
 	claims := []Primary{own}
 	for _, peer := range peers {

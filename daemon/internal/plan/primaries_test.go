@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func databasePool(addresses ...string) *config.Config {
@@ -23,12 +23,12 @@ func databasePool(addresses ...string) *config.Config {
 func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 	t.Parallel()
 	addresses := []string{"a:1", "b:1", "c:1"}
-	id := func(address string) lb.BackendID { return lb.BackendID{Pool: "db", Address: address} }
+	id := func(address string) terms.BackendID { return terms.BackendID{Pool: "db", Address: address} }
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		nodes := make([]Observed, 1+r.IntN(4))
 		for i := range nodes {
-			nodes[i] = Observed{Config: databasePool(addresses...), Health: map[lb.BackendID]lb.Health{}}
+			nodes[i] = Observed{Config: databasePool(addresses...), Health: map[terms.BackendID]terms.Health{}}
 		}
 		reconcile := func(i int) {
 			var peers []Primaries
@@ -40,14 +40,14 @@ func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 			nodes[i].Primaries = NextPrimaries(nodes[i], peers)
 		}
 		passes := func(address string) bool {
-			return slices.ContainsFunc(nodes, func(f Observed) bool { return f.Health[id(address)] == lb.Up })
+			return slices.ContainsFunc(nodes, func(f Observed) bool { return f.Health[id(address)] == terms.Up })
 		}
 		files := []Primaries{nil}
 		for step := range 60 {
 			before, i, event := nodes[0].Primaries["db"].Address, r.IntN(len(nodes)), r.IntN(10)
 			restarts, isolated := event == 0, event == 1
 			for _, a := range addresses {
-				nodes[i].Health[id(a)] = []lb.Health{lb.Up, lb.Down, lb.Busy}[r.IntN(3)]
+				nodes[i].Health[id(a)] = []terms.Health{terms.Up, terms.Down, terms.Busy}[r.IntN(3)]
 			}
 			if restarts {
 				results := nodes[i].Health
@@ -69,7 +69,7 @@ func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 			}
 			now := nodes[0].Primaries["db"].Address
 			isContested := slices.ContainsFunc(nodes, func(f Observed) bool {
-				return f.Primaries["db"].Contested && f.Health[id(now)] == lb.Busy
+				return f.Primaries["db"].Contested && f.Health[id(now)] == terms.Busy
 			})
 			switch {
 			case slices.ContainsFunc(nodes, func(f Observed) bool { return f.Primaries["db"].Address != now }):
@@ -89,17 +89,17 @@ func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 
 func TestABusyPrimaryYieldsToASuccessorButNotToItsPredecessor(t *testing.T) {
 	t.Parallel()
-	const states = "?udb" // in the order of lb.Health
+	const states = "?udb" // in the order of terms.Health
 	for steps, want := range map[string]string{
 		"du uu ub":    "b:1",
 		"du uu ub ud": "a:1",
 		"du db ub":    "a:1",
 		"du uu du ub": "a:1",
 	} {
-		f := Observed{Config: databasePool("a:1", "b:1"), Health: map[lb.BackendID]lb.Health{}}
+		f := Observed{Config: databasePool("a:1", "b:1"), Health: map[terms.BackendID]terms.Health{}}
 		for step := range strings.FieldsSeq(steps) {
 			for i, b := range f.Config.Pools[0].Backends {
-				f.Health[b.ID("db")] = lb.Health(strings.IndexByte(states, step[i]))
+				f.Health[b.ID("db")] = terms.Health(strings.IndexByte(states, step[i]))
 			}
 			f.Primaries = NextPrimaries(f, nil)
 		}
@@ -128,13 +128,13 @@ func TestAPrimaryFollowsItsNameTheMajorityAndTheOperator(t *testing.T) {
 			peers: []Primaries{{"db": {Address: "a:1", Term: 1, Passes: true}}}, want: "b:1",
 		},
 	} {
-		a, b := lb.BackendID{Pool: "db", Address: "a:1"}, lb.BackendID{Pool: "db", Address: "b:1"}
+		a, b := terms.BackendID{Pool: "db", Address: "a:1"}, terms.BackendID{Pool: "db", Address: "b:1"}
 		f := Observed{
 			Config: databasePool("a:1", "b:1"), Primaries: Primaries{"db": test.own},
-			Health: map[lb.BackendID]lb.Health{a: lb.Up, b: lb.Up},
+			Health: map[terms.BackendID]terms.Health{a: terms.Up, b: terms.Up},
 		}
 		f.Config.Pools[0].Backends[1].Name = "b.example:1"
-		f.Overrides.Backends = map[lb.BackendID]state.Admin{b: {Drain: test.drained}}
+		f.Overrides.Backends = map[terms.BackendID]state.Admin{b: {Drain: test.drained}}
 		f.Primaries = NextPrimaries(f, test.peers)
 		if s := WorkerState(f); s.Primaries["db"] != test.want || !slices.Equal(s.Writers["db"], []string{test.want}) {
 			t.Errorf("%s: the primary is %v and the writers are %v, want %s", test.name, s.Primaries, s.Writers, test.want)

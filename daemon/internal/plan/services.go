@@ -6,10 +6,10 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // services returns each L4 service with its backends, in the form that the fast path needs.
@@ -49,11 +49,11 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		override := overrides[id]
 		verdict, replies := selection.Verdicts[i], f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
 		yields := verdict == state.Unchecked || verdict == state.Busy && !replies
-		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || replies
+		up := selection.IgnoresHealth && !b.Backup || health[id] != terms.Down || replies
 		keeps := up && reachable(b)
 		// Keep open TCP flows unless the check is configured to close them. A server that fails its check or refuses
 		// new connections may still serve the open ones.
-		if s.Transport() == lb.TCP {
+		if s.Transport() == terms.TCP {
 			// A disputed backend keeps its flows. It is up for all other nodes, so the fault must lie with this node.
 			keeps = up || !p.Check.ClosesDown() || f.Disputes.Backends[id]
 		}
@@ -97,7 +97,7 @@ func backupsJoin(f Observed, p *config.Pool, policy state.Policy, facts []state.
 	facts = slices.Clone(facts)
 	for i, b := range p.Backends {
 		if f.Disputes.Backends[b.ID(p.Name)] {
-			facts[i].Health = lb.Up
+			facts[i].Health = terms.Up
 		}
 	}
 	// Select lists backups last, so both groups serve if the first entry is a main backend and the last is a backup.

@@ -9,15 +9,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 var (
-	web  = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: lb.TCP}
-	mail = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Port: 25, Protocol: lb.TCP}
+	web  = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 80, Protocol: terms.TCP}
+	mail = steering.VIP{Addr: netip.MustParseAddr("192.0.2.11"), Port: 25, Protocol: terms.TCP}
 )
 
 func TestNewConnectionsOfAPartiallyDeployedVIPStay(t *testing.T) {
@@ -134,7 +134,7 @@ func TestOnlyTheUDPPortOfAnHTTP3ListenerIsSteeredByConnectionID(t *testing.T) {
 	}}
 	c.Node.Name = "a"
 	s, _ := planSteering(Observed{Config: c}, nil)
-	if want := []steering.VIP{{Addr: web.Addr, Port: 443, Protocol: lb.UDP}}; !slices.Equal(s.QUIC, want) || s.Self != "a" {
+	if want := []steering.VIP{{Addr: web.Addr, Port: 443, Protocol: terms.UDP}}; !slices.Equal(s.QUIC, want) || s.Self != "a" {
 		t.Errorf("node %q steers %v, want a and %v", s.Self, s.QUIC, want)
 	}
 }

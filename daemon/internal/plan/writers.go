@@ -3,9 +3,9 @@ package plan
 import (
 	"slices"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // writers maps each pool with balance: first to the addresses of the backends that may serve it; see writersOf.
@@ -36,7 +36,7 @@ func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	for _, i := range selection.Healthy {
 		id := p.Backends[i].ID(p.Name)
 		addresses = append(addresses, id.Address)
-		if p.Check == nil || s.HealthOf(id) == lb.Up {
+		if p.Check == nil || s.HealthOf(id) == terms.Up {
 			return addresses
 		}
 	}

@@ -4,9 +4,9 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestWritersEndWithTheFirstBackendThatIsUp(t *testing.T) {
@@ -21,18 +21,18 @@ pools:
 		t.Fatal(err)
 	}
 	for _, test := range []struct {
-		backup, a, b lb.Health
+		backup, a, b terms.Health
 		want         []string
 	}{
-		{lb.Up, lb.Up, lb.Up, []string{a}},
-		{lb.Up, lb.Down, lb.Up, []string{b}},
-		{lb.Up, lb.Unknown, lb.Up, []string{a, b}},
-		{lb.Up, lb.Down, lb.Down, []string{backup}},
-		{lb.Down, lb.Busy, lb.Up, []string{b}},
-		{lb.Down, lb.Busy, lb.Busy, []string{a, b}},
-		{lb.Down, lb.Down, lb.Down, nil},
+		{terms.Up, terms.Up, terms.Up, []string{a}},
+		{terms.Up, terms.Down, terms.Up, []string{b}},
+		{terms.Up, terms.Unknown, terms.Up, []string{a, b}},
+		{terms.Up, terms.Down, terms.Down, []string{backup}},
+		{terms.Down, terms.Busy, terms.Up, []string{b}},
+		{terms.Down, terms.Busy, terms.Busy, []string{a, b}},
+		{terms.Down, terms.Down, terms.Down, nil},
 	} {
-		got := WorkerState(Observed{Config: c, Health: map[lb.BackendID]lb.Health{
+		got := WorkerState(Observed{Config: c, Health: map[terms.BackendID]terms.Health{
 			{Pool: "db", Address: backup}: test.backup, {Pool: "db", Address: a}: test.a, {Pool: "db", Address: b}: test.b,
 		}}).Writers
 		if !reflect.DeepEqual(got, map[string][]string{"db": test.want}) {
@@ -45,17 +45,17 @@ func TestOnlyAStartingNodeAwaitsTheResultsThatItsPoolsNeed(t *testing.T) {
 	const first, role = "balance: first, check: { tcp: true }", "check: { redis: primary }"
 	for _, test := range []struct {
 		settings string
-		a, b     lb.Health
+		a, b     terms.Health
 		awaits   bool
 	}{
-		{first, lb.Unknown, lb.Up, true},
-		{first, lb.Down, lb.Unknown, true},
-		{first, lb.Up, lb.Unknown, false},
-		{first, lb.Down, lb.Up, false},
-		{first, lb.Down, lb.Down, false},
-		{role, lb.Down, lb.Unknown, true},
-		{role, lb.Unknown, lb.Up, false},
-		{"check: { tcp: true }", lb.Unknown, lb.Unknown, false},
+		{first, terms.Unknown, terms.Up, true},
+		{first, terms.Down, terms.Unknown, true},
+		{first, terms.Up, terms.Unknown, false},
+		{first, terms.Down, terms.Up, false},
+		{first, terms.Down, terms.Down, false},
+		{role, terms.Down, terms.Unknown, true},
+		{role, terms.Unknown, terms.Up, false},
+		{"check: { tcp: true }", terms.Unknown, terms.Unknown, false},
 	} {
 		c, err := config.Parse([]byte(`pools: { db: { `+test.settings+`, backends: ["10.0.0.1:1", "10.0.0.2:1"] } }`), config.Options{})
 		if err != nil {
@@ -63,7 +63,7 @@ func TestOnlyAStartingNodeAwaitsTheResultsThatItsPoolsNeed(t *testing.T) {
 		}
 		for _, starting := range []bool{true, false} {
 			d := Derive(Observed{Config: c, Starting: starting, Sockets: []steering.SteeredBind{{Live: []bool{true}}},
-				Health: map[lb.BackendID]lb.Health{
+				Health: map[terms.BackendID]terms.Health{
 					{Pool: "db", Address: "10.0.0.1:1"}: test.a, {Pool: "db", Address: "10.0.0.2:1"}: test.b,
 				}})
 			if want := starting && test.awaits; d.Ready == want || d.AwaitsChecks != want {

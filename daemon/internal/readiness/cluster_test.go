@@ -12,11 +12,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // pair is a cluster of the nodes a and b.
@@ -41,8 +41,8 @@ type host struct {
 
 func (h host) Peers() []api.Peer             { return nil }
 func (h host) Routable(_, _ netip.Addr) bool { return true }
-func (host) Ignore(map[lb.BackendID]bool)    {}
-func (h host) Up(string) []lb.BackendID      { return nil }
+func (host) Ignore(map[terms.BackendID]bool) {}
+func (h host) Up(string) []terms.BackendID   { return nil }
 func (h host) LastSuccess(string) time.Time  { return time.Now() }
 func (h host) Recheck(string)                {}
 
@@ -66,7 +66,7 @@ func (h host) withWorkers(v View) View {
 	return v
 }
 
-func (h host) note(e lb.Event) {
+func (h host) note(e terms.Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.events = append(h.events, e.Kind+" "+e.Subject)

@@ -12,12 +12,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Intervals of the controller.
@@ -39,7 +39,7 @@ type Options struct {
 	Traffic *Traffic // the caller must run Traffic.Run
 	View    func() View
 	Down    func() []netip.Addr // peers that do not reply to heartbeats; none if this node has no XDP program
-	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
+	Note    func(terms.Event)   // receives an event after each change of State.Withdrawn
 	Changed func()              // called after each change of State
 	// Marker is a file that exists while the node is withdrawn, so that the withdrawal survives a restart.
 	Marker string
@@ -63,7 +63,7 @@ type View struct {
 	Undiscovered map[string]bool   // pools without backends, because their discovery has never succeeded
 	Unresolved   map[string]bool   // never-resolved host names in pools with balance: first
 	Members      []steering.Member // the members of the current epoch
-	Overrides    map[lb.BackendID]state.Admin
+	Overrides    map[terms.BackendID]state.Admin
 	Outdated     string   // why the node lacks the cluster's shared configuration; normally empty
 	Current      bool     // the node runs the cluster's shared configuration
 	Rivals       []string // see l2.Announcer.Rivals
@@ -73,8 +73,8 @@ type View struct {
 // inUse returns a copy of v without the backends that get no new requests, and also returns the set of those backends.
 // Being able to reach them does not help clients. For example, suppose that the only backend this node can reach in a
 // pool is drained. The node must then report the pool as unreachable, and must not tell a peer that the pool works.
-func (v View) inUse() (View, map[lb.BackendID]bool) {
-	c, unused := *v.Config, map[lb.BackendID]bool{}
+func (v View) inUse() (View, map[terms.BackendID]bool) {
+	c, unused := *v.Config, map[terms.BackendID]bool{}
 	c.Pools = slices.Clone(c.Pools)
 	for i, p := range c.Pools {
 		facts := make([]state.Backend, len(p.Backends))
@@ -264,9 +264,9 @@ func (c *Controller) store(s State) {
 	case s.Withdrawn == before.Withdrawn:
 		return
 	case s.Withdrawn:
-		c.opts.Note(lb.Event{Kind: "node.withdrawn", Subject: c.opts.Node, Detail: s.Problems[0].Text})
+		c.opts.Note(terms.Event{Kind: "node.withdrawn", Subject: c.opts.Node, Detail: s.Problems[0].Text})
 	default:
-		c.opts.Note(lb.Event{Kind: "node.returned", Subject: c.opts.Node})
+		c.opts.Note(terms.Event{Kind: "node.returned", Subject: c.opts.Node})
 	}
 	c.mark(s.Withdrawn)
 }

@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // silentHost has links, but no route to backends, and gossip has no reports.
@@ -51,10 +51,10 @@ func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
 	}
 	p.Backends[3].Weight, p.Backends[5].Weight = 0, 0
 	p.Backends[6].Backup = true
-	id := func(i int) lb.BackendID { return p.Backends[i].ID("app") }
+	id := func(i int) terms.BackendID { return p.Backends[i].ID("app") }
 	v, unused := View{
 		Config: &config.Config{Pools: []*config.Pool{p}, Services: []*config.Service{{Name: "dns", Pool: "app"}}},
-		Overrides: map[lb.BackendID]state.Admin{
+		Overrides: map[terms.BackendID]state.Admin{
 			id(1): {Drain: true}, id(2): {Disable: true}, id(4): {Weight: new(0)}, id(5): {Weight: new(2)},
 		},
 	}.inUse()
@@ -88,7 +88,9 @@ type upHealth struct {
 	up string
 }
 
-func (h upHealth) Up(pool string) []lb.BackendID { return []lb.BackendID{{Pool: pool, Address: h.up}} }
+func (h upHealth) Up(pool string) []terms.BackendID {
+	return []terms.BackendID{{Pool: pool, Address: h.up}}
+}
 
 func TestANodeThatAloneLacksANameOfAFirstPoolWithdraws(t *testing.T) {
 	const primary = "10.0.0.21:80"

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Bounds of a measurement.
@@ -28,11 +28,11 @@ type Network interface {
 
 // Health provides the results of backend health checks. *health.Monitor implements it.
 type Health interface {
-	Ignore(map[lb.BackendID]bool)
+	Ignore(map[terms.BackendID]bool)
 	LostPools() map[string]time.Time
 	LastSuccess(pool string) time.Time
 	Recheck(pool string)
-	Up(pool string) []lb.BackendID
+	Up(pool string) []terms.BackendID
 }
 
 // measurer runs the checks of a node.

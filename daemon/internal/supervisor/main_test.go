@@ -25,7 +25,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	process "github.com/cirque-lb/lb/daemon/internal/worker"
 	"github.com/cirque-lb/lb/internal/api"
@@ -33,6 +32,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
@@ -208,7 +208,7 @@ func (e *echo) ExplainCache(_ context.Context, q api.CacheQuery) (api.CacheExpla
 	return api.CacheExplanation{URL: q.Host, Verdict: e.Name}, nil
 }
 
-func (e *echo) Served(id lb.BackendID, within time.Duration) bool {
+func (e *echo) Served(id terms.BackendID, within time.Duration) bool {
 	return id.Address == e.Name && within == time.Second
 }
 

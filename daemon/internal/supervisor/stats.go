@@ -12,10 +12,10 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // maxRetired limits how many series are kept for exited workers.
@@ -68,7 +68,7 @@ func (sv *Supervisor) LastStats() stats.Stats {
 	// computing the sum.
 	if all := sv.allWorkers(); len(all) > 0 {
 		n := len(all[0].stats.Backends)
-		sum.backends, sum.stats.Backends = make(map[lb.BackendID]int, n), slices.Grow(sum.stats.Backends, n)
+		sum.backends, sum.stats.Backends = make(map[terms.BackendID]int, n), slices.Grow(sum.stats.Backends, n)
 	}
 	sum.add(sv.counters.retired)
 	for _, w := range sv.allWorkers() {
@@ -203,7 +203,7 @@ func (sv *Supervisor) Clients() stats.Clients {
 
 // Served reports whether, within the given time, the backend sent any worker a response that the health check would
 // accept; see proxy.Proxy.Served. A worker that does not reply counts as having seen no such response.
-func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
+func (sv *Supervisor) Served(id terms.BackendID, within time.Duration) bool {
 	var any atomic.Bool
 	_ = each(sv.connected(), func(w *worker) error {
 		var served bool

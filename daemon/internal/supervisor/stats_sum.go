@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // statsSum adds the statistics of workers. Counters and histograms with the same name and
@@ -13,11 +13,11 @@ import (
 type statsSum struct {
 	stats    stats.Stats
 	samples  map[string]int
-	backends map[lb.BackendID]int
+	backends map[terms.BackendID]int
 }
 
 func newSum() *statsSum {
-	return &statsSum{samples: map[string]int{}, backends: map[lb.BackendID]int{}}
+	return &statsSum{samples: map[string]int{}, backends: map[terms.BackendID]int{}}
 }
 
 func (s *statsSum) add(o stats.Stats) {

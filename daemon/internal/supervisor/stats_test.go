@@ -5,13 +5,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestTheSumCountsTheWorkersThatEjectedABackend(t *testing.T) {
-	a, b := lb.BackendID{Pool: "p", Address: "a"}, lb.BackendID{Pool: "p", Address: "b"}
+	a, b := terms.BackendID{Pool: "p", Address: "a"}, terms.BackendID{Pool: "p", Address: "b"}
 	here := stats.Stats{Backends: []stats.BackendLoad{{ID: a, Ejected: &stats.Ejection{}}, {ID: b}}}
 	there := stats.Stats{Backends: []stats.BackendLoad{{ID: a}, {ID: b}}}
 	sv := &Supervisor{draining: []*worker{{unresponsive: true, stats: here}, {unresponsive: true, stats: there}}}
@@ -66,7 +66,7 @@ func TestTheResponseOfOneWorkerIsEnough(t *testing.T) {
 	sv, _ := started(t)
 	last := sv.Workers()[1].Name
 	for address, want := range map[string]bool{last: true, "10.0.0.1:80": false} {
-		if got := sv.Served(lb.BackendID{Address: address}, time.Second); got != want {
+		if got := sv.Served(terms.BackendID{Address: address}, time.Second); got != want {
 			t.Errorf("%s: got %v, want %v", address, got, want)
 		}
 	}

@@ -23,7 +23,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/daemon/internal/listen"
@@ -34,6 +33,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Options configures a Supervisor.
@@ -134,7 +134,7 @@ type Supervisor struct {
 	reloaded       chan struct{} // see RecheckFolders
 	outdated       chan struct{} // see Outdated
 	banReports     chan stats.BanReport
-	events         chan lb.Event
+	events         chan terms.Event
 
 	datagrams []*datagramBind // owned by runAssign, once the adoption is complete
 	host      hostCache       // used by runAssign
@@ -215,7 +215,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 	sv := &Supervisor{
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
-		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256),
+		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan terms.Event, 256),
 		banReports: make(chan stats.BanReport, 64), reloaded: make(chan struct{}, 1), outdated: make(chan struct{}, 1),
 		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
@@ -368,7 +368,7 @@ func (sv *Supervisor) Changed() <-chan struct{} { return sv.changed }
 // Events returns events about workers: worker.start, worker.adopt, worker.exit,
 // worker.stuck, worker.recover, worker.drain-overdue, worker.empty, slots.change,
 // workers.evict, workers.upgrade, workers.upgrade-failed. A full queue drops events.
-func (sv *Supervisor) Events() <-chan lb.Event { return sv.events }
+func (sv *Supervisor) Events() <-chan terms.Event { return sv.events }
 
 // BanReports delivers the workers' reports for the rules in protect.ban. Reports are dropped if the reader is slow.
 func (sv *Supervisor) BanReports() <-chan stats.BanReport { return sv.banReports }
@@ -381,11 +381,11 @@ func (sv *Supervisor) event(kind string, w *worker, detail string) {
 	sv.sendEvent(eventOf(kind, subject, detail))
 }
 
-func eventOf(kind, subject, detail string) lb.Event {
-	return lb.Event{Time: time.Now(), Kind: kind, Subject: subject, Detail: detail}
+func eventOf(kind, subject, detail string) terms.Event {
+	return terms.Event{Time: time.Now(), Kind: kind, Subject: subject, Detail: detail}
 }
 
-func (sv *Supervisor) sendEvent(e lb.Event) {
+func (sv *Supervisor) sendEvent(e terms.Event) {
 	select {
 	case sv.events <- e:
 	default:

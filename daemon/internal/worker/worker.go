@@ -27,7 +27,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/journal"
 	"github.com/cirque-lb/lb/internal/api"
@@ -36,6 +35,7 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Server is the proxy that a worker process runs. The methods are implemented and documented by proxy.Proxy.
@@ -59,7 +59,7 @@ type Server interface {
 	Clients() stats.Clients
 	BanReport() stats.BanReport
 	CertificateRequests() []stats.CertificateRequest
-	Served(id lb.BackendID, within time.Duration) bool
+	Served(id terms.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, api.CachePurge) error
 	PurgesRecorded() bool // whether the cache's disks have recorded the purges
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)

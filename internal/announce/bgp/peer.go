@@ -12,10 +12,10 @@ import (
 
 	"github.com/osrg/gobgp/v4/pkg/packet/bgp"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/announce/bfd"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Time limits and intervals for a session.
@@ -350,7 +350,7 @@ func (p *peer) follow(s *Session, missing []string) {
 	}
 	p.mu.Unlock()
 	if established {
-		p.speaker.note(lb.Event{Time: time.Now(), Kind: "bgp.up", Subject: p.config.Name(), Detail: fmt.Sprintf("AS %d", p.config.AS)})
+		p.speaker.note(terms.Event{Time: time.Now(), Kind: "bgp.up", Subject: p.config.Name(), Detail: fmt.Sprintf("AS %d", p.config.AS)})
 	}
 }
 
@@ -396,7 +396,7 @@ func (p *peer) failed(err error) {
 	p.state.Error, p.state.Do, p.state.Failed = reported.Text, reported.Fix, time.Now()
 	p.mu.Unlock()
 	if was == string(Established) || changed {
-		p.speaker.note(lb.Event{Time: time.Now(), Kind: "bgp.down", Subject: p.config.Name(), Detail: reported.Text})
+		p.speaker.note(terms.Event{Time: time.Now(), Kind: "bgp.down", Subject: p.config.Name(), Detail: reported.Text})
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -34,7 +34,7 @@ func TestRoutesFollowTheAddressesOfTheInterface(t *testing.T) {
 		t.Fatal(err)
 	}
 	var hasIPv6 atomic.Bool
-	speaker := NewSpeaker(func(lb.Event) {})
+	speaker := NewSpeaker(func(terms.Event) {})
 	speaker.nextHops = func(netip.Addr) (ipv4, ipv6 netip.Addr) {
 		if hasIPv6.Load() {
 			return hop4, hop6
@@ -44,7 +44,7 @@ func TestRoutesFollowTheAddressesOfTheInterface(t *testing.T) {
 	p := &peer{speaker: speaker, wake: make(chan struct{}, 1)}
 	p.ctx, p.cancel = context.WithCancel(t.Context())
 	p.announce([]netip.Prefix{vip4, vip6})
-	session := established(t, terms)
+	session := established(t, testTerms)
 	session.HoldTime = 0 // no keepalive wakes the session
 	session.Resume(time.Now())
 	ended := make(chan error, 1)
@@ -73,14 +73,14 @@ func TestAResumedSessionEndsIfItsSettingsHaveChanged(t *testing.T) {
 		"same": {settings(65011, "1:1"), false}, "community": {settings(65011, "1:2"), true},
 		"AS": {settings(65012, "1:1"), true}, "removed": {nil, true},
 	} {
-		previous := NewSpeaker(func(lb.Event) {})
+		previous := NewSpeaker(func(terms.Event) {})
 		previous.Announce(settings(65011, "1:1"), nil)
 		var sessions []Handover
 		text, err := json.Marshal(previous.HandOver())
 		if err := errors.Join(err, json.Unmarshal(text, &sessions)); err != nil {
 			t.Fatal(err)
 		}
-		next := NewSpeaker(func(lb.Event) {})
+		next := NewSpeaker(func(terms.Event) {})
 		next.Resume(sessions)
 		resumed := next.peers[address.String()]
 		next.Announce(c.next, nil)

@@ -15,14 +15,14 @@ import (
 )
 
 var (
-	start    = time.Unix(1000, 0)
-	hop4     = netip.MustParseAddr("10.0.0.11")
-	hop6     = netip.MustParseAddr("2001:db8::11")
-	vip4     = netip.MustParsePrefix("192.0.2.10/32")
-	vip6     = netip.MustParsePrefix("2001:db8:1::10/128")
-	twoVIPs  = map[netip.Prefix]netip.Addr{vip4: hop4, vip6: hop6}
-	terms    = Terms{AS: 65011, PeerAS: 65000, RouterID: hop4, Communities: [][]uint32{{65000, 100}, {65000, 1, 2}}}
-	bothOpen = []bgp.ParameterCapabilityInterface{bgp.NewCapMultiProtocol(bgp.RF_IPv4_UC),
+	start     = time.Unix(1000, 0)
+	hop4      = netip.MustParseAddr("10.0.0.11")
+	hop6      = netip.MustParseAddr("2001:db8::11")
+	vip4      = netip.MustParsePrefix("192.0.2.10/32")
+	vip6      = netip.MustParsePrefix("2001:db8:1::10/128")
+	twoVIPs   = map[netip.Prefix]netip.Addr{vip4: hop4, vip6: hop6}
+	testTerms = Terms{AS: 65011, PeerAS: 65000, RouterID: hop4, Communities: [][]uint32{{65000, 100}, {65000, 1, 2}}}
+	bothOpen  = []bgp.ParameterCapabilityInterface{bgp.NewCapMultiProtocol(bgp.RF_IPv4_UC),
 		bgp.NewCapMultiProtocol(bgp.RF_IPv6_UC), bgp.NewCapFourOctetASNumber(65000)}
 )
 
@@ -85,9 +85,9 @@ func openFrom(t *testing.T, as uint16, hold uint16, capabilities []bgp.Parameter
 	return message(t, m)
 }
 
-func established(t *testing.T, terms Terms) *Session {
+func established(t *testing.T, testTerms Terms) *Session {
 	t.Helper()
-	s := NewSession(terms, start)
+	s := NewSession(testTerms, start)
 	for _, b := range [][]byte{openFrom(t, 65000, 9, bothOpen), message(t, bgp.NewBGPKeepAliveMessage())} {
 		if err := s.Receive(b, start); err != nil {
 			t.Fatal(err)
@@ -107,7 +107,7 @@ func wants(t *testing.T, s *Session, what string, want ...string) {
 }
 
 func TestASessionAnnouncesAndWithdraws(t *testing.T) {
-	s := established(t, terms)
+	s := established(t, testTerms)
 	common := "{Origin: i} {AsPath: 65011} "
 	communities := "{Communities: 65000:100} {LargeCommunity: [ 65000:1:2]}"
 	s.Announce(twoVIPs)
@@ -128,7 +128,7 @@ func TestASessionAnnouncesAndWithdraws(t *testing.T) {
 }
 
 func TestARouterCanRequestTheRoutesAgain(t *testing.T) {
-	s := established(t, terms)
+	s := established(t, testTerms)
 	s.Announce(twoVIPs)
 	sent(t, s)
 	if err := s.Receive(message(t, bgp.NewBGPRouteRefreshMessage(bgp.AFI_IP, 0, bgp.SAFI_UNICAST)), start); err != nil {
@@ -141,7 +141,7 @@ func TestARouterCanRequestTheRoutesAgain(t *testing.T) {
 }
 
 func TestManyRoutesFitIntoMessages(t *testing.T) {
-	long := terms
+	long := testTerms
 	for i := range 29 {
 		long.Communities = append(long.Communities, []uint32{65000, 1, uint32(i)})
 	}
@@ -162,7 +162,7 @@ func TestManyRoutesFitIntoMessages(t *testing.T) {
 }
 
 func TestARouterWithoutIPv6GetsNoIPv6Routes(t *testing.T) {
-	s := NewSession(terms, start)
+	s := NewSession(testTerms, start)
 	for _, b := range [][]byte{openFrom(t, 65000, 9, bothOpen[2:]), message(t, bgp.NewBGPKeepAliveMessage())} {
 		if err := s.Receive(b, start); err != nil {
 			t.Fatal(err)
@@ -177,7 +177,7 @@ func TestARouterWithoutIPv6GetsNoIPv6Routes(t *testing.T) {
 
 // A router that knows only AS numbers of 2 bytes gets a longer one in AS4_PATH (RFC 6793).
 func TestAnOldRouterGetsALongASNumber(t *testing.T) {
-	long := terms
+	long := testTerms
 	long.AS = 4200000001
 	s := NewSession(long, start)
 	for _, b := range [][]byte{openFrom(t, 65000, 9, nil), message(t, bgp.NewBGPKeepAliveMessage())} {
@@ -198,7 +198,7 @@ func TestAnOldRouterGetsALongASNumber(t *testing.T) {
 }
 
 func TestASessionSendsKeepAlivesAndExpires(t *testing.T) {
-	s := established(t, terms) // hold time 9 s
+	s := established(t, testTerms) // hold time 9 s
 	if next := s.Next(); next != start.Add(3*time.Second) {
 		t.Errorf("the first timer is at %v, want 3 s", next.Sub(start))
 	}
@@ -217,7 +217,7 @@ func TestASessionSendsKeepAlivesAndExpires(t *testing.T) {
 
 // A session continues in another process, even in the middle of a message.
 func TestASuccessorContinuesASessionWithARouter(t *testing.T) {
-	s := established(t, terms)
+	s := established(t, testTerms)
 	s.Announce(twoVIPs)
 	sent(t, s)
 	keepAlive := message(t, bgp.NewBGPKeepAliveMessage())
@@ -263,7 +263,7 @@ func TestErrorsNameTheirFix(t *testing.T) {
 		{"the hold time is too short", openFrom(t, 65000, 2, nil), "hold time below 3 s", "bfd", []string{"notification 2/6"}},
 		{"no BGP at all", []byte("HTTP/1.1 400 Bad Request\r\n\r\n"), "invalid length", "", []string{"notification 1/2"}},
 	} {
-		s := NewSession(terms, start)
+		s := NewSession(testTerms, start)
 		sent(t, s)
 		err := s.Receive(c.received, start)
 		var e *Error
@@ -276,7 +276,7 @@ func TestErrorsNameTheirFix(t *testing.T) {
 
 // This node accepts no routes, so it does not even parse them.
 func TestRoutesOfTheRouterAreIgnored(t *testing.T) {
-	s := established(t, terms)
+	s := established(t, testTerms)
 	update := message(t, bgp.NewBGPUpdateMessage(nil, nil, nil))
 	update[19], update[20] = 0xff, 0xff // a length beyond the message
 	if err := s.Receive(update, start); err != nil || len(s.Output) > 0 {

@@ -11,15 +11,15 @@ import (
 
 	"github.com/osrg/gobgp/v4/pkg/packet/bgp"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/announce/bfd"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Speaker runs a session with each configured router. The methods of Speaker may be called concurrently.
 type Speaker struct {
-	note func(lb.Event)
+	note func(terms.Event)
 	bfd  bfd.Monitor
 	// nextHops returns the IPv4 and IPv6 next hops for a session with this local address.
 	nextHops func(local netip.Addr) (ipv4, ipv6 netip.Addr)
@@ -31,7 +31,7 @@ type Speaker struct {
 }
 
 // NewSpeaker returns a speaker without routers. The speaker calls note when a session begins or ends.
-func NewSpeaker(note func(lb.Event)) *Speaker {
+func NewSpeaker(note func(terms.Event)) *Speaker {
 	return &Speaker{note: note, nextHops: nextHops, peers: map[string]*peer{}}
 }
 

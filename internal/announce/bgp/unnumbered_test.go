@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -105,7 +105,7 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 				}},
 			}
 			vips := []netip.Addr{vip4.Addr(), vip6.Addr(), netip.MustParseAddr("198.51.100.1")}
-			s := NewSpeaker(func(lb.Event) {})
+			s := NewSpeaker(func(terms.Event) {})
 			s.Announce(c, vips)
 			until := func(what string, holds func() bool) {
 				t.Helper()
@@ -122,8 +122,8 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 			if err := errors.Join(err, json.Unmarshal(text, &sessions)); err != nil {
 				t.Fatal(err)
 			}
-			ended := make(chan lb.Event, 100)
-			s = NewSpeaker(func(e lb.Event) {
+			ended := make(chan terms.Event, 100)
+			s = NewSpeaker(func(e terms.Event) {
 				if e.Kind == "bgp.down" {
 					ended <- e
 				}
@@ -160,7 +160,7 @@ func TestASessionAndItsBFDReturnAtARecreatedInterface(t *testing.T) {
 				return
 			}
 			startRouter(t, strings.Replace(router.config, "multiplier 100", "multiplier 10", 1), router.start)
-			s := NewSpeaker(func(e lb.Event) {
+			s := NewSpeaker(func(e terms.Event) {
 				if strings.Contains(e.Detail, "hold time") {
 					t.Error(e.Detail)
 				}

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 const (
@@ -50,8 +50,8 @@ var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yie
 type claims struct {
 	byVIP      map[netip.Addr]*claim
 	assignment steering.Assignment
-	events     []lb.Event // not reported yet
-	unlinked   bool       // no interface has a link, so probes prove nothing
+	events     []terms.Event // not reported yet
+	unlinked   bool          // no interface has a link, so probes prove nothing
 	rivals     rivals
 }
 
@@ -219,7 +219,7 @@ func (c *claims) hear(m message, now time.Time) {
 func (c *claims) reportConflict(vip netip.Addr, one *claim, does string) {
 	if !one.reported {
 		one.reported = true
-		c.events = append(c.events, lb.Event{Kind: conflictEvent, Subject: vip.String(), Detail: "the host " + one.foreign + " " + does})
+		c.events = append(c.events, terms.Event{Kind: conflictEvent, Subject: vip.String(), Detail: "the host " + one.foreign + " " + does})
 	}
 }
 
@@ -254,7 +254,7 @@ func (c *claims) contest(vip netip.Addr, one *claim, now time.Time) {
 		if isHeld && c.rivals.losesTo(one.holder, vip, now) {
 			one.deferUntil(now)
 			c.rivals.yields, c.rivals.dueAt = c.rivals.yields+1, now
-			c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(),
+			c.events = append(c.events, terms.Event{Kind: "vip.released", Subject: vip.String(),
 				Detail: one.holder + " holds it too, and has fewer faults or a higher rank; the two nodes cannot gossip"})
 		}
 	case one.defers && !isRival, !now.Before(one.preemptAt):
@@ -275,7 +275,7 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	case one.state == steering.ClaimYielding:
 		delete(c.byVIP, vip)
 		c.events = append(c.events,
-			lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
+			terms.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
 		return nil
 	case c.unlinked:
 		one.dueAt = now.Add(announceEvery) // wait; claims.relink reschedules the claim when a link comes back
@@ -289,7 +289,7 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	case one.state != steering.ClaimReplying:
 		*one = claim{state: steering.ClaimReplying, owed: true}
 		c.events = append(c.events,
-			lb.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
+			terms.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
 	case one.foreign != "" && now.Sub(one.heard) >= forgetAfter:
 		one.foreign, one.reported = "", false
 	}

@@ -20,9 +20,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Options configures an Announcer.
@@ -31,7 +31,7 @@ type Options struct {
 	Held       []netip.Addr // VIPs claimed by an earlier process; the BPF programs still answer for them
 	// ReplyFor sets the VIPs for which the BPF programs answer lookups. The map is keyed by interface index.
 	ReplyFor func(map[int][]netip.Addr) error
-	Note     func(lb.Event)
+	Note     func(terms.Event)
 	Log      *slog.Logger
 
 	// The remaining fields are needed only in a cluster.

@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Options configures New. proxy.Options describes the fields.
@@ -91,12 +92,12 @@ type Engine struct {
 	// belong to backends that filters picked by address; see upstream_unlisted.go.
 	listedEndpoints int
 	listings        uint32 // counts the calls to retireEndpoints
-	Loads           map[lb.BackendID]*load
-	lastLoad        int                        // the number given to the newest entry in Loads
-	fenced          map[lb.BackendID]lb.Reason // copy-on-write; see upstream_fence.go
+	Loads           map[terms.BackendID]*load
+	lastLoad        int                           // the number given to the newest entry in Loads
+	fenced          map[terms.BackendID]lb.Reason // copy-on-write; see upstream_fence.go
 	pools           map[string]*poolState
 	filterTimes     map[string]*telemetry.PhaseTimes
-	ejected         map[lb.BackendID]*stats.Ejection // copy-on-write
+	ejected         map[terms.BackendID]*stats.Ejection // copy-on-write
 	// ejectionTimer fires when the next ejection ends. It is nil until the first ejection.
 	ejectionTimer *time.Timer
 	slowStarts    slowStarts
@@ -113,7 +114,7 @@ func New(o Options) (*Engine, error) {
 	}
 	p := &Engine{
 		options: o, Log: o.Log, Spool: spool.NewFile(o.Spool),
-		endpoints: map[endpointKey]*Endpoint{}, Loads: map[lb.BackendID]*load{}, pools: map[string]*poolState{},
+		endpoints: map[endpointKey]*Endpoint{}, Loads: map[terms.BackendID]*load{}, pools: map[string]*poolState{},
 		filterTimes: map[string]*telemetry.PhaseTimes{},
 		slowStarts:  slowStarts{}, Handshakes: tlsconn.NewGates(o.Threads), attempts: make(attemptBatches, o.Threads),
 	}
@@ -221,7 +222,7 @@ func (en *Engine) retireEndpoints() {
 
 // retireLoads removes the counters of backends and pools that no longer exist.
 func (en *Engine) retireLoads(unchanged map[string]bool) {
-	backends := map[lb.BackendID]bool{}
+	backends := map[terms.BackendID]bool{}
 	for _, pool := range en.Snapshot.Pools {
 		if unchanged[pool.Name] && !en.lingering[pool.Name] {
 			continue
@@ -280,7 +281,7 @@ func (en *Engine) SetState(s state.State) {
 
 	if disabled := s.Disabled(); len(disabled) > 0 {
 		newly := maps.Clone(disabled)
-		maps.DeleteFunc(newly, func(id lb.BackendID, _ bool) bool { return was[id] })
+		maps.DeleteFunc(newly, func(id terms.BackendID, _ bool) bool { return was[id] })
 		en.onEachThread(func(t *Thread) {
 			t.closeBackendRequests(disabled)
 			t.closeDials(newly)

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -266,10 +267,10 @@ func (x *Exchange) onlyReads() bool {
 const minTrialTimeout = time.Second
 
 // newlyDown returns the backends whose check has begun to fail.
-func newlyDown(before, now *state.State) map[lb.BackendID]bool {
-	down := map[lb.BackendID]bool{}
+func newlyDown(before, now *state.State) map[terms.BackendID]bool {
+	down := map[terms.BackendID]bool{}
 	for id, h := range now.Health {
-		if h == lb.Down && before.Health[id] != lb.Down {
+		if h == terms.Down && before.Health[id] != terms.Down {
 			down[id] = true
 		}
 	}
@@ -279,7 +280,7 @@ func newlyDown(before, now *state.State) map[lb.BackendID]bool {
 // retryUnanswered retries the read-only requests that are waiting for a backend that is down and has stopped
 // responding. Some backends fail their health check on purpose before they shut down. As long as such a backend still
 // sends responses, its requests are not retried.
-func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
+func (t *Thread) retryUnanswered(down map[terms.BackendID]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		b := x.Backend
 		if !x.countedInLoad || !down[b.ID()] || x.suspension.active || !x.onlyReads() {

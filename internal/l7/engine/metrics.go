@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // CollectMetrics returns the metrics of the proxy since its start, and the load of each backend.
@@ -93,13 +93,13 @@ func requestStats(en *Engine) (s stats.Stats) {
 	return s
 }
 
-func compareIDs(a, b lb.BackendID) int {
+func compareIDs(a, b terms.BackendID) int {
 	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
 }
 
 // Served reports whether a backend has responded, within the given time, with a status that its pool's health check
 // would accept.
-func Served(en *Engine, id lb.BackendID, within time.Duration) bool {
+func Served(en *Engine, id terms.BackendID, within time.Duration) bool {
 	en.mu.Lock()
 	l := en.Loads[id]
 	en.mu.Unlock()

@@ -24,6 +24,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -417,8 +418,8 @@ func (s *simulation) startSurge() {
 		r.send(oneOf(random, s.threads...), firstStranger+client)
 	}
 	if s.downAt > 0 {
-		s.after(s.downAt, func() { s.setHealth(lb.Down) })
-		s.after(s.downAt+5*time.Second, func() { s.setHealth(lb.Unknown) })
+		s.after(s.downAt, func() { s.setHealth(terms.Down) })
+		s.after(s.downAt+5*time.Second, func() { s.setHealth(terms.Unknown) })
 	}
 	if s.crowd > 0 {
 		s.repeat(random, s.crowd*s.capacity(), s.until, func() { send(len(s.strangers), nil) })
@@ -441,10 +442,10 @@ func (s *simulation) startSurge() {
 	}
 }
 
-func (s *simulation) setHealth(h lb.Health) {
-	all := map[lb.BackendID]lb.Health{}
+func (s *simulation) setHealth(h terms.Health) {
+	all := map[terms.BackendID]terms.Health{}
 	for address := range s.servers {
-		all[lb.BackendID{Pool: "a", Address: address}] = h
+		all[terms.BackendID{Pool: "a", Address: address}] = h
 	}
 	s.unlockEngines()
 	defer s.lockEngines()

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"unique"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/clientip"
@@ -14,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -141,7 +141,7 @@ func (en *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
 	return e, nil
 }
 
-func (en *Engine) load(id lb.BackendID) *load {
+func (en *Engine) load(id terms.BackendID) *load {
 	en.mu.Lock()
 	defer en.mu.Unlock()
 	if en.Loads[id] == nil {

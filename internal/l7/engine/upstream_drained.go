@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -30,7 +31,7 @@ func (en *Engine) markDrained(except map[string]bool) {
 }
 
 // isDrained returns the value for load.drained. The caller holds mu.
-func (en *Engine) isDrained(id lb.BackendID) bool {
+func (en *Engine) isDrained(id terms.BackendID) bool {
 	var p *Pool
 	if en.Snapshot != nil {
 		p = en.Snapshot.ByName[id.Pool]
@@ -73,7 +74,7 @@ func (x *Exchange) useState(current *View) {
 
 // closeBackendRequests ends the attempts at backends that an operator disabled, or whose
 // drain time is over.
-func (t *Thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
+func (t *Thread) closeBackendRequests(disabled map[terms.BackendID]bool) {
 	for i := len(t.Active) - 1; i >= 0; i-- {
 		if i >= len(t.Active) {
 			continue

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A backend can pass its health check and still fail real requests. So each worker compares a pool's backends by the
@@ -62,7 +63,7 @@ func (en *Engine) updateEjections() {
 	en.mu.Lock()
 	defer en.mu.Unlock()
 	now, date := en.Threads[0].Loop.Clock(), time.Now()
-	ejected, next := map[lb.BackendID]*stats.Ejection{}, time.Duration(math.MaxInt64)
+	ejected, next := map[terms.BackendID]*stats.Ejection{}, time.Duration(math.MaxInt64)
 	for _, p := range en.Snapshot.Pools {
 		all := p.monitor.Ejected(now)
 		if len(all) == 0 {

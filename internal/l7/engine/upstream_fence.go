@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -13,19 +14,19 @@ import (
 
 // fencedIn maps each backend that a view fences to the reason. The result includes removed backends. The caller holds
 // mu.
-func (en *Engine) fencedIn(v *View) map[lb.BackendID]lb.Reason {
+func (en *Engine) fencedIn(v *View) map[terms.BackendID]lb.Reason {
 	fences := func(p *Pool) bool { return p != nil && (p.Config.OneAtATime() || p.Config.Check.ClosesDown()) }
 	if !slices.ContainsFunc(v.Pools, fences) {
 		return nil
 	}
-	fenced := map[lb.BackendID]lb.Reason{}
+	fenced := map[terms.BackendID]lb.Reason{}
 	for id, l := range en.Loads {
 		p := v.ByName[id.Pool]
 		if !fences(p) {
 			continue
 		}
 		switch c := &v.PoolViews[p.Index]; {
-		case en.state.Health[id] == lb.Down && p.Config.Check.ClosesDown() && !c.ignoresHealth:
+		case en.state.Health[id] == terms.Down && p.Config.Check.ClosesDown() && !c.ignoresHealth:
 			fenced[id] = lb.BackendDown
 		case p.Config.OneAtATime() && (len(c.Backends) == 0 || c.Backends[0].Load != l):
 			fenced[id] = lb.BackendStandby
@@ -60,7 +61,7 @@ func (en *Engine) storeAndFence(v *View) {
 //
 // There is an exception for a backend that has merely become a standby. It may finish the requests that it has received
 // in full, because aborting them would not undo their effects.
-func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
+func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 	isFenced := func(b *Backend) bool { return b != nil && b.Load.drained.Load() && fenced[b.ID()] != "" }
 	current := t.Engine.View.Load()
 	for i := len(t.Active) - 1; i >= 0; i-- {

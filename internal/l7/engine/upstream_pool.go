@@ -7,12 +7,12 @@ import (
 	"sync/atomic"
 	"unique"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -75,7 +75,7 @@ type Backend struct {
 }
 
 // ID returns the pool and the address.
-func (b *Backend) ID() lb.BackendID { return lb.BackendID{Pool: b.PoolName, Address: b.Address} }
+func (b *Backend) ID() terms.BackendID { return terms.BackendID{Pool: b.PoolName, Address: b.Address} }
 
 // load counts a worker process's requests to one backend, and survives reloads. The fields are grouped by cache line:
 // first those that requests mostly read, then those that requests write.
@@ -152,14 +152,14 @@ func (p *Pool) memberAt(address string) *Backend {
 // member looks up b in this configuration, by pool name and address. It returns nil if b has been removed. The lookup
 // is needed because a filter may select a backend from an earlier configuration.
 func (s *Snapshot) member(b *l7.Backend) *Backend {
-	return s.Backend(lb.BackendID{Pool: b.PoolName, Address: b.Address})
+	return s.Backend(terms.BackendID{Pool: b.PoolName, Address: b.Address})
 }
 
 // Has reports whether this configuration contains b, which may come from an earlier configuration.
 func (s *Snapshot) Has(b *Backend) bool { return s.member(&b.Backend) != nil }
 
 // Backend returns the backend with an ID, or nil.
-func (s *Snapshot) Backend(id lb.BackendID) *Backend {
+func (s *Snapshot) Backend(id terms.BackendID) *Backend {
 	if p := s.ByName[id.Pool]; p != nil {
 		return p.memberAt(id.Address)
 	}

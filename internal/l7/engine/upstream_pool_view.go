@@ -4,12 +4,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Deciding for each request which backends are usable would need a lock. So each change to the configuration, health or
@@ -27,7 +27,7 @@ type viewSource struct {
 // ViewInputs holds the backend state from which a view is built. This state can change without a reload.
 type ViewInputs struct {
 	State      state.State
-	ejected    map[lb.BackendID]*stats.Ejection
+	ejected    map[terms.BackendID]*stats.Ejection
 	counts     *quota.Table // counters shared across the node
 	slowStarts slowStarts
 	Now        time.Time
@@ -135,11 +135,11 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 // servingBackends returns the backends that currently get requests, in the pools for which config.Pool.AwaitsCheck is
 // true. In such a pool, the selection depends on which backends were serving before. So the node needs this set to
 // explain the selection to operators. v may be nil.
-func (v *View) servingBackends() map[lb.BackendID]bool {
+func (v *View) servingBackends() map[terms.BackendID]bool {
 	if v == nil {
 		return nil
 	}
-	serving := map[lb.BackendID]bool{}
+	serving := map[terms.BackendID]bool{}
 	for _, p := range v.Pools {
 		if p.Config.AwaitsCheck() {
 			for _, b := range v.PoolViews[p.Index].Backends {

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -297,7 +298,7 @@ func (e *Endpoint) Waiters() int64 {
 // reselectQueued makes waiters pick another backend if theirs is out of service in v. It also wakes the pools' queues,
 // whose waiters may be able to use v's backends.
 func (en *Engine) reselectQueued(v *View) {
-	excluded := map[lb.BackendID]bool{}
+	excluded := map[terms.BackendID]bool{}
 	for _, pool := range v.Pools {
 		if t := en.Threads[0]; pool.queue.Count.Load() > 0 {
 			t.Loop.Post(func() { t.awaitPool(pool); pool.queue.Wake(t.Loop) })

@@ -4,10 +4,10 @@ import (
 	"math"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // A backend that has just started has cold caches, and a full share of the requests could overload it. With slow_start
@@ -15,13 +15,13 @@ import (
 // work.
 
 // slowStarts maps each backend in a slow start to the time at which it came up.
-type slowStarts map[lb.BackendID]time.Time
+type slowStarts map[terms.BackendID]time.Time
 
 // addRestored adds the backends that came up between two states, because they passed their health check or an operator
 // restored them.
 func (s slowStarts) addRestored(old, new *state.State, now time.Time) {
 	for id, was := range old.Health {
-		if was == lb.Down && new.Health[id] != lb.Down {
+		if was == terms.Down && new.Health[id] != terms.Down {
 			s[id] = now
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Dial is a proxied TCP connection that is waiting for a backend or connected to one; see package tcpdial.
@@ -23,7 +24,7 @@ type Dial interface {
 }
 
 // closeDials ends the TCP connections and handed-over tunnels to backends that were just disabled.
-func (t *Thread) closeDials(disabled map[lb.BackendID]bool) {
+func (t *Thread) closeDials(disabled map[terms.BackendID]bool) {
 	if len(disabled) == 0 {
 		return
 	}

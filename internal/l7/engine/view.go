@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // View is a configuration together with the state of its backends. A request keeps the same configuration from start to
@@ -19,9 +20,9 @@ type View struct {
 	Draining          bool
 	drainingListeners map[string]bool // keyed by listener name; the value is true once the drain time is over
 	createdAt         time.Time
-	fenced            map[lb.BackendID]lb.Reason // Engine.fenced when the view was stored
-	disabled          map[lb.BackendID]bool      // state.State.Disabled
-	reweighAfter      time.Duration              // time until a slow start next changes the weights, or 0 if none is in progress
+	fenced            map[terms.BackendID]lb.Reason // Engine.fenced when the view was stored
+	disabled          map[terms.BackendID]bool      // state.State.Disabled
+	reweighAfter      time.Duration                 // time until a slow start next changes the weights, or 0 if none is in progress
 }
 
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.

@@ -19,12 +19,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Group is the unit of a handover: client and backend connections that must move together because exchanges link them.
@@ -117,14 +117,14 @@ type Relay struct {
 	BytesOut    int64         `json:"out,omitempty"`
 }
 
-// BackendID is the wire form of lb.BackendID.
+// BackendID is the wire form of terms.BackendID.
 type BackendID struct {
 	Pool    string `json:"pool"`
 	Address string `json:"address"`
 }
 
-// ID converts b to an lb.BackendID.
-func (b BackendID) ID() lb.BackendID { return lb.BackendID(b) }
+// ID converts b to an terms.BackendID.
+func (b BackendID) ID() terms.BackendID { return terms.BackendID(b) }
 
 // Backend is an HTTP connection to a backend, with at least one exchange. It serves no further request. Exactly one of H1
 // and H2 is set.

@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -117,12 +117,12 @@ func TestChangesOfOtherPoolsKeepABalancer(t *testing.T) {
 		return v.PoolViews[v.ByName["app"].Index].Balancer
 	}
 	first := balancer()
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "other", Address: "127.0.0.1:1"}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "other", Address: "127.0.0.1:1"}: terms.Down}})
 	l.configure(document + "  third: { backends: [] }\n")
 	if balancer() != first {
 		t.Error("a change of other pools replaced the balancer")
 	}
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: origins[0].addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: origins[0].addr}: terms.Down}})
 	if balancer() == first {
 		t.Error("the balancer still has the backend that is down")
 	}
@@ -132,9 +132,9 @@ func TestAPoolInPanicIgnoresHealth(t *testing.T) {
 	origins, served := startCountingOrigins(t, 4)
 	l := startLab(t, labOptions{}, poolWith("panic: 50%", origins...))
 	down := func(n int) {
-		state := state.State{Health: map[lb.BackendID]lb.Health{}}
+		state := state.State{Health: map[terms.BackendID]terms.Health{}}
 		for _, o := range origins[:n] {
-			state.Health[lb.BackendID{Pool: "app", Address: o.addr}] = lb.Down
+			state.Health[terms.BackendID{Pool: "app", Address: o.addr}] = terms.Down
 		}
 		l.proxy.SetState(state)
 		for _, s := range served {
@@ -166,7 +166,7 @@ listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [ { pool: app } ]
 pools: { app: { panic: 60%%, backends: [%q, %q, { address: %q, backup: true }] } }
 `, origins[0].addr, origins[1].addr, origins[2].addr))
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: origins[0].addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: origins[0].addr}: terms.Down}})
 	c := l.dial()
 	for range 10 {
 		c.get("/")
@@ -196,16 +196,16 @@ func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
 		}
 	}
 	want("all backends are new", "[1 1]")
-	id := lb.BackendID{Pool: "app", Address: origins[0].addr}
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}})
+	id := terms.BackendID{Pool: "app", Address: origins[0].addr}
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{id: terms.Down}})
 	want("the first backend is down", "[1]")
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{id: terms.Up}})
 	want("the first backend is up again", "[10 100]")
 	l.proxy.SetState(state.State{
-		Health: map[lb.BackendID]lb.Health{id: lb.Up},
-		Admin:  map[lb.BackendID]state.Admin{{Pool: "app", Address: origins[1].addr}: {Drain: true}},
+		Health: map[terms.BackendID]terms.Health{id: terms.Up},
+		Admin:  map[terms.BackendID]state.Admin{{Pool: "app", Address: origins[1].addr}: {Drain: true}},
 	})
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{id: terms.Up}})
 	want("the second backend was drained", "[10 10]")
 
 	l = startLab(t, labOptions{}, document)
@@ -217,8 +217,8 @@ func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
 func TestASlowStartEnds(t *testing.T) {
 	origins, _ := startCountingOrigins(t, 2)
 	l := startLab(t, labOptions{}, poolWith("slow_start: 50ms", origins...))
-	id := lb.BackendID{Pool: "app", Address: origins[0].addr}
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}})
+	id := terms.BackendID{Pool: "app", Address: origins[0].addr}
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{id: terms.Down}})
 	l.proxy.SetState(state.State{})
 	for deadline := time.Now().Add(patience); fmt.Sprint(l.weights("app")) != "[1 1]"; {
 		if time.Now().After(deadline) {
@@ -335,7 +335,7 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 	slow, asked, gate := startGatedOrigin(t)
 	l := startLab(t, labOptions{}, poolWith("connections: { per_backend: 1 }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
 		slow, &origin{addr: "127.0.0.1:1"}))
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.1:1"}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: "127.0.0.1:1"}: terms.Down}})
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-asked
 	late := l.dial().send(asking)
@@ -404,7 +404,7 @@ func TestAnEjectedBackendServesIfItIsTheLastOne(t *testing.T) {
 	}
 	l.awaitEjected(1)
 	c.get("/").want(t, "200", "ok")
-	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: good.addr}: {Drain: true}}})
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: good.addr}: {Drain: true}}})
 	c.get("/").want(t, "500", "")
 }
 

@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -48,7 +48,7 @@ func TestADelayedRequestAvoidsABackendThatWentDownMeanwhile(t *testing.T) {
 	first := startOrigin(t, respondWith("HTTP/1.1 500 Sick\r\nContent-Length: 0\r\n\r\n")).addr
 	var running atomic.Pointer[lab]
 	delay := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
-		running.Load().proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: first}: lb.Down}})
+		running.Load().proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: first}: terms.Down}})
 		s.Delay(time.Millisecond)
 		return nil, nil
 	}}

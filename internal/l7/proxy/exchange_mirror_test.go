@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -105,7 +105,7 @@ func TestAFailingCopyDoesNotAffectTheClient(t *testing.T) {
 					t.Errorf("%d copies are under way, want %d", n, engine.MaxCopies)
 				}
 			})
-			l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "shadow", Address: shadow}: {Disable: true}}})
+			l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "shadow", Address: shadow}: {Disable: true}}})
 		}
 		l.awaitCopies(2 * engine.MaxCopies)
 		runOnLoop(l, func() {

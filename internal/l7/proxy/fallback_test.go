@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -22,15 +22,15 @@ func TestAPoolWithoutAHealthyBackendUsesItsFallbacks(t *testing.T) {
 		{"tcp", func(name string) string { return startNamedEcho(t, name) }, tcpTo,
 			func(c *peer) string { return c.send("name?\n").line() }},
 	} {
-		ids := map[rune]lb.BackendID{
+		ids := map[rune]terms.BackendID{
 			'a': {Pool: "app", Address: c.start("a")}, 'b': {Pool: "b", Address: c.start("b")}, 'c': {Pool: "c", Address: c.start("c")},
 		}
 		l := startLab(t, labOptions{}, withPoolKeys("fallback: b", c.document(ids['a'].Address))+
 			fmt.Sprintf("  b: { fallback: c, backends: [%q] }\n  c: { backends: [%q] }\n", ids['b'].Address, ids['c'].Address))
 		for down, want := range map[string]string{"": "a", "bc": "a", "a": "b", "ac": "b", "ab": "c"} {
-			s := healthOf(lb.Down)
+			s := healthOf(terms.Down)
 			for _, name := range down {
-				s.Health[ids[name]] = lb.Down
+				s.Health[ids[name]] = terms.Down
 			}
 			l.proxy.SetState(s)
 			if got := c.ask(l.dial()); got != want {
@@ -48,7 +48,7 @@ func TestAWaitingRequestMovesToTheFallback(t *testing.T) {
 	l.openTunnel()
 	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	l.awaitWaiting(1)
-	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: a}: {Drain: true}}})
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: a}: {Drain: true}}})
 	c.response().want(t, "200", "b")
 }
 

@@ -14,13 +14,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
@@ -146,7 +146,7 @@ func TestAChoiceThatCannotBeFollowedReachesNoOtherBackend(t *testing.T) {
 	}
 	f := l7.Filter{Pick: func(s *l7.Session) (*l7.Backend, error) { return choices[s.Request.Target], nil }}
 	l := startLab(t, withF(f), routed("filters: [f]", drained, other))
-	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: drained}: {Drain: true}}})
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: drained}: {Drain: true}}})
 	for path := range choices {
 		l.dial().get(path).want(t, "503", notFollowed)
 	}

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -70,7 +70,7 @@ func TestPickSeesTheUsableBackendsWithTheirLoad(t *testing.T) {
 	}}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": leastLoaded}},
 		routeWithFilters([]string{"f"}, dead, a, b, "127.0.0.2"+down[9:]))
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.2" + down[9:]}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: "127.0.0.2" + down[9:]}: terms.Down}})
 	c := l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-slow
 	if first, second := <-seen, <-seen; first != "0:0 1:0 2:0 " || second != "1:0 2:0 " {

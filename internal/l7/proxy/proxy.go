@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/cache"
 	"github.com/cirque-lb/lb/internal/l7/clusterlimit"
@@ -22,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Snapshot is a configuration that Prepare has built. It never changes.
@@ -257,7 +257,7 @@ func (p *Proxy) Idle() time.Duration {
 
 // Served reports whether a backend in an HTTP pool has responded, within the given time, with a status that the pool's
 // health check would accept.
-func (p *Proxy) Served(id lb.BackendID, within time.Duration) bool {
+func (p *Proxy) Served(id terms.BackendID, within time.Duration) bool {
 	return engine.Served(p.engine, id, within)
 }
 

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
@@ -117,9 +117,9 @@ func TestBackendsThatAreDownGetNoRequests(t *testing.T) {
 	a, b := startOrigin(t, respondWith(ok)), startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(a.addr, b.addr))
 	down := func(addrs ...string) {
-		s := state.State{Health: map[lb.BackendID]lb.Health{}}
+		s := state.State{Health: map[terms.BackendID]terms.Health{}}
 		for _, addr := range addrs {
-			s.Health[lb.BackendID{Pool: "app", Address: addr}] = lb.Down
+			s.Health[terms.BackendID{Pool: "app", Address: addr}] = terms.Down
 		}
 		l.proxy.SetState(s)
 	}
@@ -498,7 +498,7 @@ func TestRequestsAtADisabledBackendGetNo503(t *testing.T) {
 	<-asked
 	queued := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\norder")
 	l.await(func() bool { return l.queued() == 1 })
-	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
 	r := sent.response()
 	r.want(t, "502", "502 Bad Gateway: backend_disabled\n")
 	if strings.Contains(strings.ToLower(r.head), "retry-after") {
@@ -522,7 +522,7 @@ func TestConnectionsToADisabledBackendAreClosed(t *testing.T) {
 	if head := c.head(); !strings.HasPrefix(head, "HTTP/1.1 200") {
 		t.Fatalf("got %q", head)
 	}
-	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: o.addr}: {Disable: true}}})
 	if got := c.readAll(); got != "abc" && got != "abc<reset>" {
 		t.Errorf("got %q", got)
 	}

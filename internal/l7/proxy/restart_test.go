@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -85,7 +85,7 @@ func testRestarts(t *testing.T, keys string) {
 	}
 
 	// A check finds the next outage.
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: app.addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: app.addr}: terms.Down}})
 	stays.send(postOrder)
 	awaitQueued(l, 1)
 	l.proxy.SetState(state.State{})
@@ -134,7 +134,7 @@ pools:
 	}
 
 	// A reload must not freeze the health with which the request began.
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: app.addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: app.addr}: terms.Down}})
 	c := l.dial().send(postOrder)
 	awaitQueued(l, 1)
 	l.configure(document)

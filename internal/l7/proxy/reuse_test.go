@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -151,6 +151,6 @@ pools:
 	for range 30 {
 		c.get("/").want(t, "200", "ok")
 	}
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "stable", Address: good.addr}: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "stable", Address: good.addr}: terms.Down}})
 	c.get("/").want(t, "500", "") // the ejected backend is better than none
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestAResponseWithAnExpectedStatusReplacesACheck(t *testing.T) {
@@ -25,7 +25,7 @@ func TestAResponseWithAnExpectedStatusReplacesACheck(t *testing.T) {
 	} {
 		o := startH2Origin(t, 100, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(c.status) }))
 		l := startLab(t, labOptions{}, strings.Replace(poolH2(c.protocol, o.addr), "app: {", "app: { check: { "+c.check+" },", 1))
-		id := lb.BackendID{Pool: "app", Address: o.addr}
+		id := terms.BackendID{Pool: "app", Address: o.addr}
 		if l.proxy.Served(id, patience) {
 			t.Errorf("%s: it served before the first request", c.name)
 		}
@@ -44,7 +44,7 @@ func TestAResponseOverHTTP1ShowsThatABackendServes(t *testing.T) {
 	a := startNamedHTTP(t, "a", nil)
 	l := startLab(t, labOptions{}, withPoolKeys("check: { http: / }", pool(a)))
 	l.dial().get("/")
-	if !l.proxy.Served(lb.BackendID{Pool: "app", Address: a}, patience) {
+	if !l.proxy.Served(terms.BackendID{Pool: "app", Address: a}, patience) {
 		t.Error("a check would take its full accept queue for a dead host")
 	}
 }

@@ -17,12 +17,12 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -65,7 +65,7 @@ func TestConnectionsGoByTheCountsOfTheNode(t *testing.T) {
 	for first, document := range map[string]func(...string) string{"": tcpTo, upgradeToEcho: pool} {
 		addrs := []string{startEchoServer(t), startEchoServer(t), startEchoServer(t)}
 		workers := twoWorkers(t, document(addrs...))
-		workers[0].proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: addrs[2]}: lb.Down}})
+		workers[0].proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: addrs[2]}: terms.Down}})
 		for i := range 12 {
 			if err := dialHandoverClient(t, workers[i/8].addr, first).echo(); err != nil {
 				t.Fatal(err)
@@ -370,7 +370,7 @@ func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 		l := startLab(t, labOptions{}, poolWith("check: { tcp: true, down: "+down+" }", silent, good))
 		only := func(up, down *origin) {
 			l.proxy.SetState(state.State{
-				Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: up.addr}: lb.Up, {Pool: "app", Address: down.addr}: lb.Down},
+				Health: map[terms.BackendID]terms.Health{{Pool: "app", Address: up.addr}: terms.Up, {Pool: "app", Address: down.addr}: terms.Down},
 			})
 		}
 		only(silent, good)

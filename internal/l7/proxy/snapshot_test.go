@@ -3,12 +3,12 @@ package proxy
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -33,7 +33,7 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 		p.Commit(s)
 		return p.engine.View.Load()
 	}
-	p.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "a", Address: "10.0.0.2:80"}: lb.Down}})
+	p.SetState(state.State{Health: map[terms.BackendID]terms.Health{{Pool: "a", Address: "10.0.0.2:80"}: terms.Down}})
 	first := discover("10.0.0.1:80")
 	removed := first.Pools[1].Members[0]
 	removed.Load.Begin()

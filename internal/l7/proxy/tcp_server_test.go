@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -95,7 +95,7 @@ func TestTCPClosesWithoutABackend(t *testing.T) {
 	t.Parallel()
 	l := startLab(t, labOptions{}, tcpTo(closedPort(t)))
 	l.dial().wantClosed(t)
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{l.proxy.Stats().Backends[0].ID: lb.Down}})
+	l.proxy.SetState(state.State{Health: map[terms.BackendID]terms.Health{l.proxy.Stats().Backends[0].ID: terms.Down}})
 	l.dial().wantClosed(t)
 }
 

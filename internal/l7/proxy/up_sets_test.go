@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestRequestsFollowTheBackendsThatHavePassedTheirCheck(t *testing.T) {
@@ -20,7 +20,7 @@ func TestRequestsFollowTheBackendsThatHavePassedTheirCheck(t *testing.T) {
 		{"b", "b", "a"}, {"a", "b", "a"}} {
 		l.proxy.SetState(state.State{
 			Up:    map[string]state.AddressSet{"app": state.NewAddressSet(addresses[step.up])},
-			Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: addresses[step.drained]}: {Drain: true}},
+			Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: addresses[step.drained]}: {Drain: true}},
 		})
 		for range 8 {
 			client.get("/").want(t, "200", step.want)

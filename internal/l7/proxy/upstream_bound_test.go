@@ -10,9 +10,9 @@ import (
 
 	"github.com/quic-go/quic-go/http3"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -111,7 +111,7 @@ func TestSignedInClientsLeaveADrainedBackend(t *testing.T) {
 	l := startLab(t, labOptions{}, pool(a))
 	p := l.dial().signIn(t)
 	l.configure(pool(a, b))
-	l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: a}: {Drain: true}}})
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: a}: {Drain: true}}})
 	p.get("/").want(t, "401", "")
 	p.signIn(t)
 	l.await(func() bool { return first.Load() == 0 })

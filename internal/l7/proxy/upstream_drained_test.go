@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -49,7 +49,7 @@ func TestARequestThatBeganBeforeADrainAvoidsTheBackend(t *testing.T) {
 			if c.reload {
 				l.configure(document)
 			}
-			l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: a.addr}: {Drain: true}}})
+			l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "app", Address: a.addr}: {Drain: true}}})
 			close(release)
 			for _, c := range clients {
 				c.response().want(t, "200", "ok")

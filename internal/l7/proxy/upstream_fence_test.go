@@ -7,9 +7,9 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -54,10 +54,10 @@ func (l *lab) openTunnel() *peer {
 }
 
 // healthOf returns a state in which these backends of the pool app have the same health.
-func healthOf(h lb.Health, addresses ...string) state.State {
-	s := state.State{Health: map[lb.BackendID]lb.Health{}}
+func healthOf(h terms.Health, addresses ...string) state.State {
+	s := state.State{Health: map[terms.BackendID]terms.Health{}}
 	for _, a := range addresses {
-		s.Health[lb.BackendID{Pool: "app", Address: a}] = h
+		s.Health[terms.BackendID{Pool: "app", Address: a}] = h
 	}
 	return s
 }
@@ -78,13 +78,13 @@ func TestOnlyTheFirstUsableBackendHasConnections(t *testing.T) {
 		was := ""
 		for _, conditions := range rapid.SliceOfN(rapid.SliceOfN(rapid.SampledFrom([]string{"up", "down", "drained"}), 4, 4),
 			1, 5).Draw(r, "states") {
-			s, want := state.State{Health: map[lb.BackendID]lb.Health{}, Admin: map[lb.BackendID]state.Admin{}}, ""
+			s, want := state.State{Health: map[terms.BackendID]terms.Health{}, Admin: map[terms.BackendID]state.Admin{}}, ""
 			for _, i := range []int{2, 0, 3, 1} { // the last in the order first
-				id := lb.BackendID{Pool: "app", Address: addresses[i]}
-				s.Health[id], s.Admin[id] = lb.Up, state.Admin{Drain: conditions[i] == "drained"}
+				id := terms.BackendID{Pool: "app", Address: addresses[i]}
+				s.Health[id], s.Admin[id] = terms.Up, state.Admin{Drain: conditions[i] == "drained"}
 				switch conditions[i] {
 				case "down":
-					s.Health[id] = lb.Down
+					s.Health[id] = terms.Down
 				case "up":
 					want = names[i]
 				}
@@ -145,15 +145,15 @@ func TestAStandbyCompletesOnlyTheRequestsThatItHasReceived(t *testing.T) {
 	a, b := startNamedHTTP(t, "a", nil), startNamedHTTP(t, "b", slow)
 	document := withPoolKeys("balance: first, check: { tcp: true }", routed("filters: [ { wait: {} } ]", a, b))
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"wait": wait}}, document)
-	s := healthOf(lb.Up, b)
-	s.Health[lb.BackendID{Pool: "app", Address: a}] = lb.Down
+	s := healthOf(terms.Up, b)
+	s.Health[terms.BackendID{Pool: "app", Address: a}] = terms.Down
 	l.proxy.SetState(s)
 	tunnel, received := l.openTunnel(), l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-slow
 	filtered := l.dial().send("GET /filtered HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-filtering
 
-	l.proxy.SetState(healthOf(lb.Up, a, b))
+	l.proxy.SetState(healthOf(terms.Up, a, b))
 	tunnel.wantClosed(t)
 	close(slow)
 	close(filtering)
@@ -165,13 +165,13 @@ func TestAWorkerWithAnEarlierConfigurationFollowsTheWriter(t *testing.T) {
 	t.Parallel()
 	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
 	l := startLab(t, labOptions{}, withPoolKeys("balance: first, check: { tcp: true }", tcpTo(a, b)))
-	l.proxy.SetState(healthOf(lb.Up, a, b))
+	l.proxy.SetState(healthOf(terms.Up, a, b))
 	for _, step := range []struct{ want, next string }{{"a", b}, {"b", "192.0.2.1:1"}} {
 		c := l.dial()
 		if got := c.send("name?\n").line(); got != step.want {
 			t.Fatalf("connected to %q, want %q", got, step.want)
 		}
-		s := healthOf(lb.Up, a, b, step.next)
+		s := healthOf(terms.Up, a, b, step.next)
 		s.Writers = map[string][]string{"app": {step.next}}
 		l.proxy.SetState(s)
 		c.wantClosed(t)
@@ -196,7 +196,7 @@ func TestAStandbyDoesNotServeWhenTheNameOfTheWriterMoves(t *testing.T) {
 		}
 		l.proxy.Commit(s)
 		if want == "before" {
-			l.proxy.SetState(healthOf(lb.Up, address, standby))
+			l.proxy.SetState(healthOf(terms.Up, address, standby))
 		}
 		if got := l.dial().send("name?\n").line(); got != want {
 			t.Fatalf("connected to %q, want %q", got, want)
@@ -220,18 +220,18 @@ func TestANewBackendTakesOverAfterItsCheck(t *testing.T) {
 	}
 	l := startLab(t, labOptions{}, document(a, b))
 	l.dial().wantClosed(t) // a may be a standby
-	l.proxy.SetState(healthOf(lb.Up, b))
+	l.proxy.SetState(healthOf(terms.Up, b))
 	l.dial().wantClosed(t) // a may be the writer
 	l.configure(document(b))
 	l.configure(document(a, b))
 	c := connect(l, "b")
-	l.proxy.SetState(healthOf(lb.Up, a, b))
+	l.proxy.SetState(healthOf(terms.Up, a, b))
 	c.wantClosed(t)
 	c = connect(l, "a")
 	l.configure(document(b))
 	c.wantClosed(t)
 	c = connect(l, "b")
-	l.proxy.SetState(healthOf(lb.Down, b))
+	l.proxy.SetState(healthOf(terms.Down, b))
 	l.configure(document(a, b))
 	c.wantClosed(t)
 	l.dial().wantClosed(t) // a is new again
@@ -254,12 +254,12 @@ func TestANewBackendGetsNothingUntilItsRoleIsKnown(t *testing.T) {
 			}
 		}
 		l.dial().wantClosed(t)
-		l.proxy.SetState(healthOf(lb.Up, a))
+		l.proxy.SetState(healthOf(terms.Up, a))
 		l.configure(withPoolKeys(keys, tcpTo(a, b)))
 		expect("b is new", 0)
 		l.proxy.SetState(state.State{})
 		expect("a changed check has no results", 0)
-		l.proxy.SetState(healthOf(lb.Up, a, b))
+		l.proxy.SetState(healthOf(terms.Up, a, b))
 		expect("b has passed", 2)
 	}
 }
@@ -275,11 +275,11 @@ func TestABackendThatIsDownLosesItsConnectionsOnlyWithClose(t *testing.T) {
 		l := startLab(t, labOptions{}, withPoolKeys(keys, tcpTo(a)))
 		c := l.dial()
 		c.send("name?\n").line()
-		l.proxy.SetState(healthOf(lb.Down, a))
+		l.proxy.SetState(healthOf(terms.Down, a))
 		runOnLoop(l, func() {})
 		if closes {
 			c.wantClosed(t)
-			l.proxy.SetState(healthOf(lb.Up, a))
+			l.proxy.SetState(healthOf(terms.Up, a))
 			c = l.dial()
 		}
 		if got := c.send("name?\n").line(); got != "a" {
@@ -296,7 +296,7 @@ func TestCloseEndsTunnelsAndRequests(t *testing.T) {
 	l := startLab(t, labOptions{}, withPoolKeys("check: { tcp: true, down: close }", pool(a)))
 	tunnel, request := l.openTunnel(), l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-slow
-	l.proxy.SetState(healthOf(lb.Down, a))
+	l.proxy.SetState(healthOf(terms.Down, a))
 	tunnel.wantClosed(t)
 	request.response().want(t, "502", "502 Bad Gateway: backend_down\n")
 }
@@ -306,19 +306,19 @@ func TestABusyBackendKeepsItsConnections(t *testing.T) {
 	a, b := startNamedEcho(t, "a"), startNamedEcho(t, "b")
 	for _, test := range []struct {
 		keys string
-		b    lb.Health
+		b    terms.Health
 		next string // gets new connections
 	}{
-		{"balance: first, check: { redis: primary }", lb.Down, "a"},
-		{"check: { tcp: true, down: close }", lb.Down, "a"},
-		{"check: { tcp: true, down: close }", lb.Up, "b"},
+		{"balance: first, check: { redis: primary }", terms.Down, "a"},
+		{"check: { tcp: true, down: close }", terms.Down, "a"},
+		{"check: { tcp: true, down: close }", terms.Up, "b"},
 	} {
 		l := startLab(t, labOptions{}, withPoolKeys(test.keys, tcpTo(a, b)))
-		l.proxy.SetState(healthOf(lb.Up, a))
+		l.proxy.SetState(healthOf(terms.Up, a))
 		c := l.dial()
 		c.send("name?\n").line()
-		s := healthOf(lb.Busy, a)
-		s.Health[lb.BackendID{Pool: "app", Address: b}] = test.b
+		s := healthOf(terms.Busy, a)
+		s.Health[terms.BackendID{Pool: "app", Address: b}] = test.b
 		l.proxy.SetState(s)
 		runOnLoop(l, func() {})
 		if open, next := c.send("name?\n").line(), l.dial().send("name?\n").line(); open != "a" || next != test.next {

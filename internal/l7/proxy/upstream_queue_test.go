@@ -9,12 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
@@ -427,9 +427,9 @@ func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 		strings.Replace(pool(busy.addr, good.addr), "backends:", "connections: { requests: 1, wait: 5m }, backends:", 1))
 	l.letTimeFlow() // waiting requests poll for a backend
 	state := func(down ...string) {
-		s := state.State{Health: map[lb.BackendID]lb.Health{}}
+		s := state.State{Health: map[terms.BackendID]terms.Health{}}
 		for _, addr := range down {
-			s.Health[lb.BackendID{Pool: "app", Address: addr}] = lb.Down
+			s.Health[terms.BackendID{Pool: "app", Address: addr}] = terms.Down
 		}
 		l.proxy.SetState(s)
 	}

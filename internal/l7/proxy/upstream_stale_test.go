@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -44,10 +44,12 @@ func startBlockingServer(t *testing.T, path string, reached chan<- bool, release
 
 func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 	t.Parallel()
-	for name, state := range map[string]func(lb.BackendID) state.State{
-		"down": func(id lb.BackendID) state.State { return state.State{Health: map[lb.BackendID]lb.Health{id: lb.Down}} },
-		"drained": func(id lb.BackendID) state.State {
-			return state.State{Admin: map[lb.BackendID]state.Admin{id: {Drain: true}}}
+	for name, state := range map[string]func(terms.BackendID) state.State{
+		"down": func(id terms.BackendID) state.State {
+			return state.State{Health: map[terms.BackendID]terms.Health{id: terms.Down}}
+		},
+		"drained": func(id terms.BackendID) state.State {
+			return state.State{Admin: map[terms.BackendID]state.Admin{id: {Drain: true}}}
 		},
 	} {
 		for protocol, open := range map[string]int{"http1": 2, "http2": 1} {
@@ -59,7 +61,7 @@ func TestConnectionsToABackendOutOfServiceCloseWhenTheyAreIdle(t *testing.T) {
 				<-reached
 				l.dial().get("/").want(t, "200", "ok")
 				l.awaitConnections(t, open)
-				l.proxy.SetState(state(lb.BackendID{Pool: "app", Address: addr}))
+				l.proxy.SetState(state(terms.BackendID{Pool: "app", Address: addr}))
 				l.outlast(engine.SweepEvery)
 				l.awaitConnections(t, 1)
 				close(release)

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -72,10 +72,10 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 	l := startLab(t, labOptions{}, poolWith("sticky: edge", origins...))
 	b := l.browser()
 	home := b.get("/")
-	id := lb.BackendID{Pool: "app", Address: origins[int(home[0]-'0')].addr}
+	id := terms.BackendID{Pool: "app", Address: origins[int(home[0]-'0')].addr}
 	zero := 0
 	for _, admin := range []state.Admin{{Weight: &zero}, {Drain: true, KeepSessions: true}} {
-		l.proxy.SetState(state.State{Admin: map[lb.BackendID]state.Admin{id: admin}})
+		l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{id: admin}})
 		for range 4 {
 			if got := b.get("/"); got != home {
 				t.Fatalf("%+v: the session moved", admin)
@@ -86,9 +86,9 @@ func TestSessionsSurviveWeightZeroAndMoveAfterADrain(t *testing.T) {
 		}
 	}
 	for _, s := range []state.State{
-		{Admin: map[lb.BackendID]state.Admin{id: {Drain: true}}},
-		{Admin: map[lb.BackendID]state.Admin{id: {Disable: true}}},
-		{Health: map[lb.BackendID]lb.Health{id: lb.Down}},
+		{Admin: map[terms.BackendID]state.Admin{id: {Drain: true}}},
+		{Admin: map[terms.BackendID]state.Admin{id: {Disable: true}}},
+		{Health: map[terms.BackendID]terms.Health{id: terms.Down}},
 	} {
 		moved := &browser{l, map[string]string{"edge": b.cookies["edge"]}}
 		l.proxy.SetState(s)

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // BenchmarkHealthChange measures the CPU time after one of 10 000 backends goes down, by
@@ -34,9 +34,9 @@ func BenchmarkHealthChange(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		health := map[lb.BackendID]lb.Health{}
+		health := map[terms.BackendID]terms.Health{}
 		for _, backend := range s.Pools[0].Members {
-			health[backend.ID()] = lb.Up
+			health[backend.ID()] = terms.Up
 		}
 		first := s.Pools[0].Members[0].ID()
 		b.Run(balancer, func(b *testing.B) {
@@ -46,9 +46,9 @@ func BenchmarkHealthChange(b *testing.B) {
 				b.Fatal(err)
 			}
 			for i := 0; b.Loop(); i++ {
-				health[first] = lb.Down
+				health[first] = terms.Down
 				if i%2 == 0 {
-					health[first] = lb.Up
+					health[first] = terms.Up
 				}
 				inputs := engine.ViewInputs{State: state.State{Health: health}, Old: old, Now: time.Now()}
 				if old, err = engine.NewView(s, inputs); err != nil {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // detachFirst is the prefix for suggested fixes that require reattaching the XDP program. Restarting lbd is not enough:
@@ -31,7 +31,7 @@ func cardsOf(l netlink.Link) (cards []netdev.Card) {
 // genericFix returns advice on switching from generic to native XDP on an interface of this type.
 func (p *checkedHost) genericFix(name, kind string, cards []netdev.Card) string {
 	switch {
-	case p.config != nil && p.config.Fastpath.Mode == lb.FastpathGeneric:
+	case p.config != nil && p.config.Fastpath.Mode == terms.FastpathGeneric:
 		return "remove fastpath.mode"
 	case kind == "bridge" || kind == "macvlan":
 		return "if no other host receives frames through the card below " + name + ", name that card in fastpath.interfaces"

@@ -1,4 +1,4 @@
-package lb
+package terms
 
 import (
 	"strconv"

@@ -1,4 +1,4 @@
-package lb
+package terms
 
 // Health is the observed state of a backend. The backends of a pool without a check stay Unknown.
 type Health uint8

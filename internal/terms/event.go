@@ -1,7 +1,9 @@
-package lb
+package terms
 
 import (
 	"time"
+
+	"github.com/cirque-lb/lb"
 )
 
 // Event is a state change that operators care about, such as an ejection, a drain, a new epoch or a fallback.
@@ -10,7 +12,7 @@ type Event struct {
 	Time    time.Time `json:"time"`
 	Kind    string    `json:"kind"`    // in the form noun.verb, such as backend.down, worker.exit or epoch.created
 	Subject string    `json:"subject"` // the affected object
-	Reason  Reason    `json:"reason,omitempty"`
+	Reason  lb.Reason `json:"reason,omitempty"`
 	Detail  string    `json:"detail,omitempty"`
 	Node    string    `json:"node,omitempty"` // set only in a list of events from the whole cluster
 }
