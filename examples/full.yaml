@@ -164,7 +164,7 @@ listeners: # Addresses on which lbd accepts connections, by name
     timeout: # Timeouts for all requests to this listener
       request: 20s # How long lbd waits for the backend's response headers when no retry can follow
       attempt: 5s # How long lbd waits for the response headers before it retries the request
-      idle: 60s # Longest pause in a request or response body
+      idle: 60s # Longest pause in a request or response body, by its sender or its reader
       tunnel: 2h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
       total: 12h # Maximum time from the request headers to the end of the response, including all attempts
   tls:
@@ -212,7 +212,7 @@ listeners: # Addresses on which lbd accepts connections, by name
     bind: "192.0.2.10:5432"
     protocol: tcp
     pool: db # Pool that receives the connections, for protocol `tcp`
-    idle_timeout: 1h # Time after which a `tcp` or `tls` connection is closed if no data flows in either direction
+    idle_timeout: 1h # Time after which a `tcp` or `tls` connection is closed if no data flows in either direction, or if one side reads none of the data that waits for it
 
 routes: # Rules that assign HTTP requests to pools
   - name: api # Name of the route in logs, metrics and problem reports
@@ -340,7 +340,7 @@ routes: # Rules that assign HTTP requests to pools
     timeout: # Timeouts for requests
       request: 30s # How long lbd waits for the backend's response headers when no retry can follow
       attempt: 10s # How long lbd waits for the response headers before it retries the request
-      idle: 60s # Longest pause in a request or response body
+      idle: 60s # Longest pause in a request or response body, by its sender or its reader
       tunnel: 1h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
       total: 24h # Maximum time from the request headers to the end of the response, including all attempts
     retry: # When to retry failed requests
