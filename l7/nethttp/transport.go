@@ -29,7 +29,8 @@ import (
 // field. For example, a redirect to another host that an http.Client follows goes to the same pool. The transport adds
 // no Accept-Encoding, User-Agent or forwarding fields.
 //
-// If the pool yields no response, or only a part of one, the error is an *l7.Error.
+// If the pool yields no response, or only a part of one, the error is an *l7.Error. Close each body. After the
+// client's request has ended, a long body that nobody reads times out as it would for a client.
 func Transport(pool string) http.RoundTripper { return transport(pool) }
 
 type transport string

@@ -21,6 +21,7 @@ type Stream struct {
 	in, out flow // as the goroutines see them
 	heads   []*l7.Response
 	wake    func()
+	read    int64 // bytes that Read has returned
 
 	isAwake    bool // the loop is about to call Take
 	wasFull    bool // the loop may have paused its source, so it must learn when all input has been read
@@ -123,6 +124,20 @@ func (s *Stream) Unread() int {
 	return s.in.size()
 }
 
+// IsFull reports whether the loop may have paused its source until all input is read.
+func (s *Stream) IsFull() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.wasFull
+}
+
+// BytesRead returns how many delivered bytes have been read.
+func (s *Stream) BytesRead() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.read
+}
+
 // Detach makes all further writes fail.
 func (s *Stream) Detach() {
 	s.change(func() {
@@ -198,6 +213,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 			return 0, os.ErrDeadlineExceeded
 		case s.in.data != nil:
 			n := copy(p, s.in.data.Next(len(p)))
+			s.read += int64(n)
 			if s.in.size() == 0 {
 				s.in.drop()
 				if s.wasFull {

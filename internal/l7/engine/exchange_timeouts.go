@@ -62,9 +62,11 @@ func (x *Exchange) waitForResponse() {
 // allowsSilence reports whether the client and the backend may pause for a long time, as in a gRPC stream. This depends
 // on the pool's protocol rather than on the Content-Type, which any client can forge.
 func (x *Exchange) allowsSilence() bool {
-	p := x.Pool()
+	var p *Pool
 	if x.handler != nil {
 		p = x.handler.caller.pool
+	} else {
+		p = x.Pool()
 	}
 	return p != nil && p.Config.Protocol == config.GRPC
 }

@@ -43,6 +43,7 @@ type handlerCall struct {
 	owner    fairshare.Client
 	cancel   func() // nil unless the handler has started and still counts in its client's share
 	caller   caller
+	stall    stallTimer
 
 	hasHead, isTunnel, isPaused bool
 	isClosed                    bool // the handler has closed its end of the tunnel
@@ -112,6 +113,7 @@ func (c *handlerCall) SendHead(req *l7.Request, end bool) {
 
 func (c *handlerCall) SendBody(p []byte, end bool) {
 	res, t := c.exchange.responseH1, c.thread
+	defer c.stall.watch(c.exchange, &c.Stream, c)
 	switch {
 	case c.isTunnel:
 		c.Stream.Deliver(p, end)
@@ -152,6 +154,7 @@ func (c *handlerCall) ResumeBody() {
 func (c *handlerCall) Abort() {
 	x := c.exchange
 	c.exchange = nil
+	c.thread.Loop.Stop(&c.stall.Timer)
 	// After a FIN in each direction, the handler must be free to pass on the last bytes.
 	endedInOrder := c.isTunnel && x.RequestComplete && x.responseComplete
 	if c.cancel != nil && !endedInOrder {
@@ -275,6 +278,7 @@ func (c *handlerCall) receiveEnd(o bridge.Output) {
 func (c *handlerCall) complete() *Exchange {
 	x := c.exchange
 	c.exchange = nil
+	c.thread.Loop.Stop(&c.stall.Timer)
 	c.Stream.Detach()
 	if !x.responseH1.requestSent {
 		c.Stream.DeliverEnd(io.EOF, nil)

@@ -21,6 +21,7 @@ type poolCall struct {
 	stream   bridge.Stream
 	from     *handlerCall
 	exchange *Exchange // nil before the start and after the end
+	stall    stallTimer
 
 	hasHead, isPaused bool
 	hasSentAll        bool // the exchange has the end of the request body, or of the tunnel's bytes
@@ -37,6 +38,7 @@ type caller struct {
 	unverified       l7.Header
 
 	waiting int // requests that have no response head yet
+	paused  int // requests whose backend has yet to read what the handler has written
 
 	// These describe the latest request.
 	pool    *Pool
@@ -117,6 +119,11 @@ func (p *poolCall) Started(x *Exchange) {
 	x.RequestComplete, x.client, x.ownHash = p.hasSentAll, x.causedBy, p.from.caller.ownHash
 	p.from.caller.waiting++
 	p.report(x)
+	// The client's timer was set before anyone knew that its request goes to a gRPC pool.
+	if first := p.from.exchange; first != nil && !first.suspension.active && first.wait == waitRequestBody && first.allowsSilence() {
+		first.extendBodyDeadline(0)
+		first.waitForResponse()
+	}
 }
 
 // pump passes on what the handler has done since the last call.
@@ -169,6 +176,7 @@ func (p *poolCall) SendHead(res *l7.Response, end bool) {
 func (p *poolCall) SendBody(data []byte, end bool) {
 	if p.hasHead {
 		p.stream.Deliver(data, end)
+		p.stall.watch(p.exchange, &p.stream, p)
 	}
 	if p.isClosed {
 		p.exchange.endTunnelSoon()
@@ -184,11 +192,21 @@ func (p *poolCall) SendTrailers(h l7.Header) {
 func (p *poolCall) HasClient() bool { return true }
 func (p *poolCall) Buffered() int   { return p.stream.Unread() }
 func (p *poolCall) Room() int       { return HighWater }
-func (p *poolCall) PauseBody()      { p.isPaused = true }
+func (p *poolCall) PauseBody()      { p.setPaused(true) }
 
 func (p *poolCall) ResumeBody() {
-	p.isPaused = false
+	p.setPaused(false)
 	p.stream.Wake()
+}
+
+func (p *poolCall) setPaused(paused bool) {
+	switch {
+	case paused && !p.isPaused:
+		p.from.caller.paused++
+	case !paused && p.isPaused:
+		p.from.caller.paused--
+	}
+	p.isPaused = paused
 }
 
 func (p *poolCall) Ended(x *Exchange) {
@@ -203,6 +221,8 @@ func (p *poolCall) Ended(x *Exchange) {
 
 func (p *poolCall) Done() {
 	p.exchange = nil
+	p.setPaused(false)
+	p.from.thread.Loop.Stop(&p.stall.Timer)
 	p.stream.Detach()
 	p.stream.DeliverEnd(io.ErrUnexpectedEOF, nil) // has no effect after a complete response
 	p.from.thread.streams.remove(&p.stream)

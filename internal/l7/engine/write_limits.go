@@ -22,7 +22,7 @@ func (x *Exchange) WriteTimeout() loop.Timeout {
 	switch {
 	case x.tunnel:
 		return tunnel
-	case x.Backend != nil && x.Backend.Pool.Config.Protocol == config.GRPC:
+	case x.Backend != nil && x.Backend.Pool.Config.Protocol == config.GRPC, x.handler != nil && x.allowsSilence():
 		return idle.Longer(tunnel)
 	}
 	return idle

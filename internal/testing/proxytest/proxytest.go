@@ -6,6 +6,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/spool"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
@@ -40,7 +42,14 @@ func Start(t testing.TB, filters map[string]stock.Builder, text string) *Proxy {
 // StartWithFiles is Start with the contents of the files that the configuration names.
 func StartWithFiles(t testing.TB, filters map[string]stock.Builder, files map[string][]byte, text string) *Proxy {
 	t.Helper()
-	running, err := proxy.New(proxy.Options{Threads: 1, Filters: filters, Log: slog.New(slog.DiscardHandler), Spoil: true})
+	bodies, err := os.CreateTemp(t.TempDir(), "spool")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { bodies.Close() })
+	running, err := proxy.New(proxy.Options{
+		Threads: 1, Filters: filters, Log: slog.New(slog.DiscardHandler), Spoil: true, Spool: spool.OnDisk(bodies),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
