@@ -22,7 +22,7 @@ type Pool struct {
 // If the pool lists a backend with the same address, draining the listed backend affects the unlisted one too.
 //
 // Each request to an unlisted backend gets an entry in its CDN-Loop field (RFC 8586). A request with 8 such entries gets
-// a 508, which ends the loop if an address leads back to the proxy.
+// a 508, which ends the loop if an address leads back to the proxy. A 508 from a picked backend is never retried.
 //
 // In an upgrade, requests and WebSockets to an unlisted backend stay in the old worker, which ends them after drain.linger.
 type Backend struct {

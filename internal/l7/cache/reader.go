@@ -169,6 +169,9 @@ func (r *Reader) bypassReason() httpcache.Reason {
 	if httpcache.IsSignedTarget(req.Target) {
 		return httpcache.Signed
 	}
+	if x.MayLoop() && x.HasLooped() { // any client can claim that, and must not fail a fetch that others share
+		return httpcache.Loop
+	}
 	return httpcache.None
 }
 
@@ -264,7 +267,7 @@ func (r *Reader) lookUp() bool {
 		if r.keepsBeingInvalidated() {
 			return r.pass(httpcache.Purged)
 		}
-		return r.wait()
+		return r.waitUnlessLooping()
 	}
 	return r.miss(now)
 }
@@ -406,6 +409,15 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	o.Release()
 	if r.stored.Lifetime == 0 || r.starts == maxStarts || r.query.Reload || r.identified() {
 		return r.pass(httpcache.NoLifetime)
+	}
+	return r.waitUnlessLooping()
+}
+
+// waitUnlessLooping waits for a fetch in progress. If a picked address leads back to the proxy, that fetch is itself
+// waiting for this request, which must therefore go on until it reaches the limit on hops.
+func (r *Reader) waitUnlessLooping() bool {
+	if r.starts == 0 && r.x.MayLoop() {
+		return r.pass(httpcache.Loop)
 	}
 	return r.wait()
 }

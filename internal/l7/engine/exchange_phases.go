@@ -144,7 +144,7 @@ func (x *Exchange) followPick(b *l7.Backend) {
 		x.failPick(err)
 	case member != nil && (b.ServerName == "" && !b.PublicOnly || member.Load.drained.Load()):
 		x.connect(member)
-	case countHops(x.Session.Request.Header) >= maxHops:
+	case x.HasLooped():
 		x.Fail(&l7.Error{Status: 508, Reason: lb.ProxyLoop})
 	default:
 		x.connectUnlisted(pool, unlistedKey{pool.poolState, pool.settings, address, b.ServerName, b.PublicOnly})

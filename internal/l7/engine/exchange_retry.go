@@ -226,6 +226,9 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.Backend == nil || x.suspension.active || x.headDeferred {
 		return false
 	}
+	if res.Status == 508 && x.pickedByFilter {
+		return false // each hop of a loop would multiply the attempts, and no budget limits them
+	}
 	listed := (x.Route.Config.Retry.Status.Contains(res.Status) || res.Status >= 500 && x.expectsFailure()) &&
 		x.hasUntriedBackend() && x.isIdempotent()
 	if !listed && !slices.ContainsFunc(x.chain.retryStatus, func(i int) bool { return x.callRetryStatus(&x.chain.Filters[i], res) }) {

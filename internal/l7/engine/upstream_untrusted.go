@@ -94,3 +94,11 @@ func (x *Exchange) addHop() {
 		x.UpstreamRequest.Header.Add("CDN-Loop", hopName)
 	}
 }
+
+// MayLoop reports whether the request may be one that its own route has sent to a picked backend.
+func (x *Exchange) MayLoop() bool {
+	return len(x.chain.pick) > 0 && countHops(x.Session.Request.Header) > 0
+}
+
+// HasLooped reports whether the request has made too many hops to go to another picked address.
+func (x *Exchange) HasLooped() bool { return countHops(x.Session.Request.Header) >= maxHops }

@@ -79,13 +79,14 @@ const (
 	EventStream              // the client asks for an event stream, or the backend sends one without a lifetime
 	Credentials              // the request is personal, and the response is only for anonymous requests
 	Signed                   // the request is signed, and the cache's changes to it would break the signature
+	Loop                     // the request may come from the fetch that it would wait for
 )
 
 var reasonNames = [...]string{
 	None: "", Method: "method", Condition: "condition", Range: "range", Status: "status", NoStore: "no_store",
 	Private: "private", Authorization: "authorization", SetCookie: "set_cookie", Vary: "vary", Encoding: "encoding",
 	NoLifetime: "no_lifetime", TooLarge: "too_large", Purged: "purged", Full: "full", UncacheableBefore: "uncacheable_before",
-	EventStream: "event_stream", Credentials: "credentials", Signed: "signed",
+	EventStream: "event_stream", Credentials: "credentials", Signed: "signed", Loop: "loop",
 }
 
 // String returns the reason's name in lower case with underscores, "" for None.
@@ -117,6 +118,7 @@ var reasonTexts = [...]string{
 	EventStream:       "the client requests an event stream, or the response is one and states no lifetime",
 	Credentials:       "the request has cookies or credentials that are not in the key, and the response states no lifetime",
 	Signed:            "the request has a signature, so the backend has to get it unchanged",
+	Loop:              "the request has passed this proxy before (CDN-Loop), so it may come from the fetch that it would wait for",
 }
 
 // Explain returns the rule behind the reason, for operators.

@@ -114,3 +114,18 @@ func TestTenantsShareNoCachedResponse(t *testing.T) {
 		ask("GET", "a").want(t, "200", "a3")
 	}
 }
+
+func TestALoopNeitherMultipliesNorWaitsForItself(t *testing.T) {
+	t.Parallel()
+	for _, route := range []string{"filters: [f], retry: {attempts: 3, status: 500-599}", "filters: [f, cache]", "filters: [cache, f]"} {
+		var picks atomic.Int32
+		l := startLab(t, withF(l7.Filter{Cacheable: true, Pick: func(s *l7.Session) (*l7.Backend, error) {
+			picks.Add(1)
+			return &l7.Backend{Address: s.Request.Host}, nil
+		}}), routed(route, "127.0.0.1:9"))
+		l.dial().send("GET / HTTP/1.1\r\nHost: "+l.addr+"\r\n\r\n").response().want(t, "508", "508 Loop Detected: proxy_loop\n")
+		if picks.Load() != 9 {
+			t.Errorf("%s: Pick has run %d times, want 9", route, picks.Load())
+		}
+	}
+}
