@@ -87,6 +87,11 @@ func (r *Reader) explain(i *inquiry) {
 		i.pass(reason, reason.Explain())
 		return
 	}
+	if r.cache.picks { // Pick may block or have effects, and may depend on the Request phases, which a dry run leaves out
+		i.out.Verdict = "unknown: the key contains the backend that a filter picks, and only a real request runs that filter. " +
+			"Send one, and read its Cache-Status"
+		return
+	}
 	if err := r.prepare(); err != nil {
 		i.out.Verdict = "the request fails before it reaches the cache: " + err.Error()
 		return

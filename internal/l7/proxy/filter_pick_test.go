@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -127,5 +128,15 @@ func TestALoopNeitherMultipliesNorWaitsForItself(t *testing.T) {
 		if picks.Load() != 9 {
 			t.Errorf("%s: Pick has run %d times, want 9", route, picks.Load())
 		}
+	}
+}
+
+func TestExplainDoesNotGuessAPickedBackend(t *testing.T) {
+	t.Parallel()
+	pick := func(*l7.Session) (*l7.Backend, error) { return &l7.Backend{Address: "127.0.0.1:8"}, nil }
+	l := startLab(t, withF(l7.Filter{Pick: pick}), routed("filters: [f, cache]", "127.0.0.1:9"))
+	got, err := l.proxy.ExplainCache(t.Context(), api.CacheQuery{Listener: "web", Method: "GET", Scheme: "http", Host: "a", Target: "/"})
+	if err != nil || got.Result != "" || !strings.Contains(got.Verdict, "a filter picks") {
+		t.Errorf("got %+v, %v", got, err)
 	}
 }
