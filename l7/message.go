@@ -118,7 +118,8 @@ type Request struct {
 	// announce the new length in its Upstream phase. If the body has another length, the client gets a 500.
 	Length int64
 	// Body, if an Upstream phase sets it, is sent in that attempt instead of the client's body, and determines Length.
-	// The client's body must be complete by then; see Filter.ReadBody. To read that body, call Session.Body.
+	// The client's body must be complete by then; see Filter.ReadBody. To read that body, call Session.Body. The fields
+	// stay as they are, so remove Content-Encoding if you have decoded the body.
 	Body []byte
 	// Upgrade is the protocol to which the client wants to switch, such as "websocket",
 	// or "".
@@ -174,6 +175,7 @@ type Response struct {
 	Length int64
 	// Body is the complete body of a generated response. If a Response phase sets it in a backend's response, it replaces
 	// the backend's body, and the proxy removes the fields that describe that body, such as Content-Encoding and ETag.
+	// Those that the phase has set itself stay, unless the filter sets Borrows. A 204 or 304 never has a body.
 	Body []byte
 	// Trailer holds the trailers of a generated response.
 	Trailer Header

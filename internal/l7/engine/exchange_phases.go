@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -245,7 +245,9 @@ func (x *Exchange) afterResponsePhase(i int, err error) bool {
 	if err == nil {
 		if res := x.Session.Response; res.Body != nil && !x.generated {
 			(*filterView)(x).DiscardBody()
-			httpmsg.DescribeReplaced(res)
+			if x.chain.Filters[i].Borrows { // otherwise WithCheckedEdits has done it
+				stock.DescribeReplaced(res, slices.Clone(res.Header))
+			}
 		}
 		return true
 	}

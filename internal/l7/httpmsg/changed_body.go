@@ -14,17 +14,6 @@ func DescribeChanged(res *l7.Response) {
 	weakenETag(res.Header)
 }
 
-// DescribeReplaced removes the fields that describe the body of a response that gets a different body.
-func DescribeReplaced(res *l7.Response) {
-	DescribeCompressed(res)
-	for _, name := range [...]string{"content-encoding", "content-range", "etag", "last-modified"} {
-		res.Header.Del(name)
-	}
-	if res.Status == 206 {
-		res.Status = 200
-	}
-}
-
 // DescribeCompressed is DescribeChanged for a response whose ETag already names its coding.
 func DescribeCompressed(res *l7.Response) {
 	res.Length = -1
