@@ -28,7 +28,8 @@ import (
 // is l7.Session.Client, with port 0 if the address came from a trusted proxy's header.
 //
 // If the route has `cache`, h runs only when the cache fetches a response, and gets no TLS then. So a check of
-// credentials inside h does not protect stored responses.
+// credentials inside h does not protect stored responses. The proxy therefore rejects such a route, unless you set
+// Cacheable in the returned filter.
 //
 // ParseMultipartForm keeps large uploads in os.TempDir, so a program that uses it must list that directory in
 // daemon.Program.Write.

@@ -281,8 +281,9 @@ func TestAnUnreadBodyDoesNotFailTheNextRequest(t *testing.T) {
 
 func TestOneHandlerServesManyRoutesAcrossReloads(t *testing.T) {
 	const text = "routes: [ { match: { path: [/a, /%d] }, filters: [ cache: {}, f0: {} ] }, { filters: [ f0: {} ] } ]"
-	p := start(t, fmt.Sprintf(text, 0),
-		handle(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) }))
+	f := handle(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) })
+	f.Cacheable = true
+	p := start(t, fmt.Sprintf(text, 0), f)
 	for i := range 20 {
 		var clients sync.WaitGroup
 		for _, path := range []string{"/b", fmt.Sprint("/a/", i)} {
@@ -379,10 +380,12 @@ func TestLargeBodiesArriveWhole(t *testing.T) {
 
 func TestTheCacheStoresAndInvalidatesAHandlersResponses(t *testing.T) {
 	var calls atomic.Int32
-	p := start(t, "routes: [ filters: [ cache: {}, compress: {}, f0: {} ] ]", handle(func(w http.ResponseWriter, _ *http.Request) {
+	f := handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=600")
 		io.WriteString(w, strings.Repeat(fmt.Sprint(calls.Add(1)), 5000))
-	}))
+	})
+	f.Cacheable = true
+	p := start(t, "routes: [ filters: [ cache: {}, compress: {}, f0: {} ] ]", f)
 	for _, want := range []string{"1", "3"} {
 		for range 2 {
 			res, body := send(p.URL, nil)
@@ -391,6 +394,17 @@ func TestTheCacheStoresAndInvalidatesAHandlersResponses(t *testing.T) {
 		}
 		send(p.URL, strings.NewReader("change"))
 	}
+}
+
+func TestAHandlerAfterTheCacheMustBeCacheable(t *testing.T) {
+	f := handle(http.NotFound)
+	builders := maps.Clone(filter.All)
+	builders["f0"] = stock.Adapt(func(l7.Settings) (l7.Filter, error) { return f, nil })
+	c, err := proxytest.Parse(builders, "routes: [ filters: [ cache: {}, f0: {} ] ]")
+	if err == nil {
+		_, err = start(t, "", f).Prepare(2, c, nil)
+	}
+	equal(t, strings.Contains(fmt.Sprint(err), "f.Cacheable = true"), true)
 }
 
 func eventually(t *testing.T, holds func() bool) {

@@ -21,7 +21,7 @@ type Handler func(*Call) (cancel func())
 
 // Filter returns a filter that makes h the target of its route. It cannot use stock.Extend, whose package needs Linux.
 func Filter(h Handler) l7.Filter {
-	f := l7.Filter{Cacheable: true}
+	var f l7.Filter
 	*private.FilterExtras.(func(*l7.Filter) *any)(&f) = h
 	return f
 }
