@@ -57,6 +57,9 @@ func (r *backgroundRunner) Commit(s *engine.Snapshot) {
 	}
 	r.commits++
 	for _, f := range append(slices.Clip(s.Background), r.program) {
+		if f.Run == nil { // the program has none
+			continue
+		}
 		if r.running[f] == nil {
 			ctx, cancel := context.WithCancel(context.Background())
 			r.running[f] = &task{cancel: cancel}
