@@ -737,8 +737,8 @@ type Listener struct {
 	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
 	// the normalized path. This key applies to `http` and `https` listeners.
 	Normalize bool `key:"normalize"`
-	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction, or if one side
-	// reads none of the data that waits for it.
+	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction. The same
+	// applies if one side reads none of the data that waits for it.
 	// From 1s to 720h. Default: 1h.
 	IdleTimeout time.Duration `key:"idle_timeout"`
 	// Time without a request after which an HTTP connection is closed. An HTTP/3 connection closes up to 11s later, or

@@ -80,8 +80,8 @@ type Listener struct {
 	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
 	// the normalized path. This key applies to `http` and `https` listeners.
 	Normalize bool `yaml:"normalize"`
-	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction, or if one side
-	// reads none of the data that waits for it.
+	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction. The same
+	// applies if one side reads none of the data that waits for it.
 	IdleTimeout time.Duration `yaml:"idle_timeout" default:"1h" range:"1s..720h"`
 	// Time without a request after which an HTTP connection is closed. An HTTP/3 connection closes up to 11s later, or
 	// after 1m without a packet. Default: 75s for HTTP/1, and 5m for HTTP/2 and HTTP/3.
