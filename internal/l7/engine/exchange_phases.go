@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -245,9 +244,6 @@ func (x *Exchange) afterResponsePhase(i int, err error) bool {
 	if err == nil {
 		if res := x.Session.Response; res.Body != nil && !x.generated {
 			(*filterView)(x).DiscardBody()
-			if x.chain.Filters[i].Borrows { // otherwise WithCheckedEdits has done it
-				stock.DescribeReplaced(res, slices.Clone(res.Header))
-			}
 		}
 		return true
 	}

@@ -51,7 +51,7 @@ func WithCheckedEdits(f l7.Filter) l7.Filter {
 				r.Body = []byte{}
 			}
 			if r.Body != nil && !hadBody {
-				DescribeReplaced(r, fields)
+				describeReplaced(r, fields)
 			}
 			keepsBody := r.Body == nil && f.ResponseBody == nil
 			if err == nil && keepsBody && r.Length != length && r.Length >= 0 {
@@ -63,9 +63,9 @@ func WithCheckedEdits(f l7.Filter) l7.Filter {
 	return out
 }
 
-// DescribeReplaced removes those of the old fields that describe the body which a filter has replaced. It compares the
+// describeReplaced removes those of the old fields that describe the body which a filter has replaced. It compares the
 // addresses of values, because the filter may have set the same value again, such as gzip.
-func DescribeReplaced(res *l7.Response, old l7.Header) {
+func describeReplaced(res *l7.Response, old l7.Header) {
 	res.Length = -1
 	res.Header = slices.DeleteFunc(res.Header, func(f l7.Field) bool {
 		isSame := func(o l7.Field) bool { return o == f && unsafe.StringData(o.Value) == unsafe.StringData(f.Value) }
