@@ -212,7 +212,7 @@ listeners: # Addresses on which lbd accepts connections, by name
     bind: "192.0.2.10:5432"
     protocol: tcp
     pool: db # Pool that receives the connections, for protocol `tcp`
-    idle_timeout: 1h # Time after which a `tcp` or `tls` connection is closed if no data flows in either direction, or if one side reads none of the data that waits for it
+    idle_timeout: 1h # Time after which a `tcp` or `tls` connection is closed if no data flows in either direction
 
 routes: # Rules that assign HTTP requests to pools
   - name: api # Name of the route in logs, metrics and problem reports
