@@ -3,6 +3,7 @@ package memlimit
 import (
 	"os"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"strconv"
@@ -100,6 +101,9 @@ func (m *Watcher) FreeUnused(used int64) {
 
 // Free collects garbage, returns unused memory to the system and reads the use again. It blocks, so no loop may call it.
 func (m *Watcher) Free() {
+	if m.Level.Load() > Normal {
+		runtime.GC() // what closed requests have put into a sync.Pool survives one collection
+	}
 	debug.FreeOSMemory()
 	m.usedAfterFree = m.Read()
 	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles

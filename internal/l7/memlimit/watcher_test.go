@@ -1,6 +1,7 @@
 package memlimit
 
 import (
+	"sync"
 	"testing"
 	"time"
 )
@@ -53,5 +54,21 @@ func TestUnusedMemoryIsFreedAfterWork(t *testing.T) {
 		if got := m.freeDue(c.used, at.Add(c.after)); got != c.want {
 			t.Errorf("%s: due is %v", c.name, got)
 		}
+	}
+}
+
+func TestAShortageFreesPooledBuffersAtOnce(t *testing.T) {
+	const size = 64 << 20
+	var m Watcher
+	m.Init()
+	m.Level.Store(Exceeded)
+	var pool sync.Pool
+	buffer := new([size]byte)
+	m.Free()
+	before := m.Used.Load()
+	pool.Put(buffer)
+	m.Free()
+	if freed := before - m.Used.Load(); freed < size/2 {
+		t.Errorf("%d of %d bytes were freed", freed, size)
 	}
 }
