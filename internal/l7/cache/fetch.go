@@ -418,6 +418,18 @@ func (f *fetch) Buffered() int {
 	return 0
 }
 
+// Stalled implements engine.StalledClient. It returns 0 unless the fetch is paused and serves only its own request.
+func (f *fetch) Stalled() time.Duration {
+	r := f.requester()
+	if r == nil || f.Buffered() <= engine.HighWater {
+		return 0
+	}
+	if hasFollowers := f.fill != nil && f.fill.Read(f.thread.Loop.Time()); hasFollowers {
+		return 0
+	}
+	return r.x.ClientStalled()
+}
+
 // resume lets the backend send more.
 func (f *fetch) resume() {
 	if f.x != nil && f.Buffered() <= engine.HighWater {

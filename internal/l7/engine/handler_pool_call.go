@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
@@ -193,6 +194,14 @@ func (p *poolCall) HasClient() bool { return true }
 func (p *poolCall) Buffered() int   { return p.stream.Unread() }
 func (p *poolCall) Room() int       { return HighWater }
 func (p *poolCall) PauseBody()      { p.setPaused(true) }
+
+// Stalled implements StalledClient. A handler that cannot write to its client stops reading from the pool.
+func (p *poolCall) Stalled() time.Duration {
+	if x := p.from.exchange; x != nil && p.exchange.responsePaused {
+		return x.ClientStalled()
+	}
+	return 0
+}
 
 func (p *poolCall) ResumeBody() {
 	p.setPaused(false)

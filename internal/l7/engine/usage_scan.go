@@ -240,6 +240,14 @@ type PermitHolder struct {
 // StalledClient is a connection or stream that knows how long its client has left output unread.
 type StalledClient interface{ Stalled() time.Duration }
 
+// ClientStalled returns how long the client has left output unread.
+func (x *Exchange) ClientStalled() time.Duration {
+	if d, ok := x.Downstream.(StalledClient); ok {
+		return d.Stalled()
+	}
+	return 0
+}
+
 // eachPermitHolder calls add for each holder of a permit at an endpoint that is full. A request counts as stalled once
 // it has made no progress for stalledAfter.
 func (t *Thread) eachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
@@ -262,9 +270,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	if x.kind == KindFetch {
 		h.Network = fairshare.Network(x.causedBy)
 	}
-	if d, ok := x.Downstream.(StalledClient); ok {
-		h.Stalled = d.Stalled()
-	}
+	h.Stalled = x.ClientStalled()
 	switch {
 	case x.waitsForClient() && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
 		// This applies to a cache fetch too. A fetch keeps pace with its fastest reader, so if it stalls, no client is

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,6 +22,8 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
+	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
 const (
@@ -40,6 +43,8 @@ type pause struct {
 	began, resumed chan struct{}
 	resume         func()
 	sent, received chan int64 // each gets the length of the data, or -1 after an error
+
+	servedOther atomic.Bool // the backend has received a request for /other
 }
 
 func newPause(blocks bool) *pause {
@@ -196,6 +201,7 @@ func (phase pausePhase) start(t *testing.T, client, protocol string, edit func(s
 	serve := func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/other":
+			p.servedOther.Store(true)
 		case phase.uploads, phase.isHead:
 			p.read(r.Body)
 		default:
@@ -207,7 +213,8 @@ func (phase pausePhase) start(t *testing.T, client, protocol string, edit func(s
 	} else {
 		p.backend = startH2Origin(t, 10, serve).addr
 	}
-	l := startLabH3(t, labOptions{}, edit(strings.Replace(listenerTLS("", p.backend), "app: {", "app: { protocol: "+protocol+",", 1)))
+	options := labOptions{stock: true, filters: map[string]l7.Filter{"handler": nethttp.Handler(nethttp.Proxy("app"))}}
+	l := startLabH3(t, options, edit(strings.Replace(listenerTLS("", p.backend), "app: {", "app: { protocol: "+protocol+",", 1)))
 	p.lab = l.lab
 	runOnLoop(p.lab, func() { p.proxy.engine.Threads[0].H2.Timeouts.PingAfter = time.Hour }) // a reply takes real time
 	c := l.client()
@@ -400,8 +407,16 @@ func TestStalledClientsGoFirstInAShortage(t *testing.T) {
 			p.ends(soon, lb.ConnectionLimit, "listeners.web.connections")
 			p.advanceUntil(time.Second, func() bool { return p.proxy.server.Connections.Load() == 0 })
 		})
-		t.Run("permits "+client, func(t *testing.T) {
-			p := unreadDownload.start(t, client, "http1", func(document string) string {
+	}
+	for _, via := range []struct{ client, route string }{
+		{"h1", "pool: app"}, {"h2", "pool: app"}, {"h3", "pool: app"},
+		{"h2", "pool: app, filters: [cache]"},
+		{"h2", "pool: app, filters: [cache: { ttl: 1h, max_object: 1MiB }]"},
+		{"h2", "filters: [handler: {}]"},
+	} {
+		t.Run(fmt.Sprint("permits ", via), func(t *testing.T) {
+			p := unreadDownload.start(t, via.client, "http1", func(document string) string {
+				document = strings.Replace(document, "pool: app", via.route, 1)
 				return strings.Replace(listening(long, document), "app: {", "app: { connections: { requests: 1, wait: 1m },", 1)
 			})
 			for range 20 {
@@ -409,7 +424,7 @@ func TestStalledClientsGoFirstInAShortage(t *testing.T) {
 			}
 			c, _ := p.dialTLS(&tls.Config{InsecureSkipVerify: true})
 			c.send("GET /other HTTP/1.1\r\nHost: a\r\n\r\n")
-			p.advanceUntil(5*time.Millisecond, p.hasFailed)
+			p.advanceUntil(5*time.Millisecond, p.servedOther.Load)
 			c.response().want(t, "200", "")
 		})
 	}
