@@ -46,6 +46,9 @@ func mainOfProgram() {
 	if _, err := os.Stat("new-row"); err == nil {
 		c.Routes = slices.Insert(c.Routes, 0, answer("/row", func(*l7.Session) any { return "row" }))
 	}
+	if _, err := os.Stat("no-database"); err == nil {
+		p.Start = func(context.Context) error { return errors.New("the database is away") }
+	}
 	switch build {
 	case "reordered":
 		slices.Reverse(c.Routes[:len(c.Routes)-1])
@@ -143,6 +146,9 @@ func testProgram(build string, backends []string) Program {
 	pools := func(_ context.Context, set func(map[string]config.Pool) error) error {
 		if _, err := os.Stat("no-inventory"); err == nil {
 			return errors.New("the inventory is away")
+		}
+		if _, err := os.Stat("moved-pool"); err == nil {
+			return set(map[string]config.Pool{"app": {Backends: []config.Backend{{Address: backends[1]}}}})
 		}
 		return set(map[string]config.Pool{"app": {
 			Check:    &config.Check{Func: check, Fall: 1, Rise: 1},
@@ -448,6 +454,17 @@ func TestAProgramKeepsItsPoolsIfTheirSourceFailsInAnUpgrade(t *testing.T) {
 	s.expect(s.problems(), "the last pools stay in use")
 	os.Remove(filepath.Join(s.dir, "no-inventory"))
 	s.until("the problem is gone", func() bool { return !strings.Contains(s.problems(), "the last pools stay in use") })
+}
+
+func TestAProgramKeepsItsWorkerIfItsPoolsChangeDuringAFailedUpgrade(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.run("first")
+	s.expect(s.text("count"), "1")
+	s.touch("moved-pool")
+	s.touch("no-database")
+	s.expect(s.upgradeTo("first"), "the database is away")
+	s.expect(s.text("count")+s.text(""), "2backend 1")
 }
 
 func (s programSite) touch(name string) {

@@ -14,7 +14,7 @@ import (
 // workers of the same build can run it.
 //
 // An upgrade of such a program therefore replaces the supervisor first. In its first Apply, the new supervisor compares
-// its configuration text with that of the adopted workers. If the texts differ, it starts new workers, and the adopted
+// its configuration's signature with that of the adopted workers. If they differ, it starts new workers, and the adopted
 // ones hand their connections over.
 //
 // The same comparison also handles a return to the old binary after a failed upgrade, and the start of a different
@@ -29,11 +29,19 @@ func (sv *Supervisor) mustReplace(u *Update) bool {
 		return true
 	case old == nil:
 		return sv.options.Compiled
-	case bytes.Equal(old.Document, u.Document):
-		return false
 	default:
-		return sv.options.Compiled || bytes.HasPrefix(old.Document, []byte(config.SignaturePrefix))
+		return signatureOf(old.Document) != signatureOf(u.Document)
 	}
+}
+
+// signatureOf returns the line that names the build and the functions of a compiled configuration, or "" for a file.
+// The rest of the text can change without new workers, as it does when a program sets its pools.
+func signatureOf(document []byte) string {
+	if !bytes.HasPrefix(document, []byte(config.SignaturePrefix)) {
+		return ""
+	}
+	line, _, _ := bytes.Cut(document, []byte("\n"))
+	return string(line)
 }
 
 // newOwnSet returns a worker set that runs this supervisor's own binary. The set is for the supervisor's first
