@@ -499,6 +499,33 @@ func TestAnUpgradeReplacesACrashedWorkerIfMainBuildsOtherRoutes(t *testing.T) {
 	s.until("the new route serves", func() bool { return s.text("row") == "row" })
 }
 
+func TestAProgramWithOtherRoutesTriesAgainUntilItsWorkerStarts(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.run("first")
+	s.touch("new-row")
+	s.touch("no-database")
+	killAndWait(s.pids())
+	s.until("the pause has grown", func() bool { return strings.Contains(s.out.String(), `tries again" in=2s`) })
+	os.Remove(filepath.Join(s.dir, "no-database"))
+	s.until("the new route serves", func() bool { return s.text("row") == "row" })
+	s.expect(s.upgradeTo("first"), "")
+}
+
+func TestASignalEndsAProgramThatWaitsToStartAgain(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	supervisor := s.run("first")
+	s.touch("new-row")
+	s.touch("no-database")
+	s.expect(fmt.Sprint(unix.Kill(supervisor, unix.SIGUSR2)), "<nil>")
+	s.until("it waits", func() bool { return strings.Contains(s.out.String(), `tries again" in=2s`) })
+	s.expect(s.text("build"), "first")
+	s.expect(fmt.Sprint(unix.Kill(supervisor, unix.SIGTERM)), "<nil>")
+	s.until("the supervisor has ended", func() bool { return unix.Kill(supervisor, 0) != nil })
+	s.expect(s.text("build"), "refused")
+}
+
 func TestRenewalsBackOffUntilNoneWasNeededForAWhile(t *testing.T) {
 	file, now := filepath.Join(t.TempDir(), "pause"), time.Now()
 	for _, seconds := range []time.Duration{0, 1, 2, 4, 8, 16, 30, 30} {

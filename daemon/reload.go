@@ -129,7 +129,9 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 
 // runningProgram opens the binary of this process. It avoids the binary's path, because a reload must not start a
 // different version that has since been installed there.
-func runningProgram() (*os.File, error) { return os.Open("/proc/self/exe") }
+func runningProgram() (*os.File, error) { return os.Open(runningProgramPath) }
+
+const runningProgramPath = "/proc/self/exe"
 
 // continueReload prepares the state for a supervisor that was started by a reload, or that was restored after such a
 // reload failed.

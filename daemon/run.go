@@ -130,8 +130,10 @@ func run(file string) error {
 	if err != nil {
 		return previous.revert(err, signals)
 	}
+	mustExit := false
 	if previous != nil {
 		for _, n := range previous.Signals {
+			mustExit = mustExit || thisProgram.endsOn(syscall.Signal(n))
 			select {
 			case signals <- syscall.Signal(n):
 			default: // the queue is full
@@ -141,7 +143,16 @@ func run(file string) error {
 		// because it appends the channel's contents to the list.
 		previous.Signals = nil
 	}
-	return previous.revert(thisProgram.located(thisProgram.start(file, previous, signals)), signals)
+	err = thisProgram.located(thisProgram.start(file, previous, signals))
+	if !mustExit && thisProgram.mayStartAgain(previous, err) {
+		return thisProgram.startAgain(previous, err, signals)
+	}
+	return previous.revert(err, signals)
+}
+
+// endsOn reports whether a signal asks the program to exit.
+func (p *program) endsOn(s os.Signal) bool {
+	return s == unix.SIGTERM || s == unix.SIGINT || s == unix.SIGHUP && p.endsOnHangup
 }
 
 // hasTerminal reports whether a standard stream is a terminal. Under nohup or systemd, none is.
@@ -396,7 +407,7 @@ func (d *daemon) await(ctx context.Context, ended <-chan error) (next *successor
 			d.log.Info("replacing the supervisor", "program", next.program.Name())
 			return next, false, nil
 		case s := <-d.signals:
-			if s == unix.SIGTERM || s == unix.SIGINT || s == unix.SIGHUP && d.program.endsOnHangup {
+			if d.program.endsOn(s) {
 				d.log.Info("draining; send the signal again to exit at once", "signal", s)
 				return nil, true, nil
 			}
