@@ -59,8 +59,9 @@ type Program struct {
 	// Pools runs in the supervisor, and does not see the worker's variables. Its context ends when an upgrade or the
 	// program's end begins, and it then has 2 s to return. So it never runs twice at a time, even in an upgrade.
 	//
-	// A start or an upgrade fails unless Pools calls set within 10 s. After a later error or panic, the last pools stay
-	// in use, lbctl status shows the error, and Pools is called again after a pause that grows from 1 s to 30 s.
+	// A start or an upgrade fails unless Pools calls set within 10 s. After a later error or panic, its context ends,
+	// the last pools stay in use, and lbctl status shows the error. Pools is then called again, after a pause that
+	// grows from 1 s to 30 s.
 	Pools func(ctx context.Context, set func(map[string]config.Pool) error) error
 
 	// Filters lists, by name, the filters that a configuration file can use in addition to the stock filters.

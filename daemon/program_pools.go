@@ -102,9 +102,6 @@ func (d *daemon) runPools(ctx context.Context, first chan<- error) {
 	for pause := minPoolsPause; ; pause = min(2*pause, maxPoolsPause) {
 		began := time.Now()
 		err := d.callPools(ctx, set)
-		if err == nil && d.program.pools.running.Load() == nil {
-			err = errors.New("it has returned without setting valid pools")
-		}
 		if err == nil || ctx.Err() != nil {
 			return
 		}
@@ -124,13 +121,18 @@ func (d *daemon) runPools(ctx context.Context, first chan<- error) {
 
 func (d *daemon) callPools(ctx context.Context, set func(map[string]public.Pool) error) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	defer func() {
 		if v := recover(); v != nil {
 			err = fmt.Errorf("panic: %v", v)
 		}
+		if err != nil { // after a success, the function's goroutines may go on calling set
+			cancel()
+		}
 	}()
-	return d.program.Pools(ctx, set)
+	if err = d.program.Pools(ctx, set); err == nil && d.program.pools.running.Load() == nil {
+		err = errors.New("it has returned without setting valid pools")
+	}
+	return err
 }
 
 // reportPools shows an error in the status, or removes it.

@@ -188,3 +188,15 @@ func TestARunningProgramAddsAndRemovesPools(t *testing.T) {
 	p.Stop()
 	expect(t, set(nil), "stopping")
 }
+
+func TestTheContextOfPoolsOutlastsASuccessfulReturn(t *testing.T) {
+	t.Parallel()
+	var kept context.Context
+	p := daemontest.Start(t, daemon.Program{
+		Config: &config.Config{Routes: []config.Route{{Respond: &config.Respond{}}}},
+		Pools:  func(ctx context.Context, set func(map[string]config.Pool) error) error { kept = ctx; return set(nil) },
+	})
+	expect(t, kept.Err(), "<nil>")
+	p.Stop()
+	expect(t, kept.Err(), "canceled")
+}
