@@ -415,6 +415,16 @@ func TestAProgramWithoutAFileNamesNoFile(t *testing.T) {
 	s.expect(s.out.String(), "Program.Config configures listeners")
 }
 
+func TestAProgramWithoutRunLogsNoError(t *testing.T) {
+	s := newProgramSite(t)
+	supervisor := s.run("first")
+	s.expect(fmt.Sprint(unix.Kill(supervisor, unix.SIGTERM)), "<nil>")
+	s.until("it has ended", func() bool { return unix.Kill(supervisor, 0) != nil })
+	if strings.Contains(s.out.String(), "level=ERROR") {
+		t.Error("the log has an error")
+	}
+}
+
 func TestAProgramWithAFileOffersItsFunctionsByName(t *testing.T) {
 	s := newProgramSite(t)
 	configure := func(filters, check string) {
