@@ -72,6 +72,8 @@ func mainOfProgram() {
 		}
 	case "panics":
 		c.Routes[0].Filters = []config.Filter{l7.Filter{Name: "list", Start: func(context.Context) error { panic("no list") }}}
+	case "recovers":
+		fmt.Fprintln(os.Stderr, "recovered from panic: no list")
 	case "unsteady":
 		c.Routes[0].Match.Path = []string{fmt.Sprint("/", os.Getpid())}
 	case "missing":
@@ -423,6 +425,15 @@ func TestAProgramWithoutRunLogsNoError(t *testing.T) {
 	if strings.Contains(s.out.String(), "level=ERROR") {
 		t.Error("the log has an error")
 	}
+}
+
+func TestAWorkerThatOnlyLogsAPanicGetsNoCrashReport(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.run("recovers")
+	s.expect(s.upgradeTo("recovers"), "")
+	s.until("the old worker has exited", func() bool { return strings.Contains(s.out.String(), "worker.exit") })
+	s.expect(s.out.String(), `detail="exit status 0"`)
 }
 
 func TestAProgramWithAFileOffersItsFunctionsByName(t *testing.T) {

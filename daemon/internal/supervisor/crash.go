@@ -58,6 +58,9 @@ func (w *worker) closeFlight() {
 
 // crashOutput returns what the Go runtime wrote about a crash, or "". Call it after the process has exited.
 func (w *worker) crashOutput() string {
+	if w.exitStatus == "exit status 0" { // the output may mention a panic from which the program has recovered
+		return ""
+	}
 	first := -1
 	for _, begin := range []string{"panic: ", "fatal error: ", "SIGABRT: ", "SIGQUIT: ", "SIGSEGV: ",
 		"SIGBUS: ", "unexpected fault address "} {
