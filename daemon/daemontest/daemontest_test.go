@@ -200,3 +200,20 @@ func TestTheContextOfPoolsOutlastsASuccessfulReturn(t *testing.T) {
 	p.Stop()
 	expect(t, kept.Err(), "canceled")
 }
+
+func TestAPoolCanLoseItsLastBackend(t *testing.T) {
+	t.Parallel()
+	backend := httptest.NewServer(http.NotFoundHandler())
+	defer backend.Close()
+	var set func(map[string]config.Pool) error
+	p := daemontest.Start(t, daemon.Program{
+		Config: &config.Config{
+			Routes: []config.Route{{Pool: "shop"}},
+			Pools:  map[string]config.Pool{"shop": {Backends: []config.Backend{{Address: backend.Listener.Addr().String()}}}},
+		},
+		Pools: func(_ context.Context, f func(map[string]config.Pool) error) error { set = f; return set(nil) },
+	})
+	expect(t, get(p.URL), "404")
+	expect(t, set(map[string]config.Pool{"shop": {}}), "<nil>")
+	expect(t, get(p.URL), "503")
+}

@@ -58,7 +58,12 @@ func (d *Document) WithPools(pools map[string]public.Pool) (*Document, error) {
 	c := *d.source
 	c.Pools = map[string]public.Pool{}
 	maps.Copy(c.Pools, d.source.Pools)
-	maps.Copy(c.Pools, pools)
+	for name, pool := range pools {
+		if pool.Backends == nil && pool.Discover == nil { // a loop that appends leaves nil if it finds no backend
+			pool.Backends = []public.Backend{}
+		}
+		c.Pools[name] = pool
+	}
 	return Config(&c, d.buildID)
 }
 
