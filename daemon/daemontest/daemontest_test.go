@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/l7"
+	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
 func TestAFilterOnManyRoutesStartsOnceAndKeepsItsConditions(t *testing.T) {
@@ -216,4 +217,45 @@ func TestAPoolCanLoseItsLastBackend(t *testing.T) {
 	expect(t, get(p.URL), "404")
 	expect(t, set(map[string]config.Pool{"shop": {}}), "<nil>")
 	expect(t, get(p.URL), "503")
+}
+
+// echoPool returns a pool whose backend responds with its name and the Authorization that it got.
+func echoPool(t *testing.T, name string) config.Pool {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "%s [%s]", name, r.Header.Get("Authorization"))
+	}))
+	t.Cleanup(s.Close)
+	return config.Pool{Backends: []config.Backend{{Address: s.Listener.Addr().String()}}}
+}
+
+func withPassword(url string) string { return strings.Replace(url, "//", "//a:b@", 1) }
+
+func TestAPoolThatCodeSelectsGetsNoForgedFieldByAnotherRoute(t *testing.T) {
+	login, proxy := l7.Filter{Identity: []string{"Authorization"}}, nethttp.Handler(nethttp.Proxy("app"))
+	choose := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { s.Pool = s.PoolNamed("app"); return nil, nil }}
+	for name, c := range map[string]struct {
+		last          l7.Filter
+		pool, atOther string
+	}{
+		"a handler":    {proxy, "", "[]"},
+		"a filter":     {choose, "", "[]"},
+		"a named pool": {proxy, "app", "[Basic"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := daemontest.Start(t, daemon.Program{
+				Config: &config.Config{
+					Pools: map[string]config.Pool{"app": echoPool(t, "app"), "other": echoPool(t, "other")},
+					Routes: []config.Route{
+						{Match: config.Match{Path: []string{"/private"}}, Filters: []config.Filter{login, c.last}, Pool: c.pool},
+						{Match: config.Match{Path: []string{"/other"}}, Pool: "other"},
+						{Pool: "app"},
+					},
+				},
+				Pools: func(_ context.Context, set func(map[string]config.Pool) error) error { return set(nil) },
+			})
+			expect(t, get(withPassword(p.URL)), "200 app []")
+			expect(t, get(withPassword(p.URL)+"/private"), "200 app []")
+			expect(t, get(withPassword(p.URL)+"/other"), "200 other "+c.atOther)
+		})
+	}
 }

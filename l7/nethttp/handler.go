@@ -16,7 +16,7 @@ import (
 )
 
 // Handler returns a filter that makes h the target of the filter's route, as config.Route.Handler does. Put this filter
-// last among the route's filters, and give the route no pool. The same filter can serve any number of routes.
+// last among the route's filters. The route needs no pool. The same filter can serve any number of routes.
 //
 // A real http.Server calls h, at most once for each request, over a connection in memory. So h can read and write at
 // the same time, flush, use trailers, and hijack the connection of a request with an Upgrade field, such as a

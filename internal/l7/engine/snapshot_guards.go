@@ -42,6 +42,11 @@ func guardedPools(s *Snapshot) map[string][]string {
 		for _, split := range r.Splits {
 			all[split.Pool.Name] = httpfield.Union(all[split.Pool.Name], names)
 		}
+		if r.mayUseAnyPool() {
+			for pool := range s.ByName {
+				all[pool] = httpfield.Union(all[pool], names)
+			}
+		}
 		for i := range r.Config.Filters {
 			for _, pool := range r.Config.Filters[i].Destinations() {
 				all[pool] = httpfield.Union(all[pool], names)
@@ -61,6 +66,12 @@ func guardedPools(s *Snapshot) map[string][]string {
 		}
 	}
 	return all
+}
+
+// mayUseAnyPool reports whether only a program's code knows the route's pool.
+func (r *Route) mayUseAnyPool() bool {
+	selects := func(f Filter) bool { return f.Handler != nil || f.SelectsPool }
+	return r.rule != nil && r.Config.OnlyPicks() && slices.ContainsFunc(r.Chain.Filters, selects)
 }
 
 // addressesOf returns the backend addresses of a pool and its fallbacks. Fallbacks never form a cycle.
