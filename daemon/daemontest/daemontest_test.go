@@ -259,3 +259,37 @@ func TestAPoolThatCodeSelectsGetsNoForgedFieldByAnotherRoute(t *testing.T) {
 		})
 	}
 }
+
+func TestARequestThatWaitsInAFilterUsesThePoolsThatWereSetMeanwhile(t *testing.T) {
+	arrived, proceed := make(chan bool, 1), make(chan bool, 1)
+	wait := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
+		arrived <- true
+		<-proceed
+		s.Pool = s.PoolNamed(s.Request.Target[1:])
+		if len(s.Pool.Backends) == 0 {
+			return &l7.Response{Status: 404}, nil
+		}
+		return nil, nil
+	}}
+	login := l7.Filter{Identity: []string{"Authorization"}}
+	var set func(map[string]config.Pool) error
+	p := daemontest.Start(t, daemon.Program{
+		Config: &config.Config{
+			Pools: map[string]config.Pool{"moved": echoPool(t, "old"), "empty": {Backends: []config.Backend{}}},
+			Routes: []config.Route{
+				{Match: config.Match{Path: []string{"/private"}}, Filters: []config.Filter{login}, Pool: "moved"},
+				{Filters: []config.Filter{wait}},
+			},
+		},
+		Pools: func(_ context.Context, f func(map[string]config.Pool) error) error { set = f; return set(nil) },
+	})
+	for pool, want := range map[string]string{"added": "200 new [Basic", "empty": "200 new [Basic", "moved": "200 new []"} {
+		got := make(chan string, 1)
+		go func() { got <- pool + ": " + get(withPassword(p.URL)+"/"+pool) }()
+		<-arrived
+		err := set(map[string]config.Pool{pool: echoPool(t, "new")})
+		proceed <- true
+		expect(t, err, "<nil>")
+		expect(t, <-got, want)
+	}
+}

@@ -147,6 +147,10 @@ func (x *Exchange) pauseBothSides() {
 func (x *Exchange) offloadRequest(i, k int) {
 	f := &x.chain.Filters[i]
 	x.offloadFilter(f, func() (*l7.Response, error) { return x.callRequest(f) }, func(res *l7.Response, err error) {
+		x.useLatestBackends()
+		if f.SelectsPool && x.followsNewPool(err) {
+			err = nil
+		}
 		if x.afterRequestPhase(i, res, err) {
 			x.requestPhases(k + 1)
 		}

@@ -485,12 +485,31 @@ func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 func (x *Exchange) restorePool(f *Filter, err *error) {
 	if *err == nil {
 		name := cmp.Or(x.Session.Pool, new(l7.Pool)).Name
-		*err = &l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: fmt.Errorf("filter %s selected the unknown pool %q", f.Name, name)}
+		*err = &l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: unknownPoolError{f.Name, name}}
 	}
 	x.Session.Pool = nil
 	if x.lastPool != nil {
 		x.Session.Pool = &x.lastPool.Pool
 	}
+}
+
+type unknownPoolError struct{ filter, pool string }
+
+func (e unknownPoolError) Error() string {
+	return fmt.Sprintf("filter %s selected the unknown pool %q", e.filter, e.pool)
+}
+
+// followsNewPool moves the request to the current configuration, if err is about a pool that the program has added since
+// the request began. That is safe because the routes of such a program never change.
+func (x *Exchange) followsNewPool(err error) bool {
+	e, isUnknown := errors.AsType[unknownPoolError](err)
+	current := x.Thread.Engine.View.Load()
+	if !isUnknown || current.ByName[e.pool] == nil {
+		return false
+	}
+	x.View = current
+	x.SetPool(current.ByName[e.pool])
+	return true
 }
 
 // UsableError replaces a filter's error if that error is, or wraps, a nil pointer. Calling the methods of such an error

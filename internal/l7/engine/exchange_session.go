@@ -83,6 +83,11 @@ func (x *filterView) DiscardBody() {
 func (x *filterView) FromBackend() bool { return !x.generated }
 
 func (x *filterView) PoolNamed(name string) *l7.Pool {
+	if mayWaitForPool := x.suspension.ctx != nil && x.Session.Attempt == 0; mayWaitForPool {
+		if p := x.Thread.Engine.View.Load().ByName[name]; p != nil {
+			return &p.Pool
+		}
+	}
 	if p := x.View.ByName[name]; p != nil {
 		return &p.Pool
 	}

@@ -18,7 +18,8 @@ type guards struct {
 func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 	guards := x.View.guards
 	if x.Backend != nil {
-		if x.Backend.isUnlisted() {
+		isNewer := !x.View.containsPool(x.Backend.Pool) // see backendsOf; byAddress may lack it
+		if isNewer || x.Backend.isUnlisted() {
 			h = x.withoutUnverified(h, guards.byPool[x.Backend.Pool.Name])
 		}
 		return x.withoutUnverified(h, guards.byAddress[x.Backend.Address])

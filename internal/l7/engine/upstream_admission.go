@@ -38,7 +38,7 @@ type admissionState struct {
 	class       connpool.Class
 	rank        connpool.Rank
 	isRanked    bool
-	hasWaited   bool // the request has waited in the pool's queue, for a delay or for its body; see backendsOf
+	hasWaited   bool // the request has waited in the pool's queue, or for a delay, a filter or its body; see backendsOf
 	forRestart  bool // the request waits for an outage to end, not for the limit
 	hasFallback bool // see Internal.HasFallback
 }
