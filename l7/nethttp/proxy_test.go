@@ -228,6 +228,24 @@ func TestAPoolsTimeoutReachesTheHandlerAndTheListOfFailures(t *testing.T) {
 	equal(t, fmt.Sprintln(cause.Pool, cause.Backend, cause.Reason), fmt.Sprintln("app", silent, lb.UpstreamTimeout))
 }
 
+func TestARequestThatAHandlerCancelsDoesNotTakeTheBlame(t *testing.T) {
+	events := make(chan bool, 2)
+	slow := serve(t, func(_ http.ResponseWriter, r *http.Request) { events <- true; <-r.Context().Done(); events <- true })
+	broken := serve(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	text := fmt.Sprintf("pools: { slow: { %s }, broken: { %s } }\nroutes: [ filters: [ f0: {} ] ]", backends(slow), backends(broken))
+	p := start(t, text, handle(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithCancel(r.Context())
+		go nethttp.Proxy("slow").ServeHTTP(httptest.NewRecorder(), r.Clone(ctx))
+		<-events
+		nethttp.Proxy("broken").ServeHTTP(w, r)
+		cancel()
+		<-events
+	}))
+	send(p.URL, nil)
+	eventually(t, func() bool { return len(p.FailedRequests()) > 0 })
+	equal(t, p.FailedRequests()[0].Cause.Backend, broken)
+}
+
 func TestAPoolThatBuffersGivesAProxysUploadALength(t *testing.T) {
 	p := startWithPool(t, backends(serve(t, misbehave))+", buffer: true", "", nethttp.Proxy("app"))
 	equal(t, strings.Contains(question{"POST", "/", "four", "Transfer-Encoding", ""}.ask(p.Addr), "POST shop / 4 4"), true)

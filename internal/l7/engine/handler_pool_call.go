@@ -222,7 +222,11 @@ func (p *poolCall) Ended(x *Exchange) {
 	if !p.hasHead {
 		p.endWait()
 	}
-	p.report(x)
+	// A request that the handler has cancelled, such as the slower of two, must not hide the one that it has used.
+	isCancelled := x.Failure != nil && x.Failure.Reason == lb.ClientAbort
+	if !isCancelled || p.from.caller.attempt.Backend == nil {
+		p.report(x)
+	}
 	if x.Failure != nil {
 		p.stream.DeliverEnd(x.Failure, nil)
 	}
