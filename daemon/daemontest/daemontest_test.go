@@ -77,6 +77,7 @@ func TestWhatWouldNotWorkEndsTheTest(t *testing.T) {
 	for want, c := range map[string]config.Config{
 		`Config.Pools["app"].Backends[0]`:  pool(config.Pool{Backends: []config.Backend{{Address: "no port"}}}),
 		"Config.Routes[0].Filters[0].File": route(config.ErrorPage{File: "missing.html"}),
+		"f.Cacheable = true":               {Routes: []config.Route{{Filters: []config.Filter{config.Cache{}}, Handler: http.NewServeMux()}}},
 		"failed: no list":                  route(l7.Filter{Start: func(context.Context) error { return errors.New("no list") }}),
 	} {
 		r := fatalRecorder{t, make(chan string, 1)}

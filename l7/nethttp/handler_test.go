@@ -400,11 +400,8 @@ func TestAHandlerAfterTheCacheMustBeCacheable(t *testing.T) {
 	f := handle(http.NotFound)
 	builders := maps.Clone(filter.All)
 	builders["f0"] = stock.Adapt(func(l7.Settings) (l7.Filter, error) { return f, nil })
-	c, err := proxytest.Parse(builders, "routes: [ filters: [ cache: {}, f0: {} ] ]")
-	if err == nil {
-		_, err = start(t, "", f).Prepare(2, c, nil)
-	}
-	equal(t, strings.Contains(fmt.Sprint(err), "f.Cacheable = true"), true)
+	_, err := proxytest.Parse(builders, "routes: [ filters: [ cache: {}, f0: {} ] ]")
+	equal(t, strings.Contains(fmt.Sprint(err), "without passing f0"), true)
 }
 
 func eventually(t *testing.T, holds func() bool) {

@@ -71,6 +71,11 @@ func (w *writer) withFilters(place string, v any) any {
 		if v.Pool != "" || v.Split != nil || v.Redirect != nil || v.Respond != nil || v.Files != nil {
 			w.errorf(place+".Handler", "the route also has another target; keep one of Handler, Pool, Split, Files, Redirect and Respond")
 		}
+		if slices.ContainsFunc(v.Filters, func(f public.Filter) bool { _, is := f.(public.Cache); return is }) {
+			// The parser rejects this too, but its advice does not fit a field.
+			w.errorf(place+".Handler", "clients would get stored responses without passing it, or a login inside it; "+
+				"if it treats all clients alike, write f := nethttp.Handler(h); f.Cacheable = true, and put f last in Filters instead")
+		}
 		f := nethttp.Handler(v.Handler)
 		f.Name = "Handler"
 		v.Filters = append(slices.Clip(v.Filters), fieldFilter{f, place + ".Handler"})

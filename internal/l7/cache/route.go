@@ -113,11 +113,6 @@ func (ca *Cache) BuildStage(
 		}
 	}
 	for i := at + 1; i < len(filters); i++ {
-		if filters[i].Handler != nil && !filters[i].Cacheable {
-			return nil, fmt.Errorf("filters[%d]: clients would get stored responses without passing %s, or a login inside it; "+
-				"if it treats all clients alike, write f := nethttp.Handler(h); f.Cacheable = true, "+
-				"and put f last in Filters in place of Route.Handler", i, filters[i].Name)
-		}
 		if filters[i].Role().Has(config.Authorizes|config.Identifies|config.MayGuard|config.Caches) || filters[i].Condition != nil {
 			return nil, fmt.Errorf("filters[%d]: %s must not be after cache", i, filters[i].Name)
 		}

@@ -164,7 +164,7 @@ func (f *Filter) Role() (all config.Role) {
 	connects := f.Connect != nil || f.Certificate != nil
 	add(config.Authorizes, f.Authorizes)
 	add(config.Identifies, f.Authenticates || len(f.Identity) > 0)
-	add(config.MayGuard, (f.Request != nil || f.Pick != nil || f.Upstream != nil) && !f.Cacheable)
+	add(config.MayGuard, (f.Request != nil || f.Pick != nil || f.Upstream != nil || f.Handler != nil) && !f.Cacheable)
 	add(config.Caches, f.Cache != nil)
 	add(config.CountsInCluster, f.Rate != nil)
 	add(config.SelectsPool, f.SelectsPool)
