@@ -106,6 +106,9 @@ func (p *program) compile() (err error) {
 		return err
 	}
 	p.compiled, err = render.Config(p.Config, fmt.Sprintf("%x-%x", exe.Dev, exe.Ino))
+	if err == nil && p.Pools != nil {
+		p.compiled, err = p.compiled.WithPools(nil) // which lets a pool be empty
+	}
 	return err
 }
 

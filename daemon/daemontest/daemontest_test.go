@@ -294,3 +294,15 @@ func TestARequestThatWaitsInAFilterUsesThePoolsThatWereSetMeanwhile(t *testing.T
 		expect(t, <-got, want)
 	}
 }
+
+func TestAProgramsPoolMayHaveNoBackends(t *testing.T) {
+	var set func(map[string]config.Pool) error
+	p := daemontest.Start(t, daemon.Program{
+		Config: &config.Config{Routes: []config.Route{{Pool: "app"}}, Pools: map[string]config.Pool{"app": {}}},
+		Pools:  func(_ context.Context, f func(map[string]config.Pool) error) error { set = f; return set(nil) },
+	})
+	expect(t, set(map[string]config.Pool{"app": echoPool(t, "a")}), "<nil>")
+	expect(t, get(p.URL), "200 a")
+	expect(t, set(map[string]config.Pool{"app": {Connections: config.PoolLimits{Wait: new(time.Millisecond)}}}), "<nil>")
+	expect(t, get(p.URL), "503")
+}

@@ -58,11 +58,12 @@ func (d *Document) WithPools(pools map[string]public.Pool) (*Document, error) {
 	c := *d.source
 	c.Pools = map[string]public.Pool{}
 	maps.Copy(c.Pools, d.source.Pools)
-	for name, pool := range pools {
-		if pool.Backends == nil && pool.Discover == nil { // a loop that appends leaves nil if it finds no backend
-			pool.Backends = []public.Backend{}
+	maps.Copy(c.Pools, pools)
+	for name, p := range c.Pools {
+		if p.Backends == nil && p.Discover == nil { // a computed list that has become empty, and not a forgotten key
+			p.Backends = []public.Backend{}
+			c.Pools[name] = p
 		}
-		c.Pools[name] = pool
 	}
 	return Config(&c, d.buildID)
 }
