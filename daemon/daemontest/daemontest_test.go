@@ -74,10 +74,12 @@ func TestWhatWouldNotWorkEndsTheTest(t *testing.T) {
 	route := func(f config.Filter) config.Config {
 		return config.Config{Routes: []config.Route{{Filters: []config.Filter{f}, Respond: &config.Respond{}}}}
 	}
+	mux := http.NewServeMux()
 	for want, c := range map[string]config.Config{
 		`Config.Pools["app"].Backends[0]`:  pool(config.Pool{Backends: []config.Backend{{Address: "no port"}}}),
 		"Config.Routes[0].Filters[0].File": route(config.ErrorPage{File: "missing.html"}),
-		"f.Cacheable = true":               {Routes: []config.Route{{Filters: []config.Filter{config.Cache{}}, Handler: http.NewServeMux()}}},
+		"f.Cacheable = true":               {Routes: []config.Route{{Filters: []config.Filter{config.Cache{}}, Handler: mux}}},
+		"a second handler":                 {Routes: []config.Route{{Filters: []config.Filter{nethttp.Handler(mux)}, Handler: mux}}},
 		"failed: no list":                  route(l7.Filter{Start: func(context.Context) error { return errors.New("no list") }}),
 	} {
 		r := fatalRecorder{t, make(chan string, 1)}

@@ -89,6 +89,10 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 		if err != nil {
 			return fmt.Errorf("filters[%d]: %w", i, err)
 		}
+		takesAll := func(f Filter) bool { return f.Handler != nil && f.Condition == nil }
+		if filters[i].Handler != nil && slices.ContainsFunc(filters[:i], takesAll) {
+			return fmt.Errorf("filters[%d]: a second handler would never run; call it from the first one", i)
+		}
 		filters[i].marks = spec.Marks(filters[i].Sets, &b.config.Trusted)
 	}
 	if err = b.addStages(r.Config, filters); err != nil {
