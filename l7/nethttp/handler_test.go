@@ -21,6 +21,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/filter"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
@@ -402,6 +403,18 @@ func TestAHandlerAfterTheCacheMustBeCacheable(t *testing.T) {
 	builders["f0"] = stock.Adapt(func(l7.Settings) (l7.Filter, error) { return f, nil })
 	_, err := proxytest.Parse(builders, "routes: [ filters: [ cache: {}, f0: {} ] ]")
 	equal(t, strings.Contains(fmt.Sprint(err), "without passing f0"), true)
+}
+
+func TestAPoolThatOnlyAHandlerUsesGetsNoNote(t *testing.T) {
+	const text = `
+listeners: { web: { bind: "127.0.0.1:1" } }
+pools: { app: { backends: ["127.0.0.1:2"] } }
+routes: [ filters: [ f0: {} ] ]`
+	build := func(config.Node) (l7.Filter, error) { return nethttp.Handler(nethttp.Proxy("app")), nil }
+	var notes config.Errors
+	_, err := config.Parse([]byte(text), config.Options{Filters: stock.Check(map[string]stock.Builder{"f0": build}), Notes: &notes})
+	equal(t, err, nil)
+	equal(t, len(notes), 0)
 }
 
 func eventually(t *testing.T, holds func() bool) {

@@ -167,7 +167,7 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.MayGuard, (f.Request != nil || f.Pick != nil || f.Upstream != nil || f.Handler != nil) && !f.Cacheable)
 	add(config.Caches, f.Cache != nil)
 	add(config.CountsInCluster, f.Rate != nil)
-	add(config.SelectsPool, f.SelectsPool)
+	add(config.SelectsPool, f.SelectsPool || f.Handler != nil)
 	add(config.RewritesPath, f.RewritesPath)
 	add(config.AddsNoRights, f.AddsNoRights)
 	add(config.Connects, connects)
