@@ -50,7 +50,7 @@ type Program struct {
 	// Pools adds, changes and removes pools while the program runs, and needs a Config. It calls set with all of its
 	// pools at once, and again after each change. They are like those in Config.Pools, with health checks, drains and
 	// lbctl, and replace any with the same name. A Request phase selects one with Session.PoolNamed, and its route
-	// needs no pool. A pool that a route names must also be in Config.Pools, where []config.Backend{} is enough.
+	// needs no pool. A pool that a route names must also be in Config.Pools, where it may be empty.
 	//
 	// When set returns nil, all later requests use the new pools, and those in progress finish at their backends. After
 	// an error, which names the field, nothing has changed. Any goroutine may call set, which does not retain the map.

@@ -577,10 +577,13 @@ func TestAProgramEndsWithItsTerminal(t *testing.T) {
 	number, unnamed := unix.IoctlGetUint32(int(window.Fd()), unix.TIOCGPTN)
 	locked := unix.IoctlSetPointerInt(int(window.Fd()), unix.TIOCSPTLCK, 0)
 	terminal, unopened := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	if err := errors.Join(unnamed, locked, unopened); err != nil {
+		t.Fatal(err)
+	}
 	defer terminal.Close()
 	c := s.program("first")
 	c.Stdin, c.SysProcAttr = terminal, &unix.SysProcAttr{Setsid: true, Setctty: true}
-	if err := errors.Join(unnamed, locked, unopened, c.Start()); err != nil {
+	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
 	s.until("ready", s.ready)
