@@ -509,6 +509,10 @@ func (x *Exchange) followsNewPool(err error) bool {
 	}
 	x.View = current
 	x.SetPool(current.ByName[e.pool])
+	if m := x.PendingMirror; m != nil { // a pool's index is valid only in its own configuration
+		x.PendingMirror = nil
+		(*filterView)(x).Mirror(&m.pool.Pool)
+	}
 	return true
 }
 
