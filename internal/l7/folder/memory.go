@@ -143,14 +143,15 @@ func (m *memory) unpin(f *file, owner fairshare.Client) {
 // be freed.
 func (m *memory) evict() bool {
 	var oldest *file
-	samples := 16
+	const usualSamples, maxSamples = 16, 256 // the first few may all be in use
+	samples := 0
 	for _, f := range m.files {
 		isIdle := f.pins == 0 && f.users.Load() == 0
 		if isIdle && (oldest == nil || f.checked.Load() < oldest.checked.Load()) {
 			oldest = f
 		}
-		samples--
-		if samples == 0 {
+		samples++
+		if oldest != nil && samples >= usualSamples || samples == maxSamples {
 			break
 		}
 	}

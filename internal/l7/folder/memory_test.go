@@ -15,6 +15,8 @@ func TestUnreadDownloadsLeaveMemoryForOthers(t *testing.T) {
 	held := map[*file]fairshare.Client{}
 	download := func(name, address string) bool {
 		f := m.keep(&file{key: key{name: name}, versions: [len(codings)]version{{size: maxKept}}})
+		f.users.Add(1) // as a lookup does, so that growing cannot evict the file itself
+		defer f.users.Add(-1)
 		owner := fairshare.Client{Network: netip.MustParseAddr(address)}
 		if !m.grow(f, maxKept) || !m.pin(f, owner) {
 			return false
