@@ -280,8 +280,9 @@ func TestAReceiverWithoutACommonFormatGetsNoConnection(t *testing.T) {
 // until waits for a state of real processes, which a fake clock cannot control.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	if !poll.Until(30*time.Second, 10*time.Millisecond, ok) {
-		t.Fatalf("not within 30 s: %s", what)
+	const patience = 3 * time.Minute // with -race, encoding the largest group takes 8 s of CPU time
+	if !poll.Until(patience, 10*time.Millisecond, ok) {
+		t.Fatalf("not within %v: %s", patience, what)
 	}
 }
 
