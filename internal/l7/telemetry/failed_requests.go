@@ -56,7 +56,10 @@ func (f *FailedRequests) Add(route *config.Route, r *stats.FailedRequest, err er
 		earlier := g.examples[i]
 		g.examples = slices.Delete(g.examples, i, i+1)
 		entry.Count += earlier.Count
-		if earlier.Time.Unix() == entry.Time.Unix() {
+		// Only some of equal failures may have an error, such as a denied retry. The others must not hide it.
+		entry.Error = cmp.Or(entry.Error, earlier.Error)
+		addsError := err != nil && earlier.Error == ""
+		if earlier.Time.Unix() == entry.Time.Unix() && !addsError {
 			earlier.Time, earlier.Count, earlier.Client = entry.Time, entry.Count, entry.Client
 			g.examples = append(g.examples, earlier)
 			return
