@@ -22,6 +22,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
@@ -39,6 +40,8 @@ type pause struct {
 	*lab
 	backend string
 	blocks  bool // the reader pauses, so the sender goes on until the proxy's output is blocked
+
+	settles time.Duration // real time that each small step leaves for packets in flight
 
 	began, resumed chan struct{}
 	resume         func()
@@ -140,6 +143,9 @@ func (p *pause) step(d time.Duration) (position int64) {
 		}
 		return blocked || !p.blocks || p.hasFailed()
 	})
+	if d == pauseStep {
+		time.Sleep(p.settles)
+	}
 	p.clock.passed.Add(int64(d))
 	p.clock.finishTurns()
 	return position
@@ -198,6 +204,11 @@ var unreadDownload = pausePhase{name: "client reads", blocks: true, reason: lb.C
 // start begins the request. edit changes the configuration.
 func (phase pausePhase) start(t *testing.T, client, protocol string, edit func(string) string) *pause {
 	p := newPause(phase.blocks)
+	if client == "h3" && phase.blocks && !phase.uploads {
+		// quic-go fills the window on the real clock. Bytes that it sends late in the pause look like a slow reader.
+		testenv.SkipIfShort(t)
+		p.settles = 30 * time.Millisecond
+	}
 	serve := func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/other":
