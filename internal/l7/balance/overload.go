@@ -85,9 +85,6 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	switch {
 	case failed:
 		l.failing += 1.0 / failingSpan
-	case s.penalty.Load() != 0 && 2*s.weight <= m.weight:
-		// Skip the sample. A queue at a slow backend does not show whether the others have spare capacity. (If the slow
-		// backend has most of the pool's weight, its samples do count.)
 	case o.Latency >= 0 && o.Result != Rejected && !s.isLongPoll(o):
 		isHealthy := m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved()
 		l.addLatency(o.Latency+o.Queued, now, isHealthy)

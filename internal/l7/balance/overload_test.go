@@ -84,13 +84,11 @@ func TestSlowRequestsAtIdleBackendsAreNoOverload(t *testing.T) {
 	}
 }
 
-func TestASlowBackendIsAnOverloadOnlyIfItIsMostOfThePool(t *testing.T) {
-	for weight, want := range map[int]bool{1: false, 19: true} {
-		p := newTimedPool(weight)
-		p.respond(time.Second, 10_000, 50)
-		if got := p.IsOverloaded(); got != want {
-			t.Errorf("with weight %d, IsOverloaded is %t", weight, got)
-		}
+func TestASlowBackendIsAnOverloadIfItIsMostOfThePool(t *testing.T) {
+	p := newTimedPool(19)
+	p.respond(time.Second, 10_000, 50)
+	if !p.IsOverloaded() {
+		t.Error("the pool does not count as overloaded")
 	}
 }
 

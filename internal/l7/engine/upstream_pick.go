@@ -32,7 +32,7 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	isOverloaded := p.monitor.IsOverloaded()
 	// Tell the balancer whether requests are queueing inside the backends. Assume that they are if the pool is
 	// overloaded and the adaptive limit is off. With the limit on, excess requests wait in the proxy instead.
-	o.Key, o.HasLongQueues = o.Random, p.limit.SeesQueue(o.Now) || isOverloaded && !p.limit.IsOn()
+	o.Key, o.HasLongQueues = o.Random, isOverloaded && !p.limit.IsOn()
 	hasKey := false
 	if c.usesHash {
 		if key, ok := client.HashKey(p.Config.Hash); ok {
