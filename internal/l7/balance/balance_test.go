@@ -242,6 +242,31 @@ func TestBeingIdleEarnsABoundedShare(t *testing.T) {
 	}
 }
 
+func TestRetriesEarnNoTurns(t *testing.T) {
+	c := candidates(1, 1, 1)
+	b, random, got := build(t, "ewma", c), rand.New(rand.NewPCG(1, 2)), 0
+	var tickets [2]Ticket
+	for range 300 {
+		for i := range tickets {
+			tickets[i] = c[1+i].Stats.Begin(0)
+		}
+		if b.Pick(randomOptions(random)) == 0 {
+			got++
+		}
+		for i, ticket := range tickets {
+			c[1+i].Stats.End(ticket, true)
+		}
+		for range 3 { // a whole round, in which no candidate is busy
+			retry := randomOptions(random)
+			retry.Excluded = []int{len(c)}
+			b.Pick(retry)
+		}
+	}
+	if got > 160 {
+		t.Errorf("the idle backend got %d of 300 first attempts", got)
+	}
+}
+
 func TestLongQueuesAreNotEvenedOut(t *testing.T) {
 	for hasLongQueues, want := range map[bool]int{false: 158, true: 100} {
 		c := candidates(1, 1)

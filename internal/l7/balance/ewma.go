@@ -41,8 +41,12 @@ const (
 	// candidate's own turns entitles it to 1.55 requests, and it may overdraw this allowance by 4 requests.
 	//
 	// For example, a candidate with 80 turns gets at most 80*1.55 + 4 = 128 requests, or 1.6 times its share.
+	//
+	// A candidate can save 8 requests of an allowance that it does not use. It needs them when expensive requests occupy
+	// the other candidates for a second or two.
 	earnedPerTurn = 155
 	maxDebt       = 400
+	maxCredit     = 800
 )
 
 func (e *ewma) Pick(o PickOptions) int {
@@ -59,18 +63,22 @@ func (e *ewma) Pick(o PickOptions) int {
 	case s.penalty.Load() != 0, s.Waiting() > 0 && !e.monitor.isOverlooked(s, o.Now):
 		best = e.cheapest(turn, &o)
 	}
+	var earned int32
+	if len(o.Excluded) == 0 { // otherwise a client whose requests are retried could raise the allowance
+		earned = earnedPerTurn
+	}
 	if best == turn {
-		s.repay(earnedPerTurn - 100)
+		s.repay(max(0, earned-100))
 	} else {
-		s.repay(earnedPerTurn)
+		s.repay(earned)
 		e.stats[best].debt.Add(100)
 	}
 	return e.index[best]
 }
 
 func (s *Stats) repay(amount int32) {
-	if debt := s.debt.Load(); debt > 0 {
-		s.debt.Add(-min(debt, amount))
+	if debt := s.debt.Load(); debt > -maxCredit {
+		s.debt.Add(-min(debt+maxCredit, amount))
 	}
 }
 
@@ -165,9 +173,9 @@ func (e *ewma) cost(i int, compared group, o *PickOptions) float64 {
 		weight := float64(e.weight[i])
 		expected := (compared.waiting - load) / (compared.weight - weight) * weight
 		load = max(float64(s.backlog()), load-2*expected-4)
-	} else if silence, late := s.Silence(o.Now), e.monitor.Late(); silence > late && load > 1 {
+	} else if silence, late := s.Silence(o.Now), e.monitor.Late(); silence > late && s.backlog() > 1 {
 		// A backend that hangs produces no latency samples, so the length of its silence is used instead. This applies
-		// only if several requests are waiting, because a single request may just be expensive.
+		// only if several requests in a row are waiting, because a single or overtaken request may just be expensive.
 		slowness = max(slowness, min(2*float64(silence)/float64(late), maxSlowness))
 	}
 	return (load+1)*slowness*slowness - 1

@@ -68,15 +68,20 @@ func storeCoarsely(to *atomic.Int64, t time.Duration) {
 // NoteWait reports a request that has been waiting for some time. If the request is overtaken and unusually old, the
 // monitor concludes that the pool has long polls.
 func (m *Monitor) NoteWait(s *Stats, t Ticket, now, waited time.Duration) {
-	if s.IsOvertaken(t) && waited > max(longWait, 4*time.Duration(m.typical.Load())) {
+	if s.IsOvertaken(t) && waited > max(shortestPoll, 4*time.Duration(m.typical.Load())) {
 		storeCoarsely(&m.pollsUntil, now+3*maxBackoff)
 	}
 }
 
 func (m *Monitor) hasPolls(now time.Duration) bool { return int64(now) < m.pollsUntil.Load() }
 
-// longWait is the shortest wait that can indicate a long poll, or a backend that has stopped.
-const longWait = time.Second
+const (
+	// longWait is the shortest wait that can indicate a backend that has stopped.
+	longWait = time.Second
+	// An expensive request, such as a search or a report, is overtaken like a long poll, but it occupies a worker. Such
+	// requests seldom take as long as shortestPoll, whereas polls usually last for 20 s or more.
+	shortestPoll = 5 * time.Second
+)
 
 // isOverlooked reports whether s has had no request for so long that it should get one, even though it looks busy. The
 // requests that wait at s may be just long polls. The only way to find out is to send a new request, and see whether s
