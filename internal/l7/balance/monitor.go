@@ -154,6 +154,12 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 // Observe records the outcome of an attempt at backend s. It reports whether the set of ejected backends has changed.
 func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool) {
 	if o.IsBound && !m.countsBound.Load() {
+		if o.Result == Succeeded && s.IsSuspended() {
+			// A suspended backend gets little else than its sessions, so they must be able to clear it.
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.blameOnlyClient(s, now, o)
+		}
 		return false
 	}
 	result := o.Result

@@ -119,12 +119,10 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 	}
 	e.own.successes++
 	e.passed++
+	if m.blameOnlyClient(s, now, o) {
+		return
+	}
 	switch {
-	// All failures came from one client, and another client has now succeeded. So blame the first client's requests
-	// rather than the backend.
-	case e.onlyClient.IsValid() && o.Client != e.onlyClient && m.policy.compares():
-		s.needsTwoClientsUntil = now + maxBackoff
-		m.setStanding(s, healthy)
 	case standing == observed:
 		e.excluded.successes++
 		if _, isAlike := m.compare(s); isAlike || !m.policy.compares() {
@@ -141,6 +139,18 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 		// Lift the suspension, but keep watching. A backend that fails only some requests can pass its trials too.
 		m.setStanding(s, observed)
 	}
+}
+
+// blameOnlyClient ends the episode of s if all its failures came from one client, and o is a success of another client. The
+// first client's requests are then to blame rather than the backend. It reports whether it has ended the episode.
+func (m *Monitor) blameOnlyClient(s *Stats, now time.Duration, o *Outcome) bool {
+	e := s.episode
+	if e == nil || !e.onlyClient.IsValid() || o.Client == e.onlyClient || !m.policy.compares() {
+		return false
+	}
+	s.needsTwoClientsUntil = now + maxBackoff
+	m.setStanding(s, healthy)
+	return true
 }
 
 // failed counts a failure, and reports whether that failure ejects s.
