@@ -139,7 +139,8 @@ type PoolLimits struct {
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
 	// How long a request waits when a limit is reached, before it gets a 503. Requests also wait during an outage, in
 	// case a backend returns. The time then counts from the start of the outage. For example, with `5s`, a request that
-	// arrives 3 s into an outage waits for at most 2 s.
+	// arrives 3 s into an outage waits for at most 2 s. If you omit the key, a request that `adaptive` delays may wait
+	// for as long as it would wait for a response (`timeout.request`).
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
 	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
 	Requests int `yaml:"requests" range:"0..1000000"`
@@ -159,7 +160,7 @@ type PoolLimits struct {
 	// Timeout for opening a connection, including the TLS handshake.
 	ConnectTimeout time.Duration `yaml:"connect_timeout" default:"2s" range:"1ms..5m"`
 
-	DefaultPerBackend bool `yaml:"-"` // set if the document omits per_backend
+	DefaultPerBackend, DefaultWait bool `yaml:"-"` // set if the document omits the key
 }
 
 // Check is an active health check.

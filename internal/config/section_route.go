@@ -59,7 +59,7 @@ func (r *Route) OnlyPicks() bool {
 var DefaultPool = sync.OnceValue(func() *Pool {
 	p := &Pool{Name: "(program)"}
 	shapeOf(reflect.TypeFor[Pool]()).setDefaults(reflect.ValueOf(p).Elem())
-	p.Connections.DefaultPerBackend = true
+	p.Connections.DefaultPerBackend, p.Connections.DefaultWait = true, true
 	return p
 })
 

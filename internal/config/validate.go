@@ -339,6 +339,7 @@ func (v *validator) pool(p *Pool) {
 			"a PROXY header names one client for a whole connection; connections of protocol %s are shared by many", p.Protocol)
 	}
 	p.Connections.DefaultPerBackend = !v.has(&p.Connections.PerBackend)
+	p.Connections.DefaultWait = !v.has(&p.Connections.Wait)
 	v.serverName(p)
 	v.minIdle(p)
 	v.singleWriter(p)

@@ -296,6 +296,14 @@ func (x *Exchange) streamWait() time.Duration {
 	return max(0, x.requestSentAt+streamSilence-x.Thread.Loop.Now())
 }
 
+// longestResponseWait returns how long the request waits for a response head in all, including streamWait.
+func (x *Exchange) longestResponseWait() time.Duration {
+	if x.Timeout.DefaultRequest && x.mayRespondLate() {
+		return streamSilence
+	}
+	return x.Timeout.Request
+}
+
 func (x *Exchange) mayRespondLate() bool {
 	req := x.Session.Request
 	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)

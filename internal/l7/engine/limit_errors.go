@@ -46,9 +46,5 @@ func (x *Exchange) responseTimeoutError(extra time.Duration) error {
 	if extra > 0 {
 		return TimeoutError("the response", "timeout.attempt", x.Timeout.Request-extra)
 	}
-	after := x.Timeout.Request
-	if x.Timeout.DefaultRequest && x.mayRespondLate() {
-		after = streamSilence
-	}
-	return TimeoutError("the response", "timeout.request", after)
+	return TimeoutError("the response", "timeout.request", x.longestResponseWait())
 }

@@ -76,12 +76,21 @@ func (x *Exchange) admit(p *Pool) bool {
 	if !p.hasWaitersBefore(x.rankAt(p)) && x.acquirePermit(p) {
 		return true
 	}
-	if left := p.Config.Connections.Wait - x.queueTime; left > 0 {
+	if left := x.longestDelay(p) - x.queueTime; left > 0 {
 		x.awaitAdmission(p, left, forRoom)
 	} else {
 		x.Fail(errorOverloaded(p))
 	}
 	return false
+}
+
+// longestDelay returns how long p's adaptive limit may hold the request. The proxy cannot know how long a client will
+// wait, so by default it rejects no request that it would still let wait inside a backend.
+func (x *Exchange) longestDelay(p *Pool) time.Duration {
+	if c := &p.Config.Connections; !c.DefaultWait {
+		return c.Wait
+	}
+	return x.longestResponseWait()
 }
 
 // bypassesQueue reports whether the request may skip the queue of an overloaded pool. It may if its class is exempt
