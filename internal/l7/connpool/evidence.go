@@ -9,6 +9,9 @@ import (
 // This file detects a queue inside a pool's backends. High latency alone proves nothing, because a request may just be
 // waiting for another service. A queue has two signs. Even the fastest responses are slow (the test that CoDel uses,
 // RFC 8289), and latency rises step by step with the number of requests that are ahead.
+//
+// A queue that is longer than the clients' patience yields no responses. Its sign is that the clients give up; see
+// history.addLoss.
 
 // A Class is a group of similar requests. Each class is judged separately, because some requests, such as those for
 // static files, bypass the application's queue. Such requests should neither hide the queue nor have to wait because of
@@ -39,12 +42,58 @@ const (
 	groupSize, groupTime = 5, 100 * time.Millisecond
 )
 
-// history records the latency of a class's responses while no limit applied to the class.
+// history describes a class's requests while no limit applied to the class.
 type history struct {
 	lastFast  atomic.Int64  // loop time of the last response below slowResponse
 	usual     time.Duration // tracks the median latency, changing by at most 10 % a second
 	sampledAt time.Duration
 	samples   int
+
+	arrivals arrivals
+	losses   losses
+}
+
+// arrivals measures how many requests a class usually gets.
+type arrivals struct {
+	count atomic.Int64  // since the last sample
+	rate  float64       // requests per second, averaged over span
+	span  time.Duration // grows to a minute
+}
+
+// sample updates the rate. elapsed is the time since the last sample, or 0 for the first one.
+func (a *arrivals) sample(elapsed time.Duration) {
+	count := float64(a.count.Swap(0))
+	if elapsed > 0 {
+		a.span = min(a.span+elapsed, max(time.Minute, elapsed))
+		a.rate += (count - a.rate*elapsed.Seconds()) / a.span.Seconds()
+	}
+}
+
+// losses counts the requests that have ended unanswered since the last response that would have come in time for them.
+type losses struct {
+	count          int64
+	began, longest time.Duration // when the first one ended, and the longest that one has waited
+}
+
+// addLoss counts a request that has ended unanswered, and reports whether the class has collapsed: all its clients give
+// up, and they ask more often than the backends have been serving them. That is what keeps a pool down after a pause.
+// For example, clients that try three times turn a load of 50 % into 150 %.
+//
+// Long polls also end unanswered when there is no news. But their responses are usually slow or absent, and their
+// clients ask no more often than before.
+func (h *history) addLoss(waited, now time.Duration) bool {
+	if h.samples == 0 || waited < max(slowResponse, 3*h.usual) {
+		return false
+	}
+	l := &h.losses
+	if l.count == 0 {
+		l.began = now
+	}
+	l.count, l.longest = l.count+1, max(l.longest, waited)
+	// Wait until the losses have lasted for a whole timeout, because requests that were sent together also end together.
+	// The margin above the usual count is always at least 2.8 standard deviations of a Poisson count.
+	span := now - l.began
+	return span >= l.longest && float64(l.count) > 1.25*h.arrivals.rate*span.Seconds()+8
 }
 
 // isDue reports whether enough time has passed to record another fast response. It is the only method that may be
@@ -54,6 +103,9 @@ func (h *history) isDue(now time.Duration) bool {
 }
 
 func (h *history) add(latency, now time.Duration) {
+	if latency < h.losses.longest {
+		h.losses = losses{}
+	}
 	if latency < slowResponse {
 		if !h.isDue(now) {
 			return
@@ -63,6 +115,10 @@ func (h *history) add(latency, now time.Duration) {
 	if now-h.sampledAt < 2*groupTime {
 		return
 	}
+	if h.samples == 0 {
+		h.sampledAt = now
+	}
+	h.arrivals.sample(now - h.sampledAt)
 	// The estimate starts at the first sample, which may be an outlier. So let it move in large steps at first, and in
 	// smaller ones as more samples arrive.
 	h.sampledAt, h.samples = now, min(h.samples+1, 50)

@@ -10,8 +10,8 @@ import (
 )
 
 // Limit is an adaptive concurrency limit. It finds how many requests one process may have in progress at an overloaded
-// pool, so that further requests wait in the proxy. The limit is off until responses show a queue in the backends, and
-// turns off again when no request has had to wait for a few seconds.
+// pool, so that further requests wait in the proxy. The limit is off until responses or abandoned requests show a queue
+// in the backends, and turns off again when no request has had to wait for a few seconds.
 //
 // Like the congestion window of FAST TCP (Wei et al., 2006), the limit is the throughput times a target latency. For
 // example, a pool that serves 120 requests a second gets a limit of 36 for a target of 300 ms. If latency is above the
@@ -122,13 +122,16 @@ func (l *Limit) NoteRequest(c Class, now time.Duration) {
 // AppliesTo reports whether the requests of a class need a permit.
 func (l *Limit) AppliesTo(c Class) bool { return l.limited.Load()>>c&1 != 0 }
 
+// CountArrival counts a request that needs no permit.
+func (l *Limit) CountArrival(c Class) { l.history[c].arrivals.count.Add(1) }
+
 // NeedsResponse reports whether a response should be passed to Observe. While the limit is off, Observe needs only a
 // few of the fast responses, so threads seldom have to write to shared memory.
 func (l *Limit) NeedsResponse(c Class, latency, now time.Duration) bool {
 	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
 }
 
-// Observe records a response. maxWait is how long a request may wait in the proxy for a permit.
+// Observe records a response. maxWait is the pool's connections.wait.
 //
 // The limit is used only if maxWait is at least twice the target latency. With a shorter maxWait, the proxy's queue
 // would hold fewer requests than the backends' queue. A maxWait of 0 thus disables the limit, but SeesQueue still
@@ -144,6 +147,34 @@ func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	if l.IsOn() && l.target > maxWait/2 {
 		l.limited.Store(0)
 	}
+}
+
+// ObserveLoss records a request whose client or proxy gave up after it had waited so long for a backend. If that shows a
+// collapse, the limit turns on. It then admits only a few requests until the backends have worked off their queues,
+// because the permits of abandoned requests are left to expire. Observe explains maxWait.
+func (l *Limit) ObserveLoss(c Class, waited, now, maxWait time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	h := &l.history[c]
+	target := targetFor(2 * h.usual)
+	if l.AppliesTo(c) || !h.addLoss(waited, now) || target > maxWait/2 {
+		return
+	}
+	h.losses = losses{}
+	if l.IsOn() { // another class has collapsed first
+		l.capacity += h.arrivals.rate
+		l.window += h.arrivals.rate * l.target.Seconds()
+	} else {
+		l.begin(h.arrivals.rate, target, target, now)
+	}
+	l.limited.Or(1 << c)
+}
+
+// begin starts an episode. The caller then sets the bits of the classes in l.limited.
+func (l *Limit) begin(capacity float64, target, lowest, now time.Duration) {
+	l.queued.Store(0)
+	l.episode = episode{capacity: capacity, target: target, lowest: lowest, isDraining: true, lastFull: now, lastResponse: now}
+	l.beginRound(capacity*target.Seconds(), now)
 }
 
 // watch records a response, and turns the limit on once the responses show that requests are queueing in the backends.
@@ -179,12 +210,10 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 		}
 		return
 	}
-	l.queued.Store(0)
-	l.episode = episode{capacity: t.rate(), target: target, lowest: lowest, isDraining: true, lastFull: now, lastResponse: now}
+	l.begin(t.rate(), target, lowest, now)
 	if t.isGradual() {
 		l.doubted = latency
 	}
-	l.beginRound(l.capacity*l.target.Seconds(), now)
 	l.limited.Or(l.evidence.queueing(t) | 1<<r.Class)
 	l.evidence = nil
 }

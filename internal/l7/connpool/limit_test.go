@@ -59,6 +59,81 @@ func TestAGrowingQueueDoesNotRaiseTheLatencyThatEndsIt(t *testing.T) {
 	}
 }
 
+// traffic feeds a Limit with the outcomes of evenly spaced requests.
+type traffic struct {
+	Limit
+	now time.Duration
+}
+
+// run lets requests end after a latency for a minute, and reports whether the limit is then on.
+func (f *traffic) run(perSecond int, latency time.Duration, areAnswered bool) bool {
+	for range 60 * perSecond {
+		f.now += time.Second / time.Duration(perSecond)
+		f.CountArrival(0)
+		if areAnswered {
+			f.Observe(Response{Latency: latency, Load: 1}, f.now, 10*time.Second)
+		} else {
+			f.ObserveLoss(0, latency, f.now, 10*time.Second)
+		}
+	}
+	return f.IsOn()
+}
+
+func TestAbandonedRequestsShowACollapseButLongPollsDoNot(t *testing.T) {
+	const quick, timeout = 100 * time.Millisecond, 5 * time.Second
+	for _, c := range []struct {
+		name          string
+		latency       time.Duration // of the 20 responses a second before; 0 if there were none
+		lostPerSecond int
+		waited        time.Duration
+		want          bool
+	}{
+		{"pages whose clients retry", quick, 60, timeout, true},
+		{"clients that leave at once", quick, 60, quick, false},
+		{"polls that never had news", 0, 60, timeout, false},
+		{"a busy chat that falls silent", quick, 20, timeout, false},
+		{"polls that get more clients", 2 * time.Second, 60, timeout, false},
+	} {
+		f := traffic{now: time.Hour}
+		if c.latency > 0 && f.run(20, c.latency, true) {
+			t.Errorf("%s: the limit is on too early", c.name)
+		}
+		if got := f.run(c.lostPerSecond, c.waited, false); got != c.want {
+			t.Errorf("%s: IsOn is %t", c.name, got)
+		}
+	}
+}
+
+func TestPollsThatEndTogetherAreNoCollapse(t *testing.T) {
+	const timeout = 5 * time.Second
+	f := traffic{now: time.Hour}
+	f.run(20, 100*time.Millisecond, true)
+	for range 10 {
+		f.now += timeout
+		for range 60 {
+			f.ObserveLoss(0, timeout, f.now, 10*time.Second)
+		}
+	}
+	if f.IsOn() {
+		t.Error("the limit is on")
+	}
+}
+
+func TestLossesBesideTimelyResponsesAreNoCollapse(t *testing.T) {
+	f := traffic{now: time.Hour}
+	f.run(20, 100*time.Millisecond, true)
+	for i := range 6000 {
+		f.now += 10 * time.Millisecond
+		f.ObserveLoss(0, 5*time.Second, f.now, 10*time.Second)
+		if i%100 == 0 {
+			f.Observe(Response{Latency: 100 * time.Millisecond}, f.now, 10*time.Second)
+		}
+	}
+	if f.IsOn() {
+		t.Error("the limit is on")
+	}
+}
+
 func TestTheFirstFolderSelectsTheClass(t *testing.T) {
 	if ClassOf(0, "/about") != ClassOf(0, "/?next=/a/") || ClassOf(0, "/static/a.css") != ClassOf(0, "/static/js/b.js") {
 		t.Error("similar requests have different classes")

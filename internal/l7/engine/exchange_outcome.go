@@ -91,6 +91,9 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		// This counts as a failure only if the monitor finds that the backend hangs.
 		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout)
 	}
+	if e == errAbandoned || e != nil && e.Failure == l7.FailedTimeout {
+		x.noteUnanswered()
+	}
 	// Release the permit, unless the client abandoned the request. Most backends keep working on an abandoned request,
 	// so in that case the permit is left to expire.
 	if e != errAbandoned {

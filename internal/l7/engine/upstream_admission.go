@@ -70,7 +70,11 @@ func (x *Exchange) admit(p *Pool) bool {
 		// clients.
 		x.rankAt(p)
 	}
-	if !p.limit.AppliesTo(a.class) || a.pool == p.poolState || !p.hasAdaptiveLimit() {
+	if a.pool == p.poolState || !p.hasAdaptiveLimit() {
+		return true
+	}
+	if !p.limit.AppliesTo(a.class) {
+		p.limit.CountArrival(a.class)
 		return true
 	}
 	if !p.hasWaitersBefore(x.rankAt(p)) && x.acquirePermit(p) {
@@ -168,6 +172,14 @@ func (x *Exchange) noteServed() {
 		}
 	}
 	x.releasePermit()
+}
+
+// noteUnanswered tells the pool's adaptive limit that the client or the proxy has stopped waiting for the backend.
+func (x *Exchange) noteUnanswered() {
+	p, a, now := x.Backend.Pool, &x.load, x.Thread.Loop.Now()
+	if x.pickedByBalancer && a.sentAt > 0 && a.answeredAt == 0 && p.hasAdaptiveLimit() {
+		p.limit.ObserveLoss(x.admission.class, now-a.sentAt, now, p.Config.Connections.Wait)
+	}
 }
 
 // visitor returns the client's network. For an internal request, the client is the one that caused the request. The
