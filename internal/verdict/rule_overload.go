@@ -95,6 +95,9 @@ func waitingIn(s stats.Stats) map[string]int {
 	return byPool
 }
 
+// whereAdaptiveHarms names the backends whose rising latency looks like a queue, although they could take more requests.
+const whereAdaptiveHarms = " if the backends are waiting for a slow service, or work in batches"
+
 // overloadedPools reports the pools whose requests are rejected for lack of capacity, or wait for over a second.
 func (r *Report) overloadedPools() (all []api.Problem) {
 	for _, pool := range sortedKeys(r.Short.Queues) {
@@ -115,12 +118,13 @@ func (r *Report) overloadedPools() (all []api.Problem) {
 			evidence = fmt.Sprintf("%s found no free backend in the last %s", words.Plural(rejected, "request"), r.Long.Length)
 		case q.InBackends && isLong(q.Active):
 			evidence = fmt.Sprintf("%d wait in the backends", q.Active)
-			do = "add backends, or set `connections: { adaptive: true }` in the pool so that regular visitors are served"
+			do = "add backends, or set `connections: { adaptive: true }` in the pool so that regular visitors are served; " +
+				"leave it off" + whereAdaptiveHarms
 		default:
 			continue
 		}
 		if q.Adaptive {
-			do = "add backends, cache more, or give heavy clients a `rate_limit`"
+			do = "add backends, cache more, or give heavy clients a `rate_limit`; turn `adaptive` off" + whereAdaptiveHarms
 		}
 		text := fmt.Sprintf("is overloaded: %.0f requests a second arrive, and it serves %.0f; %s",
 			max(q.Offered, 0)/seconds, q.Served/seconds, evidence)
