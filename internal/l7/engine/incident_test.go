@@ -62,7 +62,7 @@ func TestEjectionCausesNoCollapseWhenClientsHaveShortTimeouts(t *testing.T) {
 		c := compare(t, incident{seed: 1, weights: equal(2), load: 0.7, fault: fails, sick: 1, work: 400 * time.Millisecond,
 			timeout: timeout * time.Millisecond, from: time.Minute, until: 10 * time.Minute, end: 10 * time.Minute})
 		// With the shortest timeout, sparing the sick backend gains nothing, and costs about 1 % more failures.
-		if c.own.failed > 1.05*c.plain[0].failed {
+		if c.own.failed > 1.05*c.plain.failed {
 			t.Errorf("with a timeout of %d ms, %v", timeout, c)
 		}
 	}
@@ -89,10 +89,40 @@ func TestWeightsHoldAtEveryLoad(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for _, weights := range [][]int{{1, 1, 1}, {1, 2, 3}, {1, 19}} {
 		for _, load := range []float64{0.003, 0.1, 0.5, 0.9} {
-			in := incident{weights: weights, load: load, isMixed: true, end: time.Duration(float64(7*time.Second) / load)}
+			in := incident{weights: weights, load: load, dearer: 20, end: time.Duration(float64(7*time.Second) / load)}
 			if got := in.run(t).between(0, in.end); slices.Min(got.shares) < 0.8 || slices.Max(got.shares) > 1.2 {
 				t.Errorf("weights %v, load %v: %v", weights, load, got)
 			}
+		}
+	}
+}
+
+// meanWait returns how long the pages of an incident wait for a worker, on average over several seeds.
+func (in incident) meanWait(t *testing.T) time.Duration {
+	var total, pages time.Duration
+	for in.seed = range 8 {
+		for _, r := range in.run(t).requests {
+			if r.kind == page {
+				total, pages = total+r.took-r.work, pages+1
+			}
+		}
+	}
+	return total / pages
+}
+
+// Both kinds of request are overtaken by later ones, but only an expensive request occupies a worker.
+func TestPagesSeldomWaitBesideExpensiveRequestsOrLongPolls(t *testing.T) {
+	testenv.SkipIfShort(t)
+	const ms = time.Millisecond
+	for best, in := range map[string]incident{
+		"least_request": {weights: equal(4), load: 0.65, work: 168 * ms, dearer: 75}, // 20 ms or 1.5 s
+		"round_robin":   {weights: equal(3), load: 0.6, work: 50 * ms, workers: 1, polls: 0.1},
+	} {
+		in.timeout, in.end = time.Minute, 40*time.Second
+		got := in.meanWait(t)
+		in.keys = "balance: " + best + ","
+		if want := in.meanWait(t); got > want*3/2+10*ms {
+			t.Errorf("pages wait for %v, but for %v with %s", got, want, best)
 		}
 	}
 }

@@ -56,7 +56,7 @@ func TestAnOverloadedPoolServesItsRegularVisitors(t *testing.T) {
 		{"slow database", 0.5, time.Hour, incident{fault: slower}}, // the regulars alone are 180 %
 		{"crowd, three nodes", 0.01, 600 * ms, threeNodes(incident{crowd: 1.4})},
 		{"crowd, static files", 0, 600 * ms, incident{crowd: 1.4, files: 0.6}},
-		{"crowd, cheap and expensive", 0.01, 2000 * ms, incident{crowd: 1.4, isMixed: true}},
+		{"crowd, cheap and expensive", 0.01, 2000 * ms, incident{crowd: 1.4, dearer: 20}},
 		{"crowd, sessions", 0, 700 * ms, incident{crowd: 1.4, sessions: 1}},
 		{"crowd, polls", 0.1, time.Hour, incident{crowd: 1.4, polls: 0.4}},
 		{"110 %", 0, 1000 * ms, incident{crowd: 0.5, until: time.Minute}},
@@ -93,6 +93,49 @@ func TestWithoutTheLimitACrowdIsSeenButServesNobody(t *testing.T) {
 	}
 }
 
+// Once the queue is longer than the clients' patience, their retries keep it so, and no response is left to measure.
+func TestAPoolComesBackFromACollapse(t *testing.T) {
+	const s = time.Second
+	cases := map[string]incident{
+		"three tries":         {until: 8 * s, timeout: 2 * s, retries: 2},
+		"two tries":           {until: 8 * s, timeout: 2 * s, retries: 1},
+		"patient clients":     {until: 20 * s, timeout: 5 * s, retries: 2},
+		"beside static files": {until: 8 * s, timeout: 2 * s, retries: 2, files: 0.6},
+		"three nodes":         {until: 8 * s, timeout: 2 * s, retries: 2, nodes: 3, processes: 6},
+	}
+	for name, in := range cases {
+		if testing.Short() && name != "three tries" {
+			continue
+		}
+		for seed := range *surgeRuns {
+			timeout := in.timeout
+			in := surge(in, seed)
+			in.fault, in.timeout = hangs, timeout
+			recovered := in.until + 20*s
+			if got := in.run(t).between(recovered, in.end); got.failed > 0.01 {
+				t.Errorf("%s, seed %d: %v", name, seed, got)
+			}
+			in.keys = ""
+			if got := in.run(t).between(recovered, in.end); got.failed < 0.3 {
+				t.Errorf("%s, seed %d: the pool needs no limit: %v", name, seed, got)
+			}
+		}
+	}
+}
+
+func TestTheLimitRejectsRequestsOnlyIfWaitIsSet(t *testing.T) {
+	in := surge(incident{crowd: 1.4}, 0)
+	in.timeout = time.Minute
+	if s := in.run(t); s.limitedFor == 0 || s.result().failures > 0 {
+		t.Errorf("by default, with a limit for %v: %v", s.limitedFor, s.result())
+	}
+	in.keys = "connections: { adaptive: true, wait: 10s },"
+	isRejected := func(r *simulatedRequest) bool { return r.status == 503 && r.took.Round(time.Second) == 10*time.Second }
+	if !slices.ContainsFunc(in.run(t).strangers, isRejected) {
+		t.Error("with wait, no request got a 503 after that time")
+	}
+}
+
 func TestNewClientsKeepAShareBesideTooManyRegulars(t *testing.T) {
 	s := surge(incident{fault: slower, crowd: 0.5}, 0).run(t)
 	served := 0
@@ -119,7 +162,7 @@ func TestSlowRequestsAreNoOverload(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for _, in := range []incident{{fault: remote}, {fault: creeps}, {polls: 0.4}, {burst: 500}} {
 		for seed := range *surgeRuns {
-			if c := compare(t, surge(in, seed)); c.own.failures > 0 || c.slowdown() > maxSlowdown {
+			if c := compare(t, surge(in, seed)); c.own.failures > 0 || slowdown(c.own.summary, c.plain.summary) > maxSlowdown {
 				t.Error(c)
 			}
 		}

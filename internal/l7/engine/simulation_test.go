@@ -50,6 +50,7 @@ const (
 	notFound  fault = "not found"  // it responds with 404 at once
 	remote    fault = "remote"     // each request waits 20 times the mean work for another service, without a worker
 	creeps    fault = "creeps"     // the same, but that time grows during the incident
+	ramps     fault = "ramps"      // the same, but that time grows by half a second per second, up to 30 times the mean work
 	slower    fault = "slower"     // its work takes 3 times as long
 	wrongPage fault = "wrong page" // it responds with 200 at once, without doing the work
 )
@@ -78,8 +79,8 @@ type incident struct {
 	workers   int           // how many requests a backend of weight 1 serves at once; default: 4
 	work      time.Duration // the mean time for which a page occupies a worker; default: 40 ms
 
-	load    float64 // the share of the pool's capacity that the visitors use
-	isMixed bool    // one request in ten costs 20 times as much as the others
+	load   float64 // the share of the pool's capacity that the visitors use
+	dearer float64 // one request in ten costs so many times as much as the others; default: 1
 	// These are shares of the requests. Broken paths are requested only during the incident; -1 means every second request.
 	polls, streams, writes, missing, broken float64
 	sessions                                float64 // the share of the requests that come from users who keep cookies
@@ -98,6 +99,8 @@ type incident struct {
 	visitors int           // default: 250
 	nodes    int           // the processes are divided among them; default: 1
 	timeout  time.Duration // replaces the patience of clients
+	retries  int           // how often a visitor or a member of a crowd repeats a failed request, which it does at once
+	batches  bool          // backends run all their requests together; see runInBatch
 	isModel  bool          // work varies as much as that of a model server, and a stream keeps its worker until it ends
 
 	// At slowdownAt, the work of all backends grows by the factor slowerBy, as if their database had become slow. The
@@ -352,15 +355,17 @@ type simulatedUser struct{ cookie string }
 type simulatedRequest struct {
 	Discard
 	*simulation
-	kind       requestKind
-	user       *simulatedUser // nil if the client keeps no cookies
-	cookie     string
-	work, hold time.Duration // hold is how long a poll or a stream lasts
-	luck       float64
+	kind        requestKind
+	user        *simulatedUser // nil if the client keeps no cookies
+	cookie      string
+	work, hold  time.Duration // hold is how long a poll or a stream lasts
+	luck        float64
+	failedTries int  // how many earlier tries of this request have failed
+	isRepeated  bool // this try has failed, and another one follows
 
 	exchange         *Exchange        // nil after its end
 	server           *simulatedServer // the last one that received it
-	arrived, took    time.Duration    // took ends at the head of the response
+	arrived, took    time.Duration    // from the first try to the head of the response
 	status           int
 	connectionFailed bool
 	then             func(*simulatedRequest) // runs at its end; may be nil
@@ -380,8 +385,7 @@ func (s *simulation) startClients() {
 		if s.broken < 0 {
 			thread = s.threads[0]
 		}
-		s.requests = append(s.requests, r)
-		r.send(thread, client)
+		r.sendAndRetry(&s.requests, thread, client)
 	}
 	s.repeat(visitors, s.rate()/float64(max(1, s.batch)), s.end, func() {
 		for range max(1, s.batch) {
@@ -414,8 +418,7 @@ func (s *simulation) startSurge() {
 	send := func(client int, then func(*simulatedRequest)) {
 		r := s.newRequest(random)
 		r.kind, r.then = page, then
-		s.strangers = append(s.strangers, r)
-		r.send(oneOf(random, s.threads...), firstStranger+client)
+		r.sendAndRetry(&s.strangers, oneOf(random, s.threads...), firstStranger+client)
 	}
 	if s.downAt > 0 {
 		s.after(s.downAt, func() { s.setHealth(terms.Down) })
@@ -487,10 +490,10 @@ func (s *simulation) newRequest(random *rand.Rand) *simulatedRequest {
 	if s.isModel {
 		work *= math.Exp(random.NormFloat64() - 0.5)
 	}
-	if s.isMixed {
-		work /= 2.9
+	if s.dearer > 0 {
+		work /= 0.9 + s.dearer/10
 		if random.IntN(10) == 0 {
-			work *= 20
+			work *= s.dearer
 		}
 	}
 	r := &simulatedRequest{simulation: s, kind: page, arrived: s.now, work: time.Duration(work), luck: random.Float64(),
@@ -510,6 +513,23 @@ func (s *simulation) newRequest(random *rand.Rand) *simulatedRequest {
 		r.kind = write
 	}
 	return r
+}
+
+// sendAndRetry sends the request, and repeats it while it fails and its client has retries left. It adds each try to all.
+func (r *simulatedRequest) sendAndRetry(all *[]*simulatedRequest, t *Thread, client int) {
+	*all = append(*all, r)
+	if r.then == nil && r.failedTries < r.retries && r.kind != longPoll {
+		next := *r
+		next.failedTries++
+		_, next.luck = math.Modf(1000 * r.luck)
+		r.then = func(*simulatedRequest) {
+			r.isRepeated = r.hasFailed()
+			if r.isRepeated {
+				r.after(roundTrip, func() { next.sendAndRetry(all, t, client) })
+			}
+		}
+	}
+	r.send(t, client)
 }
 
 func (r *simulatedRequest) send(t *Thread, client int) {
@@ -685,14 +705,15 @@ func (s *simulatedServer) stopsFor() time.Duration {
 
 // serve gives the next request to a free worker.
 func (s *simulatedServer) serve() {
-	if len(s.queue) == 0 || s.busy == s.workers*s.weights[s.index] {
+	if len(s.queue) == 0 || s.busy == s.workers*s.weights[s.index] && !s.batches {
 		return
 	}
 	a := s.queue[0]
 	s.queue = s.queue[1:]
 	s.busy++
 	s.served++
-	work, delay, status := a.request.work+s.stopsFor(), roundTrip, 200
+	stop := s.stopsFor()
+	work, delay, status := a.request.work+stop, roundTrip, 200
 	switch a.request.kind {
 	case brokenPath:
 		status = 500
@@ -708,6 +729,8 @@ func (s *simulatedServer) serve() {
 		delay = 20 * s.work
 	case f == creeps:
 		delay = time.Duration(20 * float64(s.work) * float64(s.now-s.from) / float64(s.until-s.from))
+	case f == ramps:
+		delay = min(30*s.work, (s.now-s.from)/2)
 	case f == cold:
 		work += time.Duration(4 * float64(work) * math.Exp2(-float64(s.served)/100))
 	case f == distant:
@@ -716,6 +739,10 @@ func (s *simulatedServer) serve() {
 		delay = 2 * time.Second
 	case f == failsHalf && a.request.luck < 0.5:
 		status = 500
+	}
+	if s.batches {
+		s.after(stop, func() { s.runInBatch(work-stop, batchSteps, func() { a.respond(delay, status) }) })
+		return
 	}
 	if s.isModel && a.request.kind == stream { // the first token comes early
 		a.request.hold = work * 9 / 10
@@ -726,6 +753,20 @@ func (s *simulatedServer) serve() {
 		s.busy--
 		s.serve()
 	})
+}
+
+const batchSteps = 4
+
+// runInBatch does the remaining steps of a request's work, as a model server does. Each step has a fixed cost, and a further
+// one for each request in the batch. So a larger batch takes longer, but its throughput approaches the server's capacity.
+func (s *simulatedServer) runInBatch(work time.Duration, steps int, then func()) {
+	if steps == 0 {
+		s.busy--
+		then()
+		return
+	}
+	stretch := 2.5 + float64(s.busy)/float64(s.workers*s.weights[s.index])
+	s.after(time.Duration(stretch*float64(work)/batchSteps), func() { s.runInBatch(work, steps-1, then) })
 }
 
 func (a *simulatedAttempt) respond(delay time.Duration, status int) {
@@ -752,7 +793,7 @@ func (a *simulatedAttempt) fail(e *l7.Error) {
 
 // The results.
 
-// summary describes the requests that arrived in a period.
+// summary describes the requests that arrived in a period. A request has failed if its last try has, but shares count every try.
 type summary struct {
 	p95, p99 time.Duration // without long polls; a failed request counts with the client's whole patience
 	failures int
@@ -772,18 +813,21 @@ func (s *simulation) summarise(all []*simulatedRequest, from, until time.Duratio
 		if r.arrived < from || r.arrived >= until {
 			continue
 		}
+		if r.server != nil && r.cookie == "" {
+			out.unbound++
+			out.shares[r.server.index]++
+		}
+		if r.isRepeated {
+			continue
+		}
 		requests++
 		took := r.took
 		if r.hasFailed() {
 			out.failures++
-			took = s.patience()
+			took = time.Duration(1+s.retries) * s.patience()
 		}
 		if r.kind != longPoll {
 			times = append(times, took)
-		}
-		if r.server != nil && r.cookie == "" {
-			out.unbound++
-			out.shares[r.server.index]++
 		}
 	}
 	slices.Sort(times)
