@@ -33,7 +33,7 @@ func Supports(version int) bool { return version >= OldestProtocol && version <=
 
 // Timeouts of requests.
 const (
-	HelloTimeout = 5 * time.Second // from the connect to the end of the handshake
+	HelloTimeout = 5 * time.Second // for the handshake with a worker that is already running
 	QuickTimeout = 2 * time.Second // for operations that take a healthy worker microseconds
 )
 

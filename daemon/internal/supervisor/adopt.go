@@ -188,7 +188,9 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 		socket: path, adopted: true, exited: make(chan struct{}), handled: make(chan struct{}),
 		stateChanged: make(chan struct{}, 1), phase: ready,
 	}
-	c, h, err := sv.connect(ctx, w)
+	hello, cancel := context.WithTimeout(ctx, control.HelloTimeout)
+	defer cancel()
+	c, h, err := sv.connect(hello, w)
 	if err != nil {
 		return foundWorker{}, err
 	}

@@ -106,7 +106,7 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 		set.binary.Close()
 		return err
 	}
-	ready, cancel := context.WithTimeout(ctx, sv.readyTimeout(&u))
+	ready, cancel := context.WithTimeout(ctx, firstReady+u.buildTime())
 	defer cancel()
 	err = sv.start(ready, set, func(w *worker) error {
 		if err := sendSockets(ready, w.conn, opened); err != nil {

@@ -88,6 +88,8 @@ func testChild() process.Program {
 		os.Exit(3)
 	case "hang":
 		time.Sleep(time.Hour) // the runtime reports a bare select {} as a deadlock
+	case "slow":
+		time.Sleep(control.HelloTimeout + time.Second)
 	case "refuse":
 		c.Parse = func(file string, _ []byte, _ *config.Config) (*config.Config, error) {
 			return nil, config.Errors{{Code: "LB9999", File: file, Line: 1, Column: 1, Message: "this program knows better"}}

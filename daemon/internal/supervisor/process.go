@@ -81,11 +81,9 @@ type worker struct {
 	detail         string
 }
 
-// connect dials the control socket of a worker, and exchanges hello messages. The
-// connection ends when the supervisor does.
+// connect dials the control socket of a worker, and exchanges hello messages. ctx must have a deadline, which for a new
+// worker includes the start of its process. The connection ends when the supervisor does.
 func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, control.HelloReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, control.HelloTimeout)
-	defer cancel()
 	var d net.Dialer
 	u, err := d.DialContext(ctx, "unix", w.socket)
 	if err != nil {

@@ -71,7 +71,7 @@ type Options struct {
 	Stdout *os.File // receives the access log if log.access is "stdout"; defaults to os.Stdout
 
 	// ReadyTimeout limits how long a new worker set may take to become ready, on top of config.BuildTime. The default
-	// is 15 s.
+	// is 15 s. It does not apply to the first set; see firstReady.
 	ReadyTimeout time.Duration
 
 	Host func() listen.Host // defaults to listen.ReadHost
@@ -110,7 +110,12 @@ type Update struct {
 // ErrClosed is returned by calls after Close or Shutdown.
 var ErrClosed = errors.New("the workers are shutting down")
 
-const defaultReady = 15 * time.Second
+const (
+	defaultReady = 15 * time.Second
+	// firstReady takes the place of Options.ReadyTimeout for the first workers. No old workers could serve in their
+	// place, so giving up early would only repeat the start on a host that is already slow.
+	firstReady = time.Minute
+)
 
 // Supervisor runs the workers of this node.
 type Supervisor struct {

@@ -712,3 +712,29 @@ func TestALargeConfigurationExtendsTheTimeOfWorkers(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestTheFirstWorkersMayTakeLongerThanThoseOfAnUpgrade(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	sv := openSupervisor(t, shortDir(t))
+	u := update(1, documentOn(porttest.Free(t)))
+	sv.options.ReadyTimeout = -u.buildTime() // leaves no time at all
+	apply(t, sv, u)
+	if err := sv.Upgrade(t.Context(), ""); err == nil {
+		t.Error("an upgrade has no time limit")
+	}
+}
+
+func TestANewWorkerMayUseAllOfItsTimeBeforeItsHello(t *testing.T) {
+	testenv.SkipIfShort(t)
+	if !inOwnProcess(t) {
+		return
+	}
+	sv, _ := started(t)
+	sv.options.ReadyTimeout = time.Minute
+	t.Setenv("LBD_WORKER_TEST", "slow")
+	if err := sv.Upgrade(t.Context(), ""); err != nil {
+		t.Error(err)
+	}
+}
