@@ -61,8 +61,7 @@ func failSyncs() {
 	}()
 }
 
-// disk is a data_dir of its own file system, in a mount namespace that ends
-// with the test.
+// disk is a mount namespace that ends with the test.
 type disk struct {
 	t    *testing.T
 	tell io.Writer
@@ -73,12 +72,16 @@ type disk struct {
 // afterwards.
 func newDisk(t *testing.T, s *site) *disk {
 	t.Helper()
+	d, data := newMounts(t, s), filepath.Join(s.dir, "data")
+	d.do("mkdir -m 0700 " + data + " && mount -t tmpfs -o size=2m,mode=0700 lbd " + data)
+	return d
+}
+
+// newMounts creates a mount namespace for the processes of the site that start afterwards.
+func newMounts(t *testing.T, s *site) *disk {
+	t.Helper()
 	testenv.Need(t, testenv.Mounts)
 	testenv.NeedPrograms(t, "nsenter", "mount", "umount")
-	data := filepath.Join(s.dir, "data")
-	if err := os.Mkdir(data, 0o700); err != nil {
-		t.Fatal(err)
-	}
 	shell := exec.Command("sh")
 	shell.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
 	shell.Stderr = os.Stderr
@@ -90,7 +93,6 @@ func newDisk(t *testing.T, s *site) *disk {
 	t.Cleanup(func() { in.Close(); shell.Wait() })
 	d := &disk{t, in, bufio.NewReader(out)}
 	s.enter = []string{"nsenter", "-m", "-t", fmt.Sprint(shell.Process.Pid), "--"}
-	d.do("mount -t tmpfs -o size=2m,mode=0700 lbd " + data)
 	return d
 }
 

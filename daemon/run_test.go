@@ -86,6 +86,9 @@ const panicEnv = "LBD_WORKER_TEST_PANIC"
 // without a recover.
 func offered() map[string]l7.Builder {
 	all := map[string]l7.Builder{}
+	if os.Getenv(lookupEnv) != "" {
+		all["lookup"] = lookUp
+	}
 	if os.Getenv(panicEnv) != "" {
 		all["burst"] = func(l7.Settings) (l7.Filter, error) {
 			return l7.Filter{Name: "burst", Request: func(*l7.Session) (*l7.Response, error) { go burst(); return nil, nil }}, nil

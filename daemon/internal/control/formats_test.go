@@ -34,6 +34,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		operation[api.CacheQuery, api.CacheExplanation](OpCached),
 		operation[ServedRequest, bool](OpServed),
 		operation[[][]byte, none](OpTickets),
+		operation[ResolverFiles, none](OpResolver),
 		operation[LogsRequest, none](OpLogs),
 		operation[DrainRequest, none](OpDrain),
 		operation[int, none](OpDescriptor),

@@ -41,6 +41,7 @@ const (
 	OpCached     = "cached"     // explain the cache for a request  api.CacheQuery -> api.CacheExplanation
 	OpServed     = "served"     // recent responses of a backend    ServedRequest -> bool
 	OpTickets    = "tickets"    // keys of session tickets          [][]byte of 32 bytes each
+	OpResolver   = "resolver"   // replace the resolver's files     ResolverFiles
 	OpHeartbeat  = "heartbeat"  // record heartbeats in this array  + fd
 	OpLogs       = "logs"       // replace the logs                 LogsRequest + fds
 	OpTake       = "take"       // receive connections on a socket  + fd
@@ -125,6 +126,18 @@ type Pong struct {
 // LogsRequest is sent with a descriptor for stderr and, if Access is set, one for the access log.
 type LogsRequest struct {
 	Access bool `json:"access"`
+}
+
+// The paths of the resolver's files.
+const (
+	HostsFile      = "/etc/hosts"
+	ResolvConfFile = "/etc/resolv.conf"
+)
+
+// ResolverFiles holds the contents of HostsFile and ResolvConfFile.
+type ResolverFiles struct {
+	Hosts      []byte `json:"hosts"`
+	ResolvConf []byte `json:"resolv_conf"`
 }
 
 // DrainRequest tells a worker to finish its connections and exit. A later request can only shorten the drain.

@@ -231,9 +231,10 @@ func newSupervisor(o Options) (*Supervisor, error) {
 // runAll starts the goroutines of the supervisor.
 func (sv *Supervisor) runAll() {
 	sv.run(sv.runAssign)
-	if !sv.isOneProcess() { // these two watch over what confined workers can read
+	if !sv.isOneProcess() { // these watch over what confined workers can read
 		sv.run(sv.runFolders)
 		sv.run(sv.runRepair)
+		sv.run(sv.runResolver)
 	}
 	sv.run(sv.runSave)
 	sv.run(sv.runTickets)

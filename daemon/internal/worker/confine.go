@@ -15,13 +15,12 @@ import (
 
 // confine restricts this process's file access (Landlock) and system calls (seccomp), before the process reads any
 // traffic. If the host lacks one of the two mechanisms, the other still applies.
-func confine(g Grants) error {
+func confine(g Grants, resolver *savedResolver) error {
 	if len(g.Exec) > 0 {
 		// Mark all descriptors above stderr close-on-exec, so that child programs do not inherit them. lbd's own
 		// already are, but those inherited from a shell may not be.
 		_ = unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)
 	}
-	resolver := saveResolver(hostsFile, resolverFile)
 	abi, err := landlockABI()
 	if err == nil {
 		err = restrictFiles(abi, g)

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
 // needLandlock returns the version of the ABI.
@@ -35,7 +37,7 @@ func mustRestrict(t *testing.T, err error) {
 func TestAWorkerOpensOnlyPublicFilesOfTheSystem(t *testing.T) {
 	needLandlock(t)
 	for name, restrict := range map[string]func() error{
-		"this kernel":   func() error { return confine(Grants{}) },
+		"this kernel":   func() error { return confine(Grants{}, saveResolver(hostsFile, resolverFile)) },
 		"the first ABI": func() error { return restrictFiles(1, Grants{}) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -109,7 +111,8 @@ func TestAWorkerResolvesNamesAfterItHasLostTheFilesOfTheResolver(t *testing.T) {
 		w.WriteMsg(reply)
 	}))
 	saved := saveResolver(hosts, config)
-	_, saved.config.Port, _ = net.SplitHostPort(socket.LocalAddr().String())
+	_, port, _ := net.SplitHostPort(socket.LocalAddr().String())
+	saved.current().config.Port = port
 	mustRestrict(t, restrictFiles(abi, Grants{}))
 
 	resolver := net.Resolver{PreferGo: true, Dial: saved.dial}
@@ -117,5 +120,10 @@ func TestAWorkerResolvesNamesAfterItHasLostTheFilesOfTheResolver(t *testing.T) {
 		if got, err := resolver.LookupHost(t.Context(), name); !slices.Equal(got, want) {
 			t.Errorf("%s: got %v, %v; want %v", name, got, err, want)
 		}
+	}
+	saved.use(control.ResolverFiles{ResolvConf: []byte("search test\n")})
+	saved.current().config.Port = port
+	if got, err := resolver.LookupHost(t.Context(), "collector.b"); len(got) != 1 {
+		t.Errorf("with another search domain: got %v, %v", got, err)
 	}
 }

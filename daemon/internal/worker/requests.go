@@ -114,6 +114,8 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		return nil, nil, decodeAndRun(m, func(s state.State) error { p.server.SetState(s); return nil })
 	case control.OpTickets:
 		return nil, nil, decodeAndRun(m, p.setTickets)
+	case control.OpResolver:
+		return nil, nil, decodeAndRun(m, p.setResolverFiles)
 	case control.OpHeartbeat:
 		return nil, nil, p.mapHeartbeat(m.Fds)
 	case control.OpLogs:
@@ -397,6 +399,13 @@ func (p *process) logs(r control.LogsRequest, fds []int) error {
 	}
 	if err := unix.Dup3(fds[1], control.FDAccess, unix.O_CLOEXEC); err != nil {
 		return fmt.Errorf("move the access log: %w", err)
+	}
+	return nil
+}
+
+func (p *process) setResolverFiles(files control.ResolverFiles) error {
+	if p.resolver != nil {
+		p.resolver.use(files)
 	}
 	return nil
 }

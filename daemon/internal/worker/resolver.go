@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net"
@@ -8,36 +9,59 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"github.com/miekg/dns"
+
+	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
 const (
-	hostsFile    = "/etc/hosts"
-	resolverFile = "/etc/resolv.conf"
+	hostsFile    = control.HostsFile
+	resolverFile = control.ResolvConfFile
 )
 
-// savedResolver holds the contents that hostsFile and resolverFile had when the worker started.
+// savedResolver looks names up with copies of hostsFile and resolverFile. The worker reads the first copies at its
+// start, and the supervisor sends new ones when the files change.
 //
 // A Landlock rule is tied to an inode, so a worker loses access to a file when an editor or a DHCP client replaces it.
 // Package net would then treat the file as empty. A rule for all of /etc would avoid that, but would expose lbd's
 // configuration.
 type savedResolver struct {
-	paths  []string
+	paths []string
+	// settings parses the copies at the first lookup. Most workers never need them, and a hosts file can be large.
+	settings atomic.Pointer[func() *resolverSettings]
+}
+
+type resolverSettings struct {
 	hosts  map[string][]netip.Addr // by canonical name
 	config *dns.ClientConfig
 }
 
 func saveResolver(hostsPath, configPath string) *savedResolver {
-	r := &savedResolver{paths: []string{hostsPath, configPath}, hosts: map[string][]netip.Addr{}, config: &dns.ClientConfig{Port: "53"}}
-	if c, err := dns.ClientConfigFromFile(configPath); err == nil {
+	r := &savedResolver{paths: []string{hostsPath, configPath}}
+	hosts, _ := os.ReadFile(hostsPath) // a container may lack either file
+	config, _ := os.ReadFile(configPath)
+	r.use(control.ResolverFiles{Hosts: hosts, ResolvConf: config})
+	return r
+}
+
+func (r *savedResolver) use(files control.ResolverFiles) {
+	r.settings.Store(new(sync.OnceValue(func() *resolverSettings { return parseResolverFiles(files) })))
+}
+
+func (r *savedResolver) current() *resolverSettings { return (*r.settings.Load())() }
+
+func parseResolverFiles(files control.ResolverFiles) *resolverSettings {
+	r := &resolverSettings{hosts: map[string][]netip.Addr{}, config: &dns.ClientConfig{Port: "53"}}
+	if c, err := dns.ClientConfigFromReader(bytes.NewReader(files.ResolvConf)); err == nil {
 		r.config = c
 	}
 	if len(r.config.Servers) == 0 {
 		r.config.Servers = []string{"127.0.0.1"} // the default of resolv.conf(5)
 	}
-	text, _ := os.ReadFile(hostsPath) // a container may have none
-	for line := range strings.Lines(string(text)) {
+	for line := range strings.Lines(string(files.Hosts)) {
 		line, _, _ = strings.Cut(line, "#")
 		fields := strings.Fields(line)
 		for i := 1; i < len(fields); i++ {
@@ -64,7 +88,7 @@ func (r *savedResolver) dial(ctx context.Context, network, server string) (net.C
 		c := dns.Conn{Conn: own}
 		if query, err := c.ReadMsg(); err == nil && len(query.Question) == 1 {
 			// If the write fails, package net gets no reply and reports the lookup as failed.
-			_ = c.WriteMsg(r.resolve(ctx, network, query))
+			_ = c.WriteMsg(r.current().resolve(ctx, network, query))
 		}
 	}()
 	return client, nil
@@ -80,7 +104,7 @@ func isDenied(path string) bool {
 
 // resolve answers a DNS query. It first looks for the name in the saved hosts file. If the name is not there, it asks
 // the name servers from the saved resolv.conf, using that file's search domains.
-func (r *savedResolver) resolve(ctx context.Context, network string, query *dns.Msg) *dns.Msg {
+func (r *resolverSettings) resolve(ctx context.Context, network string, query *dns.Msg) *dns.Msg {
 	q, reply := query.Question[0], new(dns.Msg).SetReply(query)
 	reply.RecursionAvailable = true
 	if addresses, listed := r.hosts[dns.CanonicalName(q.Name)]; listed {
@@ -107,7 +131,7 @@ func (r *savedResolver) resolve(ctx context.Context, network string, query *dns.
 }
 
 // exchange returns the reply of the first server that works.
-func (r *savedResolver) exchange(ctx context.Context, network string, query *dns.Msg) *dns.Msg {
+func (r *resolverSettings) exchange(ctx context.Context, network string, query *dns.Msg) *dns.Msg {
 	client := dns.Client{Net: network}
 	for _, server := range r.config.Servers {
 		reply, _, err := client.ExchangeContext(ctx, query, net.JoinHostPort(server, r.config.Port))

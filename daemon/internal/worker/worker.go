@@ -131,6 +131,7 @@ type process struct {
 	ended   chan struct{} // closed when the server's Run has returned
 
 	inProcess *control.InProcess // nil unless the worker shares the supervisor's process
+	resolver  *savedResolver     // nil if it does
 
 	preparing sync.Mutex // one configuration is built at a time
 	profiling sync.Mutex // one profile is recorded at a time
@@ -193,7 +194,8 @@ func (pr Program) Main(args []string) int {
 	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders)
 	// The kernel or an old systemd unit file may not allow Landlock or seccomp. The worker runs anyway, and the status
 	// shows the error.
-	if err := confine(pr.Grants); err != nil {
+	resolver := saveResolver(hostsFile, resolverFile)
+	if err := confine(pr.Grants, resolver); err != nil {
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()
@@ -212,6 +214,7 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
+	p.resolver = resolver
 	socket, err := controlListener()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
