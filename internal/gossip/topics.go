@@ -19,6 +19,7 @@ var (
 	VIPs         = declare(Spec{Name: "vips"})                        // node: the VIPs that the member serves
 	Neighbours   = declare(Spec{Name: "neighbours"})                  // node: the VIPs for which the member replies to ARP
 	PeerAddress  = declare(Spec{Name: "cache"})                       // node: the address of the member's shared cache and limits
+	Addresses    = declare(Spec{Name: "addresses", Lazy: true})       // node: the member's own addresses, which no ban may hit
 	Primaries    = declare(Spec{Name: "primaries", Compressed: true}) // plan: the primary of each database
 	Readiness    = declare(Spec{Name: "readiness"})                   // readiness: faults and their confirmations
 	Store        = declare(Spec{Name: "store"})                       // etcdmember: the state of the node's etcd member

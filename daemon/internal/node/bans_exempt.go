@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/ban"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
@@ -77,17 +78,12 @@ type banView struct {
 
 // followBans updates n.banned. Called by the loop in Node.Run.
 func (n *Node) followBans() {
-	nodes := append(slices.Clone(n.addresses.list), n.booted.Node.Address)
-	if n.opts.Cluster != nil {
-		for _, p := range n.opts.Cluster.Peers() {
-			nodes = append(nodes, p.Address)
-		}
-	}
-	nodes = slices.DeleteFunc(nodes, func(a netip.Addr) bool { return !a.IsValid() })
+	nodes := n.nodeAddresses()
 	v, r := &n.banned, &n.running
 	if v.config != r.config || v.files != r.filesDigest || !slices.Equal(v.nodes, nodes) {
 		c, files := r.config, r.contents
 		n.bans.SetRules(&c.Protect)
+		n.publishAddresses()
 		*v = banView{
 			config: c, files: r.filesDigest, nodes: nodes,
 			exemptions: sync.OnceValue(func() *exemptions { return newExemptions(c, files, nodes) }),
@@ -96,6 +92,42 @@ func (n *Node) followBans() {
 	if s := n.bans.State(); s != v.state {
 		v.state = s
 		v.all, v.active = activeBans(s.Bans, v.exemptions)
+	}
+}
+
+// addressesTopic carries the addresses of each node's interfaces. A node may reach its peers or their VIPs from any of
+// them, not only from node.address.
+var addressesTopic = gossip.Topic[[]netip.Addr]{Spec: gossip.Addresses}
+
+// maxPublishedAddresses bounds the addresses of one node in addressesTopic.
+const maxPublishedAddresses = 128
+
+// nodeAddresses returns the addresses of all nodes, including this one.
+func (n *Node) nodeAddresses() []netip.Addr {
+	all := append(slices.Clone(n.addresses.list), n.booted.Node.Address)
+	if n.opts.Cluster != nil {
+		for _, p := range n.opts.Cluster.Peers() {
+			all = append(all, p.Address)
+		}
+		for _, m := range addressesTopic.ReadCached(n.opts.Cluster, &n.observed.hosts) {
+			if m.Member != n.booted.Node.Name {
+				all = append(all, m.Value[:min(len(m.Value), maxPublishedAddresses)]...)
+			}
+		}
+	}
+	return slices.DeleteFunc(all, func(a netip.Addr) bool { return !a.IsValid() })
+}
+
+// publishAddresses omits link-local addresses, of which a host gains and loses one with each of its containers.
+func (n *Node) publishAddresses() {
+	if n.opts.Cluster == nil {
+		return
+	}
+	own := slices.DeleteFunc(slices.Clone(n.addresses.list), netip.Addr.IsLinkLocalUnicast)
+	slices.SortFunc(own, netip.Addr.Compare)
+	own = slices.Compact(own)
+	if err := addressesTopic.Publish(n.opts.Cluster, own[:min(len(own), maxPublishedAddresses)]); err != nil {
+		n.log.Warn("other nodes may ban the addresses of this node", "err", err)
 	}
 }
 

@@ -464,7 +464,7 @@ func (c *fakeCluster) Publish(part string, body []byte, lazy bool) error {
 		return nil // there is nothing to withdraw
 	}
 	covered := func(prefix string) bool { return strings.HasPrefix(part, prefix) } // by other tests
-	if !slices.ContainsFunc([]string{"flows/", vipsTopic.Name, "needs", "purge", "canar", "overrides"}, covered) {
+	if !slices.ContainsFunc([]string{"flows/", vipsTopic.Name, addressesTopic.Name, "needs", "purge", "canar", "overrides"}, covered) {
 		c.diary.add("cluster: %s %s", part, digestsOfParts.ReplaceAll(body, nil))
 	}
 	return c.Member.Publish(part, body, lazy)

@@ -15,6 +15,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		gossiptest.Format(statusTopic),
 		gossiptest.Format(neighboursTopic),
 		gossiptest.Format(cacheTopic),
+		gossiptest.Format(addressesTopic),
 		gossiptest.Format(vipsTopic),
 		gossiptest.Format(primariesTopic),
 		golden.JSON[plan.Primaries]("data-"+primariesFile),

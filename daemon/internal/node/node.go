@@ -183,6 +183,7 @@ type observed struct {
 	vips       gossip.Cache[[]steering.VIP]
 	neighbours gossip.Cache[plan.Neighbour]
 	addresses  gossip.Cache[netip.AddrPort]
+	hosts      gossip.Cache[[]netip.Addr]
 	statuses   gossip.Cache[ConfigStatus]
 }
 
