@@ -43,7 +43,9 @@ func (d *daemon) giveUpVote(ctx context.Context) {
 	if d.quorum == nil {
 		return
 	}
-	if err := d.quorum.Stop(ctx); err != nil {
-		d.log.Warn("edits may fail until this node is back", "err", err)
-	}
+	d.stopStep("leave the store", voteTimeout, func() {
+		if err := d.quorum.Stop(ctx); err != nil {
+			d.log.Warn("edits may fail until this node is back", "err", err)
+		}
+	})
 }

@@ -284,21 +284,24 @@ func (d *daemon) serve() (next *successor, err error) {
 	if signalled && !d.workersStay {
 		err = d.drainAndStop(func() {
 			stopNode()
-			if err := <-ended; err != nil { // the signal came during the start
-				d.log.Debug("stop the node", "err", err)
-			}
+			d.stopStep("stop the node", nodeStopTimeout, func() { <-d.node.Stopped() })
 			d.handover.confirm() // from here on, the previous binary must not be restored
 		})
 	}
 	cancel()
-	d.awaitParts()
-	if signalled && !d.workersStay {
+	if !signalled {
+		d.awaitParts()
+		d.close()
+		return next, err
+	}
+	d.stopStep("save the state", partsStopTimeout, d.awaitParts)
+	if !d.workersStay {
 		// No worker is left, so stop answering ARP and neighbour discovery for the VIPs. An error can be ignored,
 		// because the next start resets the list of VIPs to answer for.
 		_ = d.replyFor(nil)
 	}
-	d.close()
-	return next, err
+	d.stopStep("release the resources", partsStopTimeout, d.close)
+	return nil, err
 }
 
 // awaitParts stops accepting commands, and waits for all parts to finish. Their context has already ended.

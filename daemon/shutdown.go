@@ -84,6 +84,29 @@ func (d *daemon) drainAndStop(stopNode func()) error {
 	return errors.Join(append(errs, d.supervisor.Shutdown(ctx))...)
 }
 
+// These timeouts bound the steps of a stop that may wait for the disk.
+const (
+	nodeStopTimeout  = 2 * time.Minute  // long enough for a start that is still waiting for its workers
+	voteTimeout      = 40 * time.Second // the store takes up to 20 s to move the vote, and 10 s to end its process
+	partsStopTimeout = 15 * time.Second
+)
+
+// stopStep runs one step of a stop, and abandons it after the timeout. A write to a disk cannot be cancelled, and a
+// hanging one must not keep the later steps from ending the workers and closing the ports. It is safe to exit during
+// a write, because the files in data_dir are made to survive a crash.
+func (d *daemon) stopStep(what string, timeout time.Duration, step func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		step()
+	}()
+	select {
+	case <-done:
+	case <-time.After(timeout):
+		d.log.Error("the stop continues without a step that hangs", "step", what, "after", timeout, "fix", "check the disk of node.data_dir")
+	}
+}
+
 // leaveTimeout bounds the announcement to peers that this node leaves.
 const leaveTimeout = 2 * time.Second
 

@@ -278,6 +278,9 @@ func cause(err error, c *config.Config) error {
 // Serving returns a channel that is closed once the first configuration serves.
 func (n *Node) Serving() <-chan struct{} { return n.serving }
 
+// Stopped returns a channel that is closed once the loop has ended. Run returns later, after its last writes to data_dir.
+func (n *Node) Stopped() <-chan struct{} { return n.stopped }
+
 // Run applies the loaded configuration, then serves requests until ctx ends. The workers keep serving after Run has
 // returned. Run returns an error only if the first configuration cannot be applied.
 func (n *Node) Run(ctx context.Context) error {

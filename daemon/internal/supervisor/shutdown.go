@@ -3,6 +3,7 @@ package supervisor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"time"
@@ -15,7 +16,10 @@ import (
 // Shutdown drains all workers until ctx ends or the configured drain timeout passes. Shutdown then kills any remaining
 // workers, and closes all sockets. If ctx has already ended, Shutdown does not even wait for a change in progress.
 func (sv *Supervisor) Shutdown(ctx context.Context) error {
-	err := sv.beginChange(ctx)
+	// Wait as long as new workers may take. A change that takes longer is probably writing to a disk that hangs.
+	patience, cancel := context.WithTimeout(ctx, sv.options.ReadyTimeout+sv.launchSettings().StartTime+sv.BuildTime())
+	defer cancel()
+	err := sv.beginChange(patience)
 	if errors.Is(err, ErrClosed) {
 		return err
 	}
@@ -39,12 +43,27 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	sv.drain(leaving, timeout, 0)
 	sv.closeSockets()
 	sv.await(ctx, leaving, timeout+sv.exitTime())
-	sv.releaseAll()
-	_ = os.Remove(sv.totalsPath())
-	return nil
+	released := make(chan struct{})
+	go func() {
+		defer close(released)
+		for _, w := range leaving {
+			<-w.handled
+		}
+		sv.releaseAll()
+		_ = os.Remove(sv.totalsPath())
+	}()
+	select {
+	case <-released:
+		return nil
+	case <-time.After(killTimeout):
+		return fmt.Errorf("the workers were killed, but have not ended within %v; check the disks that they use", killTimeout)
+	}
 }
 
-// await waits for all workers to exit, and kills those that remain after the timeout.
+// killTimeout limits the wait for killed workers. SIGKILL ends even a suspended process, but not one that waits for a disk.
+const killTimeout = 10 * time.Second
+
+// await waits for the workers to exit. After the timeout, it kills them.
 func (sv *Supervisor) await(ctx context.Context, workers []*worker, timeout time.Duration) {
 	over := time.After(timeout)
 	for _, w := range workers {
@@ -57,10 +76,7 @@ func (sv *Supervisor) await(ctx context.Context, workers []*worker, timeout time
 		for _, w := range workers {
 			w.signal(unix.SIGKILL)
 		}
-		break
-	}
-	for _, w := range workers {
-		<-w.handled // does not block for long: SIGKILL ends even a suspended process
+		return
 	}
 }
 

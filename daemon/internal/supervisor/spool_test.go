@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"runtime"
@@ -12,7 +13,6 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// A tracer stands in for a hanging disk: it keeps one thread of the dead worker, and so all its sockets, in the kernel.
 func TestADeadWorkerThatCannotExitIsReplaced(t *testing.T) {
 	testenv.SkipIfShort(t)
 	if !inOwnProcess(t) {
@@ -24,23 +24,47 @@ func TestADeadWorkerThatCannotExitIsReplaced(t *testing.T) {
 	if isExiting(pid) {
 		t.Fatal("a running worker counts as exiting")
 	}
+	defer preventExit(t, pid)()
+	unix.Kill(pid, unix.SIGKILL)
+	until(t, "the worker is replaced", func() bool {
+		w := sv.Workers()[0]
+		return isReady(w) && w.PID != pid
+	})
+}
+
+func TestAShutdownDoesNotWaitForeverForAWorkerThatCannotExit(t *testing.T) {
+	testenv.SkipIfShort(t)
+	if !inOwnProcess(t) {
+		return
+	}
+	needRoot(t)
+	sv, _ := started(t)
+	defer preventExit(t, sv.Workers()[0].PID)()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // skips the drain
+	ended := make(chan error, 1)
+	go func() { ended <- sv.Shutdown(ctx) }()
+	until(t, "Shutdown has returned", func() bool { return len(ended) > 0 })
+	if err := <-ended; err == nil {
+		t.Error("Shutdown reports no error")
+	}
+}
+
+// preventExit lets a tracer stand in for a hanging disk. The tracer keeps one thread of the dead process, and so all its
+// sockets, in the kernel.
+func preventExit(t *testing.T, pid int) (release func()) {
 	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
 	thread := pid
 	for i := 0; thread == pid; i++ {
 		thread, _ = strconv.Atoi(threads[i].Name())
 	}
 	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
 	if _, _, err := unix.Syscall6(unix.SYS_PTRACE, unix.PTRACE_SEIZE, uintptr(thread), 0, unix.PTRACE_O_TRACEEXIT, 0, 0); err != 0 {
 		t.Fatal(err)
 	}
-	defer func() {
+	return func() {
+		defer runtime.UnlockOSThread()
 		unix.PtraceDetach(thread)
 		unix.Wait4(thread, nil, unix.WALL, nil)
-	}()
-	unix.Kill(pid, unix.SIGKILL)
-	until(t, "the worker is replaced", func() bool {
-		w := sv.Workers()[0]
-		return isReady(w) && w.PID != pid
-	})
+	}
 }
