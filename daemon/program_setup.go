@@ -156,7 +156,6 @@ func (p *program) originOf(file string) node.Origin {
 	}
 	if p.compiled != nil {
 		o.Compiled, o.PoolsError = p.compiled.Text, p.pools.lastError
-		o.HasCheck = func(name string) bool { return p.check(name) != nil }
 	}
 	return o
 }

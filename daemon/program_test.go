@@ -152,10 +152,14 @@ func testProgram(build string, backends []string) Program {
 		if _, err := os.Stat("moved-pool"); err == nil {
 			return set(map[string]config.Pool{"app": {Backends: []config.Backend{{Address: backends[1]}}}})
 		}
-		return set(map[string]config.Pool{"app": {
+		all := map[string]config.Pool{"app": {
 			Check:    &config.Check{Func: check, Fall: 1, Rise: 1},
 			Backends: []config.Backend{{Address: backends[0]}, {Address: backends[1]}},
-		}})
+		}}
+		if _, err := os.Stat("extra-pool"); err == nil { // Config.Pools lacks this pool, and so its check
+			all["extra"] = all["app"]
+		}
+		return set(all)
 	}
 	return Program{Read: []string{"public"}, Write: []string{"state"}, Pools: pools, Config: &config.Config{
 		Workers: config.WorkerSettings{Threads: 2}, Fastpath: config.FastpathSettings{Mode: "off"}, Log: config.LogSettings{Access: "off"},
@@ -477,6 +481,29 @@ func TestAProgramKeepsItsPoolsIfTheirSourceFailsInAnUpgrade(t *testing.T) {
 	s.until("the problem is gone", func() bool { return !strings.Contains(s.problems(), "the last pools stay in use") })
 }
 
+func TestBackendsKeepTheirHealthWhileOnlyAFailedPoolsHasTheirCheck(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newProgramSite(t)
+	s.touch("extra-pool")
+	s.run("first")
+	explain := func(backend int) string {
+		return fetchText(s.admin(), "http://lbd/v1/backends/explain?id=extra/"+s.pool[backend])
+	}
+	s.until("the check has run", func() bool { return strings.Contains(explain(0), "passed") && strings.Contains(explain(1), "lags") })
+	s.touch("no-inventory")
+	s.expect(s.upgradeTo("first"), "the inventory is away")
+	for backend, state := range []string{"up", "down"} {
+		s.until("the check is missing", func() bool { return strings.Contains(explain(backend), "has no check") })
+		s.until("the backend is "+state, func() bool {
+			all, _ := s.client.Backends(t.Context())
+			return slices.ContainsFunc(all, func(b admin.Backend) bool { return b.ID == "extra/"+s.pool[backend] && b.State == state })
+		})
+	}
+	s.expect(s.problems(), "which keeps its state")
+	os.Remove(filepath.Join(s.dir, "no-inventory"))
+	s.until("the check runs again", func() bool { return !strings.Contains(s.problems(), "which keeps its state") })
+}
+
 func TestAProgramKeepsItsWorkerIfItsPoolsChangeDuringAFailedUpgrade(t *testing.T) {
 	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
@@ -497,7 +524,9 @@ func (s programSite) touch(name string) {
 func TestHealthChecksGoOnWhileTheNextProgramStarts(t *testing.T) {
 	testenv.SkipIfShort(t)
 	s := newProgramSite(t)
+	s.touch("extra-pool")
 	s.run("first")
+	os.Remove(filepath.Join(s.dir, "extra-pool")) // the next program lacks one of the checks
 	if err := s.client.Upgrade(t.Context(), admin.UpgradeRequest{Binary: s.binary("waits")}, api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}

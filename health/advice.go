@@ -37,8 +37,11 @@ func (t Target) withRequest(err error) error {
 // wrongly. For other failures, the result is "".
 func (t Target) fixFor(err error) string {
 	var response statusError
+	var refused refusedError
 	isSocket := strings.HasPrefix(t.address(), "unix:")
 	switch {
+	case errors.As(err, &refused) && errors.Is(refused.error, errNoCheck):
+		return "the check resumes when Program.Pools sets the pool again"
 	case isSocket && errors.Is(err, syscall.EACCES):
 		return "add the user of the workers to the socket's group, as in `usermod -aG www-data lbd`, " +
 			"then run `lbctl upgrade`; a container needs --group-add"

@@ -6,7 +6,11 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
+
+var errNoCheck = errors.New("this program has no check")
 
 // ownChecks runs the custom checks of Options.Func. It allows only one call per backend at a time, so goroutines do
 // not pile up if a check ignores its context and hangs.
@@ -16,13 +20,17 @@ type ownChecks struct {
 }
 
 func (o *ownChecks) probe(ctx context.Context, t Target) (detail string, err error) {
+	check := o.byName(t.Check.Func)
+	if check == nil { // the configuration was made by an earlier process, so this says nothing about the backend
+		return "", refusedError{fmt.Errorf("%w %q", errNoCheck, t.Check.Func), api.NotProbed}
+	}
 	_, busy := o.running.LoadOrStore(t.ID, true)
 	if busy {
 		return "", errors.New("the previous call of the check has not returned")
 	}
 	result := make(chan error, 1)
 	go func() {
-		err := o.call(ctx, t)
+		err := callCheck(ctx, check, t.address())
 		o.running.Delete(t.ID)
 		result <- err
 	}()
@@ -34,9 +42,9 @@ func (o *ownChecks) probe(ctx context.Context, t Target) (detail string, err err
 	}
 }
 
-// call runs the check, and reduces any error to one short line, because the text is shown in tables and sent to other
+// callCheck runs the check, and reduces any error to one short line, because the text is shown in tables and sent to other
 // nodes.
-func (o *ownChecks) call(ctx context.Context, t Target) (err error) {
+func callCheck(ctx context.Context, check func(context.Context, string) error, address string) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
 			err = fmt.Errorf("panic: %v", v)
@@ -45,9 +53,5 @@ func (o *ownChecks) call(ctx context.Context, t Target) (err error) {
 			err = fmt.Errorf("%.200s", strings.Join(strings.Fields(fmt.Sprint(err)), " "))
 		}
 	}()
-	check := o.byName(t.Check.Func)
-	if check == nil {
-		return fmt.Errorf("this program has no check %q", t.Check.Func)
-	}
-	return check(ctx, t.address())
+	return check(ctx, address)
 }

@@ -64,7 +64,7 @@ const (
 	Full                          // the server reports that it is at a limit
 	Silent                        // it accepts the connection, but does not respond in time
 	Backlogged                    // the probe's connect timed out, but the server still responds to requests
-	NotProbed                     // this node lacks a port, a descriptor or memory for the probe
+	NotProbed                     // this node lacks a port, a descriptor, memory or the program's function for the probe
 )
 
 // HealthReport is the state of a backend that has a health check.

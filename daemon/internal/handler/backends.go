@@ -349,7 +349,7 @@ func probeProblems(reports []api.HealthReport) []api.Problem {
 	for _, r := range reports {
 		if !r.ByPeers && len(r.Last) > 0 && r.Last[0].Refusal == api.NotProbed {
 			return []api.Problem{{Subject: "host", Text: fmt.Sprintf("cannot check %s, which keeps its state: %s", r.ID, r.Detail()),
-				Do: "check the free ports (ss -s), file descriptors and memory of this node"}}
+				Do: cmp.Or(r.Last[0].Fix, "check the free ports (ss -s), file descriptors and memory of this node")}}
 		}
 	}
 	return nil

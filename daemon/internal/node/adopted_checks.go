@@ -1,7 +1,6 @@
 package node
 
 import (
-	"slices"
 	"sync"
 	"time"
 
@@ -41,7 +40,7 @@ func (n *Node) checkForAdopted() (stop func()) {
 }
 
 // adoptedConfig returns the compiled configuration of the adopted workers, with their discovered backends. It returns
-// nil after boot, and if this build cannot run all of the checks.
+// nil after boot. If this build lacks the function of a check, those backends keep their health.
 func (n *Node) adoptedConfig() *config.Config {
 	select {
 	case <-n.serving:
@@ -54,10 +53,7 @@ func (n *Node) adoptedConfig() *config.Config {
 	}
 	// Use the saved text, because the workers' own lacks the credentials of the checks.
 	c, err := config.Parse(n.opts.State.LastText(), config.Options{File: origin.File})
-	lacksCheck := func(p *config.Pool) bool {
-		return p.Check != nil && p.Check.Func != "" && !origin.HasCheck(p.Check.Func)
-	}
-	if err != nil || len(c.Pools) == 0 || slices.ContainsFunc(c.Pools, lacksCheck) {
+	if err != nil || len(c.Pools) == 0 {
 		return nil
 	}
 	var cache discovered.Cache

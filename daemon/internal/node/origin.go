@@ -21,8 +21,6 @@ type Origin struct {
 	Compiled []byte
 	// PoolsError, if set, returns why the program currently fails to supply its pools.
 	PoolsError func() error
-	// HasCheck reports whether the program has the check with this name. It is set together with Compiled.
-	HasCheck func(name string) bool
 
 	// The following functions validate the configuration. Each field may be nil.
 	Filters   map[string]func(config.Node) error
