@@ -185,15 +185,31 @@ func reap(pid int) string {
 // isExiting reports whether a process has been killed or has begun to exit. While one of its threads waits for a hanging
 // disk, it keeps its sockets, and nobody is told of its end.
 func isExiting(pid int) bool {
-	const state, flags, pending = 3, 9, 31               // the numbers of fields in proc_pid_stat(5)
+	const flags, pending = 9, 31                         // the numbers of fields in proc_pid_stat(5)
 	const exiting, killed = 0x4, 1 << (unix.SIGKILL - 1) // PF_EXITING, and a bit in the set of signals
-	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	stat := readStat(pid)
 	has := func(field int, bit uint64) bool {
-		bits, _ := strconv.ParseUint(fields[field-state], 10, 64)
+		bits, _ := strconv.ParseUint(stat.field(field), 10, 64)
 		return bits&bit != 0
 	}
-	return len(fields) > pending-state && (has(flags, exiting) || has(pending, uint64(killed)))
+	return has(flags, exiting) || has(pending, uint64(killed))
+}
+
+// processStat holds the fields of /proc/PID/stat that follow the name. It is empty if /proc does not show the process.
+type processStat []string
+
+func readStat(pid int) processStat {
+	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	return strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:])) // the name may contain any byte
+}
+
+// field returns the field with this number in proc_pid_stat(5), or "".
+func (s processStat) field(number int) string {
+	const first = 3 // the state
+	if number-first >= len(s) {
+		return ""
+	}
+	return s[number-first]
 }
 
 func (w *worker) gone() bool {

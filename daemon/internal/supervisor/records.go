@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -77,14 +76,13 @@ func newRecord(w *worker) workerRecord {
 // processes with the same pid, and the process cannot change them. The result is "" if there is no such process, or if
 // /proc hides the process.
 func startOf(pid int) string {
-	const startField = 19 // index of starttime in proc_pid_stat(5), counting from the state field
-	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // skip the name, which may contain any byte
-	if len(fields) <= startField {
+	const startTime = 22 // the number of the field in proc_pid_stat(5)
+	start := readStat(pid).field(startTime)
+	if start == "" {
 		return ""
 	}
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return fmt.Sprintf("%s %s", bytes.TrimSpace(boot), fields[startField])
+	return fmt.Sprintf("%s %s", bytes.TrimSpace(boot), start)
 }
 
 // recordOf returns the record that belongs to a control socket. If there is no record, the result's PID is 0.
