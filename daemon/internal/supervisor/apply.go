@@ -38,9 +38,8 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 	if !u.Rehearsal {
 		sv.nextBuffers.Store(buffersBodies(&u))
 		defer sv.nextBuffers.Store(false)
-		sv.grantFolders(ctx, &u, last)
+		sv.grantAccess(ctx, &u, last)
 		defer sv.forgetNextFolders()
-		sv.grantSpools(ctx, &u, last)
 	}
 	undo, err := sv.adjust(u.Config)
 	if err != nil {

@@ -21,30 +21,30 @@ func CheckFolders(c *config.Config) []folders.Problem {
 	return folders.Check(c, as)
 }
 
-// grantFolders lets the workers read the folders that u adds. It cannot fail, because a bad folder must cost only its
-// own route. An update that adds no folder and no secret does not touch the file system.
-func (sv *Supervisor) grantFolders(ctx context.Context, u, last *Update) {
-	var before folders.Policy
-	if last != nil {
-		before = folders.NewPolicy(last.Config)
-	}
+// grantAccess replaces the workers if they lack a folder or a spool that u needs. It cannot fail, because a bad folder
+// must cost only its own route.
+func (sv *Supervisor) grantAccess(ctx context.Context, u, last *Update) {
 	wanted := folders.NewPolicy(u.Config)
 	sv.mu.Lock()
 	sv.nextFolders = wanted
 	set, getsNewWorkers := sv.current, sv.current == nil || sv.mustReplace(u)
 	sv.mu.Unlock()
-	if before.Includes(wanted) {
+	// Replacements start with the previous configuration, which is unknown for some adopted workers.
+	if getsNewWorkers || last == nil {
 		return
 	}
-	// Replacements start with the previous configuration, which is unknown for some adopted workers.
-	if getsNewWorkers || last == nil || sv.isOneProcess() {
-		return
+	if sv.lacksSpool(set, u) || sv.lacksFolders(set, folders.NewPolicy(last.Config), wanted) {
+		sv.replaceForAccess(ctx, set)
+	}
+}
+
+// lacksFolders does not touch the file system unless the wanted policy adds a folder or a secret.
+func (sv *Supervisor) lacksFolders(set *workerSet, before, wanted folders.Policy) bool {
+	if sv.isOneProcess() || before.Includes(wanted) {
+		return false
 	}
 	grant := wanted.Grant()
-	if !slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Trees) }) {
-		return
-	}
-	sv.replaceForAccess(ctx, set)
+	return slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Trees) })
 }
 
 func (sv *Supervisor) replaceForAccess(ctx context.Context, set *workerSet) {

@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"context"
 	"errors"
 	"os"
 	"slices"
@@ -22,17 +21,9 @@ func buffersBodies(u *Update) bool {
 	return u != nil && u.Config != nil && slices.ContainsFunc(u.Config.Pools, func(p *config.Pool) bool { return p.Buffer })
 }
 
-// grantSpools replaces workers that were started without a file, if u needs one.
-func (sv *Supervisor) grantSpools(ctx context.Context, u, last *Update) {
-	sv.mu.Lock()
-	set, getsNewWorkers := sv.current, sv.current == nil || sv.mustReplace(u)
-	sv.mu.Unlock()
-	if !buffersBodies(u) || getsNewWorkers || last == nil {
-		return
-	}
-	if slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !w.record.Buffers }) {
-		sv.replaceForAccess(ctx, set)
-	}
+// lacksSpool reports whether u needs a file, and a worker was started without one.
+func (sv *Supervisor) lacksSpool(set *workerSet, u *Update) bool {
+	return buffersBodies(u) && slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !w.record.Buffers })
 }
 
 // newSpool returns the file for a new worker, and whether the worker needs one. If the file cannot be created, the
