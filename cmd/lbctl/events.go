@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -18,44 +19,36 @@ func (c *ctl) events() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "events", Short: "List events, such as problems, ejections, drains and reloads, with their reasons", Args: cobra.NoArgs,
 	}
-	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print the new events of this node until interrupted")
+	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print new events until interrupted")
 	cmd.Flags().IntVarP(&last, "last", "n", 50, "number of past events to print")
 	cmd.Flags().BoolVar(&all, "all", false, "include epoch events, which follow each change of cluster membership")
-	isHidden := func(e terms.Event) bool { return !all && api.IsRoutine(e) }
+	shown := func(list []terms.Event, most int) []terms.Event {
+		list = slices.DeleteFunc(list, func(e terms.Event) bool { return !all && api.IsRoutine(e) })
+		return list[max(0, len(list)-max(most, 0)):]
+	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		ctx, cancel := withTimeout(cmd)
-		defer cancel()
-		from := c.view()
-		if watch {
-			from = c.client()
-		}
-		list, err := from.Events(ctx, 0)
-		if err != nil {
-			return err
-		}
-		after := uint64(0)
-		if len(list) > 0 {
-			after = list[len(list)-1].Seq
-		}
-		list = slices.DeleteFunc(list, isHidden)
-		list = list[max(0, len(list)-max(last, 0)):]
 		if !watch {
-			return c.show(list, eventTable(list))
-		}
-		for _, e := range list {
-			if err := c.printEvent(e); err != nil {
+			ctx, cancel := withTimeout(cmd)
+			defer cancel()
+			list, err := c.view().Events(ctx, 0)
+			if err != nil {
 				return err
 			}
+			list = shown(list, last)
+			return c.show(list, eventTable(list))
 		}
-		return untilInterrupted(cmd, c.client().Watch(cmd.Context(), after, func(e terms.Event) error {
-			if isHidden(e) {
-				return nil
+		most := last // only the first batch holds past events
+		return untilInterrupted(cmd, c.view().Watch(cmd.Context(), func(batch []terms.Event) error {
+			for _, e := range shown(batch, most) {
+				if err := c.printEvent(e); err != nil {
+					return err
+				}
 			}
-			return c.printEvent(e)
+			most = math.MaxInt
+			return nil
 		}))
 	}
-	c.coverCluster(cmd).MarkFlagsMutuallyExclusive("watch", "node")
-	return cmd
+	return c.coverCluster(cmd)
 }
 
 func eventTable(list []terms.Event) *table {
@@ -71,7 +64,11 @@ func (c *ctl) printEvent(e terms.Event) error {
 	if c.format == "json" {
 		return json.NewEncoder(c.out).Encode(e)
 	}
-	_, err := fmt.Fprintf(c.out, "%s  %s  %s  %s  %s\n", stamp(e.Time), e.Kind, cell(e.Subject), cell(e.Reason), cell(e.Detail))
+	origin := stamp(e.Time)
+	if e.Node != "" {
+		origin += "  " + cell(e.Node)
+	}
+	_, err := fmt.Fprintf(c.out, "%s  %s  %s  %s  %s\n", origin, e.Kind, cell(e.Subject), cell(e.Reason), cell(e.Detail))
 	return err
 }
 

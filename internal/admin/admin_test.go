@@ -551,15 +551,17 @@ func TestWatchGetsOldEventsAndNewOnes(t *testing.T) {
 	f.tell(terms.Event{Kind: "two"})
 	var kinds []string
 	enough := errors.New("enough")
-	err := c.Watch(t.Context(), 1, func(e terms.Event) error {
-		kinds = append(kinds, fmt.Sprintf("%d %s", e.Seq, e.Kind))
-		if len(kinds) == 1 {
+	err := c.Watch(t.Context(), func(batch []terms.Event) error {
+		for _, e := range batch {
+			kinds = append(kinds, fmt.Sprintf("%d %s", e.Seq, e.Kind))
+		}
+		if len(kinds) == 2 {
 			f.tell(terms.Event{Kind: "three"})
 			return nil
 		}
 		return enough
 	})
-	if err != enough || strings.Join(kinds, ", ") != "2 two, 3 three" {
+	if err != enough || strings.Join(kinds, ", ") != "1 one, 2 two, 3 three" {
 		t.Errorf("events %v, %v", kinds, err)
 	}
 }

@@ -11,17 +11,24 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// Watch calls f for every event after a sequence number, until ctx ends, f fails or the
-// node disconnects.
-func (c *Client) Watch(ctx context.Context, after uint64, f func(terms.Event) error) error {
-	res, err := c.send(ctx, "GET", fmt.Sprintf("/v1/events?after=%d", after), http.Header{"Accept": {"text/event-stream"}}, nil)
+// Watch calls f with the stored events, and then with each batch of new ones, until ctx ends, f fails or the node
+// disconnects. A batch may be empty.
+func (c *Client) Watch(ctx context.Context, f func([]terms.Event) error) error {
+	res, err := c.send(ctx, "GET", eventsPath, http.Header{"Accept": {"text/event-stream"}}, nil)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
 	lines := bufio.NewScanner(res.Body)
 	lines.Buffer(nil, maxRequest)
+	var batch []terms.Event
 	for lines.Scan() {
+		if lines.Text() == endOfBatch {
+			if err := f(batch); err != nil {
+				return err
+			}
+			batch = nil
+		}
 		data, ok := strings.CutPrefix(lines.Text(), "data: ")
 		if !ok {
 			continue
@@ -30,9 +37,7 @@ func (c *Client) Watch(ctx context.Context, after uint64, f func(terms.Event) er
 		if err := json.Unmarshal([]byte(data), &e); err != nil {
 			return &Unreachable{Path: c.path, Err: fmt.Errorf("read an event: %w", err)}
 		}
-		if err := f(e); err != nil {
-			return err
-		}
+		batch = append(batch, e)
 	}
 	if ctx.Err() != nil {
 		return nil

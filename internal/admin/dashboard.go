@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -37,7 +38,7 @@ const (
 
 const (
 	refreshEvery      = time.Second
-	firstEvents       = 100 // number of past events sent to a newly opened page
+	shownEvents       = 50
 	shownRoutes       = 200 // most routes shown in the routing table
 	shownCertificates = 100
 )
@@ -52,6 +53,7 @@ type DashboardState struct {
 	evidence
 	Certificates []api.Certificate `json:"certificates"` // the certificates that expire first
 	Backends     []Backend         `json:"backends"`
+	Events       []terms.Event     `json:"events"` // oldest first
 	Counters
 
 	MoreRoutes       int `json:"more_routes"` // number of routes that Status omits
@@ -115,9 +117,13 @@ func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err 
 	if err != nil {
 		return now, err
 	}
+	events, _ := a.control.Events(0)
+	now.Events = newestEvents(slices.DeleteFunc(slices.Clone(events), api.IsRoutine))
 	now.Cache, err = a.control.Cache(ctx)
 	return now, err
 }
+
+func newestEvents(all []terms.Event) []terms.Event { return all[max(0, len(all)-shownEvents):] }
 
 func validUntil(c api.Certificate) time.Time {
 	if c.IsPlaceholder() {
@@ -176,7 +182,7 @@ func serveFile(w http.ResponseWriter, r *http.Request, name string) {
 	_, _ = w.Write(text)
 }
 
-// streamDashboard sends states, events and points until the page is closed. It starts by sending the counters from a
+// streamDashboard sends states and points until the page is closed. It starts by sending the counters from a
 // few seconds ago, so that the page can compute rates as soon as the first state arrives. The write deadline
 // disconnects a page that does not read.
 func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCache) {
@@ -190,7 +196,6 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 	if c, _, err := a.gather(r.Context(), dashboardEarlier, nil); err == nil {
 		send(w, "earlier", c)
 	}
-	var after uint64
 	var position int
 	for {
 		rc.SetWriteDeadline(deadline())
@@ -198,15 +203,6 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 		points, position = a.control.Points(position)
 		if len(points) > 0 {
 			send(w, "points", a.clusterPoints(r.Context(), points))
-		}
-		list, more := a.control.Events(after)
-		list = slices.DeleteFunc(slices.Clone(list), api.IsRoutine)
-		if after == 0 && len(list) > firstEvents {
-			list = list[len(list)-firstEvents:]
-		}
-		for _, e := range list {
-			send(w, "happened", e)
-			after = e.Seq
 		}
 		if l, err := looks.latest(r.Context()); err == nil {
 			send(w, "look", l)
@@ -218,7 +214,6 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 		}
 		select {
 		case <-ticker.C:
-		case <-more:
 		case <-r.Context().Done():
 			return
 		}

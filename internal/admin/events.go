@@ -11,8 +11,11 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// keepAliveEvery is the interval of keep-alives on a stream without events.
-const keepAliveEvery = 15 * time.Second
+const (
+	eventsPath     = "/v1/events"
+	keepAliveEvery = 15 * time.Second // on a stream without events
+	endOfBatch     = ":"              // an empty comment of server-sent events
+)
 
 // events lists the stored events, or streams new events as server-sent events.
 func (a *endpointServer) events(c *call) error {
@@ -20,8 +23,8 @@ func (a *endpointServer) events(c *call) error {
 	if err != nil {
 		return err
 	}
-	if strings.Contains(c.r.Header.Get("Accept"), "text/event-stream") {
-		return a.stream(c.w, c.r, after)
+	if wantsStream(c.r) {
+		return a.streamOwn(c, after)
 	}
 	list, _ := a.control.Events(after)
 	if list == nil {
@@ -47,35 +50,51 @@ func eventNumber(r *http.Request) (uint64, error) {
 	return n, nil
 }
 
-// stream sends events until the client disconnects. The write deadline disconnects a client
-// that does not read.
-func (a *endpointServer) stream(w http.ResponseWriter, r *http.Request, after uint64) error {
-	w.Header().Set("Content-Type", "text/event-stream")
-	w.Header().Set("Cache-Control", "no-store")
-	rc := http.NewResponseController(w)
-	ticker := time.NewTicker(keepAliveEvery)
+func wantsStream(r *http.Request) bool {
+	return r.URL.Path == eventsPath && strings.Contains(r.Header.Get("Accept"), "text/event-stream")
+}
+
+// streamOwn sends the events of this node that follow a sequence number.
+func (a *endpointServer) streamOwn(c *call, after uint64) error {
+	return streamEvents(c, keepAliveEvery, func() ([]terms.Event, <-chan struct{}) {
+		list, more := a.control.Events(after)
+		if len(list) > 0 {
+			after = list[len(list)-1].Seq
+		}
+		return list, more
+	})
+}
+
+// streamEvents sends batches of events until the client disconnects. It calls next after each interval, and when the channel
+// from the last call is closed. A comment ends each batch, and so serves as the keep-alive. The write deadline
+// disconnects a client that does not read.
+func streamEvents(c *call, interval time.Duration, next func() ([]terms.Event, <-chan struct{})) error {
+	c.w.Header().Set("Content-Type", "text/event-stream")
+	c.w.Header().Set("Cache-Control", "no-store")
+	rc := http.NewResponseController(c.w)
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
-		list, more := a.control.Events(after)
+		list, more := next()
 		rc.SetWriteDeadline(deadline())
 		for _, e := range list {
 			body, err := json.Marshal(e)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(w, "id: %d\ndata: %s\n\n", e.Seq, body)
-			after = e.Seq
+			if e.Node == "" { // no single number can resume the events of several nodes
+				fmt.Fprintf(c.w, "id: %d\n", e.Seq)
+			}
+			fmt.Fprintf(c.w, "data: %s\n\n", body)
 		}
-		if len(list) == 0 {
-			fmt.Fprint(w, ":\n\n")
-		}
+		fmt.Fprint(c.w, endOfBatch+"\n\n")
 		if rc.Flush() != nil {
 			return nil // the client has disconnected
 		}
 		select {
 		case <-more:
 		case <-ticker.C:
-		case <-r.Context().Done():
+		case <-c.r.Context().Done():
 			return nil
 		}
 	}

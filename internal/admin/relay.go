@@ -94,6 +94,14 @@ func (r relayedResponse) err() error {
 	return cmp.Or(json.Unmarshal(r.Body, e), error(e))
 }
 
+// clockOffset compares the clock in a response that has just arrived with this node's clock.
+func (r relayedResponse) clockOffset(node string, askedAt time.Time) clockOffset {
+	if r.Clock.IsZero() {
+		return clockOffset{}
+	}
+	return clockOffset{node, time.Until(r.Clock), r.Clock.Sub(askedAt)}
+}
+
 // Relay returns the handler for the requests of other nodes. A request that came from a read-only address keeps its
 // limited rights.
 func Relay(ctx context.Context, c Control, o Options) func(request []byte) ([]byte, error) {
@@ -166,6 +174,8 @@ func (a *endpointServer) route(c *call) error {
 		}
 	}
 	switch {
+	case wantsStream(c.r) && a.cluster != nil && (node == AllNodes || slices.Contains(others, node)):
+		return a.streamNodes(c, node)
 	case node == "" || node == self || node == AllNodes && len(others) == 0:
 		return c.endpoint.handle(c)
 	case node == AllNodes && !slices.Contains(c.endpoint.query, anyNode):
@@ -246,9 +256,7 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 			askedAt := time.Now()
 			// Ignore the error. The node is listed as unanswered below, and this node's status shows why.
 			responses[i], _ = a.ask(ctx, node, r)
-			if clock := responses[i].Clock; !clock.IsZero() {
-				clocks[i] = clockOffset{node, time.Until(clock), clock.Sub(askedAt)}
-			}
+			clocks[i] = responses[i].clockOffset(node, askedAt)
 		})
 	}
 	own := a.execute(ctx, r)

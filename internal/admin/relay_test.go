@@ -14,9 +14,11 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -178,12 +180,14 @@ func TestTheDashboardBeginsWithTheProblemsAndBackendsOfAllNodes(t *testing.T) {
 	testenv.SkipIfShort(t)
 	b := newBrowser(t)
 	m, _, _ := startMembers(t)
+	m.fakes["c"].tell(terms.Event{Time: time.Now(), Kind: "worker.exit"})
 	s := httptest.NewServer(ReadOnly(member{fake: newFake(), name: "a", n: 1}, Options{Cluster: m}))
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
 	for id, text := range map[string]string{
 		"facts": "sum of 3 of 4 nodes, without d", "problems": "on b, c: backend x", "backends": "up; down on c",
+		"events": "c\tworker.exit",
 	} {
 		b.Until(id+" shows "+text, fmt.Sprintf("document.getElementById(%q).innerText.includes(%q)", id, text))
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // An answer is one node's response. In a list of answers, this node's comes first. When the answers are combined,
@@ -36,7 +37,7 @@ var sums = map[string]sumFunc{
 	"/v1/failures":         decoded(sumFailures),
 	connectionsPath:        decoded(sumConnections),
 	closePath:              decoded(sumConnections),
-	"/v1/events":           decoded(sumEvents),
+	eventsPath:             decoded(sumEvents),
 	dashboardState:         decoded(sumDashboard),
 	dashboardEarlier:       decoded(sumCounters),
 	dashboardPoints:        decoded(sumPoints),
@@ -371,6 +372,7 @@ func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardSt
 		MoreCertificates: all[0].value.MoreCertificates,
 		Backends:         sumBackends(partOf(all, func(s DashboardState) []Backend { return s.Backends }), unanswered),
 		Counters:         sumCounters(partOf(all, func(s DashboardState) Counters { return s.Counters }), unanswered),
+		Events:           newestEvents(sumEvents(partOf(all, func(s DashboardState) []terms.Event { return s.Events }), unanswered)),
 		MoreRoutes:       all[0].value.MoreRoutes,
 	}
 }

@@ -8,7 +8,6 @@ const gap = 12e3; // no line joins points this many milliseconds apart, because 
 const rateWindow = 5e3; // milliseconds over which current rates are computed
 const classes = ["2xx", "3xx", "4xx", "5xx"];
 const chartHeight = 140;
-const events = [];
 let points = []; // the graphs' data, sent by the node
 let recent = []; // counters of the last seconds, oldest first
 let shown = null; // the status of the last look
@@ -300,6 +299,7 @@ function show(now) {
   $("latency-caption").textContent = "Time to the first byte, ms" + (s.summed ? ", on the slowest node" : "");
   $("facts").textContent = `${sum}lbd ${s.version} · generation ${s.generation} · configured ${s.owner === "file" ? "in " + s.file : "with lbctl"} · up ${ago(s.started, clock)}`;
 
+  showEvents(now);
   $("problems").hidden = !degraded;
   $("problem-list").replaceChildren(...s.problems.map((p) => {
     const li = element("li", `${p.nodes ? "on " + p.nodes.join(", ") + ": " : ""}${p.subject} ${p.text}`);
@@ -465,26 +465,26 @@ function numbers(all) {
 }
 
 // folded are events, newest first, where one that repeats what was last said of
-// its subject is a number only.
+// its subject on its node is a number only.
 function folded(list) {
   const last = new Map();
   const out = [];
   for (const e of list) {
-    const of = last.get(e.subject);
+    const key = e.node + " " + e.subject, of = last.get(key);
     if (of && of.e.kind === e.kind) {
       of.n++;
       continue;
     }
     const one = { e, n: 1 };
-    last.set(e.subject, one);
+    last.set(key, one);
     out.push(one);
   }
   return out;
 }
 
-function showEvents() {
-  table("events-table", [["Time"], ["Event", "span"], ["Subject", "wide"], ["Detail", "wide"]],
-    folded(events).map(({ e, n }) => [clockTime(new Date(e.time)), e.kind, e.subject, [e.reason, e.detail].filter(Boolean).join(": ") + (n > 1 ? ` (${n} times)` : "")]), "no events");
+function showEvents(now) {
+  table("events-table", [["Time"], ["Node"], ["Event", "span"], ["Subject", "wide"], ["Detail", "wide"]],
+    folded([...now.events].reverse()).map(({ e, n }) => [clockTime(new Date(e.time)), e.node || now.status.node, e.kind, e.subject, [e.reason, e.detail].filter(Boolean).join(": ") + (n > 1 ? ` (${n} times)` : "")]), "no events");
 }
 
 // ---- the stream
@@ -494,13 +494,6 @@ function listen() {
   stream.addEventListener("earlier", (m) => { recent = [JSON.parse(m.data)]; });
   stream.addEventListener("points", (m) => addPoints(JSON.parse(m.data)));
   stream.addEventListener("look", (m) => show(JSON.parse(m.data)));
-  stream.addEventListener("happened", (m) => {
-    const e = JSON.parse(m.data);
-    if (events.some((o) => o.seq === e.seq && o.time === e.time)) return; // the stream was opened again
-    events.unshift(e);
-    events.length = Math.min(events.length, 50);
-    showEvents();
-  });
   stream.addEventListener("failure", (m) => { $("state").textContent = JSON.parse(m.data); $("state").className = "badge bad"; });
   stream.onerror = () => {
     $("state").textContent = "no response from the node";
@@ -510,5 +503,4 @@ function listen() {
   };
 }
 
-showEvents();
 listen();
