@@ -57,8 +57,8 @@ func ParseKeys(file []byte) ([]Key, error) {
 }
 
 // Seed returns the seed of the flow hash, which is secret and the same on all nodes. The seed is derived from the
-// cluster's original key and survives key rotation. Joining nodes receive the seed by encrypted gossip before they are
-// Synced.
+// cluster's original key and survives key rotation, which would otherwise move every row, node by node. Joining nodes
+// receive the seed by encrypted gossip before they are Synced.
 func (c *Cluster) Seed() [16]byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -307,7 +307,8 @@ func (v *view) forgetOldest() {
 //
 // If an existing member dies, its removal is normally due at once (for the exception, see mayRefute). A member that a
 // new epoch has just added gets a grace period, appearWithin. That member may look dead from here, but the epoch's
-// creator may have newer information.
+// creator may have newer information. Without the grace period, nodes switched between two lists of members after a
+// partition had healed.
 func (v *view) noteAbsent(now time.Time) {
 	if !v.synced {
 		return // no peer has been contacted yet

@@ -21,7 +21,8 @@ import (
 // With up to 5 nodes, each node probes every backend and uses its own results. With more nodes, rendezvous hashing
 // selects 3 nodes to probe each backend. These "probers" use their own results. The other nodes follow the majority of
 // the probers, and a tie counts as up. They probe the backend themselves in two cases: if no live prober has supplied a
-// result, or if they may be cut off from the pool (pools.go).
+// result, or if they may be cut off from the pool (pools.go). So the load on a backend does not grow with the cluster.
+// One prober would not suffice, because a fault in its own network would look like a failed backend.
 //
 // A node does not publish a result for each backend. It lists only the backends that are down or busy. It also
 // publishes a digest of each pool's backends and checks. A reader with the same digest knows that both nodes mean the

@@ -328,7 +328,7 @@ func TestASuspectBackendIsProbedAtOnceAndOften(t *testing.T) {
 }
 
 var manyBackends = flag.Int("backends", testenv.Amount(1000, 300),
-	"number of backends in TestManyBackends; 10000 for the numbers in docs/decisions")
+	"number of backends in TestManyBackends; 10000 measures a large site")
 
 // TestManyBackends measures the probes and records of clusters with 5 and 9 nodes, and
 // limits them.

@@ -20,6 +20,9 @@ import (
 //	a backup is up                        the backups
 //	otherwise                             the busy and the ejected ones, which may still respond
 //
+// The last line matters when an operator drains some backends while errors eject the others: max_ejected does not count
+// drained backends, so the pool would be empty.
+//
 // A backend may have no check result yet. It normally counts as up if no other backend is up or busy. But if
 // Policy.AwaitsCheck is set, it must pass its check first.
 //

@@ -12,6 +12,9 @@ var CodeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"
 
 // Limits on the series in a Breakdown. A node's Breakdown is the sum of those of its workers. The workers have a higher
 // limit, so that each of them has room for all the series that the node reports.
+//
+// A configuration may have 100 000 routes, so only those with traffic get a series. Taking the first ones in the file
+// instead would omit the last route, which often has the most requests.
 const (
 	MaxNodeSeries   = 200
 	MaxWorkerSeries = 512

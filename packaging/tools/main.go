@@ -2,7 +2,8 @@
 // a bill of materials and signed checksums. packaging/nfpm.yaml lists the installed files.
 // The same commit and the same version of Go give the same bytes.
 //
-// packaging/build starts it, in packaging/tools.
+// packaging/build starts it, in packaging/tools. It is a separate module, so that the more than 60 modules that its
+// libraries need stay out of the product's go.mod.
 package main
 
 import (

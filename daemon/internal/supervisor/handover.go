@@ -57,7 +57,8 @@ func (sv *Supervisor) pairIfAlone(w *worker) {
 	}
 }
 
-// pair connects a sending worker with a receiving one.
+// pair connects a sending worker with a receiving one. Connections do not pass through the supervisor, so its crash
+// cannot lose them.
 func (sv *Supervisor) pair(from, to *control.Conn) error {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

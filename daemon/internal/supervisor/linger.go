@@ -17,6 +17,9 @@ import (
 // After an upgrade or a worker drain, connections that cannot be handed over stay in the old worker for up to
 // drain.linger. A lingering worker receives the same updates as a serving worker, except for sockets. A lingering
 // worker's drain deadline can only move earlier, and is recorded in run_dir for the next supervisor.
+//
+// Without a bound on old workers, frequent upgrades would exhaust the memory. At the bound, the oldest set ends. The
+// upgrade is never rejected, because it may be a security fix.
 
 const (
 	maxLingeringSets = 3

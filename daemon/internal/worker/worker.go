@@ -203,7 +203,8 @@ func (pr Program) Main(args []string) int {
 		debug.SetTraceback("all") // this level writes no core file
 	}
 	// Allow two more Go processors (Ps) than event loops, so that a loop that returns from epoll_wait finds an idle
-	// one.
+	// one. Without them a worker needs less CPU time, but beside bcrypt it served only 422 of 2 000 requests a second.
+	// Locking the loops to their threads saved nothing, and nearly doubled the p99 latency.
 	runtime.GOMAXPROCS(id.threads + 2)
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(basePercent)

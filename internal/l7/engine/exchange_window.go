@@ -16,6 +16,9 @@ import (
 // round trip allow only 20 Mbit/s. But a large window is costly, because a whole window stays in the proxy's memory if
 // the receiver stops reading. So each window is sized to what the receiver consumes in a round trip, like TCP's receive
 // buffer (Fisk and Feng, "Dynamic Right-Sizing in TCP").
+//
+// The round trip time comes from the kernel. PINGs would also measure it through a TCP proxy, but gRPC servers close
+// connections that send many of them.
 const (
 	// windowFactor is the size of a window, as a multiple of the bytes consumed per round trip. The window must stay
 	// ahead of a sender that is speeding up, because an update takes a round trip to have an effect. With a factor of

@@ -12,8 +12,8 @@ import (
 )
 
 // A request that skips some filters gets a variant of the chain in which empty placeholders replace the skipped
-// filters. Conditions are thus evaluated only once, and a filter runs either all of its phases or none. See
-// docs/decisions/0092-conditions-of-filters.md.
+// filters. Conditions are thus evaluated only once, and a filter runs either all of its phases or none. A test in
+// each phase would cost every request time, and a new phase could forget it.
 
 // selectFilters returns the chain without the filters that the request skips. If it returns an error, the request must
 // be rejected, and the returned chain contains only the filters that may see the rejected request.

@@ -56,7 +56,7 @@ type clientH2 struct {
 
 // clientWindow is the receive window of the whole connection. As in Go's transport, it is so large that it never fills,
 // and only the streams' own windows limit the backend. A client that stops reading therefore blocks only its own
-// stream.
+// stream. With a window of 1 MiB, nine such clients stopped all other requests to the backend.
 const clientWindow = 1 << 30
 
 // maxPendingH2 is how many requests may wait for a new connection.

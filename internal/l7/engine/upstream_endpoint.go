@@ -77,6 +77,9 @@ type Endpoint struct {
 	// Idle enforces the limit on idle connections. A thread needs one permit for each connection that it keeps idle,
 	// and Idle counts these permits. Far from the limits (see isRoomy), threads also keep spare permits, so the count
 	// may be higher than the number of idle connections.
+	//
+	// The default limit is as high as 1 024, because opening a connection costs as much as a request. With a limit of
+	// 128 and 160 concurrent requests, every twentieth request opened one.
 	Idle connpool.IdleCount
 }
 

@@ -17,7 +17,7 @@ type Dialer interface {
 }
 
 // dialsPerTurn bounds how many connections one turn starts. Each can be costly: if the backend runs on the same host,
-// connect also does the kernel's work for the backend's side.
+// connect also does the kernel's work for the backend's side. Starting 10 000 at once delayed all other clients by 5 s.
 const dialsPerTurn = 16
 
 // dial is a queued connection, which a later turn will start.

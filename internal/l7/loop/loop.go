@@ -35,6 +35,7 @@ const (
 	yieldAfter = 9 * time.Millisecond
 	// pollTime is how long the loop may block in epoll without informing the Go scheduler. A busy loop usually gets an
 	// event sooner. To wait any longer, the loop informs the scheduler, so that other goroutines can use its processor.
+	// Informing it of every wait raised the user CPU time of a request from 3.0 to 4.7 µs.
 	pollTime = time.Millisecond
 	// maxSleep is the longest that a loop sleeps at a time. This bounds how long a loop that fails to wake up goes
 	// unnoticed, because LastTurn shows no delay until the planned wake-up time.

@@ -19,7 +19,8 @@ var ErrMemoryPressure = &Shortage{lb.MemoryLimit, "net.ipv4.tcp_mem"}
 //
 // So if a loop has many stalled connections and kernel memory is short, it closes some of
 // them before their timeout. Meanwhile it also begins new connections to backends slowly,
-// because they would add to the problem.
+// because they would add to the problem. A fixed limit on stalled connections would be too low for slow networks, or
+// too high for small hosts.
 const (
 	minBlocked         = 32 // fewer stalled connections than this are harmless
 	pressureInterval   = 100 * time.Millisecond

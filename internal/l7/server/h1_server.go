@@ -15,7 +15,8 @@ import (
 )
 
 // ServerH1 is a client's HTTP/1 connection, and the downstream for its current request. Most connections are idle most of
-// the time, so everything that only a request needs is kept in Req.
+// the time, so everything that only a request needs is kept in Req. An idle connection thus takes about 400 bytes,
+// whereas buffers of its own would take 4 KiB.
 type ServerH1 struct {
 	conn      loop.Conn
 	Transport loop.Transport // &conn, or TLS over it

@@ -87,6 +87,9 @@ func (c *Counts) Take(key uint64, at time.Time, interval, tolerance time.Duratio
 
 // Reserve is like Take, for a Rate. If the request is allowed, Reserve counts it and returns how long to delay it. If
 // the request is rejected, retryAfter is how long the client must wait before it tries again.
+//
+// A delayed request takes its turn when it arrives, because requests that tried again later would overtake each other.
+// If its client leaves, the turn stays unused: returning it would let two requests continue together.
 func (c *Counts) Reserve(r *Rate, at time.Time) (delay, retryAfter time.Duration) {
 	result := c.table().Reserve(r.Key, at, r.Interval, r.Tolerance+r.Wait)
 	return max(0, -result-r.Tolerance), max(0, result)
