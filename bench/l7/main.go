@@ -1,6 +1,7 @@
 // Command l7 measures the CPU time and the system calls per request of lbd, nginx, HAProxy, and
 // a relay in C that forwards bytes without parsing them. It also measures the cost of filters
-// and of the access log, and the latency at half load.
+// and of the access log, the latency at half load, and what a small site pays. nginx and HAProxy
+// come from Debian unstable.
 //
 // All do the same work in the same run: the proxy is pinned to one core, load generator and
 // origin to another, logs are off, connections are kept, and TLS is 1.3 with X25519 and
@@ -107,6 +108,7 @@ var rows = []row{
 	balanced("round_robin"), balanced("least_request"), balanced("random"),
 	balanced("ewma"), balanced("maglev"), balanced("ring_hash"),
 	discovered(100), discovered(1),
+	{name: smallSiteName, special: smallSite},
 	{name: "added p99 at half load", special: latency},
 }
 
@@ -163,6 +165,7 @@ func measureAll(ctx context.Context, p plan) error {
 		}
 		verdicts = append(verdicts, v...)
 	}
+	printBesidePeers(b.beside)
 	return conclude(verdicts)
 }
 
@@ -188,6 +191,9 @@ func (b *bench) measureRow(ctx context.Context, r row, p plan) ([]verdict, error
 	results, err := measure(ctx, r, p)
 	if err != nil {
 		return nil, err
+	}
+	if slices.Equal(r.who, peers) || slices.Equal(r.who, all) {
+		b.beside = append(b.beside, besidePeers(r.name, results))
 	}
 	return report(r, results), nil
 }

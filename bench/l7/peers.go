@@ -177,7 +177,11 @@ http {
   upstream app { server 127.0.0.1:{origin}; keepalive 256; keepalive_requests 1000000000; }
   proxy_http_version 1.1; proxy_set_header Connection "";
 `+config+"}"))
-	return b.start(p, proxyCore, rig.NginxCommand(b.dir, file).Args...)
+	nginx, err := rig.RecentNginx("")
+	if err != nil {
+		return p, err
+	}
+	return b.start(p, proxyCore, nginx.Command(b.dir, file).Args...)
 }
 
 // startOneHAProxy starts HAProxy with a backend "app". config continues its section of defaults.
@@ -196,5 +200,9 @@ defaults
 backend app
   server origin 127.0.0.1:{origin}
 `))
-	return b.start(p, proxyCore, rig.HAProxyCommand(b.dir, file).Args...)
+	haproxy, err := rig.RecentHAProxy("")
+	if err != nil {
+		return p, err
+	}
+	return b.start(p, proxyCore, haproxy.Command(b.dir, file).Args...)
 }

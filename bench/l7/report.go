@@ -128,6 +128,40 @@ func (c cost) get(q quantity) float64 {
 	return c.calls
 }
 
+// besidePeers returns the cells that compare the CPU times of lbd, nginx and HAProxy. A value is bold only if the win exceeds
+// the spread: even the worst round of that proxy is better than the best round of every other one.
+func besidePeers(name string, results map[string][]cost) []string {
+	cells := []string{name}
+	for _, own := range peers {
+		costs := results[own]
+		if len(costs) == 0 {
+			cells = append(cells, "")
+			continue
+		}
+		least, most := slices.MinFunc(costs, byTotal).total, slices.MaxFunc(costs, byTotal).total
+		hasRival := slices.ContainsFunc(peers, func(other string) bool {
+			return other != own && slices.ContainsFunc(results[other], func(c cost) bool { return c.total <= most })
+		})
+		median := fmt.Sprintf("%.0f", us(typical(costs).total))
+		if !hasRival {
+			median = "**" + median + "**"
+		}
+		cells = append(cells, fmt.Sprintf("%s (%.0f to %.0f)", median, us(least), us(most)))
+	}
+	return append(cells, fmt.Sprintf("%.2f", us(typical(results["lbd"]).total)/us(typical(results[better(results)]).total)))
+}
+
+func printBesidePeers(rows [][]string) {
+	if len(rows) == 0 {
+		return
+	}
+	fmt.Println()
+	table := driver.NewTable("µs of CPU per request: median (spread)", "lbd", "nginx", "HAProxy", "lbd / better peer")
+	for _, cells := range rows {
+		table.Row(true, cells...)
+	}
+}
+
 // conclude prints all verdicts, and returns the missed targets.
 func conclude(verdicts []verdict) error {
 	fmt.Println()

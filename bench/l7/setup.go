@@ -22,7 +22,8 @@ type bench struct {
 	dir     string
 	proxies map[string]*proxy
 	started []*rig.Daemon
-	asked   int // number of status requests to the origin
+	beside  [][]string // the rows of the table that printBesidePeers prints
+	asked   int        // number of status requests to the origin
 }
 
 // proxy is one of the running programs.
