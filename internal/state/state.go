@@ -58,6 +58,8 @@ type State struct {
 	Writers map[string][]string `json:"writers,omitempty"`
 	// Draining is set while the node drains. Responses then carry Connection: close, and HTTP/2 connections get GOAWAY.
 	Draining bool `json:"draining,omitempty"`
+	// Leaving is set if the node drains because it stops. Such a node does not wait for QuietTime.
+	Leaving bool `json:"leaving,omitempty"`
 	// Cut is set once the drain has lasted longer than drain.timeout. Client connections that are still open are then
 	// closed.
 	Cut bool `json:"cut,omitempty"`

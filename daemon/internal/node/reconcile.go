@@ -280,7 +280,7 @@ func hasClosedSocket(used, open []steering.SteeredBind) bool {
 
 // sameState compares two states. With many backends it is faster than reflect.DeepEqual.
 func sameState(a, b state.State) bool {
-	return a.Draining == b.Draining && a.Cut == b.Cut && a.Partitioned == b.Partitioned &&
+	return a.Draining == b.Draining && a.Leaving == b.Leaving && a.Cut == b.Cut && a.Partitioned == b.Partitioned &&
 		maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved) &&

@@ -179,6 +179,7 @@ func WorkerState(f Observed) state.State {
 		Canaries: f.Canaries,
 		Banned:   f.Banned,
 		Draining: draining,
+		Leaving:  f.Leaving,
 		Cut:      draining && f.Overdue,
 
 		Partitioned: len(f.CutOff) > 0,

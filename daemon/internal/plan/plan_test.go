@@ -2,6 +2,7 @@ package plan
 
 import (
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -30,5 +31,13 @@ func TestTheWeightAndTheRoutesOfAMember(t *testing.T) {
 		if d := Derive(f); d.Weight != c.weight || d.Trial != c.trial || len(d.Announced) != c.routes {
 			t.Errorf("%s: weight %d, trial %d, routes %v", c.sentence, d.Weight, d.Trial, d.Announced)
 		}
+	}
+}
+
+func TestWorkersCanTellAStopFromADrain(t *testing.T) {
+	stops, drains := Observed{Config: new(config.Config), Leaving: true}, Observed{Config: new(config.Config)}
+	drains.Overrides.DrainSince = time.Unix(1, 0)
+	if s, d := WorkerState(stops), WorkerState(drains); !s.Draining || !s.Leaving || !d.Draining || d.Leaving {
+		t.Errorf("a stop gives %+v, and a drain %+v", s, d)
 	}
 }

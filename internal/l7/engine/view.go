@@ -17,8 +17,8 @@ type View struct {
 	*Snapshot
 	PoolViews         []poolView         // indexed by Pool.Index
 	canarySplits      map[string][]Split // keyed by config.Promote.ID
-	Draining          bool
-	drainingListeners map[string]bool // keyed by listener name; the value is true once the drain time is over
+	Draining, Leaving bool               // as in state.State
+	drainingListeners map[string]bool    // keyed by listener name; the value is true once the drain time is over
 	createdAt         time.Time
 	fenced            map[terms.BackendID]lb.Reason // Engine.fenced when the view was stored
 	disabled          map[terms.BackendID]bool      // state.State.Disabled
@@ -27,7 +27,7 @@ type View struct {
 
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
 func NewView(s *Snapshot, o ViewInputs) (*View, error) {
-	v := &View{Snapshot: s, Draining: o.State.Draining, drainingListeners: o.State.Listeners, createdAt: o.Now}
+	v := &View{Snapshot: s, Draining: o.State.Draining, Leaving: o.State.Leaving, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
 	for _, pool := range s.Pools {
 		p := viewSource{config: pool.Config, members: pool.Members, state: pool.poolState}

@@ -193,3 +193,90 @@ func TestAVanishedHTTP3ClientDoesNotMakeTheDrainOfANodeOverdue(t *testing.T) {
 	time.Sleep(24*time.Second - time.Since(began))
 	(&packetsH3{labH3: l.labH3}).onServer(func(*server.ServerH3) { t.Error("the connection is still open") })
 }
+
+// idleH3 is a lab with one HTTP/3 connection, whose client ignores GOAWAY.
+type idleH3 struct {
+	packetsH3
+	conn *quicgo.Conn
+}
+
+// startIdleH3 starts a lab whose listener has these further keys.
+func startIdleH3(t *testing.T, keys string) *idleH3 {
+	l := &idleH3{packetsH3: packetsH3{labH3: startLabH3(t, labOptions{}, listening(keys, listenerTLS("", closedPort(t))))}}
+	config := &quicgo.Config{HandshakeIdleTimeout: patience, MaxIdleTimeout: 2 * patience}
+	conn, err := quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.CloseWithError(0, "") })
+	l.conn = conn
+	l.await(func() bool { return l.state() == server.OpenH3 })
+	return l
+}
+
+// state returns the state of the connection, once the client has acknowledged nearly all packets.
+func (l *idleH3) state() (state any) {
+	l.await(func() bool {
+		isQuiet := true
+		state = server.ClosedH3
+		l.onServer(func(s *server.ServerH3) {
+			state, isQuiet = s.State, s.State == server.ClosedH3 || s.Conn.InFlight() < 2*server.FullPacketH3
+		})
+		return isQuiet
+	})
+	return state
+}
+
+// staysOpenFor lets time pass, and reports whether the connection has survived it.
+func (l *idleH3) staysOpenFor(d time.Duration) bool {
+	for range d / time.Second {
+		l.state()
+		l.advance(time.Second)
+	}
+	return l.state() != server.ClosedH3
+}
+
+func TestAnIdleHTTP3ClientGets15SecondsToCloseUnlessConnectionsAreShort(t *testing.T) {
+	t.Parallel()
+	for keys, waits := range map[string]bool{"keepalive_timeout: 5s": true, "keepalive_timeout: 5s, connections: 1": false} {
+		t.Run(keys, func(t *testing.T) {
+			l := startIdleH3(t, keys)
+			l.advanceUntil(100*time.Millisecond, func() bool { return l.state() == server.GoneAwayH3 })
+			if got := l.staysOpenFor(14 * time.Second); got != waits {
+				t.Errorf("14 s after the last GOAWAY, the connection is open: %t", got)
+			}
+			if l.staysOpenFor(10 * time.Second) {
+				t.Error("the connection is still open")
+			}
+		})
+	}
+}
+
+// The last request ends 10 s into a drain of 30 s. The wait then ends 5 s before the deadline, or 10 s before it if the
+// node also needs state.QuietTime to count as empty.
+func TestANodeThatStopsWaitsLongerForAnHTTP3ClientThanOneThatDrains(t *testing.T) {
+	t.Parallel()
+	for name, stops := range map[string]bool{"stop": true, "drain": false} {
+		t.Run(name, func(t *testing.T) {
+			l := startIdleH3(t, "head_timeout: 1m")
+			s, err := l.conn.OpenStream()
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.Write([]byte{1}) // the beginning of a HEADERS frame
+			hasStreams := func() (has bool) { l.onServer(func(c *server.ServerH3) { has = len(c.Streams) > 0 }); return has }
+			l.await(hasStreams)
+			l.proxy.SetState(state.State{Draining: true, Leaving: stops})
+			l.staysOpenFor(10 * time.Second)
+			s.CancelWrite(0)
+			s.CancelRead(0)
+			l.await(func() bool { return !hasStreams() })
+			if got := l.staysOpenFor(14 * time.Second); got != stops {
+				t.Errorf("24 s into the drain, the connection is open: %t", got)
+			}
+			if l.staysOpenFor(5 * time.Second) {
+				t.Error("the connection makes the drain overdue")
+			}
+		})
+	}
+}

@@ -148,11 +148,7 @@ func TestOptimisticAcknowledgementsEndTheConnection(t *testing.T) {
 
 func TestDrainsWaitForResponsesThatTheTransportStillSends(t *testing.T) {
 	t.Parallel()
-	c := startPacketsH3(t)
-	c.await(func() (idle bool) {
-		c.onServer(func(s *server.ServerH3) { idle = len(s.Streams) == 0 })
-		return idle
-	})
+	c := startIdleH3(t, "connections: 1") // in a shortage, only the output keeps the connection open
 	c.onServer(func(s *server.ServerH3) {
 		s.Drain()
 		for range 3 * server.QuietChecksH3 {
@@ -179,6 +175,7 @@ func TestADrainWaitsUntilAnUnreachableClientHasItsResponse(t *testing.T) {
 		return &l7.Response{Body: []byte(body)}, nil
 	}}
 	document := strings.Replace(listenerTLS("", "127.0.0.1:1"), "protocol: https,", "protocol: https, filters: [respond],", 1)
+	document = listening("connections: 1", document) // in a shortage, only the output keeps the connection open
 	c := &packetsH3{labH3: startLabH3(t, labOptions{filters: map[string]l7.Filter{"respond": respond}}, document)}
 	c.relay(func(d *quictest.Datagram) { d.Drop = !d.Up && unreachable.Load() })
 	conn, err := quicgo.DialAddr(t.Context(), c.udp, c.tlsConfig(), &quicgo.Config{HandshakeIdleTimeout: patience})

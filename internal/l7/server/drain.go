@@ -77,7 +77,11 @@ func (t *Thread) drainTimeLeft(c *Client) (time.Duration, bool) {
 		left = append(left, time.Until(time.Unix(0, t.Server.end.Load())))
 	}
 	if v.Draining {
-		left = append(left, t.nodeDrainBegan+v.Config.Drain.Timeout-state.QuietTime-t.Loop.Now())
+		deadline := t.nodeDrainBegan + v.Config.Drain.Timeout
+		if !v.Leaving {
+			deadline -= state.QuietTime
+		}
+		left = append(left, deadline-t.Loop.Now())
 	}
 	if v.ListenerDrains(c.Listener) {
 		left = append(left, t.listenerDrainBegan[c.Listener]+v.Config.Drain.Timeout-t.Loop.Now())

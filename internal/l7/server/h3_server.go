@@ -10,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/h3"
 	"github.com/cirque-lb/lb/internal/l7/loop"
-	"github.com/cirque-lb/lb/internal/l7/memlimit"
 	"github.com/cirque-lb/lb/internal/l7/quic"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -41,7 +40,6 @@ type ServerH3 struct {
 	sentAtCheck      uint64 // quic.Conn.Sent at the last call to keepAlive
 	quietChecks      int    // consecutive calls to stillSends that saw no output
 	responseRead     bool   // the client has received a whole response
-	wasInDrain       bool   // GOAWAY was sent during a drain, which an operator may have undone since
 
 	equalShares     bool // priorities are ignored
 	hasExpired      bool // the last call to expirePriorities found an expired priority
@@ -257,15 +255,13 @@ const maxClientWaitH3 = 15 * time.Second
 // worker cannot tell when closing is safe. The client may have acknowledged a response without reading it yet, or
 // another request may be on its way.
 //
-// The worker stops waiting early if memory is short or the drain's deadline is near.
+// The worker stops waiting early if memory or connections are short, or if the drain's deadline is near.
 func (c *ServerH3) waitsForClient() bool {
 	t := c.thread
-	left, drains := t.drainTimeLeft(c.client)
-	if drains && left <= t.H3.Timeouts.Leave {
+	if left, drains := t.drainTimeLeft(c.client); drains && left <= t.H3.Timeouts.Leave {
 		return false
 	}
-	return (drains || c.wasInDrain) && t.Engine.Memory.Level.Load() == memlimit.Normal &&
-		t.Loop.Now()-c.idleSince < min(maxClientWaitH3, t.goawayDelay())
+	return t.shortageFor(c.client) == nil && t.Loop.Now()-c.idleSince < min(maxClientWaitH3, t.goawayDelay())
 }
 
 // stillSends reports whether responses may still be on their way although their streams have ended. The transport
@@ -332,7 +328,6 @@ func (c *ServerH3) sentShare() int64 {
 func (c *ServerH3) Drain() {
 	if c.State == OpenH3 {
 		c.State = announcedH3
-		_, c.wasInDrain = c.thread.drainTimeLeft(c.client)
 		c.sendGoaway(h3.MaxStreamID)
 		c.setTimer()
 	}
