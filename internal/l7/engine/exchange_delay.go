@@ -51,7 +51,7 @@ func (x *Exchange) shortenDelay() {
 }
 
 func (x *Exchange) endDelay() {
-	x.wait = waitNothing
+	x.wait, x.wasDelayed = waitNothing, true
 	x.Thread.Engine.Delayed.Release(stock.Of(&x.Session).ShareOwner())
 	x.useLatestBackends()
 	x.resume(nil, nil, func(*l7.Response, error) {

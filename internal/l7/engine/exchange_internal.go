@@ -55,13 +55,16 @@ type Internal struct {
 // Parent holds what an internal request needs to know about the request that caused it. A Parent stays valid after the
 // causing request has ended.
 type Parent struct {
-	view   *View
-	trace  telemetry.TraceContext
-	client netip.Addr
+	view       *View
+	trace      telemetry.TraceContext
+	client     netip.Addr
+	wasDelayed bool
 }
 
 // AsParent returns the request's configuration, trace span and client, for use by an internal request.
-func (x *Exchange) AsParent() Parent { return Parent{x.View, x.traceContext(), x.Session.Client()} }
+func (x *Exchange) AsParent() Parent {
+	return Parent{x.View, x.traceContext(), x.Session.Client(), x.wasDelayed}
+}
 
 // InternalClient is the downstream of an internal request.
 type InternalClient interface {
@@ -88,6 +91,10 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
 	x.admission.hasFallback, x.early.backend = r.HasFallback, r.Picked
+	if r.Kind == KindFetch && r.Parent.wasDelayed {
+		x.wasDelayed = true
+		x.useLatestBackends()
+	}
 	x.RequestComplete, x.buffer.fromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {
 		x.buffer.data, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))

@@ -136,10 +136,23 @@ func (x *Exchange) followsReload(p *Pool) bool {
 	return v != x.View
 }
 
-// hasLostPool reports whether a reload has removed p while the request waited for p's backends to restart. Whatever now
-// listens at their addresses must not get the request.
+// hasLostPool reports whether a reload has removed p while the request was delayed, or waited for p's backends to
+// restart. Whatever now listens at their addresses must not get the request.
+//
+// Other waits do not count. A request that was only in a blocking filter or still uploading is in progress, and a reload
+// must not fail it.
 func (x *Exchange) hasLostPool(p *Pool) bool {
-	return x.admission.forRestart && x.Thread.Engine.View.Load().replacement(p) == nil
+	if !x.admission.forRestart && !x.wasDelayed {
+		return false
+	}
+	v := x.Thread.Engine.View.Load()
+	return v.replacement(p) == nil && (x.admission.forRestart || !slices.ContainsFunc(v.Pools, p.hasBackendsOf))
+}
+
+// hasBackendsOf reports whether two pools reach the same backends by the same protocol, as after a renaming.
+func (p *Pool) hasBackendsOf(other *Pool) bool {
+	return p.Config.Protocol == other.Config.Protocol &&
+		slices.EqualFunc(p.Members, other.Members, func(a, b *Backend) bool { return a.Address == b.Address })
 }
 
 // surviveOutage sends a request whose pool has no backend to the fallback, or lets it wait. It returns false if the request

@@ -120,3 +120,35 @@ func TestNodesDelayRequestsByTheCountOfTheOwner(t *testing.T) {
 		t.Errorf("passed, delayed and rejected: got %s, want 80 5 65", got)
 	}
 }
+
+func TestADelayedRequestAvoidsAPoolThatAReloadRemovedMeanwhile(t *testing.T) {
+	t.Parallel()
+	const document = `
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [ { filters: [%s], pool: %s } ]
+pools: { %[2]s: { protocol: %s, backends: [%q] } }
+`
+	const unavailable = "503 Service Unavailable: no_healthy_backend\n"
+	old := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nold")).addr
+	other := startOrigin(t, respondWith(ok)).addr
+	delay := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { s.Delay(time.Hour); return nil, nil }}
+	for _, filters := range []string{"delay", "delay, cache"} {
+		for _, c := range []struct{ name, pool, protocol, backend, status, body string }{
+			{"removed", "next", "http1", other, "503", unavailable},
+			{"another protocol", "app", "http2", old, "503", unavailable},
+			{"renamed", "next", "http1", old, "200", "old"},
+			{"another backend", "app", "http1", other, "200", "ok"},
+		} {
+			t.Run(filters+", "+c.name, func(t *testing.T) {
+				o := labOptions{stock: true, filters: map[string]l7.Filter{"delay": delay}}
+				l := startLab(t, o, fmt.Sprintf(document, filters, "app", "http1", old))
+				client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+				l.awaitDelayed(t, 1)
+				l.reload(fmt.Sprintf(document, filters, c.pool, c.protocol, c.backend))
+				l.advance(time.Hour - time.Second)
+				l.outlast(time.Second)
+				client.response().want(t, c.status, c.body)
+			})
+		}
+	}
+}
