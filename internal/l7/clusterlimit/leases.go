@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/handover"
 	"github.com/cirque-lb/lb/internal/l7/peers"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/l7/stock"
@@ -53,6 +54,20 @@ func (t *thread) newLease(key uint64) *lease {
 	l := &lease{key: key, id: rand.Uint64(), thread: t}
 	t.leases[l] = struct{}{}
 	return l
+}
+
+// resumeLease returns a new lease for a request that another worker has handed over. No limit applies.
+func (t *thread) resumeLease(key uint64) engine.InFlightPermit {
+	l := t.newLease(key)
+	l.granted = true
+	acquireOnce(t.limiter.table, &l.shared, ^key, 0)
+	t.renew(l)
+	return l
+}
+
+// InFlight implements engine.InFlightPermit.
+func (l *lease) InFlight() (handover.InFlight, bool) {
+	return handover.InFlight{Key: l.key, Cluster: true}, l.granted
 }
 
 // Release ends the lease of a finished request.

@@ -43,6 +43,7 @@ func New(en *engine.Engine, channel *peers.Channel) *Limiter {
 		own := &thread{Thread: t, limiter: l, leases: map[*lease]struct{}{}}
 		l.threads = append(l.threads, own)
 		t.OnSweep(own.renewLeases)
+		t.ResumeLease = own.resumeLease
 	}
 	channel.Handle(MethodCount, l.countForNode)
 	channel.Handle(methodLease, l.countForNode)

@@ -144,6 +144,7 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	out.Timeout = handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
 		DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle}
 	out.BytesIn, out.BytesOut, out.LogFields, out.Private = x.BytesIn, x.bytesOut, handover.FieldsOf(x.ownFields), x.private
+	out.InFlight = x.exportInFlight()
 	if res := s.Response; res != nil {
 		out.Response = &handover.Response{Status: x.status, Version: res.Version, Header: handover.FieldsOf(res.Header), Length: res.Length,
 			Complete: x.responseComplete, Paused: x.responsePaused}

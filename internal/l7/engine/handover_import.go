@@ -130,6 +130,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 		x.readsAhead = x.mayReadAhead(x.Session.Response)
 	}
 	x.importTimes(&s.Times)
+	x.importInFlight(s.InFlight)
 	x.beginLoad()
 	if s.Response != nil {
 		x.load.hasHead, x.load.answeredAt = true, t.Loop.Now()

@@ -52,6 +52,9 @@ type Thread struct {
 	Draining       bool // the proxy is draining
 	OperatorCloses bool // set while ForceClose runs on behalf of an operator
 
+	// ResumeLease counts a moved request against a limit that all nodes share. Package clusterlimit sets it.
+	ResumeLease func(key uint64) InFlightPermit
+
 	listenerCache  listenerCache
 	sample         uint         // counts requests with filters
 	requests       atomic.Int64 // number of requests in progress

@@ -90,7 +90,7 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 		extras.Rate = l.rateOf
 	case c.InFlight > 0:
 		f.Request, f.Log = l.request, l.release
-		extras.LogOnlyReleases = true
+		extras.LogOnlyReleases, extras.InFlightKey = true, l.inFlightKey
 	default:
 		f.Request = l.request
 	}
@@ -116,6 +116,7 @@ type limiter struct {
 
 // reservation is the permit that a request holds while it counts against the in_flight limit.
 type reservation struct {
+	key    uint64
 	use    stock.Use
 	active bool
 }
@@ -158,7 +159,7 @@ func (l *limiter) count(s *l7.Session, r *stock.Rate) (delay time.Duration, _ er
 		if !ok {
 			return 0, limited(0)
 		}
-		*l.uses.Of(s) = reservation{use, true}
+		*l.uses.Of(s) = reservation{r.Key, use, true}
 	}
 	if r.Interval == 0 {
 		return 0, nil
@@ -175,6 +176,11 @@ func (l *limiter) release(s *l7.Session, _ error) {
 		l.counts.Release(r.use)
 		r.active = false
 	}
+}
+
+func (l *limiter) inFlightKey(s *l7.Session) (key uint64, holds bool) {
+	r := l.uses.Of(s)
+	return r.key, r.active
 }
 
 func limited(wait time.Duration) *l7.Error {

@@ -33,6 +33,14 @@ type Exchange struct {
 	BytesOut  int64  `json:"out,omitempty"`
 	LogFields Fields `json:"log_fields,omitempty"` // log fields that filters added
 	Private   bool   `json:"private,omitempty"`    // see l7.Session.KeepPrivate
+
+	InFlight []InFlight `json:"in_flight,omitempty"`
+}
+
+// InFlight names a limit on concurrent requests against which an exchange counts.
+type InFlight struct {
+	Key     uint64 `json:"key"`               // in the table of package quota
+	Cluster bool   `json:"cluster,omitempty"` // all nodes share the limit
 }
 
 // Route identifies a route in a configuration that may have changed since the request began.

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
@@ -162,4 +163,39 @@ func TestARequestWhoseFiltersHaveChangedMovesAfterItsResponseHead(t *testing.T) 
 	from.await(func() bool { return from.proxy.Stats().Connections == 0 })
 	backend.send("ok")
 	client.response().want(t, "200", "ok")
+}
+
+func TestAMovedRequestStillCountsAsInFlight(t *testing.T) {
+	t.Parallel()
+	for _, over := range []string{"node", "cluster"} {
+		t.Run(over, func(t *testing.T) {
+			memory, err := quota.Create()
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { memory.Close() })
+			accepted := make(chan *peer, 1)
+			addr := startOrigin(t, func(c *peer) {
+				if c.number > 1 {
+					respondWith(ok)(c)
+					return
+				}
+				accepted <- c
+				<-t.Context().Done()
+			}).addr
+			p := startTwoProxies(t, labOptions{stock: true, limits: memory}, "cluster: { bind: \"127.0.0.1:7946\" }\n"+
+				routed("filters: [ rate_limit: { in_flight: 1, over: "+over+" } ]", addr))
+			client := p.holder.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+			backend := <-accepted
+			backend.request()
+			for range 2 {
+				p.move()
+				p.holder.finishTurn()
+				p.holder.dial().get("/").want(t, "429", "429 Too Many Requests: rate_limited\n")
+			}
+			backend.send(ok)
+			client.response().want(t, "200", "ok")
+			client.get("/").want(t, "200", "ok")
+		})
+	}
 }

@@ -77,6 +77,9 @@ type Extras struct {
 	// LogOnlyReleases declares that the Log phase only frees resources of this worker, and so may run when the request
 	// moves. Any other Log phase keeps the request in its worker.
 	LogOnlyReleases bool
+	// InFlightKey returns the key under which the request holds a permit from Counts.Acquire, if it holds one. After a
+	// move, the new worker counts the request under that key until the request ends.
+	InFlightKey func(*l7.Session) (key uint64, holds bool)
 
 	// Compression is set by the filter that compresses responses.
 	Compression Compression
