@@ -108,13 +108,8 @@ func (x *Exchange) awaitClient() {
 }
 
 // maySendInPieces reports whether the exchange may stay open until the client has read a generated body.
-//
-// With an incomplete or malformed HTTP/1 request, that could deadlock. Many clients read only after finishing their
-// upload, but the proxy drains the upload only after the exchange has ended. So such a request gets the whole response
-// body at once. This costs little memory: the connection closes afterwards, so it never buffers a second body.
-func (x *Exchange) maySendInPieces() bool {
-	return x.kind == KindClient && !x.chain.blockingOut && (x.RequestComplete || x.Session.Request.Version >= l7.HTTP20)
-}
+// The rest of the request is discarded meanwhile, because many clients read only after finishing their upload.
+func (x *Exchange) maySendInPieces() bool { return x.kind == KindClient && !x.chain.blockingOut }
 
 // sendInPieces sends a long generated body only as fast as the client reads. ClientWritable calls sendInPieces again
 // for the rest. If the body were sent at once, a client that does not read would make the proxy buffer one copy for

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -144,4 +146,44 @@ func TestAClientThatEndsItsUploadEarlyGetsALongPage(t *testing.T) {
 	c.closeWrite()
 	l.wantLongPage(c)
 	c.wantClosed(t)
+}
+
+func TestAnUnreadLongPageIsNotCopiedForAnIncompleteRequest(t *testing.T) {
+	t.Parallel()
+	const chunked = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+	for name, c := range map[string]struct {
+		first, later string
+		sendsFIN     bool
+	}{
+		"a missing body":         {first: chunked},
+		"a body that follows":    {first: chunked, later: "1\r\na\r\n0\r\n\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n"},
+		"a malformed body":       {first: chunked, later: "?\r\n"},
+		"a body that is cut off": {first: chunked, sendsFIN: true},
+		"a malformed head":       {first: "GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n", later: "more", sendsFIN: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := startLab(t, labOptions{filters: map[string]l7.Filter{"page": withLongPage}},
+				`{ listeners: { web: { bind: "127.0.0.1:1", filters: [page] } }, routes: [respond: {}] }`)
+			client := l.dial().send(c.first)
+			client.head()
+			l.finishTurn()
+			runOnLoop(l, func() {
+				l.proxy.server.Threads[0].Clients.Each(func(conn server.ClientConn) {
+					if n := conn.(*server.ServerH1).Transport.Buffered(); n > 2*engine.HighWater {
+						t.Errorf("the connection holds %d bytes", n)
+					}
+				})
+			})
+			client.send(c.later)
+			if c.sendsFIN {
+				client.closeWrite()
+			}
+			l.finishTurn()
+			l.wantLongBody(client.r)
+			client.wantClosed(t)
+			if c.sendsFIN {
+				l.waitForNoClients()
+			}
+		})
+	}
 }

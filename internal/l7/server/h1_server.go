@@ -41,7 +41,7 @@ type ServerH1 struct {
 	pipelineFull       bool
 	noPreface          bool // the connection does not begin with an HTTP/2 preface
 	closeAfterResponse bool
-	mustLinger         bool // the client may still be sending a rejected request
+	mustLinger         bool // the client may still be sending a rejected request, and all further input is discarded
 	unwritable         bool // the client is gone, or the connection is being closed by force
 	truncated          bool // the response is incomplete
 	finReceived        bool // the client sent FIN
@@ -140,6 +140,9 @@ func (s *ServerH1) backlogged() bool {
 
 // queueInput stores pipelined bytes for later, and pauses reading at pipelineLimit.
 func (s *ServerH1) queueInput(p []byte) {
+	if s.mustLinger {
+		return // a client that reads only after its upload would otherwise never get to read a long response
+	}
 	if s.pipeline == nil {
 		s.pipeline = new([]byte)
 	}
@@ -321,6 +324,9 @@ func (s *ServerH1) reject(e *l7.Error) {
 
 // readBody parses bytes of a request body and returns those that it did not consume.
 func (s *ServerH1) readBody(p []byte) []byte {
+	if s.abandonBody() {
+		return nil
+	}
 	req := s.Req
 	data, n, err := req.body.Next(p)
 	if err != nil {
@@ -345,6 +351,16 @@ func (s *ServerH1) readBody(p []byte) []byte {
 	return p[n:]
 }
 
+// abandonBody stops parsing a request body if the whole response only waits for the client to read it, and reports
+// whether it did. A body that turns out to be malformed or cut off then cannot abort that response.
+func (s *ServerH1) abandonBody() bool {
+	if s.state != serverBody || !s.Req.exchange.HasUnsentBody() {
+		return false
+	}
+	s.state, s.closeAfterResponse, s.mustLinger = serverResponse, true, true
+	return true
+}
+
 // Done implements engine.Downstream: it reads the next request, or closes the connection.
 func (s *ServerH1) Done() {
 	requestComplete := s.state == serverResponse
@@ -361,7 +377,7 @@ func (s *ServerH1) Done() {
 	case s.truncated && untilClose:
 		// The body ends when the connection closes, so a FIN would make it look complete. Reset instead.
 		s.Reset()
-	case tunnel || s.truncated:
+	case tunnel || s.truncated || s.mustLinger && s.finReceived:
 		s.finish()
 	case s.closeAfterResponse && requestComplete && s.pipeline == nil && !s.mustLinger && !s.outwaitsKernel():
 		s.finish()

@@ -120,6 +120,7 @@ func (s *ServerH1) handleFIN() {
 	if !s.finReceived || s.consuming || s.state == serverClosed {
 		return
 	}
+	s.abandonBody()
 	isQueued := s.Req != nil && s.Req.exchange != nil && s.Req.exchange.QueueEntry.Queue != nil
 	if s.pipeline != nil && !isQueued && (s.state != serverResponse || s.servesHalfClosed()) {
 		return
