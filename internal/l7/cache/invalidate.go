@@ -1,8 +1,12 @@
 package cache
 
 import (
+	"slices"
+
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
@@ -30,6 +34,7 @@ func (r *Reader) Observe(res *l7.Response) {
 		return
 	}
 	r.invalidateOwnURLs()
+	r.invalidateFolders(res.Status)
 	if res.Header.Has("location") || res.Header.Has("content-location") {
 		r.invalidateLocations(res.Header)
 	}
@@ -60,26 +65,63 @@ func (r *Reader) invalidateOwnURLs() {
 		_ = r.edit() // cannot fail, because the same filters have already edited this request once
 	}
 	r.invalidateTarget(r.target())
-	req := r.x.Session.Request
-	for _, target := range httpcache.Destination(req.Target, req.Header) {
-		r.invalidateRouted(target)
-	}
-	// Also invalidate the destination directly. invalidateRouted has no request headers, so it may pick the wrong
-	// route.
-	for _, target := range httpcache.Destination(r.target(), r.request.Header) {
-		r.invalidateTarget(target)
+	for _, url := range r.destinations() {
+		r.invalidate(cachestore.URLName(url))
 	}
 }
 
-// invalidateRouted routes target as if the client had requested it, and invalidates the URL that the backend would get.
-func (r *Reader) invalidateRouted(target string) {
+// invalidateFolders invalidates the URLs below the folders that a WebDAV request has changed.
+//
+// That can remove much of a site, so it needs the backend's confirmation. For the Destination, even that is not enough.
+// A health endpoint may respond with 204 to any method, and any client could then name any folder.
+func (r *Reader) invalidateFolders(status int) {
+	req := r.x.Session.Request
+	source, destination := httpcache.ChangesFolders(req.Method, req.Path(), status)
+	var urls [][]byte
+	if destination && r.hasPassedAuthentication() {
+		urls = r.destinations()
+	}
+	if source {
+		urls = append(urls, r.appendURL(nil, r.target()))
+	}
+	for _, url := range urls {
+		if name, ok := cachestore.FolderName(url); ok {
+			r.invalidate(name)
+		}
+	}
+}
+
+// hasPassedAuthentication reports whether a filter before the cache has authorized the request. A filter that also
+// judges connections does not count, because it may only keep out a few addresses.
+func (r *Reader) hasPassedAuthentication() bool {
+	return slices.ContainsFunc(r.x.Filters()[:r.cache.filterIndex], func(f engine.Filter) bool {
+		return !f.Skipped && f.Role().Has(config.Authorizes) && !f.Role().Has(config.Connects)
+	})
+}
+
+// destinations returns the URLs under which the request's Destination may be stored.
+func (r *Reader) destinations() (urls [][]byte) {
+	req := r.x.Session.Request
+	for _, target := range httpcache.Destination(req.Target, req.Header) {
+		if url := r.routedURL(target); url != "" {
+			urls = append(urls, []byte(url))
+		}
+	}
+	// Also take the destination directly. routedURL has no request headers, so it may pick the wrong route.
+	for _, target := range httpcache.Destination(r.target(), r.request.Header) {
+		urls = append(urls, r.appendURL(nil, target))
+	}
+	return urls
+}
+
+// routedURL routes target as if the client had requested it. It returns the URL that the backend would get, or "" if the
+// request would reach no cache.
+func (r *Reader) routedURL(target string) string {
 	req := r.x.Session.Request
 	q := api.CacheQuery{
 		Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: r.x.Session.Scheme(), Host: req.HostOrLocal(), Target: target,
 	}
-	if url := r.thread.inquire(&q).out.URL; url != "" {
-		r.invalidate(cachestore.URLName([]byte(url)))
-	}
+	return r.thread.inquire(&q).out.URL
 }
 
 // invalidateLocations invalidates the URLs in Location and Content-Location. If filters rewrite requests, these fields
@@ -90,7 +132,9 @@ func (r *Reader) invalidateLocations(h l7.Header) {
 	targets := httpcache.AppendInvalidated(nil, scheme, req.HostOrLocal(), r.target(), h)
 	if r.cache.edits {
 		for _, target := range targets {
-			r.invalidateRouted(target)
+			if url := r.routedURL(target); url != "" {
+				r.invalidate(cachestore.URLName([]byte(url)))
+			}
 		}
 		targets = httpfield.Union(targets, httpcache.AppendInvalidated(nil, scheme, r.request.HostOrLocal(), r.target(), h))
 	}

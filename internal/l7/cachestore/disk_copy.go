@@ -162,7 +162,7 @@ func (s *Store) unpack(p, key []byte, hash uint64) (c unpacked, ok bool) {
 	tags := part(shape.tags, shape.head)
 	checked, expires, purged := s.review(words[5], key, tags)
 	mark := s.header.invalidClock.Load() // load the clock before reading the table (step C1 in invalidate.go)
-	purged = purged || s.lastInvalidation(s.diskSince, (*sinceBucket).latest, key, tags) > words[7]
+	purged = purged || s.invalidatedAfter(words[7], s.diskSince, (*sinceBucket).latest, key, tags)
 	c.head, c.body = part(shape.head, shape.body), rest[int64(shape.body)-recordSize:]
 	c.blank = blank{key: key, hash: hash, version: words[1], born: checked, mark: mark, started: time.Unix(0, int64(words[2])),
 		length: int64(words[3]), inline: int64(len(c.body)), size: int64(words[4]), state: Whole}

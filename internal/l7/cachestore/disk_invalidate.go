@@ -15,8 +15,8 @@ import (
 // treats records that have not been checked since then as invalid. Records in memory are rechecked regularly, but
 // copies on disk are not. So the main table would eventually invalidate all copies.
 //
-// The second table, which each disk stores in its header, fills more slowly. It gets every invalidation of a tag, but
-// that of a URL only if the URL may be on a disk. A Bloom filter tracks those URLs.
+// The second table, which each disk stores in its header, fills more slowly. It gets every invalidation of a tag or a
+// folder, but that of a URL only if the URL may be on a disk. A Bloom filter tracks those URLs.
 //
 // A URL may be invalidated just while its object is being copied. The copier first adds the URL to the filter, and then
 // checks that the object is valid. Invalidate first advances the invalidation clock, and then reads the filter. So
@@ -93,8 +93,11 @@ func (s *Store) mayHaveCopy(place uint64) bool {
 }
 
 func (s *Store) invalidateOnDisks(n Name, place, since uint64) {
-	if !s.HasDisks() || !n.isTag() && !s.mayHaveCopy(place) {
+	if !s.HasDisks() || n.isURL() && !s.mayHaveCopy(place) {
 		return
+	}
+	if n.isFolder() && n != anyFolder {
+		s.invalidateOnDisks(anyFolder, s.place(anyFolder), since)
 	}
 	s.diskSince.bucket(place).raise(place, since)
 	page := place % diskSinceBuckets / uint64(bucketsPerPage)

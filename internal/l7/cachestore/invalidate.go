@@ -1,7 +1,9 @@
 package cachestore
 
 import (
+	"bytes"
 	"encoding/binary"
+	"iter"
 	"sync/atomic"
 	"time"
 
@@ -15,7 +17,7 @@ import (
 // clock holds the time of the latest invalidation.
 //
 // Each record has a mark: the value of that clock when the record's fetch started, or when it was last checked. The
-// record is invalid if the table holds a later time for its URL or for one of its tags.
+// record is invalid if the table holds a later time for its URL, for a folder above that URL, or for one of its tags.
 //
 //	invalidation                                 check
 //	I1 load the clock, select a later time       C1 load the clock; done if it equals the mark
@@ -25,7 +27,7 @@ import (
 // A finished invalidation is never missed. If C1 comes after I3, then C2 finds the new time in the table. If C1 comes
 // before I3, the mark stays below the new time, so the next check finds it.
 
-// Name identifies a URL or a tag in invalidations. It has 56 bits and is the same on all nodes.
+// Name identifies a URL, a folder or a tag in invalidations. It has 56 bits and is the same on all nodes.
 type Name uint64
 
 const nameBits = 56
@@ -39,7 +41,46 @@ func URLName(key []byte) Name {
 // Store.Tag returns.
 func TagName(tag []byte) Name { return Name(uint32(siphash.Key{}.Sum(tag))) }
 
-func (n Name) isTag() bool { return n>>32 == 0 }
+// FolderName returns the Name for a URL together with all URLs below it. It returns false for the root of a host. A
+// folder that is deeper than maxFolderDepth gets the name of its ancestor at that depth.
+func FolderName(url []byte) (name Name, ok bool) {
+	url, _, _ = bytes.Cut(url, []byte("?"))
+	for folder := range foldersOf(bytes.TrimRight(url, "/")) {
+		name, ok = hashFolder(folder), true
+	}
+	return name, ok
+}
+
+// maxFolderDepth bounds the names that a check looks up for one object.
+const maxFolderDepth = 16
+
+// foldersOf yields the folders that contain a URL, and then the URL without its query. For "http://a/b/c?d", these are
+// "http://a/b" and "http://a/b/c".
+func foldersOf(url []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		url, _, _ := bytes.Cut(url, []byte("?"))
+		depth := -2 // the first two slashes follow the scheme
+		for i := 0; i <= len(url) && depth <= maxFolderDepth; i++ {
+			if i < len(url) && url[i] != '/' {
+				continue
+			}
+			if depth > 0 && !yield(url[:i]) {
+				return
+			}
+			depth++
+		}
+	}
+}
+
+func hashFolder(folder []byte) Name {
+	return Name(siphash.Key{}.Sum(folder)>>(64-nameBits))&^(1<<32) | anyFolder
+}
+
+// anyFolder is invalidated together with each folder. Most sites invalidate none, and a check then skips the folders.
+const anyFolder Name = 1 << 33
+
+func (n Name) isURL() bool    { return n&(1<<32) != 0 }
+func (n Name) isFolder() bool { return !n.isURL() && n&anyFolder != 0 }
 
 // place returns the hash that selects the bucket of a name. Clients cannot predict it.
 func (s *Store) place(n Name) uint64 {
@@ -137,14 +178,18 @@ func raiseWord(word *atomic.Uint64, to uint64) {
 	}
 }
 
-// Invalidate removes all objects that have the given URL or tag, for all processes and on all disks. This includes
-// responses that are still being fetched. It never blocks, allocates or fails.
+// Invalidate removes all objects that have the given URL, folder or tag, for all processes and on all disks. This
+// includes responses that are still being fetched. It never blocks, allocates or fails.
 func (s *Store) Invalidate(n Name) {
 	h, place := s.header, s.place(n)
 	for {
 		clock := h.invalidClock.Load()
 		since := max(clock+1, ticks(time.Now()))
 		s.since.bucket(place).raise(place, since)
+		if n.isFolder() {
+			every := s.place(anyFolder)
+			s.since.bucket(every).raise(every, since)
+		}
 		// Update the disks' table before advancing the clock, to catch a copy that is being read from disk.
 		s.invalidateOnDisks(n, place, since)
 		if h.invalidClock.CompareAndSwap(clock, since) {
@@ -171,36 +216,45 @@ func (s *Store) invalidated(o Object) bool {
 	if mark == clock {
 		return false
 	}
-	if s.lastInvalidation(s.since, (*sinceBucket).latest, o.Key(), o.tags()) > mark {
+	if s.invalidatedAfter(mark, s.since, (*sinceBucket).latest, o.Key(), o.tags()) {
 		return true
 	}
 	raiseWord(&o.r.mark, clock)
 	return false
 }
 
-// lastInvalidation looks up an object's URL and tags in t by calling read(), and returns the latest time found.
-func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) uint64, key, tags []byte) uint64 {
+// invalidatedAfter looks up an object's URL, tags and folders in t by calling read(), and reports whether it finds a
+// time after mark.
+func (s *Store) invalidatedAfter(mark uint64, t sinceTable, read func(*sinceBucket, uint64) uint64, key, tags []byte) bool {
 	if len(urlOf(key)) == 0 {
 		// A key without a URL belongs to a body slice. It needs no check, because readers reach it only through its
 		// object.
-		return 0
+		return false
 	}
-	place := s.place(URLName(key))
-	since := read(t.bucket(place), place)
+	isLater := func(n Name) bool {
+		place := s.place(n)
+		return read(t.bucket(place), place) > mark
+	}
 	for ; len(tags) >= 8; tags = tags[8:] {
-		place = s.place(Name(uint32(binary.NativeEndian.Uint64(tags))))
-		since = max(since, read(t.bucket(place), place))
+		if isLater(Name(uint32(binary.NativeEndian.Uint64(tags)))) {
+			return true
+		}
 	}
-	return since
+	if isLater(anyFolder) {
+		for folder := range foldersOf(urlOf(key)) {
+			if isLater(hashFolder(folder)) {
+				return true
+			}
+		}
+	}
+	return isLater(URLName(key))
 }
 
 // invalidatedSince reports whether an object was invalidated after t. It looks only at the entries for the object's own
-// URL and tags. If it also used sinceBucket.floor, which applies to every name in a bucket, every old object from
-// another node would count as invalidated.
+// names. If it also used sinceBucket.floor, which applies to every name in a bucket, every old object from another node
+// would count as invalidated.
 func (s *Store) invalidatedSince(t time.Time, key, tags []byte) bool {
-	since := s.lastInvalidation(s.since, (*sinceBucket).exact, key, tags)
-	if s.HasDisks() { // the disks also know invalidations from before this shared memory was created
-		since = max(since, s.lastInvalidation(s.diskSince, (*sinceBucket).exact, key, tags))
-	}
-	return since > ticks(t)
+	// The disks also know invalidations from before this shared memory was created.
+	return s.invalidatedAfter(ticks(t), s.since, (*sinceBucket).exact, key, tags) ||
+		s.HasDisks() && s.invalidatedAfter(ticks(t), s.diskSince, (*sinceBucket).exact, key, tags)
 }

@@ -2,7 +2,9 @@ package cachestore
 
 import (
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -215,5 +217,41 @@ func TestTheOutboxOutlivesTheMemory(t *testing.T) {
 			t.Errorf("after %d more names, they are lost: %t", earlier, lost)
 		}
 		s.Close()
+	}
+}
+
+func TestAnInvalidatedFolderLosesItsObjectsInMemoryAndOnDisks(t *testing.T) {
+	deep := "http://a" + strings.Repeat("/d", 2*maxFolderDepth)
+	states := map[string]State{
+		"http://a/b": Missing, "http://a/b/": Missing, "http://a/b/c/d?e": Missing, deep + "/e/f": Missing,
+		"http://a/bc": Whole, "http://a/c?/b/": Whole, "http://other/b/c": Whole, "http://a/": Whole,
+	}
+	disk := newDisk(t)
+	s := openWith(t, newMemory(t, MinSize), disk)
+	keys := slices.Collect(maps.Keys(states))
+	fillDisk(t, s, meta(1000), keys...)
+	w := s.NewWriter()
+	for _, key := range keys {
+		restore(t, s, w, []byte(key))
+	}
+	w.Close()
+	for _, url := range []string{"http://a/b/?c", deep, "http://a/", "http://a//?b"} {
+		if name, ok := FolderName([]byte(url)); ok {
+			s.Invalidate(name)
+		}
+	}
+	for key, want := range states {
+		if got := stateOfKey(s, key); got != want {
+			t.Errorf("%s is %v, want %v", key, got, want)
+		}
+	}
+	s = reboot(t, s, disk)
+	defer s.Close()
+	w = s.NewWriter()
+	defer w.Close()
+	for key, want := range states {
+		if got := restore(t, s, w, []byte(key)); got != want {
+			t.Errorf("%s comes back as %v, want %v", key, got, want)
+		}
 	}
 }

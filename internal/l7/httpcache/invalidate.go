@@ -19,6 +19,18 @@ func Invalidates(method string, status int) bool {
 	return 200 <= status && status < 400
 }
 
+// ChangesFolders reports whether a response shows that a WebDAV request may have changed everything below its path, and
+// everything below its Destination (RFC 4918, sections 9.6, 9.8 and 9.9).
+//
+// A 200 does not count, because many applications treat an unknown method like GET. A DELETE counts only if its path ends
+// with a slash, because most DELETE requests go to APIs that have no folders.
+func ChangesFolders(method, path string, status int) (source, destination bool) {
+	if status != 201 && status != 204 && status != 207 {
+		return false, false
+	}
+	return method == "MOVE" || method == "DELETE" && strings.HasSuffix(path, "/"), method == "MOVE" || method == "COPY"
+}
+
 // AppendInvalidated appends the targets (path and query) in a response's Location and Content-Location fields, if they
 // have the same origin as the request. Call it if Invalidates is true. scheme, host and target describe the request.
 func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Field) []string {
