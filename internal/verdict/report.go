@@ -94,9 +94,9 @@ type Backend struct {
 	Bound bool `json:"bound,omitempty"`
 }
 
-// Limit counts the requests, connections or log lines that were dropped because of a limit.
+// Limit counts the connections or log lines that were dropped because of a limit, or the bodies that were not buffered.
 type Limit struct {
-	Object string  `json:"object"` // a listener, or "" for the access log
+	Object string  `json:"object"` // a listener, a pool, or "" for the access log
 	Cause  string  `json:"cause"`
 	Count  float64 `json:"count"`
 }

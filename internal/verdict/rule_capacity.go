@@ -124,6 +124,13 @@ func (r *Report) limits() (all []api.Problem) {
 			all = append(all, api.Problem{Subject: "listener " + object, Kind: cause, Text: "rejected " +
 				words.Plural(n, "connection") + " with " + cause + within,
 				Do: "lbctl top; raise limits.connections, LimitNOFILE= or limits.memory, or add a node"})
+		case "quota", "disk":
+			do := "raise limits.buffer"
+			if cause == "disk" {
+				do = "make room on the disk of node.data_dir, or repair it; the log has the error"
+			}
+			all = append(all, api.Problem{Subject: "buffer of pool " + object, Kind: cause, Do: do,
+				Text: "overflowed " + words.Plural(n, "time") + within + ", so slow clients can occupy the backends"})
 		case "":
 			all = append(all, api.Problem{Subject: "access log", Kind: "loss", Text: "lost " + words.Plural(n, "line") + within,
 				Do: "check whether its disk is full or slow, or its syslog server fails"})

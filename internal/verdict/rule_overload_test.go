@@ -56,3 +56,21 @@ func TestABusyBackendIsListedUnderTheSlowClientsThatHoldItsPool(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+func TestBodiesThatKeepOverflowingTheBufferAreAProblem(t *testing.T) {
+	for _, c := range []struct {
+		cause string
+		count float64
+		do    string
+	}{{"quota", 20, "limits.buffer"}, {"disk", 20, "node.data_dir"}, {"quota", 1, ""}} {
+		var h History
+		h.Begin(time.Unix(0, 0), stats.Stats{})
+		h.Add(time.Unix(5, 0), stats.Stats{Samples: []stats.Sample{
+			{Name: "lbd_buffer_overflows_total", Labels: []string{"pool", "app", "cause", c.cause}, Value: c.count},
+		}})
+		got, _ := Judge(h.Report("a", nil, nil))
+		if len(got) != min(1, len(c.do)) || len(got) == 1 && (got[0].Subject != "buffer of pool app" || !strings.Contains(got[0].Do, c.do)) {
+			t.Errorf("%+v: got %+v", c, got)
+		}
+	}
+}

@@ -15,6 +15,7 @@ import (
 // object, and the label that names the cause.
 var limitCounters = [][3]string{
 	{"lbd_rejected_connections_total", "listener", "reason"},
+	{"lbd_buffer_overflows_total", "pool", "cause"},
 	{"lbd_access_log_dropped_lines_total"},
 }
 
