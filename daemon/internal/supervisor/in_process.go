@@ -42,7 +42,8 @@ func (sv *Supervisor) spawnInProcess(set *workerSet) (_ *worker, err error) {
 		given.Access.Close()
 		return nil, err
 	}
-	given.Spool, _ = sv.newSpool()
+	var buffers spoolRecord
+	given.Spool, buffers = sv.newSpool()
 	go func() {
 		code := sv.options.InProcess(given)
 		given.Control.Close()
@@ -55,7 +56,7 @@ func (sv *Supervisor) spawnInProcess(set *workerSet) (_ *worker, err error) {
 		exited: make(chan struct{}), handled: make(chan struct{}), stateChanged: make(chan struct{}, 1),
 	}
 	w.record = newRecord(w)
-	w.record.Buffers = true
+	w.record.spoolRecord = buffers
 	go sv.runWatch(w)
 	return w, nil
 }

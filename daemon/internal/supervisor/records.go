@@ -35,8 +35,8 @@ type workerRecord struct {
 	Disks     []diskRecord      `json:"disks,omitempty"`
 	Trees     []string          `json:"trees,omitempty"`
 	TreeIDs   map[string]string `json:"tree_ids,omitempty"`
-	Buffers   bool              `json:"buffers,omitempty"` // the worker was started for a pool that buffers
-	User      *privilege.User   `json:"user,omitempty"`    // nil if the worker runs as the supervisor's user
+	User      *privilege.User   `json:"user,omitempty"` // nil if the worker runs as the supervisor's user
+	spoolRecord
 	drainRecord
 }
 

@@ -147,7 +147,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	}
 	w.record = newRecord(w)
 	w.record.Trees, w.record.TreeIDs, w.record.User = grant.Trees, grant.IDs, as
-	w.record.Buffers = buffers
+	w.record.spoolRecord = buffers
 	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the worker process, not with the supervisor
 	return w, nil

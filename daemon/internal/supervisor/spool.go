@@ -26,21 +26,40 @@ func (sv *Supervisor) lacksSpool(set *workerSet, u *Update) bool {
 	return buffersBodies(u) && slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !w.record.Buffers })
 }
 
-// newSpool returns the file for a new worker, and whether the worker needs one. If the file cannot be created, the
+// newSpool returns the file for a new worker, or nil if the worker needs none. If the file cannot be created, the
 // worker streams long bodies, and the status says so.
-func (sv *Supervisor) newSpool() (_ *os.File, isNeeded bool) {
+func (sv *Supervisor) newSpool() (*os.File, spoolRecord) {
 	sv.mu.Lock()
-	isNeeded = sv.nextBuffers.Load() || buffersBodies(sv.update) || sv.isOneProcess()
+	isNeeded := sv.nextBuffers.Load() || buffersBodies(sv.update) || sv.isOneProcess()
 	sv.mu.Unlock()
-	sv.note("buffer", "")
 	if !isNeeded {
-		return nil, false
+		return nil, spoolRecord{}
 	}
 	f, err := createUnlinked(sv.options.DataDir)
 	if err != nil {
-		sv.note("buffer", "workers cannot buffer long bodies in node.data_dir: "+err.Error()+"; repair that, and run `lbctl upgrade`")
+		sv.options.Log.Warn("a worker cannot buffer long bodies in node.data_dir", "err", err)
+		return nil, spoolRecord{Buffers: true, BufferError: err.Error()}
 	}
-	return f, true
+	return f, spoolRecord{Buffers: true}
+}
+
+// spoolRecord is the part of a worker's record that describes its file.
+type spoolRecord struct {
+	Buffers     bool   `json:"buffers,omitempty"`      // the worker was started for a pool that buffers
+	BufferError string `json:"buffer_error,omitempty"` // why it has no file nevertheless
+}
+
+// spoolNote returns a line for the status if a current worker lacks its file, and otherwise "". The caller holds mu.
+func (sv *Supervisor) spoolNote() string {
+	if sv.current == nil {
+		return ""
+	}
+	for _, p := range sv.current.positions {
+		if w := p.worker; w != nil && w.record.BufferError != "" {
+			return "workers cannot buffer long bodies in node.data_dir: " + w.record.BufferError + "; repair that, and run `lbctl upgrade`"
+		}
+	}
+	return ""
 }
 
 func createUnlinked(dir string) (*os.File, error) {

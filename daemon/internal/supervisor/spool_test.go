@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"runtime"
 	"strconv"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -66,5 +69,29 @@ func preventExit(t *testing.T, pid int) (release func()) {
 		defer runtime.UnlockOSThread()
 		unix.PtraceDetach(thread)
 		unix.Wait4(thread, nil, unix.WALL, nil)
+	}
+}
+
+func TestTheNoteAboutAMissingBufferFileLastsAsLongAsItsWorker(t *testing.T) {
+	testenv.SkipIfShort(t)
+	dir := shortDir(t)
+	data := filepath.Join(dir, "missing")
+	sv := openSupervisor(t, dir, func(o *Options) { o.DataDir = data })
+	apply(t, sv, update(1, strings.Replace(documentOn(porttest.Free(t)), "p: {", "p: { buffer: true,", 1)))
+	if err := os.Mkdir(data, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for i, w := range sv.Workers() {
+		if notes := sv.Notes(); !strings.Contains(strings.Join(notes, "\n"), "cannot buffer") {
+			t.Errorf("after %d of 2 workers got a file, the notes are %q", i, notes)
+		}
+		unix.Kill(w.PID, unix.SIGKILL)
+		until(t, "the worker is replaced", func() bool {
+			next := sv.Workers()[i]
+			return isReady(next) && next.PID != w.PID
+		})
+	}
+	if notes := sv.Notes(); strings.Contains(strings.Join(notes, "\n"), "cannot buffer") {
+		t.Errorf("all workers have a file, but the notes are %q", notes)
 	}
 }

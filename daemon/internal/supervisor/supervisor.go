@@ -349,6 +349,9 @@ func (sv *Supervisor) Notes() []string {
 	for _, line := range sv.notes {
 		out = append(out, line)
 	}
+	if line := sv.spoolNote(); line != "" {
+		out = append(out, line)
+	}
 	slices.Sort(out)
 	return out
 }
