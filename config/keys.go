@@ -609,7 +609,7 @@ type Limits struct {
 	// From 256B to 1MiB. Default: 16KiB.
 	URI setting.Bytes `key:"uri"`
 	// Minimum transfer rate of request and response bodies, in bytes per second. lbd disconnects a client that reads a
-	// response more slowly than this for 30 s, not counting its longest pause. It also disconnects a client that uploads
+	// response more slowly than this for 30 s, not counting its long pauses. It also disconnects a client that uploads
 	// more slowly than this for the duration of the route's `timeout.idle`. With `off`, only the timeouts apply.
 	// From 0B to 1MiB. 0B means `off`. Default: 256B.
 	BodyRate *setting.Bytes `key:"body_rate"`

@@ -285,7 +285,7 @@ type Limits struct {
 	// Maximum length of a request's URI. Longer ones get status 414.
 	URI Bytes `yaml:"uri" default:"16KiB" range:"256B..1MiB"`
 	// Minimum transfer rate of request and response bodies, in bytes per second. lbd disconnects a client that reads a
-	// response more slowly than this for 30 s, not counting its longest pause. It also disconnects a client that uploads
+	// response more slowly than this for 30 s, not counting its long pauses. It also disconnects a client that uploads
 	// more slowly than this for the duration of the route's `timeout.idle`. With `off`, only the timeouts apply.
 	BodyRate Bytes `yaml:"body_rate" default:"256B" words:"off=0B" range:"0B..1MiB"`
 	// How long lbd reads and discards the rest of a rejected upload. Some clients read nothing until they have sent the

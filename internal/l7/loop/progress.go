@@ -84,7 +84,7 @@ type Progress struct {
 	// A window ends as soon as the client has read enough for one RateWindow.
 	windowRead   int64
 	windowStart  time.Duration
-	longestPause time.Duration
+	windowPaused time.Duration // the sum of the long pauses that have ended in the window
 }
 
 func (p *Progress) start(now time.Duration, read int64) {
@@ -96,8 +96,10 @@ func (p *Progress) Paused() time.Duration { return p.paused }
 
 // CheckClient returns the reason to end the transfer, or nil. read counts all bytes that the client has read.
 //
-// The minimum rate excuses one pause in each window. Otherwise it would end every pause after 30 s, whatever the
-// timeout. If it excused them all, a client could stay for ever by reading a byte just before each timeout.
+// The minimum rate excuses pauses. Otherwise it would end every pause after 30 s, whatever the timeout. One pause can
+// look like several, because the client's kernel may accept a few more bytes during it. So the pauses of a window are
+// excused together, but only up to the timeout, or a client could stay for ever by reading a byte now and then. A pause
+// that is too short to be ended in a shortage is not excused.
 func (p *Progress) CheckClient(l *Loop, read int64, limits WriteLimits) error {
 	switch {
 	case !p.started, read-p.windowRead >= l.MinBytes(RateWindow):
@@ -105,9 +107,11 @@ func (p *Progress) CheckClient(l *Loop, read int64, limits WriteLimits) error {
 	case read <= p.read:
 		return p.checkPause(l, limits, ShedClientAfter)
 	default:
-		p.longestPause = max(p.longestPause, p.paused)
+		if p.paused >= ShedClientAfter {
+			p.windowPaused += l.now - p.movedAt
+		}
 		p.read, p.movedAt, p.paused = read, l.now, 0
-		if l.now-p.windowStart-p.longestPause >= RateWindow {
+		if l.now-p.windowStart-min(p.windowPaused, timeoutOf(limits).After) >= RateWindow {
 			return ErrSlow
 		}
 	}
@@ -125,11 +129,7 @@ func (p *Progress) CheckBackend(l *Loop, read int64, limits WriteLimits) error {
 
 func (p *Progress) checkPause(l *Loop, limits WriteLimits, shedAfter time.Duration) error {
 	p.paused = l.now - p.movedAt
-	timeout := limits.WriteTimeout()
-	if timeout.After == 0 {
-		timeout = DefaultWriteTimeout
-	}
-	switch {
+	switch timeout := timeoutOf(limits); {
 	case p.paused >= timeout.After:
 		return fmt.Errorf("%w for %v (%s)", ErrStalled, timeout.After, timeout.Key)
 	case p.paused < shedAfter:
@@ -141,6 +141,13 @@ func (p *Progress) checkPause(l *Loop, limits WriteLimits, shedAfter time.Durati
 		return short
 	}
 	return nil
+}
+
+func timeoutOf(limits WriteLimits) Timeout {
+	if timeout := limits.WriteTimeout(); timeout.After != 0 {
+		return timeout
+	}
+	return DefaultWriteTimeout
 }
 
 // GaveUp reports whether err means that the proxy has stopped waiting for a peer to read.
