@@ -18,7 +18,7 @@ import (
 // doing useful work, and is aborted only if the waiter is about to time out.
 //
 // Before all these go the clients that have not read for loop.ShedClientAfter, whatever their share. Their timeouts may
-// be hours long.
+// be hours long. A waiter that any backend of its pool could serve preempts such a client at any of them.
 const (
 	preemptInterval = 250 * time.Millisecond
 	preemptAfter    = time.Second // how long a waiter must have queued; capped at half of connections.wait
@@ -35,45 +35,75 @@ func RunPreemption(ctx context.Context, en *Engine) {
 }
 
 func preemptForWaiters(ctx context.Context, threads []*Thread) {
-	waiters := map[backendLimit][]starvedWaiter{}
-	full := map[*Endpoint][]backendLimit{}
-	for _, w := range Gather(ctx, threads, func(t *Thread) []starvedWaiter {
-		return starvedWaiters(t, preemptAfter)
-	}) {
-		if waiters[w.limit] == nil {
-			full[w.limit.endpoint] = append(full[w.limit.endpoint], w.limit)
-		}
-		waiters[w.limit] = append(waiters[w.limit], w)
-	}
+	waiters := Gather(ctx, threads, func(t *Thread) []starvedWaiter { return starvedWaiters(t, preemptAfter) })
 	if len(waiters) == 0 {
 		return
 	}
+	full := fullLimits(waiters)
+	holders := Gather(ctx, threads, func(t *Thread) []scannedHolder { return permitHolders(t, full, preemptAfter) })
+	matchAll(waiters, holders, func(w starvedWaiter, h scannedHolder) {
+		w.thread.Loop.Post(func() {
+			if w.promote() {
+				h.thread.Loop.Post(h.Preempt)
+			}
+		})
+	})
+}
+
+// fullLimits returns the limits that block the waiters, by endpoint.
+func fullLimits(waiters []starvedWaiter) map[*Endpoint][]backendLimit {
+	full, seen := map[*Endpoint][]backendLimit{}, map[*poolLimits]bool{}
+	add := func(l backendLimit) {
+		if l.endpoint != nil && !slices.Contains(full[l.endpoint], l) {
+			full[l.endpoint] = append(full[l.endpoint], l)
+		}
+	}
+	for _, w := range waiters {
+		add(w.limit)
+		if w.anyOf != nil && !seen[w.anyOf] {
+			seen[w.anyOf] = true
+			for _, l := range w.anyOf.limits {
+				add(l)
+			}
+		}
+	}
+	return full
+}
+
+// matchAll decides which requests to abort, and calls preempt for each. It first pairs the waiters with clients that have
+// stopped reading, and leaves the remaining waiters of each limit to matchWaiters.
+func matchAll(waiters []starvedWaiter, scanned []scannedHolder, preempt func(starvedWaiter, scannedHolder)) {
+	slices.SortFunc(waiters, func(a, b starvedWaiter) int { return cmp.Compare(a.since, b.since) })
+	slices.SortStableFunc(scanned, func(a, b scannedHolder) int { return cmp.Compare(b.Stalled, a.Stalled) })
 	holders := map[backendLimit][]scannedHolder{}
-	for _, h := range Gather(ctx, threads, func(t *Thread) []scannedHolder {
-		return permitHolders(t, full, preemptAfter)
-	}) {
+	for _, h := range scanned {
 		holders[h.limit] = append(holders[h.limit], h)
 	}
-	for limit, all := range waiters {
-		matchWaiters(all, holders[limit], func(w starvedWaiter, h scannedHolder) {
-			w.thread.Loop.Post(func() {
-				if w.promote() {
-					h.thread.Loop.Post(h.Preempt)
-				}
-			})
-		})
+	hasStalled := func(l backendLimit) bool { return len(holders[l]) > 0 && holders[l][0].Stalled >= loop.ShedClientAfter }
+	remaining := map[backendLimit][]starvedWaiter{}
+	for _, w := range waiters {
+		l := w.limit
+		for w.anyOf != nil && len(w.anyOf.limits) > 0 && !hasStalled(l) {
+			l = w.anyOf.limits[0]
+			if !hasStalled(l) {
+				w.anyOf.limits = w.anyOf.limits[1:] // spares the pool's other waiters this search
+			}
+		}
+		if hasStalled(l) {
+			preempt(w, holders[l][0])
+			holders[l] = holders[l][1:]
+		} else {
+			remaining[w.limit] = append(remaining[w.limit], w)
+		}
+	}
+	for l, all := range remaining {
+		matchWaiters(all, holders[l], preempt)
 	}
 }
 
-// matchWaiters decides which requests to abort. It pairs the waiters with clients that have stopped reading, and then
-// with the requests of the network that has the most permits. It calls preempt for each pair.
+// matchWaiters pairs the waiters for one limit, oldest first, with the requests of the network that has the most permits.
+// It calls preempt for each pair.
 func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func(starvedWaiter, scannedHolder)) {
-	slices.SortFunc(waiters, func(a, b starvedWaiter) int { return cmp.Compare(a.since, b.since) })
-	slices.SortStableFunc(holders, func(a, b scannedHolder) int { return cmp.Compare(b.Stalled, a.Stalled) })
-	for len(waiters) > 0 && len(holders) > 0 && holders[0].Stalled >= loop.ShedClientAfter {
-		preempt(waiters[0], holders[0])
-		waiters, holders = waiters[1:], holders[1:]
-	}
 	permits, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {

@@ -2,8 +2,13 @@ package engine
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/connpool"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
 func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
@@ -42,3 +47,36 @@ func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
 		}
 	}
 }
+
+func TestAWaiterForTheAdaptiveLimitPreemptsOnlyAStalledReader(t *testing.T) {
+	for cause, want := range map[waitCause][]time.Duration{forRoom: {time.Minute}, forBackend: nil} {
+		b := &Backend{Endpoint: new(Endpoint), Load: new(load)}
+		p := &Pool{Config: new(config.Pool), poolState: new(poolState)}
+		p.current.Store(p)
+		p.selected.Store(&[]*Backend{b})
+		thread := &Thread{Loop: new(loop.Loop)}
+		for _, stalled := range []time.Duration{time.Second, time.Minute} {
+			waiter := &Exchange{QueueEntry: QueueEntry{Queue: &p.waiting, pool: p, thread: thread, position: new(connpool.QueueEntry)}}
+			waiter.QueueEntry.position.Backend = poolRoom{cause: cause}
+			holder := &Exchange{Thread: thread, Backend: b, countedInLoad: true, kind: KindPeer, Downstream: stalledReader{stalled: stalled}}
+			thread.Active = append(thread.Active, waiter, holder)
+		}
+		var got []time.Duration
+		waiters := starvedWaiters(thread, 0)
+		matchAll(waiters, permitHolders(thread, fullLimits(waiters), preemptAfter), func(w starvedWaiter, h scannedHolder) {
+			if w.promote() {
+				got = append(got, h.Stalled)
+			}
+		})
+		if !slices.Equal(got, want) {
+			t.Errorf("cause %d: preempted the readers that have stalled for %v, want %v", cause, got, want)
+		}
+	}
+}
+
+type stalledReader struct {
+	Discard
+	stalled time.Duration
+}
+
+func (r stalledReader) Stalled() time.Duration { return r.stalled }
