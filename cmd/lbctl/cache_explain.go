@@ -22,6 +22,9 @@ HITS is not a total: it counts requests only up to 3. It goes down when the cach
 needs room but decides to keep this response. STORED shows how much of the body is in
 the cache. The exit code is 5 if nothing is stored.`,
 		func(e admin.CacheExplanation, url string) error {
+			if e.Result == api.CacheUnknown {
+				return fmt.Errorf("cannot list the stored responses for %s: %s", url, e.Verdict)
+			}
 			if len(e.Stored) == 0 {
 				return &admin.Error{Status: 404, Code: admin.CodeNotFound, Detail: fmt.Sprintf("no response is stored for %s", url),
 					Hint: "`lbctl cache why " + url + "` shows the reason"}

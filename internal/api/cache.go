@@ -75,10 +75,14 @@ type CacheQuery struct {
 	Client   netip.AddrPort    `json:"client,omitzero"`
 }
 
+// CacheUnknown is the CacheExplanation.Result for a request whose key depends on a filter's Pick phase. The stored
+// responses are not listed then.
+const CacheUnknown = "unknown"
+
 // CacheExplanation is what a request gets from the HTTP cache, and why.
 type CacheExplanation struct {
 	// Result is "hit", "stale", "refreshed", "joined", "miss" or "pass", as in the access log. It is empty if the
-	// request does not reach a cache.
+	// request does not reach a cache, and CacheUnknown if only a real request can tell.
 	Result  string        `json:"result"`
 	Reason  string        `json:"reason,omitempty"` // as cache_reason in the access log
 	Verdict string        `json:"verdict"`

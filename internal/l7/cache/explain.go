@@ -87,17 +87,21 @@ func (r *Reader) explain(i *inquiry) {
 		i.pass(reason, reason.Explain())
 		return
 	}
-	if r.cache.picks { // Pick may block or have effects, and may depend on the Request phases, which a dry run leaves out
-		i.out.Verdict = "unknown: the key contains the backend that a filter picks, and only a real request runs that filter. " +
+	err := r.prepare()
+	url, _, _ := bytes.Cut(r.key, []byte{0})
+	if err == nil {
+		i.out.URL, i.out.Pool = string(url), r.x.Pool().Name
+	}
+	switch {
+	case r.cache.picks: // Pick may block or have effects, and may depend on the Request phases, which a dry run leaves out
+		i.out.Result = api.CacheUnknown
+		i.out.Verdict = "the key contains the backend that a filter picks, and only a real request runs that filter. " +
 			"Send one, and read its Cache-Status"
 		return
-	}
-	if err := r.prepare(); err != nil {
+	case err != nil:
 		i.out.Verdict = "the request fails before it reaches the cache: " + err.Error()
 		return
 	}
-	url, _, _ := bytes.Cut(r.key, []byte{0})
-	i.out.URL, i.out.Pool = string(url), r.x.Pool().Name
 	i.keys = append(i.keys, bytes.Clone(r.key))
 	for _, end := range r.thread.cache.IndexOf(r.x.View.Snapshot).KeyEnds {
 		if key := append(bytes.Clone(url), end...); end != "" && !bytes.Equal(key, r.key) {

@@ -136,7 +136,23 @@ func TestExplainDoesNotGuessAPickedBackend(t *testing.T) {
 	pick := func(*l7.Session) (*l7.Backend, error) { return &l7.Backend{Address: "127.0.0.1:8"}, nil }
 	l := startLab(t, withF(l7.Filter{Pick: pick}), routed("filters: [f, cache]", "127.0.0.1:9"))
 	got, err := l.proxy.ExplainCache(t.Context(), api.CacheQuery{Listener: "web", Method: "GET", Scheme: "http", Host: "a", Target: "/"})
-	if err != nil || got.Result != "" || !strings.Contains(got.Verdict, "a filter picks") {
+	if err != nil || got.Result != "unknown" || got.URL != "http://a/" || !strings.Contains(got.Verdict, "a filter picks") {
 		t.Errorf("got %+v, %v", got, err)
 	}
+}
+
+func TestAPurgeFollowsARewriteOnARouteThatPicksBeforeItsCache(t *testing.T) {
+	t.Parallel()
+	var version atomic.Int32
+	backend := startBackend(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, version.Add(1)) })
+	pick := func(*l7.Session) (*l7.Backend, error) { return &l7.Backend{Address: backend}, nil }
+	l := startLab(t, withF(l7.Filter{Pick: pick}),
+		routed("filters: [f, rewrite: { prefix: /a, to: /b }, cache: { ttl: 1h }]", "127.0.0.1:9"))
+	c := l.dial()
+	c.get("/a/x").want(t, "200", "1")
+	c.get("/a/x").want(t, "200", "1")
+	if err := l.proxy.PurgeCache(t.Context(), api.CachePurge{URL: "http://a.example/a/x"}); err != nil {
+		t.Fatal(err)
+	}
+	c.get("/a/x").want(t, "200", "2")
 }
