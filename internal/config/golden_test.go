@@ -57,6 +57,8 @@ var testFilters = map[string]func(Node) error{
 	"shared":  func(n Node) error { n.Declare(CountsInCluster); return nil },
 	"counts":  func(n Node) error { n.Shares("site", "per_second: "+n.String()); return nil },
 	"stamp":   func(n Node) error { n.Declare(PerRequest); return nil },
+	"serves":  func(n Node) error { n.Declare(Handles); return nil },
+	"signs":   func(n Node) error { n.Declare(BlocksUpstream); return nil },
 	"sulky":   func(Node) error { return errors.New("not today") },
 	"rehost": func(n Node) error {
 		text, _ := scalarText(n.node)

@@ -114,6 +114,8 @@ const (
 	Certifies                        // it supplies certificates, so its listener needs no files
 	PerRequest                       // it gives each response a value that a cache must not repeat
 	SelectsPool                      // it may select a pool that the program adds later, so its route needs none
+	Handles                          // it serves requests in place of a pool
+	BlocksUpstream                   // its Upstream phase may block, so a cache cannot run it to build a key
 )
 
 // Has reports whether r includes one of the roles in other.

@@ -47,7 +47,7 @@ func (v *validator) all() {
 	if v.unreadable != nil {
 		return
 	}
-	v.listenerTemplates()
+	v.listenersBeforeCaches()
 	v.sharedStates()
 	v.conditionsOnIdentity()
 	for _, p := range v.config.Pools {

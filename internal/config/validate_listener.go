@@ -46,12 +46,12 @@ func (v *validator) listenerFilters(l *Listener) {
 	}
 }
 
-// listenerTemplates checks that each listener's filters are safe for the routes that have a cache. A filter can be
-// unsafe if it uses placeholders. The check covers all routes, even those reused from the previous
+// listenersBeforeCaches checks that each listener's filters can precede the caches of its routes. A filter's phases or
+// its placeholders may prevent that. The check covers all routes, even those reused from the previous
 // configuration. For each listener, it stops at the first route with a conflict.
-func (v *validator) listenerTemplates() {
+func (v *validator) listenersBeforeCaches() {
 	for _, l := range v.config.Listeners {
-		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 }) {
+		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 || f.problemBeforeCache() != "" }) {
 			continue
 		}
 		for _, r := range v.config.Routes {
@@ -64,6 +64,11 @@ func (v *validator) listenerTemplates() {
 
 func (v *validator) fitsCache(l *Listener, r *Route, keyed []string) bool {
 	for _, f := range l.Filters {
+		if problem := f.problemBeforeCache(); problem != "" {
+			v.errorNode(f.place, CodeFilterOrder, "move it to the routes",
+				"the route in line %s has a cache: %s", LineIn(r.File, r.Line), problem)
+			return false
+		}
 		for _, t := range f.templates {
 			if problem, hint := t.CacheProblem(keyed, false); problem != "" {
 				v.errorNode(t.at, CodeFilterOrder, hint, "the route in line %s has a cache: %s", LineIn(r.File, r.Line), problem)

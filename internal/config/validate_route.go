@@ -113,6 +113,7 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 		v.filter(&filters[i])
 	}
 	v.filterOrder(filters)
+	v.handlerOrder(filters)
 	v.filterTemplates(filters, paths)
 }
 
@@ -125,6 +126,11 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 	cache := slices.IndexFunc(filters, isCache)
 	if cache < 0 {
 		return
+	}
+	for _, f := range filters[:cache] {
+		if problem := f.problemBeforeCache(); problem != "" {
+			v.errorNode(f.place, CodeFilterOrder, "move it after "+filters[cache].Name+", and set Cacheable in its l7.Filter", "%s", problem)
+		}
 	}
 	for _, f := range filters[cache+1:] {
 		switch {
@@ -144,6 +150,28 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
 				"the condition of %s would let one request shape the response that the cache serves to all clients", f.Name)
 		}
+	}
+}
+
+// problemBeforeCache returns why the filter cannot precede a cache, or "" if it can.
+func (f *FilterSpec) problemBeforeCache() string {
+	switch {
+	case f.role.Has(Handles):
+		return f.Name + " is a handler, so it must be after the cache"
+	case f.role.Has(BlocksUpstream):
+		return "the function Upstream of " + f.Name + " may block, so the filter must be after the cache"
+	}
+	return ""
+}
+
+// handlerOrder reports the handlers that follow one without a condition.
+func (v *validator) handlerOrder(filters []FilterSpec) {
+	isHandled := false
+	for _, f := range filters {
+		if isHandled && f.role.Has(Handles) {
+			v.errorNode(f.place, CodeFilterOrder, "call it from the first one", "%s is a second handler, and would never run", f.Name)
+		}
+		isHandled = isHandled || f.role.Has(Handles) && !f.IsConditional()
 	}
 }
 

@@ -177,6 +177,8 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.OnlyConnects, connects && !f.seesRequests())
 	add(config.PerRequest, f.PerRequest)
 	add(config.Picks, f.Pick != nil || f.Handler != nil)
+	add(config.Handles, f.Handler != nil)
+	add(config.BlocksUpstream, f.Blocking && f.Upstream != nil)
 	add(config.Certifies, f.Certificate != nil)
 	return all
 }
