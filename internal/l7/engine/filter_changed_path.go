@@ -24,7 +24,7 @@ func checkPath(r *l7.Request, targetBefore string, err *error) {
 	switch path := r.Path(); {
 	case path == before || urlpath.IsResolved(path):
 	case !httpmsg.ValidRequestLine(r):
-		*err = &l7.Error{Status: 500, Reason: lb.FilterError, Err: httpmsg.ErrRequestLine}
+		*err = errorOfFilter(httpmsg.ErrRequestLine)
 	default:
 		*err = &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errChangedPath}
 	}
