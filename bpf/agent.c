@@ -198,7 +198,7 @@ __attribute__((noinline)) int check_segment(struct __sk_buff *skb, struct header
 	const struct agent *agent = this_agent();
 	struct vip *vip;
 
-	if (!h || !agent || !load_segment(skb, h, &q.segment) || host_has_connection(skb, &q.segment))
+	if (!h || !agent || !load_segment(skb, h, &q.segment) || host_has_connection(skb, &q.segment) || adopt_if_denied(&q.segment))
 		return TC_NEXT;
 	vip = find_vip(&q.segment.dst);
 	if (agent->role == AGENT_ON_NODE && !(vip && direct_service_at(vip, q.segment.tcp.dest)))
@@ -227,7 +227,7 @@ INLINE int answer(struct __sk_buff *skb, const struct headers *h)
 	if (h->ttl != ON_LINK_TTL && !is_trusted(&ends.node))
 		return drop(REASON_UNKNOWN_SENDER);
 	if (q.flags & QUERY_LAST)
-		adopt(&q.segment);
+		record_denial(&q.segment);
 	q.gue.protocol = q.flags & QUERY_LAST || host_has_connection(skb, &q.segment) ? QUERY_FOUND : QUERY_MISSING;
 	return send_message(skb, &q, &ends, port);
 }

@@ -27,7 +27,7 @@ enum {
 };
 
 #define QUERY_PROBE 1		/* from user space, without a packet (l4/search.go) */
-#define QUERY_LAST 2		/* no backend has the connection: adopt it, so that the kernel sends a reset */
+#define QUERY_LAST 2		/* no backend has the connection: pass the segment, so that the kernel sends a reset */
 #define QUERY_AFTER_RETURN 4	/* an agent began the search */
 
 /* The headers of a client's segment. For an ICMP error they have only addresses and ports. */
@@ -123,6 +123,45 @@ INLINE int is_adopted(struct segment *s)
 	if (((sequence - *entry + SEQUENCE_NEAR) & FLOW_VALUE) >= 2 * SEQUENCE_NEAR)
 		return 0;
 	write_flow(entry, key, sequence | FLOW_CONFIRMED, flow_time());
+	return 1;
+}
+
+/* Whether a kernel that lacks the connection answers with a reset. It answers neither an RST nor an ICMP error. */
+INLINE int causes_reset(const struct segment *s)
+{
+	return flags_of(&s->tcp) && !(flags_of(&s->tcp) & RST);
+}
+
+/*
+ * A segment that all backends have denied may reach the kernel of one of them. The record of that denial matches only
+ * the segment and its retransmissions. So it is harmless if they never arrive, for example because the search has cut
+ * the segment and the client has left.
+ */
+__attribute__((noinline)) __u64 denial_key(struct segment *s)
+{
+	return s ? address_hash(pair(s->tcp.seq, s->tcp.ack_seq), adoption_key(s)) : 0;
+}
+
+INLINE void record_denial(struct segment *s)
+{
+	record_flow(denial_key(s), 0);
+}
+
+INLINE int is_denied(struct segment *s)
+{
+	return causes_reset(s) && find_flow(denial_key(s));
+}
+
+/*
+ * Adopts the connection of a denied segment that the kernel is about to get, because a container may have it. If none
+ * has, the kernel's reset ends the adoption. Returns 0 for other segments.
+ */
+__attribute__((noinline)) int adopt_if_denied(struct segment *s)
+{
+	if (!s || !is_denied(s))
+		return 0;
+	forget_flow(denial_key(s));
+	adopt(s);
 	return 1;
 }
 

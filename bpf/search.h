@@ -82,6 +82,14 @@ INLINE int needs_search(const struct flow *f, __u32 selected)
 	return !selected || b->flags & BACKEND_HERE || (b->flags & BACKEND_SILENT && !(selected & RECORDED));
 }
 
+/* Does for the backend on this node what check_segment does on other backends. The packet must be whole. */
+__attribute__((noinline)) int adopt_if_here(struct query *q, __u32 step)
+{
+	const struct backend *b = backend_of(step);
+
+	return q && b && b->flags & BACKEND_HERE && adopt_if_denied(&q->segment);
+}
+
 /* Handles a packet of a client. The verifier checks this function separately. */
 __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 {
@@ -105,6 +113,7 @@ __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 		if (f->kind == KIND_SEGMENT && bpf_xdp_load_bytes(ctx, f->tcp, &q->segment.tcp, sizeof(q->segment.tcp)))
 			return pass_or_drop(REASON_SHORT);
 		step = begin_search(ctx, f, q, step & 0xffff);
+		adopt_if_here(q, step);
 	} else {
 		if (s->flags & SERVICE_TRACKS && step && !(step & RECORDED) && f->kind != KIND_ERROR && !f->later)
 			record_connection(f, step);
@@ -169,6 +178,8 @@ INLINE __u32 begin_search(struct xdp_md *ctx, struct flow *f, struct query *q, _
 			record_connection(f, order->here | FLOW_CONFIRMED);
 		return order->here;
 	}
+	if (order->here && order->here == selected && is_denied(&q->segment))
+		return selected;
 	q->tag = search_tag(&q->segment, order->digest);
 	q->step = 0;
 	q->account = has_credit(0) ? 0 : 1 + place_hash(f, SERVICE_BY_CLIENT) % SHARES;
@@ -200,13 +211,13 @@ INLINE __u32 end_search(struct flow *f, struct query *q, const struct order *ord
 	if (order->incomplete)
 		return DROP_FOR(REASON_SEARCH_ENDED);
 	/*
-	 * A backend forgets an adopted connection when its kernel sends the reset. An RST or an ICMP error gets no reset, so
-	 * its entry would stay, and the backend could claim a later connection from the same port.
+	 * A backend forgets an adopted connection when its kernel sends the reset. Without a reset its entry would stay, and
+	 * the backend could claim a later connection from the same port.
 	 */
-	if (!flags_of(&q->segment.tcp) || flags_of(&q->segment.tcp) & RST)
+	if (!causes_reset(&q->segment))
 		return DROP_FOR(REASON_SEARCH_ENDED);
 	if (b->flags & BACKEND_HERE) {
-		adopt(&q->segment);
+		record_denial(&q->segment);
 		return selected;
 	}
 	q->flags |= QUERY_LAST;
@@ -438,5 +449,6 @@ __attribute__((noinline)) int from_agent(struct xdp_md *ctx, __u32 l3)
 	}
 	if (step <= 0xffff && !has_segment(ctx, f))
 		step = DROP_FOR(REASON_SEARCH_ENDED);
+	adopt_if_here(q, step);
 	return take_step(ctx, f, s, step);
 }

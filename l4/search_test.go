@@ -26,6 +26,7 @@ type farm struct {
 	agents  []*rig
 	vip     steering.VIP
 	forward string
+	here    string // the host that is the node itself, if any
 
 	bare, cutOff map[int]bool       // hosts without the agent, and hosts that get no frame
 	tamper       func(frame []byte) // changes the messages to nodes
@@ -56,6 +57,9 @@ func (f *farm) apply(node *rig, s steering.SteeredService) {
 		b.MACs[0][5] = byte(i)
 		if f.bare[i] || f.cutOff[i] {
 			b.Flags |= bpf.BackendSilent
+		}
+		if f.hosts[i] == f.here {
+			b.Flags |= bpf.BackendHere
 		}
 	})
 }
@@ -207,6 +211,72 @@ func TestAStrayResetDoesNotMisleadALaterSearch(t *testing.T) {
 		if host, _, reason := f.send(node, to(web4, port, "PA")); host != 1 {
 			t.Errorf("port %d: the segment reached host %d (%s), which lacks the connection", port, host, reason)
 		}
+	}
+}
+
+// fullSized returns a segment that no message can carry.
+func fullSized(port int, seq uint32) []byte {
+	segment := tcp(port, int(web4.Port), "A")
+	segment.Seq = seq
+	return frame(eth(v4), ip4(client4, web4.Addr.String(), layers.IPProtocolTCP), segment, data(1400))
+}
+
+// The search cuts the segment, so no kernel gets it and sends the reset that ends an adoption.
+func TestAStrayFullSizedSegmentDoesNotMisleadALaterSearch(t *testing.T) {
+	t.Parallel()
+	f, node := newFarm(t, b1, b2), newRig(t, edge1)
+	f.serve(node, 0)
+	f.send(node, fullSized(1, 5000))
+	f.serve(node, 1)
+	f.open(node, 1)
+	f.serve(node, 0)
+	if host, _, reason := f.send(node, to(web4, 1, "PA")); host != 1 {
+		t.Errorf("the segment reached host %d (%s), which lacks the connection", host, reason)
+	}
+}
+
+// Otherwise a client whose backend has rebooted during an upload would get no reset.
+func TestARepeatedSegmentThatAllBackendsDenyReachesAKernel(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	f, node := newFarm(t, b1, b2), newRig(t, edge1)
+	f.serve(node, 0)
+	f.send(node, fullSized(1, 5000))
+	f.send(node, fullSized(1, 6400))
+	f.queries = 0
+	for _, seq := range []uint32{5000, 7800} { // no reset follows, as if a container had the connection
+		if host, _, reason := f.send(node, fullSized(1, seq)); host != 0 || f.queries != 0 {
+			t.Errorf("segment %d reached host %d (%s) after %d queries", seq, host, reason, f.queries)
+		}
+	}
+}
+
+func TestANodeThatIsABackendAdoptsOnlyWhatItsKernelGets(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	f, node := newFarm(t, b1, b2), newRig(t, edge1)
+	f.here = b1
+	f.serve(node, 0)
+	for i, step := range []struct {
+		segment     []byte
+		here, asked bool
+	}{
+		{fullSized(1, 5000), false, true}, {fullSized(1, 6400), false, true},
+		{fullSized(1, 5000), true, false}, {fullSized(1, 7800), true, false},
+		{to(web4, 2, "A"), true, true}, {fullSized(2, 5000), true, false},
+	} {
+		f.queries = 0
+		_, _, reason := f.send(node, step.segment)
+		if (reason == terms.XDPServedHere) != step.here || (f.queries > 0) != step.asked {
+			t.Errorf("segment %d ended with %s after %d queries", i, reason, f.queries)
+		}
+	}
+	f.send(node, fullSized(3, 5000))
+	f.serve(node, 1)
+	f.open(node, 3)
+	f.serve(node, 0)
+	if host, _, reason := f.send(node, to(web4, 3, "PA")); host != 1 {
+		t.Errorf("the segment of a later connection reached host %d (%s)", host, reason)
 	}
 }
 
