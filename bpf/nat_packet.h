@@ -23,7 +23,7 @@ struct headers {
 	struct nat_tuple tuple;
 	__u32 l3, l4;		/* offsets in the frame */
 	__u32 end;		/* offset of the end of the IP packet */
-	__u32 id;		/* fragment identification */
+	__u32 id, id_at;	/* fragment identification; for IPv6, its offset in the frame */
 	__u32 seq, ack;		/* TCP, host byte order */
 	__u8 flags;		/* TCP */
 	__u8 options;		/* the TCP header has options */
@@ -80,6 +80,7 @@ INLINE int load_ipv6(struct __sk_buff *skb, struct headers *h)
 		h->l4 += sizeof(e);
 		if (h->tuple.protocol == IPPROTO_FRAGMENT) {
 			h->id = e.rest;
+			h->id_at = h->l4 - sizeof(e.rest);
 			h->fragment = 1;
 			h->later = !!(e.offset & be16(0xfff8));
 		} else {
@@ -160,8 +161,26 @@ INLINE long store_ttl(struct __sk_buff *skb, const struct headers *h)
 	return bpf_skb_store_bytes(skb, L3 + offsetof(struct ipv6hdr, hop_limit), &ttl, 1, BPF_F_RECOMPUTE_CSUM);
 }
 
+/*
+ * Translation gives the packets of different senders the same addresses, so the receiver would mix their fragments if
+ * they had equal IDs (RFC 6864, section 5.3.1). Each sender's IDs therefore get a secret mask. Unlike a counter, the mask
+ * needs no state and keeps the IDs unpredictable.
+ */
+__attribute__((noinline)) int mask_fragment_id(struct __sk_buff *skb, struct headers *h)
+{
+	__u32 id;
+
+	if (!h)
+		return 0;
+	id = h->id ^ part_of(&h->tuple.src, &h->tuple.dst, 0, IPPROTO_FRAGMENT) >> 32;
+	if (!h->v4)
+		return bpf_skb_store_bytes(skb, h->id_at, &id, sizeof(id), BPF_F_RECOMPUTE_CSUM);
+	return bpf_skb_store_bytes(skb, L3 + offsetof(struct iphdr, id), &id, sizeof(__be16), 0) |
+	       bpf_l3_csum_replace(skb, L3 + offsetof(struct iphdr, check), h->id, (__be16)id, sizeof(__be16));
+}
+
 /* Rewrites a segment or datagram. A datagram without a checksum stays without one (RFC 768). */
-INLINE long rewrite(struct __sk_buff *skb, const struct headers *h, const struct nat_tuple *to)
+INLINE long rewrite(struct __sk_buff *skb, struct headers *h, const struct nat_tuple *to)
 {
 	const int udp = h->tuple.protocol == IPPROTO_UDP;
 	const __u32 checksum = h->l4 + (udp ? offsetof(struct udphdr, check) : offsetof(struct tcphdr, check));
@@ -169,6 +188,8 @@ INLINE long rewrite(struct __sk_buff *skb, const struct headers *h, const struct
 	const __u32 change = address_change(h, to);
 	long failed = store_addresses(skb, h, to, change);
 
+	if (unlikely(h->fragment))
+		failed |= mask_fragment_id(skb, h);
 	if (h->later)
 		return failed;
 	return failed | bpf_l4_csum_replace(skb, checksum, 0, change, flags | BPF_F_PSEUDO_HDR) |

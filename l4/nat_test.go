@@ -4,18 +4,21 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/cilium/ebpf"
+	"github.com/gopacket/gopacket"
 	"github.com/gopacket/gopacket/layers"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // A natRig runs the program of NAT services with one backend, b1:8080, and one source port, 2000.
@@ -29,6 +32,10 @@ func newNATRig(t *testing.T, vip steering.VIP) natRig { return newNATRigWith(t, 
 func newNATRigWith(t *testing.T, vip steering.VIP, idleTimeout time.Duration) natRig {
 	s := service(vip, "nat", b1)
 	s.Backends[0].Port, s.IdleTimeout = 8080, idleTimeout
+	return newNATRigOf(t, s)
+}
+
+func newNATRigOf(t *testing.T, s steering.SteeredService) natRig {
 	r := natRig{rig: newRig(t, edge1).serve(s).reachAll(func(b *bpf.Backend) { b.Ifindex = 1 })}
 	r.d = &Datapath{kernel: r.kernel, options: Options{NATFlows: 16}}
 	if err := r.d.prepareNAT(services(s), r.have); err != nil {
@@ -227,6 +234,52 @@ func TestNATUsesOnlyPortsThatSocketsDoNotGet(t *testing.T) {
 	p := unusedPorts("1026\t65534\n", "80,6079-6081,7000\n")
 	if got := p.Port[:p.Count]; !slices.Equal(got, []uint16{1024, 1025, 6079, 6081, 7000, 65535}) {
 		t.Error(got)
+	}
+}
+
+// The client sees the VIP as the source of all replies, so only the ID tells it which fragments belong together.
+func TestFragmentsOfTwoNATBackendsWithEqualIDsGetDifferentOnes(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	for vip, hosts := range map[steering.VIP][]string{log4: {b1, b2}, log6: {s1, s2}} {
+		s := service(vip, "nat", hosts...)
+		s.IdleTimeout = time.Hour
+		r, replies := newNATRigOf(t, s), map[string][]byte{}
+		r.usePorts("2000-2099")
+		for port := 1; port <= 16 && len(replies) < len(hosts); port++ {
+			sent := r.translate(to(vip, port, ""))
+			if vip.Addr.Is4() {
+				from := netip.AddrFrom4([4]byte(sent[16:])).String()
+				replies[from] = frame(eth(v4), ip4(from, src4.String(), layers.IPProtocolUDP),
+					udp(int(vip.Port), int(portAt(20, sent))), data(100))
+			} else {
+				from := netip.AddrFrom16([16]byte(sent[24:])).String()
+				replies[from] = frame(eth(v6), ip6(from, src6.String(), layers.IPProtocolUDP),
+					udp(int(vip.Port), int(portAt(40, sent))), data(100))
+			}
+		}
+		fragments := map[string]int{} // by ID
+		for _, host := range hosts {
+			for _, id := range []uint32{7, 8} {
+				for _, part := range split(replies[host], 40, id) {
+					sent := r.translate(part)
+					if sent == nil {
+						t.Fatalf("a fragment of %s is dropped", host)
+					}
+					if vip.Addr.Is6() {
+						fragments[string(sent[44:48])]++
+						continue
+					}
+					fragments[string(sent[4:6])]++
+					if gopacket.FoldChecksum(gopacket.ComputeChecksum(sent[:20], 0)) != 0 {
+						t.Errorf("the header % x has a wrong checksum", sent[:20])
+					}
+				}
+			}
+		}
+		if got := slices.Collect(maps.Values(fragments)); !slices.Equal(got, []int{3, 3, 3, 3}) {
+			t.Errorf("%s: the fragments of four replies form groups of %v", vip, got)
+		}
 	}
 }
 
