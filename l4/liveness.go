@@ -57,14 +57,9 @@ const (
 	missesPerSlack = 3
 )
 
-// Periods after a change of the members, see docs/internals/steering.md.
-const (
-	// transitionFor is how long a SYN goes to the previous owner of its row first. The period covers TCP's
-	// retransmissions after 1, 3 and 7 s.
-	transitionFor = 8 * time.Second
-	// convergingFor is how long a segment without a socket is dropped instead of being answered with a reset.
-	convergingFor = 2 * time.Second
-)
+// convergingFor is how long a segment without a socket is dropped instead of being answered with a reset, after a change
+// of the members. See docs/internals/steering.md.
+const convergingFor = 2 * time.Second
 
 // A prober sends heartbeats to the XDP programs of peers. A program replies without its
 // daemon, so a restarting lbd does not look dead.
@@ -508,9 +503,9 @@ func extendConvergence(n *bpf.Node, reason bool, now uint64) {
 	}
 }
 
-// beginTransition starts the two periods that follow a membership change; see transitionFor and convergingFor.
+// beginTransition starts the two periods that follow a membership change; see steering.TransitionFor and convergingFor.
 func beginTransition(n *bpf.Node, now uint64) {
-	n.TransitionUntil = now + uint64(transitionFor)
+	n.TransitionUntil = now + uint64(steering.TransitionFor)
 	extendConvergence(n, true, now)
 }
 

@@ -66,6 +66,10 @@ type Member struct {
 	Trial int `json:"trial,omitempty"`
 }
 
+// TransitionFor is how long a SYN goes to the previous owner of its row first. The period covers TCP's retransmissions
+// after 1, 3 and 7 s.
+const TransitionFor = 8 * time.Second
+
 // TrialScale converts between the two weights of a Member: a Trial of 256 equals a Weight of 1.
 const TrialScale = 256
 

@@ -49,18 +49,28 @@ func (s *scorer) score(own report, in input, now time.Time) (f Faults) {
 	return f
 }
 
+// bypassAfterRemoval outlasts the row transition that removes a rival, with a margin for applying the new epoch. During
+// the transition a SYN visits the previous owner first, and a rival without an address cannot relay it.
+const bypassAfterRemoval = steering.TransitionFor + 2*time.Second
+
 // rivalsToBypass returns the rivals that still own rows, because their XDP program answers heartbeats. That says nothing
 // about the network stack above it. An excluded node has none, since it leaves the traffic to the majority.
-func (t *tracker) rivalsToBypass(in input) (names []string) {
+func (t *tracker) rivalsToBypass(in input, now time.Time) (names []string) {
+	ownedRows := map[string]time.Time{}
 	for _, name := range in.rivals {
 		p, lives := in.peers[name]
 		// A supervisor that has just started creates no epoch yet, so even a dead rival may own rows.
 		isMember := lives || slices.ContainsFunc(in.members, func(m steering.Member) bool { return m.Name == name })
 		// A rival that can still send gossip seems alive from time to time.
 		isCutOff := !lives || p.unresponsive || slices.Contains(t.bypassed, name)
-		if isMember && isCutOff && !in.excluded {
-			names = append(names, name)
+		owned := t.ownedRows[name]
+		if isMember {
+			owned = now
+		}
+		if now.Before(owned.Add(bypassAfterRemoval)) && isCutOff && !in.excluded {
+			names, ownedRows[name] = append(names, name), owned
 		}
 	}
+	t.ownedRows = ownedRows
 	return names
 }

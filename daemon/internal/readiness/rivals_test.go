@@ -40,7 +40,7 @@ func TestAnUnresponsiveRivalGetsNoConnectionsUntilItFindsThisNodeAgain(t *testin
 	}
 }
 
-func TestADeadRivalIsBypassedWhileItOwnsRows(t *testing.T) {
+func TestADeadRivalIsBypassedUntilItsRowsHaveMoved(t *testing.T) {
 	now := time.Unix(1, 0)
 	tracker := newTracker("a", false, now)
 	in := input{rivals: []string{"b"}, members: []steering.Member{{Name: "a"}, {Name: "b"}}}
@@ -48,7 +48,10 @@ func TestADeadRivalIsBypassedWhileItOwnsRows(t *testing.T) {
 		t.Error("the node forwards new connections to its rival")
 	}
 	in.members = in.members[:1]
-	if _, s, _ := tracker.step(in, now); s.LocalOnly {
+	if _, s, _ := tracker.step(in, now.Add(steering.TransitionFor)); !s.LocalOnly {
+		t.Error("during the row transition, SYNs visit the rival as the previous owner")
+	}
+	if _, s, _ := tracker.step(in, now.Add(2*steering.TransitionFor)); s.LocalOnly {
 		t.Error("the node keeps all connections, although its rival has no rows")
 	}
 }

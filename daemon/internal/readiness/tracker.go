@@ -115,6 +115,7 @@ type tracker struct {
 	listed    map[string]time.Time    // when each peer became a live member
 	down      map[string]time.Time    // when each peer stopped answering heartbeats
 	bypassed  []string                // see rivalsToBypass
+	ownedRows map[string]time.Time    // when each bypassed rival was last a member
 
 	withdrawn              bool
 	suspicion              Check  // the check that withdrew the node, if the evidence was indirect
@@ -196,7 +197,7 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	own.Withdrawn, own.Suspicion, own.Cause, own.Crashes = t.withdrawn, t.suspicion, t.cause, in.crashes
 	candidates[t.self] = own
 	s = State{Withdrawn: t.withdrawn, Trial: t.trial, LocalOnly: keepsConnections(own, in, serving, unreachable)}
-	t.bypassed = t.rivalsToBypass(in)
+	t.bypassed = t.rivalsToBypass(in, now)
 	if len(in.rivals) > 0 && !in.excluded {
 		s.Rivals = in.rivals
 	}
