@@ -91,11 +91,11 @@ func (r *Reader) invalidateFolders(status int) {
 	}
 }
 
-// hasPassedAuthentication reports whether a filter before the cache has authorized the request. A filter that also
-// judges connections does not count, because it may only keep out a few addresses.
+// hasPassedAuthentication reports whether a filter before the cache has accepted the request's credentials. Authorizes
+// alone does not show that, because a list of addresses or a web application firewall admits anonymous clients.
 func (r *Reader) hasPassedAuthentication() bool {
 	return slices.ContainsFunc(r.x.Filters()[:r.cache.filterIndex], func(f engine.Filter) bool {
-		return !f.Skipped && f.Role().Has(config.Authorizes) && !f.Role().Has(config.Connects)
+		return !f.Skipped && f.Authorizes && (f.ChecksAuthorization || f.Role().Has(config.Identifies))
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -24,13 +25,19 @@ func TestWebDAVInvalidatesTheResponsesBelowAFolder(t *testing.T) {
 			w.WriteHeader(status)
 		}
 	})
-	signIn := l7.Filter{Authorizes: true, Request: func(*l7.Session) (*l7.Response, error) { return nil, nil }}
-	const guards = `access: { deny: ["192.0.2.1/32"] }, { sign_in: {}, when: { header: { user: kim } } }, `
+	pass := func(*l7.Session) (*l7.Response, error) { return nil, nil }
+	own := map[string]l7.Filter{
+		"firewall": {Authorizes: true, Request: pass},
+		"sign_in":  {Authorizes: true, Authenticates: true, Request: pass},
+		"password": stock.Extend(l7.Filter{Authorizes: true, Request: pass}, stock.Extras{ChecksAuthorization: true}),
+	}
+	const guards = `access: { deny: ["192.0.2.1/32"] }, firewall, { sign_in: {}, when: { header: { user: kim } } }, ` +
+		`{ password: {}, when: { header: { user: lee } } }, `
 	const cache, rewrite = "cache: { ttl: 1h }", "rewrite: { prefix: /dav, to: /files }"
 	targets := []string{"/dav/a/", "/dav/a/x/y?z", "/dav/ab/x", "/dav/b/x"}
 	const source, destination = "/dav/a/ /dav/a/x/y?z", "/dav/b/x"
 	for _, filters := range []string{cache, rewrite + ", " + cache} {
-		l := startLab(t, labOptions{stock: true, filters: map[string]l7.Filter{"sign_in": signIn}},
+		l := startLab(t, labOptions{stock: true, filters: own},
 			routed("filters: ["+guards+filters+"]", backend))
 		reader := l.dial()
 		for _, c := range []struct {
@@ -41,6 +48,7 @@ func TestWebDAVInvalidatesTheResponsesBelowAFolder(t *testing.T) {
 			{"MOVE /dav/a", "kim", 201, source + " " + destination},
 			{"MOVE /dav/a/?q", "kim", 207, source + " " + destination},
 			{"COPY /dav/a", "kim", 204, destination},
+			{"COPY /dav/a", "lee", 204, destination},
 			{"DELETE /dav/a/", "kim", 204, source},
 			{"DELETE /dav/a", "kim", 204, ""},
 			{"MOVE /dav/a", "nobody", 204, source},
