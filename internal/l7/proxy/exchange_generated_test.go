@@ -187,3 +187,30 @@ func TestAnUnreadLongPageIsNotCopiedForAnIncompleteRequest(t *testing.T) {
 		})
 	}
 }
+
+func TestAnUploadDuringALongPageIsDiscardedOnlyUntilLimitsLinger(t *testing.T) {
+	t.Parallel()
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"page": withLongPage}},
+		`{ limits: { linger: 10s, body_rate: off }, listeners: { web: { bind: "127.0.0.1:1", filters: [page] } }, routes: [respond: {}] }`)
+	client := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n")
+	client.head()
+	discards := func() (hasRead bool) {
+		for range 2 {
+			client.send("a")
+			l.finishTurn()
+		}
+		runOnLoop(l, func() {
+			l.proxy.server.Threads[0].Clients.Each(func(conn server.ClientConn) { hasRead = !conn.(*server.ServerH1).Transport.HasInput() })
+		})
+		return hasRead
+	}
+	if !discards() {
+		t.Error("the upload is not discarded")
+	}
+	l.outlast(10 * time.Second)
+	if discards() {
+		t.Error("the upload is still discarded after limits.linger")
+	}
+	l.wantLongBody(client.r)
+	client.wantClosed(t)
+}

@@ -30,7 +30,7 @@ type ServerH1 struct {
 	// writeTimeoutMs is the write timeout of the latest response, in milliseconds to keep idle connections small.
 	writeTimeoutMs uint32
 
-	lingerBudget *lingerBudget // nil until lingering begins
+	lingerBudget *lingerBudget // nil until input is discarded
 	RequestCount uint32
 	lingerRounds uint16 // how many times lingering was extended because output was unacknowledged
 
@@ -141,7 +141,8 @@ func (s *ServerH1) backlogged() bool {
 // queueInput stores pipelined bytes for later, and pauses reading at pipelineLimit.
 func (s *ServerH1) queueInput(p []byte) {
 	if s.mustLinger {
-		return // a client that reads only after its upload would otherwise never get to read a long response
+		s.discardDuringResponse(len(p))
+		return
 	}
 	if s.pipeline == nil {
 		s.pipeline = new([]byte)

@@ -43,6 +43,18 @@ func (s *ServerH1) dropInput(n int) {
 	s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 }
 
+// discardDuringResponse counts n bytes that were discarded so that a client which reads only after its upload gets to read
+// a long response. When the budget ends, reading pauses until startLinger, and the client can still read the response.
+func (s *ServerH1) discardDuringResponse(n int) {
+	if s.lingerBudget == nil {
+		s.lingerBudget = s.thread.newLingerBudget()
+	}
+	if s.lingerBudget.spend(s.thread, s.client, n) {
+		s.pipelineFull = true
+		s.Transport.Pause()
+	}
+}
+
 func (s *ServerH1) releasePipeline() {
 	if s.pipeline != nil {
 		s.thread.Loop.Recycle((*s.pipeline)[:0])
