@@ -54,7 +54,7 @@ func preemptForWaiters(ctx context.Context, threads []*Thread) {
 func fullLimits(waiters []starvedWaiter) map[*Endpoint][]backendLimit {
 	full, seen := map[*Endpoint][]backendLimit{}, map[*poolLimits]bool{}
 	add := func(l backendLimit) {
-		if l.endpoint != nil && !slices.Contains(full[l.endpoint], l) {
+		if !slices.Contains(full[l.endpoint], l) {
 			full[l.endpoint] = append(full[l.endpoint], l)
 		}
 	}

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"net/netip"
-	"slices"
 	"testing"
 	"time"
 
@@ -48,35 +47,11 @@ func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
 	}
 }
 
-func TestAWaiterForTheAdaptiveLimitPreemptsOnlyAStalledReader(t *testing.T) {
-	for cause, want := range map[waitCause][]time.Duration{forRoom: {time.Minute}, forBackend: nil} {
-		b := &Backend{Endpoint: new(Endpoint), Load: new(load)}
-		p := &Pool{Config: new(config.Pool), poolState: new(poolState)}
-		p.current.Store(p)
-		p.selected.Store(&[]*Backend{b})
-		thread := &Thread{Loop: new(loop.Loop)}
-		for _, stalled := range []time.Duration{time.Second, time.Minute} {
-			waiter := &Exchange{QueueEntry: QueueEntry{Queue: &p.waiting, pool: p, thread: thread, position: new(connpool.QueueEntry)}}
-			waiter.QueueEntry.position.Backend = poolRoom{cause: cause}
-			holder := &Exchange{Thread: thread, Backend: b, countedInLoad: true, kind: KindPeer, Downstream: stalledReader{stalled: stalled}}
-			thread.Active = append(thread.Active, waiter, holder)
-		}
-		var got []time.Duration
-		waiters := starvedWaiters(thread, 0)
-		matchAll(waiters, permitHolders(thread, fullLimits(waiters), preemptAfter), func(w starvedWaiter, h scannedHolder) {
-			if w.promote() {
-				got = append(got, h.Stalled)
-			}
-		})
-		if !slices.Equal(got, want) {
-			t.Errorf("cause %d: preempted the readers that have stalled for %v, want %v", cause, got, want)
-		}
+func TestAWaiterForTheAdaptiveLimitPreemptsNobody(t *testing.T) {
+	p, thread := &Pool{Config: new(config.Pool), poolState: new(poolState)}, &Thread{Loop: new(loop.Loop)}
+	position := &connpool.QueueEntry{Ticket: connpool.Ticket{Backend: poolRoom{cause: forRoom}}}
+	thread.Active = []*Exchange{{QueueEntry: QueueEntry{Queue: &p.waiting, pool: p, thread: thread, position: position}}}
+	if got := starvedWaiters(thread, 0); len(got) > 0 {
+		t.Errorf("%d waiters may preempt", len(got))
 	}
 }
-
-type stalledReader struct {
-	Discard
-	stalled time.Duration
-}
-
-func (r stalledReader) Stalled() time.Duration { return r.stalled }

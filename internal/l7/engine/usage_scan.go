@@ -62,8 +62,8 @@ type starvedWaiter struct {
 	entry   *QueueEntry
 	thread  *Thread
 	queue   *connpool.Queue
-	limit   backendLimit // zero if the waiter has no backend yet
-	anyOf   *poolLimits  // nil if the waiter needs one particular backend
+	limit   backendLimit
+	anyOf   *poolLimits // nil if the waiter needs one particular backend
 	network netip.Addr
 	since   time.Duration
 	left    time.Duration // time left until connections.wait expires
@@ -72,58 +72,46 @@ type starvedWaiter struct {
 // poolLimits lists the limits at all backends of a pool, for the waiters that any of these backends could serve.
 type poolLimits struct{ limits []backendLimit }
 
-// limitsOfPool returns the limits that block an entry in the queue of a pool. The adaptive limit follows the load of the
-// backends, so every request at a backend counts against it.
+// limitsOfPool returns the limits that block an entry in the queue of a pool.
 func limitsOfPool(p *QueueEntry, t *Thread) *poolLimits {
 	all := new(poolLimits)
 	for _, b := range *p.pool.successor().selected.Load() {
-		limit := backendLimit{endpoint: b.Endpoint, load: &b.Load.Active, longLived: true}
-		if p.isInPoolQueue() {
-			limit = limitOf(b, t)
-		}
-		all.limits = append(all.limits, limit)
+		all.limits = append(all.limits, limitOf(b, t))
 	}
 	return all
 }
 
 // hasWaiters reports whether any queue has an entry.
 func hasWaiters(en *Engine) bool {
-	v := en.View.Load()
 	return en.poolWaiters.Load() > 0 ||
-		v != nil && slices.ContainsFunc(v.Pools, func(p *Pool) bool { return p.waiting.Count.Load() > 0 }) ||
 		slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
 // starvedWaiters returns the queue entries that have waited longer than the given time. That time is capped at half of
-// connections.wait.
+// connections.wait. It omits the waiters for an adaptive limit: a response holds no such permit, so ending one gains nothing.
 func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 	ofQueue := map[*connpool.Queue]*poolLimits{}
 	t.eachQueued(func(p *QueueEntry) {
 		waited, wait := p.waited(), p.pool.Config.Connections.Wait
-		if p.awaitsRestart() || waited < min(after, wait/2) {
+		if p.backend == nil || waited < min(after, wait/2) {
 			return
 		}
-		if (p.backend == nil || p.isInPoolQueue()) && ofQueue[p.Queue] == nil {
+		if p.isInPoolQueue() && ofQueue[p.Queue] == nil {
 			ofQueue[p.Queue] = limitsOfPool(p, t)
 		}
-		w := starvedWaiter{
-			entry: p, thread: t, queue: p.Queue, anyOf: ofQueue[p.Queue],
+		all = append(all, starvedWaiter{
+			entry: p, thread: t, queue: p.Queue, limit: limitOf(p.backend, t), anyOf: ofQueue[p.Queue],
 			network: p.position.Client.Network, since: p.position.Since, left: wait - waited,
-		}
-		if p.backend != nil {
-			w.limit = limitOf(p.backend, t)
-		}
-		all = append(all, w)
+		})
 	})
 	return all
 }
 
 // promote gives the waiter the next free permit, so that the preempted network cannot take that permit back. It returns
-// false if the waiter no longer needs a permit. A waiter for the adaptive limit keeps its place, because a stalled reader
-// holds no such permit, and because a heavy client must not overtake regular visitors.
+// false if the waiter no longer needs a permit.
 func (w starvedWaiter) promote() bool {
 	p := w.entry
-	return p.Queue == w.queue && p.position.Since == w.since && (p.backend == nil || p.Queue.Promote(p.position))
+	return p.Queue == w.queue && p.position.Since == w.since && p.Queue.Promote(p.position)
 }
 
 // scannedHolder is a request or TCP connection that a usage scan found holding a permit.
