@@ -90,10 +90,14 @@ func (h *history) addLoss(waited, now time.Duration) bool {
 		l.began = now
 	}
 	l.count, l.longest = l.count+1, max(l.longest, waited)
-	// Wait until the losses have lasted for a whole timeout, because requests that were sent together also end together.
-	// The margin above the usual count is always at least 2.8 standard deviations of a Poisson count.
 	span := now - l.began
-	return span >= l.longest && float64(l.count) > 1.25*h.arrivals.rate*span.Seconds()+8
+	usual := h.arrivals.rate * span.Seconds()
+	// A quiet class has no responses anyway, so one client that abandons a few slow requests proves nothing.
+	isSilent := usual >= groupSize
+	// The margin is always at least 2.8 standard deviations of a Poisson count.
+	isRetried := float64(l.count) > 1.25*usual+8
+	// Requests that were sent together also end together, so wait until the losses have lasted for a whole timeout.
+	return isSilent && isRetried && span >= l.longest
 }
 
 // isDue reports whether enough time has passed to record another fast response. It is the only method that may be

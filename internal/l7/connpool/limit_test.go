@@ -119,6 +119,22 @@ func TestPollsThatEndTogetherAreNoCollapse(t *testing.T) {
 	}
 }
 
+func TestOneClientCannotFakeACollapseOfAQuietPool(t *testing.T) {
+	f := traffic{now: time.Hour}
+	for range 20 {
+		f.now += 10 * time.Second
+		f.CountArrival(0)
+		f.Observe(Response{Latency: 20 * time.Millisecond}, f.now, 10*time.Second)
+	}
+	for range 50 {
+		f.now += 100 * time.Millisecond
+		f.ObserveLoss(0, time.Second, f.now, 10*time.Second)
+	}
+	if f.IsOn() {
+		t.Error("the limit is on")
+	}
+}
+
 func TestLossesBesideTimelyResponsesAreNoCollapse(t *testing.T) {
 	f := traffic{now: time.Hour}
 	f.run(20, 100*time.Millisecond, true)
