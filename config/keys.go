@@ -1351,7 +1351,8 @@ type PoolLimits struct {
 	PerBackend int `key:"per_backend"`
 	// How long a request waits when a limit is reached, before it gets a 503. Requests also wait during an outage, in
 	// case a backend returns. The time then counts from the start of the outage. For example, with `5s`, a request that
-	// arrives 3 s into an outage waits for at most 2 s.
+	// arrives 3 s into an outage waits for at most 2 s. If you omit the key, a request that `adaptive` delays may wait
+	// for as long as it would wait for a response (`timeout.request`).
 	// From 0s to 5m. Default: 10s.
 	Wait *time.Duration `key:"wait"`
 	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
