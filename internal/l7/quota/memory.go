@@ -27,7 +27,7 @@ import (
 // These constants define the layout of the shared memory. Pages are allocated only once they are used. After any change
 // here, give the constant "layout" a new value.
 const (
-	layout = 0x6c62_7175_6f74_0003
+	layout = 0x6c62_7175_6f74_0004
 
 	ways         = 8       // number of entries in which a key can be stored
 	rateCount    = 1 << 18 // 4 MiB
@@ -37,7 +37,7 @@ const (
 	maxProcesses = 64      // each process takes 2 MiB
 
 	processesAt = 4 << 10
-	ratesAt     = 8 << 10
+	ratesAt     = 64 << 10 // aligns ownAt to the largest pages, because Table.bury frees them
 	usesAt      = ratesAt + rateCount*16
 	countersAt  = usesAt + useCount*8
 	visitsAt    = countersAt + counterCount*64

@@ -270,3 +270,15 @@ func BenchmarkUse(b *testing.B) {
 		t.Release(use)
 	}
 }
+
+// The kernel frees only aligned pages, and those of arm64 have up to 64 KiB. test/kernels runs this test with large pages.
+func TestThePagesOfAnEndedProcessAreFreed(t *testing.T) {
+	f := memory(t)
+	lives, ends := open(t, f), open(t, f)
+	ends.Acquire(1<<countBits, 1)
+	own := lives.ownOf(ends.process)
+	ends.Close()
+	if n := lives.untouched(own); n != len(own) || ownAt%(64<<10) != 0 {
+		t.Errorf("the counts begin at offset %d, and only the first %d of %d are without pages", ownAt, n, len(own))
+	}
+}
