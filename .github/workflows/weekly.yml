@@ -20,6 +20,7 @@ jobs:
           - { suite: linearizability, packages: nftables }
           - { suite: cache-model }
           - { suite: fuzz }
+          - { suite: debian-13, packages: debootstrap }
           - { suite: vagrant, packages: debootstrap vagrant vagrant-libvirt libvirt-daemon-system qemu-utils dnsmasq-base rsync }
           - { suite: soak, packages: logrotate gnuplot-nox }
     name: ${{ matrix.suite }}
