@@ -144,6 +144,9 @@ func run(file string) error {
 		previous.Signals = nil
 	}
 	err = thisProgram.located(thisProgram.start(file, previous, signals))
+	if !previous.revocable() && yieldToSupervisorOfUnit(err) {
+		return nil
+	}
 	if !mustExit && thisProgram.mayStartAgain(previous, err) {
 		return thisProgram.startAgain(previous, err, signals)
 	}

@@ -6,11 +6,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 )
 
 // During `systemctl restart`, the old lbd gets the same signal as during `systemctl stop`. Only systemd's job list
@@ -42,6 +45,21 @@ func isSystemdRestart(ctx context.Context) bool {
 		}
 	}
 	return false
+}
+
+// yieldToSupervisorOfUnit makes another process the unit's main process, if err says that it is the supervisor already
+// and it belongs to this unit. It reports whether it has done so.
+//
+// The guard of an upgrade takes over if systemd is slow to restart lbd. But systemd ignores the guard's MAINPID while it
+// waits to restart the unit. It would then start one process after the other, and neither watch nor stop the supervisor.
+func yieldToSupervisorOfUnit(err error) bool {
+	locked, isLocked := errors.AsType[*supervisor.LockedError](err)
+	if !isLocked || os.Getenv("NOTIFY_SOCKET") == "" {
+		return false
+	}
+	own, ownErr := os.ReadFile("/proc/self/cgroup")
+	its, itsErr := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", locked.PID))
+	return ownErr == nil && itsErr == nil && bytes.Equal(own, its) && notify(fmt.Sprintf("MAINPID=%d\nREADY=1", locked.PID)) == nil
 }
 
 // ownUnit returns the name of the systemd unit, which is the name of the control group.
