@@ -15,6 +15,7 @@ jobs:
           - { suite: diagnosis }
           - { suite: conflicts, packages: nftables }
           - { suite: busy-cluster, packages: nftables e2fsprogs }
+          - { suite: kernels, packages: qemu-system-arm }
           - { suite: applications, packages: npm }
           - { suite: plain-twin }
           - { suite: linearizability, packages: nftables }

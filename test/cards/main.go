@@ -1,5 +1,6 @@
 // Command cards tests lbd on the real drivers of network cards, which veth cannot replace: they restart their card for XDP,
 // reject it for some settings, and select receive queues. It runs in the virtual machine that test/cards/run starts.
+// test/kernels runs its setups for virtio on other kernels.
 //
 // A node gets one card after the other. A client sends data through a listener and each kind of service, and a backend
 // with an igb card returns it. The last line says what held.
@@ -60,6 +61,8 @@ var (
 	}
 )
 
+var lbd = flag.String("lbd", "bin/lbd", "the daemon; lbctl is beside it")
+
 func main() {
 	only := flag.String("only", "", "run only these setups, such as igb,e1000e")
 	flag.Parse()
@@ -76,7 +79,8 @@ func prove(only []string) error {
 			return fmt.Errorf("there is no setup %q; see test/cards/main.go", name)
 		}
 	}
-	s, err := newSite()
+	chosen := slices.DeleteFunc(slices.Clone(setups), func(s setup) bool { return len(only) > 0 && !slices.Contains(only, s.name) })
+	s, err := newSite(chosen)
 	if err != nil {
 		return err
 	}
@@ -91,10 +95,7 @@ func prove(only []string) error {
 		}
 	}
 	report("backend", "lbd agent keeps the link", s.startAgent())
-	for _, one := range setups {
-		if len(only) > 0 && !slices.Contains(only, one.name) {
-			continue
-		}
+	for _, one := range chosen {
 		n := s.newNode(one)
 		if err := n.connect(); err != nil {
 			return err

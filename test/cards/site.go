@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -34,9 +35,10 @@ type site struct {
 	backend *l4test.Namespace
 }
 
-func newSite() (s *site, err error) {
+// newSite uses only the cards that the setups need, so the machine may lack the others.
+func newSite(setups []setup) (s *site, err error) {
 	s = new(site)
-	s.LAN, err = lan.New("cards", "bin/lbd", "bin/lbctl")
+	s.LAN, err = lan.New("cards", *lbd, filepath.Join(filepath.Dir(*lbd), "lbctl"))
 	if err != nil {
 		return nil, err
 	}
@@ -44,18 +46,25 @@ func newSite() (s *site, err error) {
 	if err != nil {
 		return nil, err
 	}
+	uses := func(card int) bool {
+		return slices.ContainsFunc(setups, func(one setup) bool { return one.card == card })
+	}
 	for card := backendCard; card < fixedGRO; card++ {
+		if card != backendCard && !uses(card) {
+			continue
+		}
 		if err := move(1, card, s.Bridge, portOf(card)); err != nil {
 			return nil, err
 		}
 	}
-	errs := []error{
-		move(0, backendCard, s.backend, "eth0"),
-		lan.Command(s.backend, "ethtool", "-L eth0 combined 2"), // the default is one queue per CPU
+	errs := []error{move(0, backendCard, s.backend, "eth0")}
+	if uses(igb) { // for spreadsTunnel; the default is one queue per CPU
+		errs = append(errs, lan.Command(s.backend, "ethtool", "-L eth0 combined 2"))
+	}
+	errs = append(errs,
 		ip(s.backend, "link set eth0 mtu 9000 up", "address add "+backendAddress.String()+"/24 dev eth0"),
 		ip(s.Bridge, "link set "+portOf(backendCard)+" mtu 9000 master br0 up", "address add 10.88.0.100/24 dev br0"),
-		awaitCarrier(s.backend),
-	}
+		awaitCarrier(s.backend))
 	for _, port := range ports {
 		_, err := s.backend.ServeEcho(netip.AddrPortFrom(netip.IPv4Unspecified(), port))
 		errs = append(errs, err)
