@@ -50,6 +50,10 @@ const (
 )
 
 func (e *ewma) Pick(o PickOptions) int {
+	// A retry neither moves the rotation nor earns allowance. Otherwise a client whose requests fail everywhere could
+	// change the shares of all other clients.
+	isRetry := len(o.Excluded) > 0
+	o.OutOfTurn = o.OutOfTurn || isRetry
 	turn := e.nextServing(&o)
 	if turn < 0 {
 		return -1
@@ -64,7 +68,7 @@ func (e *ewma) Pick(o PickOptions) int {
 		best = e.cheapest(turn, &o)
 	}
 	var earned int32
-	if len(o.Excluded) == 0 { // otherwise a client whose requests are retried could raise the allowance
+	if !isRetry {
 		earned = earnedPerTurn
 	}
 	if best == turn {
