@@ -190,13 +190,17 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	if e.own.failures > 1 {
 		m.reorder.Store(true)
 	}
+	isSwamped := m.IsOverloaded() || m.load.failing > 0.5
 	switch evidence, isAlike := m.compare(s); {
 	case isAlike:
 		m.setStanding(s, healthy)
 	case evidence < evidenceToSuspend, e.onlyClient.IsValid() && now < s.needsTwoClientsUntil:
 	// Another backend is so much faster than s that it may be doing no real work, so its successes prove little. Give s
-	// the benefit of the doubt if s has succeeded recently. Do the same if the client gave up and s had a queue.
-	case m.hasFarFasterPeer(s) && (now-s.latency.lastSuccess < maxBackoff || o.Result == Abandoned && s.hadQueue):
+	// the benefit of the doubt if s has succeeded recently.
+	case m.hasFarFasterPeer(s) && now-s.latency.lastSuccess < maxBackoff:
+	// Do the same if the client gave up in a queue. After a collapse, the first backend to catch up is also no proof that
+	// the others hang.
+	case o.Result == Abandoned && s.hadQueue && (m.hasFarFasterPeer(s) || isSwamped):
 	case standing == halfOpen,
 		evidence >= evidenceToEject && e.own.failures >= int64(m.policy.Failures) && e.suspendedAt > 0 && now-e.suspendedAt >= confirmAfter:
 		if m.mayEject(now) {

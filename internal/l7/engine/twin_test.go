@@ -337,6 +337,21 @@ func TestAClientOfABrokenPathSendsNobodyToACanary(t *testing.T) {
 	}
 }
 
+func TestRetriesAndCollapsesDoNotLiftTheBoundOnShares(t *testing.T) {
+	testenv.SkipIfShort(t)
+	for name, in := range map[string]incident{
+		"one client's requests are retried at every backend": {seed: 981966311, weights: equal(4), processes: 4, workers: 1,
+			work: 16 * time.Millisecond, load: 0.61, writes: 1, sessions: 0.9, hostile: closingPath, hasSession: true, fault: cold, sick: 2},
+		"a small backend is the first to catch up after a burst": {seed: 981966924, weights: []int{1, 4, 2, 4, 1, 4, 4, 3, 2, 3, 4, 4},
+			processes: 1, workers: 1, work: 54 * time.Millisecond, load: 0.22, writes: 0.2, burst: 5399, fault: hangsHalf, sick: 1},
+	} {
+		in.retries, in.until, in.end = 2, 30*time.Second, 30*time.Second
+		if broken := in.run(t).brokenPromises(); len(broken) > 0 {
+			t.Errorf("%s: %s", name, broken)
+		}
+	}
+}
+
 // In these draws, the defaults once moved requests to backends that had no room for them.
 func TestAnOverloadDoesNotMisleadTheDefaults(t *testing.T) {
 	testenv.SkipIfShort(t)
