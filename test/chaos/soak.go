@@ -98,11 +98,12 @@ func runSoak(lbd string, packages []string, length time.Duration, isQuick bool, 
 	return true, nil
 }
 
-// follow runs the events of each quarter in a random order, at even intervals.
+// follow runs the events in a random order, at even intervals. All quarters have the same order, because a process needs
+// about half an hour to reach its usual memory. An early upgrade in one quarter and a late one in another would look like a leak.
 func (s *soak) follow(began time.Time, length time.Duration, rounds int) error {
+	events := s.events()
+	s.random.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
 	for quarter := range rounds {
-		events := s.events()
-		s.random.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
 		for i, e := range events {
 			time.Sleep(time.Until(began.Add(length * time.Duration(quarter*len(events)+i) / time.Duration(rounds*len(events)))))
 			at := time.Now()
