@@ -218,6 +218,12 @@ func TestAListenerWhoseDrainIsOverdueIsClosedAndMayNotComeBack(t *testing.T) {
 	if got := s.listener("web").Drain; got != "closed" {
 		t.Errorf("then it is %q", got)
 	}
+	// Close alone may not free the port: a child that another test is starting has a copy of the socket until it executes.
+	raw, err := thief.(*net.TCPListener).SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	raw.Control(func(fd uintptr) { syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
 	thief.Close()
 	if err := s.orderListener("web", false); err != nil {
 		t.Error(err)
