@@ -50,10 +50,6 @@ const (
 )
 
 func (e *ewma) Pick(o PickOptions) int {
-	// A retry neither moves the rotation nor earns allowance. Otherwise a client whose requests fail everywhere could
-	// change the shares of all other clients.
-	isRetry := len(o.Excluded) > 0
-	o.OutOfTurn = o.OutOfTurn || isRetry
 	turn := e.nextServing(&o)
 	if turn < 0 {
 		return -1
@@ -68,7 +64,7 @@ func (e *ewma) Pick(o PickOptions) int {
 		best = e.cheapest(turn, &o)
 	}
 	var earned int32
-	if !isRetry {
+	if len(o.Excluded) == 0 { // otherwise a client whose requests are retried could raise the allowance
 		earned = earnedPerTurn
 	}
 	if best == turn {
@@ -89,7 +85,7 @@ func (s *Stats) repay(amount int32) {
 // nextServing returns the candidate whose turn is next, or -1. If that candidate is failing or has stopped, the turn
 // goes to another candidate, chosen at random by weight regardless of speed.
 func (e *ewma) nextServing(o *PickOptions) int {
-	turn := e.nextAllowed(o)
+	turn := e.nextTurn(o)
 	if turn < 0 || e.serves(turn, o) {
 		return turn
 	}
@@ -100,6 +96,18 @@ func (e *ewma) nextServing(o *PickOptions) int {
 		}
 	}
 	return turn
+}
+
+// nextTurn is nextAllowed, except that a retry uses up only one turn. If it skipped the candidates that it has tried, it
+// would leave the rotation at the same place each time, and so change the shares of all other requests.
+func (e *ewma) nextTurn(o *PickOptions) int {
+	if len(o.Excluded) > 0 && len(e.index) > 0 {
+		if i, ok := e.turn(o); ok && !o.excludes(e.index[i]) {
+			return i
+		}
+		o.OutOfTurn = true
+	}
+	return e.nextAllowed(o)
 }
 
 func (e *ewma) serves(i int, o *PickOptions) bool {
