@@ -58,7 +58,6 @@ func TestAnOverloadedPoolServesItsRegularVisitors(t *testing.T) {
 		{"crowd, static files", 0, 600 * ms, incident{crowd: 1.4, files: 0.6}},
 		{"crowd, cheap and expensive", 0.01, 2000 * ms, incident{crowd: 1.4, dearer: 20}},
 		{"crowd, sessions", 0, 700 * ms, incident{crowd: 1.4, sessions: 1}},
-		{"crowd, polls", 0.1, time.Hour, incident{crowd: 1.4, polls: 0.4}},
 		{"110 %", 0, 1000 * ms, incident{crowd: 0.5, until: time.Minute}},
 		{"five times", 0, 600 * ms, incident{crowd: 4.4}},
 		{"five times, three nodes", 0.01, 1000 * ms, threeNodes(incident{crowd: 4.4})},
@@ -76,6 +75,26 @@ func TestAnOverloadedPoolServesItsRegularVisitors(t *testing.T) {
 				t.Errorf("%s, seed %d: the limit has outlasted the overload", c.name, seed)
 			}
 		}
+	}
+}
+
+// Polls that share their class with the pages mislead the limit in about a third of the runs, so one run says little.
+func TestLongPollsCostFewRegularVisitorsInACrowd(t *testing.T) {
+	testenv.SkipIfShort(t)
+	const runs = 20
+	var failed, goodput, failedAfterwards float64
+	var limitedFor time.Duration
+	for seed := range runs {
+		s := surge(incident{crowd: 1.4, polls: 0.4}, seed).run(t)
+		late := s.from + 10*time.Second
+		failed += s.between(late, s.until).failed / runs
+		goodput += s.goodput(late, s.until) / runs
+		failedAfterwards += s.between(s.until+3*time.Second, s.end).failed / runs
+		limitedFor += s.limitedFor / runs
+	}
+	if failed > 0.06 || goodput < 0.95 || failedAfterwards > 0.005 || limitedFor > 45*time.Second {
+		t.Errorf("on average, %.3f failed with a goodput of %.2f, and %.3f afterwards; the limit lasted for %v",
+			failed, goodput, failedAfterwards, limitedFor)
 	}
 }
 
