@@ -245,7 +245,7 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 // enqueue waits until b, or another backend that can serve the request, has room. The total wait over all attempts is
 // limited by connections.wait.
 func (x *Exchange) enqueue(b *Backend) {
-	left := b.Pool.Config.Connections.Wait - x.queueTime
+	left := x.waitLeft(b.Pool)
 	if left <= 0 {
 		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", b.Pool.Name, "outcome", "full")
 		x.attemptFailed(ErrorFull())

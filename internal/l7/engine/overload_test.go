@@ -155,6 +155,17 @@ func TestTheLimitRejectsRequestsOnlyIfWaitIsSet(t *testing.T) {
 	}
 }
 
+func TestARequestThatTheLimitHasHeldForLongSurvivesARestart(t *testing.T) {
+	in := surge(incident{crowd: 1.4, downAt: 25 * time.Second}, 0)
+	in.timeout = time.Minute
+	isLost := func(r *simulatedRequest) bool {
+		return r.status >= 500 && r.took > 10*time.Second && r.took < 50*time.Second
+	}
+	if slices.ContainsFunc(in.run(t).strangers, isLost) {
+		t.Error("a request failed during an outage that was shorter than connections.wait")
+	}
+}
+
 func TestNewClientsKeepAShareBesideTooManyRegulars(t *testing.T) {
 	s := surge(incident{fault: slower, crowd: 0.5}, 0).run(t)
 	served := 0

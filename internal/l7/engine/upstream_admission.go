@@ -35,6 +35,7 @@ type admission struct {
 type admissionState struct {
 	pool        *poolState // the pool that issued the permit, or nil
 	permit      connpool.Permit
+	delayedFor  time.Duration // the part of queueTime that connections.wait did not limit; see waitLeft
 	class       connpool.Class
 	rank        connpool.Rank
 	isRanked    bool
@@ -95,6 +96,12 @@ func (x *Exchange) longestDelay(p *Pool) time.Duration {
 		return c.Wait
 	}
 	return x.longestResponseWait()
+}
+
+// waitLeft returns what the request has left of p's connections.wait. By default, the adaptive limit may hold a request for
+// much longer than that. Such a delay does not count, or the request could no longer wait for a backend to restart.
+func (x *Exchange) waitLeft(p *Pool) time.Duration {
+	return p.Config.Connections.Wait - (x.queueTime - x.admission.delayedFor)
 }
 
 // bypassesQueue reports whether the request may skip the queue of an overloaded pool. It may if its class is exempt
@@ -289,7 +296,11 @@ func (w *admissionWaiter) TryConnect() bool {
 
 // endAdmissionWait begins the attempt again, with the current health of the backends.
 func (x *Exchange) endAdmissionWait(outcome string) {
-	x.queueTime += x.QueueEntry.Leave(outcome)
+	waited := x.QueueEntry.Leave(outcome)
+	x.queueTime += waited
+	if !x.admission.forRestart && x.QueueEntry.pool.Config.Connections.DefaultWait {
+		x.admission.delayedFor += waited
+	}
 	x.wait = waitNothing
 	x.useState(x.Thread.Engine.View.Load())
 	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {

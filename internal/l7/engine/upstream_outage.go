@@ -208,6 +208,5 @@ func (x *Exchange) outageLeft(p *Pool) time.Duration {
 	if v, current := x.backendsOf(p); v.PoolViews[current.Index].isWithheld {
 		return 0
 	}
-	longest := p.Config.Connections.Wait
-	return min(p.outage.begin(x.Thread.Loop.Time(), longest), longest-x.queueTime)
+	return min(p.outage.begin(x.Thread.Loop.Time(), p.Config.Connections.Wait), x.waitLeft(p))
 }

@@ -53,7 +53,7 @@ func (x *Exchange) awaitEarlierWrites() bool {
 		return false
 	}
 	x.returnPermit()
-	x.hold(p, max(0, longest+turnGrace-x.queueTime), forEarlierWrite)
+	x.hold(p, max(0, x.waitLeft(p)+turnGrace), forEarlierWrite)
 	return true
 }
 
