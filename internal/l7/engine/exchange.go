@@ -247,7 +247,7 @@ type Exchange struct {
 
 	suspension suspension    // active while a phase runs off the loop
 	delay      time.Duration // the delay requested by Session.Delay, until BeginDelay starts it
-	wasDelayed bool          // the request has waited for such a delay, or is the fetch for a request that has
+	wasDelayed bool          // the request has waited for such a delay or an adaptive limit, or is the fetch for a request that has
 
 	// For the log line.
 	client    netip.Addr // the client address before any filter ran

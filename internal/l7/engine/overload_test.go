@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -163,6 +164,27 @@ func TestARequestThatTheLimitHasHeldForLongSurvivesARestart(t *testing.T) {
 	}
 	if slices.ContainsFunc(in.run(t).strangers, isLost) {
 		t.Error("a request failed during an outage that was shorter than connections.wait")
+	}
+}
+
+func TestARequestThatTheLimitHoldsAvoidsAPoolThatAReloadRemoves(t *testing.T) {
+	in := surge(incident{crowd: 1.4, movesAt: 25 * time.Second}, 0)
+	in.timeout = time.Minute
+	s := in.run(t)
+	// A request that was already inside the backend is answered within a few seconds.
+	isLate := func(r *simulatedRequest) bool {
+		return r.server != nil && r.server.index == 0 && r.arrived+r.took > s.from+s.movesAt+3*time.Second
+	}
+	if slices.ContainsFunc(s.strangers, isLate) {
+		t.Error("a backend of the removed pool got a request after the reload")
+	}
+}
+
+func TestTheLimitHoldsAFetchNoLongerThanWaitIfAStaleResponseCanReplaceIt(t *testing.T) {
+	p := &Pool{Config: &config.Pool{Connections: config.PoolLimits{Wait: 10 * time.Second, DefaultWait: true}}}
+	x := &Exchange{admission: admissionState{hasFallback: true}}
+	if got := x.longestDelay(p); got != 10*time.Second {
+		t.Errorf("the fetch may wait for %v", got)
 	}
 }
 

@@ -92,6 +92,7 @@ type incident struct {
 	crowd   float64       // the further share of the capacity that new addresses ask for, with one page each
 	scraper int           // the requests that one client keeps open
 	downAt  time.Duration // after so much of it, the checks find all backends down for 5 s
+	movesAt time.Duration // after so much of it, a reload replaces the pool by one with another name and without the first backend
 	burst   int           // the requests that 50 new clients send at its beginning
 
 	batch    int           // visitors send so many requests together; default: 1
@@ -188,10 +189,13 @@ func (in incident) run(t *testing.T) *simulation {
 		defer s.unlockEngines()
 		s.advanceClock()
 		if in.fault == cold && in.sick < len(in.weights) {
-			s.configure(t, in.sick)
-			s.after(in.from, func() { s.configure(t, 0) })
+			s.configure(t, "a", in.sick)
+			s.after(in.from, func() { s.configure(t, "a", 0) })
 		} else {
-			s.configure(t, 0)
+			s.configure(t, "a", 0)
+		}
+		if in.movesAt > 0 {
+			s.after(in.from+in.movesAt, func() { s.configure(t, "b", 1) })
 		}
 		s.startClients()
 		for len(s.events) > 0 {
@@ -284,8 +288,8 @@ func (s *simulation) forgetOldTurns() {
 
 func serverAddress(i int) string { return fmt.Sprintf("10.0.0.1:%d", i+1) }
 
-// configure gives the pool the backends from the index first on.
-func (s *simulation) configure(t *testing.T, first int) {
+// configure sets up one pool with the backends from the index first on.
+func (s *simulation) configure(t *testing.T, pool string, first int) {
 	// With a PROXY header, a request tests an unreachable backend. Otherwise the engine would open a real connection.
 	keys, backends := s.keys+" proxy_protocol: v2,", ""
 	if s.sessions > 0 {
@@ -294,8 +298,8 @@ func (s *simulation) configure(t *testing.T, first int) {
 	for i := first; i < len(s.weights); i++ {
 		backends += fmt.Sprintf(`{ address: %q, weight: %d },`, serverAddress(i), s.weights[i])
 	}
-	text := `{ listeners: { web: { bind: ":1" } }, routes: [{ ` + s.routeKeys + ` pool: a }], pools: { a: { ` + keys +
-		` backends: [` + backends + `] } } }`
+	text := `{ listeners: { web: { bind: ":1" } }, routes: [{ ` + s.routeKeys + ` pool: ` + pool + ` }],
+		pools: { ` + pool + `: { ` + keys + ` backends: [` + backends + `] } } }`
 	cfg, err := config.Parse([]byte(text), config.Options{})
 	if err != nil {
 		t.Fatal(err)

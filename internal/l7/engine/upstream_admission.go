@@ -56,6 +56,7 @@ func (p *Pool) hasAdaptiveLimit() bool {
 func (x *Exchange) admit(p *Pool) bool {
 	a := &x.admission
 	if x.hasLostPool(p) {
+		x.returnPermit()
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return false
 	}
@@ -90,9 +91,10 @@ func (x *Exchange) admit(p *Pool) bool {
 }
 
 // longestDelay returns how long p's adaptive limit may hold the request. The proxy cannot know how long a client will
-// wait, so by default it rejects no request that it would still let wait inside a backend.
+// wait, so by default it rejects no request that it would still let wait inside a backend. A cache's fetch is an exception
+// if a stale response can take its place.
 func (x *Exchange) longestDelay(p *Pool) time.Duration {
-	if c := &p.Config.Connections; !c.DefaultWait {
+	if c := &p.Config.Connections; !c.DefaultWait || x.admission.hasFallback {
 		return c.Wait
 	}
 	return x.longestResponseWait()
@@ -245,6 +247,7 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 	if cause == forRoom {
 		room.rank, maxWait = a.rank, p.Config.Connections.Wait
 		p.byRank[a.rank].Add(1)
+		x.wasDelayed = true // see hasLostPool
 	}
 	x.QueueEntry = QueueEntry{Queue: &p.waiting, waiter: x, pool: p, thread: t, position: t.queuePositions.Get()}
 	p.waiting.Add(x.QueueEntry.position, connpool.Ticket{Waiter: (*admissionWaiter)(x), Backend: room, Pool: cause, Rank: room.rank,
