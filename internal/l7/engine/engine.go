@@ -308,7 +308,7 @@ func (en *Engine) replaceView(sameState bool, except ...string) {
 	en.configureMonitors(v)
 	v.noteOutages(inputs.Old)
 	en.storeAndFence(v)
-	en.reselectQueued(v)
+	en.reselectQueued(v, inputs.Old != nil && inputs.Old.Snapshot != v.Snapshot)
 	en.scheduleSlowStart(v)
 }
 

@@ -275,6 +275,7 @@ func (x *Exchange) CanRiskTrial() bool {
 // Reselect implements waiter.
 func (x *Exchange) Reselect(current *View) {
 	x.endAttempt(nil)
+	x.admission.hasWaited = true
 	x.useState(current)
 	x.history.unprocessed++
 	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {

@@ -113,7 +113,7 @@ func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Bac
 		t.awaitPool(b.Pool.successor())
 	}
 	if b.Load.drained.Load() { // b was drained after w tried to connect
-		go t.Engine.reselectQueued(t.Engine.View.Load())
+		go t.Engine.reselectQueued(t.Engine.View.Load(), false)
 	} else if ticket.Backend.HasRoom() && ticket.Backend.HasConnection() {
 		q.WakeNext(t.Loop)
 	}
@@ -295,9 +295,9 @@ func (e *Endpoint) Waiters() int64 {
 	return n
 }
 
-// reselectQueued makes waiters pick another backend if theirs is out of service in v. It also wakes the pools' queues,
-// whose waiters may be able to use v's backends.
-func (en *Engine) reselectQueued(v *View) {
+// reselectQueued makes waiters pick another backend if theirs is out of service in v, or is no longer in its pool. Only a
+// new snapshot can remove a backend. reselectQueued also wakes the pools' queues, whose waiters may be able to use v's backends.
+func (en *Engine) reselectQueued(v *View, isNewSnapshot bool) {
 	excluded := map[terms.BackendID]bool{}
 	for _, pool := range v.Pools {
 		if t := en.Threads[0]; pool.queue.Count.Load() > 0 {
@@ -309,20 +309,25 @@ func (en *Engine) reselectQueued(v *View) {
 			}
 		}
 	}
-	if len(excluded) == 0 {
+	if len(excluded) == 0 && !isNewSnapshot {
 		return
 	}
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
-			// After a reload, a waiter in the pool's queue can use the new pool's backends, so leave it there. Reselect
-			// would only offer it the backends of the old configuration.
+			// After a reload, a waiter in the pool's queue can use the new pool's backends, so it keeps its place.
 			old := p.pool
 			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
-			if p.backend != nil && excluded[p.backend.ID()] && !follows {
+			if p.backend != nil && !follows && (excluded[p.backend.ID()] || v.hasRemoved(p.backend)) {
 				p.waiter.Reselect(v)
 			}
 		})
 	})
+}
+
+// hasRemoved reports whether v still has b's pool, but b is no longer a member of it.
+func (v *View) hasRemoved(b *Backend) bool {
+	next := v.replacement(b.Pool)
+	return next != nil && next != b.Pool && next.memberAt(b.Address) == nil && b.Pool.memberAt(b.Address) != nil
 }
 
 // sweepQueues helps queued requests to discover that a failing backend has recovered. Normally a newly arriving request

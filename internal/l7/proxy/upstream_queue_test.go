@@ -452,6 +452,25 @@ func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	c.response().want(t, "200", "ok")
 }
 
+func TestQueuedRequestsLeaveABackendThatAReloadRemoves(t *testing.T) {
+	t.Parallel()
+	const document = `
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [ { pool: app } ]
+pools: { app: { %s connections: { requests: 1 }, backends: [%q] } }
+`
+	for _, keys := range []string{"", `balance: maglev, hash: { key: "{path}" },`} {
+		removed, asked, _ := startGatedOrigin(t)
+		l := startLab(t, labOptions{}, fmt.Sprintf(document, keys, removed.addr))
+		l.dial().send("GET /1 HTTP/1.1\r\nHost: a\r\n\r\n")
+		<-asked
+		waiting := l.dial().send("GET /2 HTTP/1.1\r\nHost: a\r\n\r\n")
+		l.await(func() bool { return l.queued() == 1 })
+		l.reload(fmt.Sprintf(document, keys, startOrigin(t, respondWith(ok)).addr))
+		waiting.response().want(t, "200", "ok")
+	}
+}
+
 // Waiting requests must not occupy memory while it is short.
 func TestQueuedRequestsWithABodyAreRejectedWhileMemoryIsShort(t *testing.T) {
 	t.Parallel()
