@@ -42,6 +42,9 @@ const (
 	// If the other backends' success rate is below poolPassesTrials, one successful trial is enough. At such a rate,
 	// even a backend as good as the others would seldom pass trialsToPass trials in a row.
 	poolPassesTrials = 0.8
+	// If more than this fraction of a pool's recent attempts has failed, the whole pool is in trouble, and a request that
+	// was abandoned in a queue says nothing about its backend.
+	swampedFailing = 0.5
 )
 
 // Policy is the outlier policy of a pool.
@@ -190,7 +193,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	if e.own.failures > 1 {
 		m.reorder.Store(true)
 	}
-	isSwamped := m.IsOverloaded() || m.load.failing > 0.5
+	isSwamped := m.IsOverloaded() || m.load.failing > swampedFailing
 	switch evidence, isAlike := m.compare(s); {
 	case isAlike:
 		m.setStanding(s, healthy)
