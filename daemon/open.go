@@ -36,20 +36,23 @@ import (
 )
 
 // loadState reads the configuration file and the state in data_dir. If another lbd uses the
-// same file, the error names that process.
+// same file, the error names that process, even if the file has become invalid since.
 func (p *program) loadState(file string) (*node.State, error) {
 	load := func() (*node.State, error) { return node.Load(p.originOf(file)) }
 	state, err := load()
 	if !errors.Is(err, node.ErrLocked) {
 		return state, err
 	}
-	if c, _, rejected := p.originOf(file).Parse(); rejected == nil {
-		lock, taken := supervisor.Lock(c.Node.RunDir)
-		if taken != nil {
-			return nil, taken
-		}
-		lock.Close()
+	c, text, rejected := p.originOf(file).Parse()
+	runDir := config.RunDirOf(text)
+	if rejected == nil {
+		runDir = c.Node.RunDir
 	}
+	lock, taken := supervisor.Lock(runDir)
+	if taken != nil {
+		return nil, errors.Join(rejected, taken)
+	}
+	lock.Close()
 	return retryOpen(load, node.ErrLocked)
 }
 

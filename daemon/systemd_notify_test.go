@@ -172,6 +172,25 @@ func TestSystemdIsNotifiedWhenAGuardBecomesTheSupervisor(t *testing.T) {
 	l.endUnfailed(t)
 }
 
+// systemd restarts lbd although a guard has taken over. The file may have become invalid meanwhile.
+func TestAFurtherProcessOfTheUnitYieldsToTheSupervisor(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	sd := newSystemd(t, s.dir)
+	first := sd.run(s)
+	sd.hear("READY=1")
+	for _, route := range []string{"", "  - { pol: app }"} {
+		s.configure(route)
+		further := sd.run(s)
+		if got, want := sd.hear("MAINPID="), fmt.Sprintf("%d\nREADY=1", first.Process.Pid); got != want {
+			t.Errorf("with the route %q, the main process is %q, want %q", route, got, want)
+		}
+		further.Process.Wait()
+	}
+	first.Process.Signal(unix.SIGTERM)
+	first.Process.Wait()
+}
+
 // Before a restart by systemd, lbd leaves its workers and the admin listeners to the next
 // supervisor, which replaces the workers. Before a stop, it ends them.
 func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -145,19 +146,29 @@ func sameEntries(a, b *document, m, n *ast.MappingValueNode, but []string) bool 
 	return len(but) == 1 || sameNodes(Node{a, m.Value}, Node{b, n.Value}, but[1:])
 }
 
-// dataDirKey finds node.data_dir in block or flow style, outside comments.
-var dataDirKey = regexp.MustCompile(`(?m)^[^#\n]*?\bdata_dir["']?\s*:\s*("[^"\n]*"|'[^'\n]*'|[^\s,}]+)`)
-
 // DataDirOf returns the node.data_dir that a document sets, or else the default. It works even if the document has
 // errors or is not valid YAML.
 func DataDirOf(doc []byte) string {
+	return cmp.Or(directoryOf(doc, "data_dir", func(c *Config) string { return c.Node.DataDir }), thisHost().dataDir())
+}
+
+// RunDirOf is DataDirOf for node.run_dir.
+func RunDirOf(doc []byte) string {
+	h := thisHost()
+	return cmp.Or(directoryOf(doc, "run_dir", func(c *Config) string { return c.Node.RunDir }), h.runDir()+h.suffix("."))
+}
+
+// directoryOf returns the value of a key of the section node, or "". If that section is invalid, it searches the text for the
+// key in block or flow style, outside comments.
+func directoryOf(doc []byte, key string, field func(*Config) string) string {
 	main := parts("", doc)[0].text
 	node := sections(main, func(key string) bool { return key == "node" })
-	if c, err := Parse(node, Options{}); err == nil && bytes.Contains(node, []byte("data_dir")) {
-		return c.Node.DataDir
+	if c, err := Parse(node, Options{}); err == nil && bytes.Contains(node, []byte(key)) {
+		return field(c)
 	}
-	if found := dataDirKey.FindSubmatch(main); found != nil {
+	pattern := regexp.MustCompile(`(?m)^[^#\n]*?\b` + key + `["']?\s*:\s*("[^"\n]*"|'[^'\n]*'|[^\s,}]+)`)
+	if found := pattern.FindSubmatch(main); found != nil {
 		return strings.Trim(string(found[1]), `"'`)
 	}
-	return thisHost().dataDir()
+	return ""
 }

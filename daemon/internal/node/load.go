@@ -71,6 +71,9 @@ func Load(o Origin) (_ *State, err error) {
 	}
 	if err := s.openDataDir(dir); err != nil {
 		s.Close()
+		if errors.Is(err, ErrLocked) { // the caller looks for the other process, whatever is in the file
+			return nil, errors.Join(s.rejected, err)
+		}
 		return nil, cmp.Or(s.rejected, err)
 	}
 	if err := s.choose(); err != nil {
