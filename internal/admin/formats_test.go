@@ -37,6 +37,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		golden.Stable("metrics.json", metrics),
 		golden.Stable("error-codes.json", golden.Matches(`(Code\w+ += "LB\d+")`, "error.go")),
 		golden.JSON[verdict.Report]("reply-recent-traffic.json"),
+		golden.JSON[DashboardState]("reply-dashboard-state.json"),
 		golden.JSON[Error]("error.json"),
 		golden.JSON[AuditEntry]("data-audit.json"),
 		golden.JSON[relayedRequest]("call-"+RelayTopic+".json"),

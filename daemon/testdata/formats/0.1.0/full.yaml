@@ -7,24 +7,24 @@ node: # Name, address and directories of this node
   address: 10.0.0.11 # IP address at which peers and backends reach this node
   weight: 8 # Share of the cluster's new connections that this node gets, relative to the other nodes
   data_dir: /var/lib/lbd # Directory for state that survives a reboot
-  run_dir: /run/lbd # Directory for sockets and locks, which a reboot must empty
+  run_dir: /run/lbd # Directory for sockets and locks
 
 workers: # Worker processes, which serve the listeners
   processes: 2 # Number of worker processes
   threads: auto # Number of threads in each worker process
   user: lbd # User that worker processes run as
-  record_layer: true # Encrypt TLS records with lbd's own record layer after the handshake
+  record_layer: true # Use lbd's own TLS code to encrypt and decrypt data after the handshake
   locality: true # Keep the work for a connection close to the CPU that receives its packets
 
-fastpath: # Packet steering by eBPF programs in the kernel
+fastpath: # The fast path: eBPF programs in the kernel that direct packets to a node, a worker or a backend
   mode: auto # Mode of the XDP programs: auto, native, generic or off
   required: false # Refuse to start if the fast path cannot be loaded
   interfaces: [eth0] # Network interfaces that receive packets to VIPs
   pins: /sys/fs/bpf/lbd/edge-1 # Directory in the BPF file system that keeps programs and maps across restarts
   nat_flows: 262144 # Maximum number of flows in all `nat` services on this node
 
-announce: # How the network delivers packets to VIPs
-  l2: # Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them
+announce: # How this node tells the network to send it the packets for virtual IP addresses (VIPs)
+  l2: # Answer ARP and neighbour discovery for VIPs, for networks whose router cannot spread traffic over the nodes
     interfaces: [eth0] # Network interfaces that are attached to the VIPs' networks
   bgp: # Announce a route for each VIP to routers by BGP while this node is ready
     as: 65011 # AS number of this node
@@ -47,22 +47,22 @@ protect: # Block lists and rate limits by source address, for all listeners and 
     - network: 203.0.113.0/24 # Network, such as `10.0.0.0/8`
     - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
   allow: ["203.0.113.7/32"] # Source networks that are exempt from rate limits and bans
-  ban: # Rules that ban clients on all nodes, by name
+  ban: # Named rules that ban a client after it has received too many responses with certain statuses, such as 401
     logins:
-      statuses: "401,429" # Statuses of the responses that count, such as 401 and 429
-      responses: 20 # Number of such responses to one client that causes a ban
-      within: 1m # Time window in which the responses are counted, starting with the first one
+      statuses: "401,429" # Response statuses that count towards a ban, such as 401 and 429
+      responses: 20 # Number of responses with a status in `statuses` after which a client is banned
+      within: 1m # Time window in which a client's responses are counted
       for: 10m # Duration of the ban
-      max_banned: 25% # Largest share of the active clients that the rule may ban
+      max_banned: 25% # Largest share of the site's users that the rule may ban
       dry_run: true # Only list the clients in `lbctl ban list`, and continue to serve them
   ipv6_prefix: 56 # Prefix length of the IPv6 networks that count as one client
   packets_per_second: 200000 # Packets per second that one client may send
   syns_per_second: 1000 # New connections (TCP SYNs and QUIC handshakes) per second that one client may open
-  unknown_flows_per_second: 1000000 # Packets of unknown flows that each CPU may forward to other nodes per second
+  unknown_flows_per_second: 1000000 # Maximum number of packets of unknown connections that each CPU forwards to other nodes per second
 
 cluster: # Membership of this node in a cluster
   name: edge # Name of the cluster
-  bind: "10.0.0.11:7946" # Address and port for gossip, over UDP and TCP
+  bind: "10.0.0.11:7946" # Address and port on which this node exchanges status messages with the other nodes (gossip), over UDP and TCP
   join: ["10.0.0.12:7946"] # Addresses (host:port) of other nodes, which this node contacts to join the cluster
   key_file: /etc/lbd/cluster.key # File with the keys that encrypt gossip; `lbctl cluster key new` prints a key
   store: # An existing etcd cluster that stores the shared configuration
@@ -82,7 +82,7 @@ log: # The daemon's log level, and the access log
 trace: # Distributed tracing of HTTP requests with OpenTelemetry
   to: "https://otel.internal:4318" # URL of an OpenTelemetry collector that receives OTLP over HTTP
   share: 1% # Share of new traces that are sampled
-  keep: trusted # Which requests keep the trace that they arrive with: always, trusted or never
+  keep: trusted # Whether lbd continues the trace in a request's traceparent header: always, trusted or never
   service: edge # Name of lbd in traces (`service.name`)
   headers: { x-tenant: shop } # Headers to send to the collector, such as an API key
   ca: /etc/lbd/ca.pem # PEM file with the CAs that sign the collector's certificate
@@ -103,12 +103,13 @@ proxy_headers: # Headers, in addition to X-Forwarded-*, that tell backends about
 
 drain: # Graceful shutdown of connections
   timeout: 30s # Time that open connections get to finish after a shutdown or a drain begins
-  linger: 1h # How long an old worker keeps serving the connections that cannot move to a new one
+  linger: 1h # How long an old worker keeps serving the connections that cannot move to a new worker
 
 limits: # Limits on the resources that clients can use
   connections: 100000 # Maximum number of open client connections on this node
   per_client: 10000 # Maximum number of open connections per client on this node
   memory: auto # Maximum memory of each worker process
+  buffer: 8GiB # Disk space in `node.data_dir` for the bodies of pools with `buffer`
   head: 64KiB # Maximum size of the headers of a request or response, including the first line
   fields: 100 # Maximum number of headers in a request or response
   uri: 16KiB # Maximum length of a request's URI
@@ -152,7 +153,7 @@ acme: # How lbd obtains and renews certificates from a CA
 
 include: [] # Files with more listeners, routes, pools and services, such as `sites/*.yaml`
 
-listeners: # Addresses that the workers serve, by name
+listeners: # Addresses on which lbd accepts connections, by name
   web:
     bind: "192.0.2.10:80" # IP address and port to listen on, or a list of them
     protocol: http # Protocol that clients speak: http, https, tcp or tls
@@ -161,11 +162,11 @@ listeners: # Addresses that the workers serve, by name
     fragments: drop # What to do with IP fragments to a VIP: drop or hash
     filters: [request_id] # Filters for all requests to this listener, including those that match no route
     timeout: # Timeouts for all requests to this listener
-      request: 20s # Time from the end of the request until the response headers arrive, in the last attempt
-      attempt: 5s # Time until the response headers arrive, in an attempt that can still be retried
-      idle: 60s # Longest pause in a request or response body
+      request: 20s # How long lbd waits for the backend's response headers when no retry can follow
+      attempt: 5s # How long lbd waits for the response headers before it retries the request
+      idle: 60s # Longest pause in a request or response body, by its sender or its reader
       tunnel: 2h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
-      total: 12h # Time from the request headers to the end of the response, including all attempts
+      total: 12h # Maximum time from the request headers to the end of the response, including all attempts
   tls:
     bind: "192.0.2.10:443"
     protocol: https
@@ -183,7 +184,7 @@ listeners: # Addresses that the workers serve, by name
     proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front of lbd
       from: ["10.9.0.0/16"] # Networks whose connections must begin with a PROXY header
     early_hints: h2 # Clients that receive interim responses such as 103 Early Hints: h2, all or off
-    passthrough: { vpn.example: vpn } # Pool for each server name (SNI) whose connections are forwarded without decryption
+    passthrough: { vpn.example: vpn } # Map from server names (SNI) to pools
     keepalive_timeout: 75s # Time without a request after which an HTTP connection is closed
     head_timeout: 10s # Time within which a client must send all headers of a request
     half_close: abort # What to do when an HTTP/1 client closes its sending side after a request: abort or serve
@@ -194,18 +195,18 @@ listeners: # Addresses that the workers serve, by name
     tls: { certificates: [{ cert: /etc/lbd/a.pem, key: /etc/lbd/a.key }] }
     http2: true # Serve HTTP/2
     streams: 250 # Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection
-    goaway: auto # Whether a draining HTTP/2 connection sends GOAWAY before or after its last responses: auto, first or last
+    goaway: auto # When lbd sends GOAWAY on an HTTP/2 connection that it is closing gracefully: auto, first or last
     http3: true # Also serve HTTP/3, on the same port over UDP
     quic: # Settings for HTTP/3 handshakes
       early_data: true # Serve GET, HEAD and OPTIONS requests from returning clients one round trip earlier (0-RTT)
-      retry: auto # When new clients must prove their address, which costs one round trip: auto or always
+      retry: auto # When lbd sends new clients a QUIC Retry, to verify that their address is not forged: auto or always
   imaps:
     bind: "192.0.2.10:993"
     protocol: tls
     tls:
       certificates: [{ cert: /etc/lbd/mail.pem, key: /etc/lbd/mail.key }]
       alpn: [imap] # Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`
-    server_names: { imap.example: mail } # Pool for each server name (SNI) that clients send, for protocol `tls`
+    server_names: { imap.example: mail } # Map from server names (SNI) to pools, for protocol `tls`
     pool: mail # Pool that receives the connections, for protocols `tcp` and `tls`
   db:
     bind: "192.0.2.10:5432"
@@ -214,34 +215,34 @@ listeners: # Addresses that the workers serve, by name
     idle_timeout: 1h # Time after which a `tcp` or `tls` connection is closed if no data flows in either direction
 
 routes: # Rules that assign HTTP requests to pools
-  - name: api # Name of the route in logs, metrics and problems
+  - name: api # Name of the route in logs, metrics and problem reports
     match: # Conditions on the request; all of them must hold
-      listener: [web, tls] # Names of listeners, one of which must receive the request
-      client: # Networks, one of which must contain the client's address
+      listener: [web, tls] # The request must arrive at one of these listeners
+      client: # The client's address must be in one of these networks
         - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`
         - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
-      host: ["shop.example", "*.shop.example"] # Host names, one of which the request must have
-      sni: ["shop.*"] # Server names, one of which the client must have sent in the TLS handshake
+      host: ["shop.example", "*.shop.example"] # The request must be for one of these host names
+      sni: ["shop.*"] # The client must have sent one of these server names in the TLS handshake
       path: /api/ # Path prefix, in whole segments: `/api` matches /api/x, but not /apix
-      method: [GET, POST] # Request methods, one of which the request must have
+      method: [GET, POST] # The request must use one of these methods
       header: { x-canary: "1" } # Request headers, all of which must match
-      query: { version: "2" } # Query parameters, with values as in `header`
-      cookie: { beta: true } # Cookies, with values as in `header`
+      query: { version: "2" } # Query parameters that the request must match, by name
+      cookie: { beta: true } # Cookies that the request must match, by name
       not: # Conditions that exclude requests from the match
-        - client: # Networks, one of which must contain the client's address
+        - client: # The client's address must be in one of these networks
             - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
             - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
-          host: ["test.shop.example"] # Host names, one of which the request must have
-          sni: ["~^test[0-9]+[.]"] # Server names, one of which the client must have sent in the TLS handshake
+          host: ["test.shop.example"] # The request must be for one of these host names
+          sni: ["~^test[0-9]+[.]"] # The client must have sent one of these server names in the TLS handshake
           path: =/api/health # Path prefix, in whole segments: `/api` matches /api/x, but not /apix
-          method: [GET] # Request methods, one of which the request must have
+          method: [GET] # The request must use one of these methods
           header: { x-probe: "1" } # Request headers, all of which must match
-          query: { probe: "1" } # Query parameters, with values as in `header`
-          cookie: { probe: "~^(1|yes)$" } # Cookies, with values as in `header`
+          query: { probe: "1" } # Query parameters that the request must match, by name
+          cookie: { probe: "~^(1|yes)$" } # Cookies that the request must match, by name
     filters: # Filters, applied to requests in this order and to responses in reverse order
       - request_id: # Give each request an ID, which is sent to the backend and the client, and appears in the access log
           header: x-request-id # Header that carries the ID, both in the request to the backend and in the response
-          keep: trusted # Which requests keep the ID that they arrive with: trusted, always or never
+          keep: trusted # Whether lbd keeps an ID that a request already has: trusted, always or never
       - error_page: # Send your own error page instead of the proxy's error text
           file: /etc/lbd/sorry.html # File with the page
           status: 500-599 # Response statuses for which the page is sent
@@ -258,8 +259,8 @@ routes: # Rules that assign HTTP requests to pools
           over: node # Where requests are counted: node or cluster
           name: api # Name of a shared limit
           dry_run: false # Do not reject or delay requests over the limit
-        when: { method: [POST, PUT] } # Apply the filter beside this key only to requests that match
-        unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter beside this key for requests that match
+        when: { method: [POST, PUT] } # Apply the filter in this list item only to requests that match these conditions
+        unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter in this list item for requests that match these conditions
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
           users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names and their password hashes, as `lbctl password` prints them
@@ -277,7 +278,7 @@ routes: # Rules that assign HTTP requests to pools
           audience: api # Names under which the issuer knows this API
           keys: "https://id.example/jwks.json" # The issuer's public keys (JWKS): a file, or a URL that `pool` serves
           pool: id # Pool that serves the URL in `keys`
-          claims: { x-user: sub } # Claims to pass to the backend, as a map from request header name to claim name
+          claims: { x-user: sub } # Claims to pass to the backend in request headers
           leeway: 30s # Tolerated difference between this node's clock and the issuer's clock
       - cors: # Allow pages from other origins to send requests (CORS), and answer preflight requests
           origins: ["https://shop.example"] # Origins whose pages may read responses, such as `https://shop.example`, `https://*.shop.example` or `*`
@@ -286,12 +287,12 @@ routes: # Rules that assign HTTP requests to pools
           expose: [x-request-id] # Response headers that pages from the allowed origins may read, in addition to those that CORS always exposes
           credentials: true # Allow requests with cookies and other credentials
           max_age: 10m # How long browsers may cache the response to a preflight request
-      - body: # Limit the size of request bodies, and read them before a backend is selected
+      - body: # Limit the size of request bodies
           max: 50MiB # Maximum size of a request body
       - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
       - cache: # Store responses and reuse them for later requests (HTTP cache)
-          ttl: 10m # Lifetime of responses that do not state their own
-          heuristic: false # If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at most a day
+          ttl: 10m # How long a response stays fresh if its headers specify no lifetime
+          heuristic: false # If a response states no lifetime, derive one from Last-Modified
           stale: # When the cache may serve stale responses
             revalidate: 30s # How long after its expiry a response is still served while the cache fetches a new one
             error: 1h # How long after its expiry a response is still served if the backend fails
@@ -337,16 +338,16 @@ routes: # Rules that assign HTTP requests to pools
           pool: shop-canary # Pool that receives the copies
           share: 10% # Share of the requests to copy
     timeout: # Timeouts for requests
-      request: 30s # Time from the end of the request until the response headers arrive, in the last attempt
-      attempt: 10s # Time until the response headers arrive, in an attempt that can still be retried
-      idle: 60s # Longest pause in a request or response body
+      request: 30s # How long lbd waits for the backend's response headers when no retry can follow
+      attempt: 10s # How long lbd waits for the response headers before it retries the request
+      idle: 60s # Longest pause in a request or response body, by its sender or its reader
       tunnel: 1h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
-      total: 24h # Time from the request headers to the end of the response, including all attempts
+      total: 24h # Maximum time from the request headers to the end of the response, including all attempts
     retry: # When to retry failed requests
       attempts: 2 # Maximum number of attempts, including the first
       on: [connect, reset, refused, timeout] # Failures after which a request is retried
       status: "502-504" # Status codes after which a request is retried on another backend, such as `503` or `"502-504"`
-      methods: [GET, HEAD, OPTIONS, PUT, DELETE] # Methods that are safe to send to a second backend
+      methods: [GET, HEAD, OPTIONS, PUT, DELETE, QUERY] # Methods that are safe to send to a second backend
       budget: 20% # Maximum share of the pool's requests that may be retries, measured over 10 s
     pool: shop # Pool that receives the requests
   - match: { host: shop.example, path: /user }
@@ -360,7 +361,7 @@ routes: # Rules that assign HTTP requests to pools
       shop: 90
       shop-canary:
         weight: 10 # Share of the requests, relative to the sum of all weights
-    promote: # Move the requests of a split to its canary in steps, or back if the canary performs worse
+    promote: # Shift the requests of a `split` to its canary pool in steps, and shift them back if the canary performs worse
       canary: shop-canary # Pool in the split that runs the new release
       release: v2.4.1 # Name of the release that the canary runs
       steps: [25%, 50%] # Shares of the requests that the canary gets, step by step, on its way to 100%
@@ -390,9 +391,18 @@ routes: # Rules that assign HTTP requests to pools
       file: /etc/lbd/favicon.ico # File with the response body, up to 1 MiB
   - match: { path: /app }
     files: # Folder whose files the route serves
-      folder: /srv/www # Absolute path of the folder
+      folder: /srv/www # Path of the folder
       index: index.html # File to serve when a request names a folder
-      fallback: index.html # File to serve in place of missing files, for a single-page application
+      try: ["{path}.html"] # Other names to look for, in order, such as `{path}.html`
+      fallback: index.html # File to serve in place of missing pages, for a single-page application
+      links: /srv/shared # Another directory in which symbolic links may end
+      precompressed: true # Send the `.br`, `.zst` or `.gz` file beside a file to clients that accept it
+  - match: { path: /invoices }
+    pool: shop
+    accel_redirect: # Let backends respond with a file by naming it in the header X-Accel-Redirect
+      folder: /srv/invoices # Folder whose files the backends may name
+      prefix: /protected # Beginning of the header's path, which the folder replaces
+      pass: false # Pass the header on to an nginx in front of lbd, in place of serving a folder
   # Without this route, the last one would forward the requests for the API that the first one does not match.
   - { match: { path: "~(?i)^/api(/|$)" }, respond: { status: 403 } }
   - pool: shop
@@ -418,8 +428,9 @@ pools: # Groups of backends, by name
       max_age: 5m # Age after which a connection gets no new requests, shortened at random by up to 10 %
       connect_timeout: 2s # Timeout for opening a connection, including the TLS handshake
     bind: "10.0.1.254" # Source address for connections and checks to the backends
+    buffer: true # Keep slow clients away from the backends
     slow_start: 30s # Time over which a recovered backend's share of requests rises from 10 % to its full weight
-    panic: 50% # Minimum share of healthy backends, below which other backends get requests too
+    panic: 50% # If the share of healthy backends falls below this value, lbd spreads the traffic over more backends
     check: # Active health check
       http: /healthz # Path to request in an HTTP check
       expect: "200-299,304" # Status codes that count as healthy, for `http`
@@ -427,14 +438,14 @@ pools: # Groups of backends, by name
       body: ok # Text that the first 64 KiB of the response body must contain, for `http`
       host: shop.example # Host header of the request, for `http` and `grpc`
       headers: { authorization: "Bearer 5f1c0e" } # Additional request headers, for `http` and `grpc`
-      certificate: 7d # Fail the check if the backend's certificate expires within this time
+      certificate: 7d # Fail the check if the backend's certificate expires within this time, such as `7d`
       interval: 2s # Time between two checks of a backend, with 10 % jitter
-      fast: 500ms # Time between two checks while a backend is changing state, such as after its first failed check
+      fast: 500ms # Time between two checks while lbd confirms a change in a backend's health, such as after a failure
       timeout: 1s # Time after which a check without a result fails
       rise: 2 # Successful checks in a row after which a backend is healthy
       fall: 3 # Failed checks in a row after which a backend is unhealthy
       down: close # What happens to open connections and requests when a backend goes down: keep or close
-    outlier: # Ejection of backends that fail more requests than the others (passive health checks)
+    outlier: # Passive health checks: lbd temporarily stops using (ejects) a backend that fails more requests than the others
       consecutive_5xx: 5 # Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected
       eject: 15s # Time after which an ejected backend gets trial requests
       max_ejected: 50% # Maximum share of backends that can be ejected at the same time
@@ -475,9 +486,9 @@ pools: # Groups of backends, by name
         tag: [prod] # Tags that each instance must have
         datacenter: east # Datacenter of the service
       url: ["https://consul.internal:8501"] # API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`
-      token_file: /etc/lbd/consul.token # File with the token for the API, or for the `http` server
-      ca: /etc/lbd/consul-ca.pem # PEM file with the CAs that sign the server's certificate
-      cert: /etc/lbd/consul.pem # PEM file with the client certificate for the server
+      token_file: /etc/lbd/consul.token # File with the token that lbd sends to the API in `url`, or to the server in `http`
+      ca: /etc/lbd/consul-ca.pem # PEM file with the CAs that sign the discovery server's certificate
+      cert: /etc/lbd/consul.pem # PEM file with the client certificate that lbd presents to the discovery server
       key: /etc/lbd/consul.key # PEM file with the private key of the client certificate
   # Backends from etcd, one or more for each key.
   keys:
@@ -518,7 +529,7 @@ pools: # Groups of backends, by name
   by-path:
     balance: maglev
     hash:
-      key: "{path}" # Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`
+      key: "{path}" # Text whose value selects the backend
     backends: ["10.0.1.5:8080"]
   by-client:
     balance: ring_hash
@@ -540,7 +551,7 @@ pools: # Groups of backends, by name
     sticky: # Cookie that keeps each client on the same backend
       cookie: edge # Name of the cookie
       max_age: 8h # Time without a request after which a session ends
-      drain_timeout: 15s # How long a draining backend keeps its sessions
+      drain_timeout: 15s # How long a draining backend still gets requests from the clients whose cookie names it
     backends: ["10.0.1.5:8080"]
 
   vpn:
@@ -559,14 +570,14 @@ pools: # Groups of backends, by name
   # Checks in the protocols of databases.
   mariadb:
     check:
-      mysql: # Log in to MySQL or MariaDB
+      mysql: # Check a MySQL or MariaDB server by logging in
         user: lbd_check # User to log in as
         password: 7c1e09b4 # Password of the user
         role: primary # Role that a healthy backend must have: any, primary or replica
     backends: ["10.0.3.5:3306"]
   standbys:
     check:
-      postgres: # Log in to PostgreSQL
+      postgres: # Check a PostgreSQL server by logging in
         user: lbd_check # User to log in as
         password: 7c1e09b4 # Password of the user
         database: shop # Database to connect to
@@ -583,8 +594,8 @@ pools: # Groups of backends, by name
   device:
     check:
       tcp: true
-      steps: # Dialogue in place of `send` and `receive`, for `tcp`
-        - receive: READY # Text that must arrive within 64 KiB after the previous match
+      steps: # Sequence of messages that a `tcp` check exchanges with the backend, instead of a single `send` and `receive`
+        - receive: READY # Text that the backend must send
         - send: "BINARY\r\n" # Text to send
         - send_hex: "00 01 ff" # Bytes to send, as pairs of hexadecimal digits
           receive_hex: "00 81" # Bytes that must arrive, written like `send_hex`
@@ -631,11 +642,11 @@ services: # L4 services, by name: the kernel forwards their packets to backends,
     protocol: tcp
     forward: gue
     affinity: client # With `client`, all flows from one client address go to the same backend
-    affinity_timeout: 10m # How long after its last packet a client keeps its backend, even if the pool changes
+    affinity_timeout: 10m # How long a client keeps its backend after its last packet, even if the pool changes
     pool: resolvers
   dns-nat:
     bind: "192.0.2.10:5353"
     protocol: udp
     forward: nat
-    idle_timeout: 5s # Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends
+    idle_timeout: 5s # Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service
     pool: resolvers
