@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"os/exec"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -106,11 +104,7 @@ func (k kind) measure(o options, starts []func() (*rig.Running, error)) ([]float
 // anonymous returns the anonymous resident memory of the workers of a proxy, in bytes.
 func anonymous(parent int) (sum float64) {
 	for _, pid := range rig.Children(parent) {
-		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		_, rest, _ := strings.Cut(string(status), "RssAnon:")
-		var kib float64
-		fmt.Sscan(rest, &kib)
-		sum += kib * 1024
+		sum += float64(rig.ProcSize(fmt.Sprintf("/proc/%d/status", pid), "RssAnon"))
 	}
 	return sum
 }

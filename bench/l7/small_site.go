@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/bench/internal/driver"
@@ -95,11 +93,7 @@ const smallSiteName = "a small site: 100 requests a second, TLS, log"
 // proportionalSize returns the resident bytes of a process and its descendants. A page that they share counts once.
 func proportionalSize(root int) (sum int64) {
 	for _, pid := range rig.Family(root) {
-		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
-		_, value, _ := strings.Cut(string(text), "\nPss:")
-		var kib int64
-		fmt.Sscan(value, &kib)
-		sum += kib << 10
+		sum += rig.ProcSize(fmt.Sprintf("/proc/%d/smaps_rollup", pid), "Pss")
 	}
 	return sum
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/cilium/ebpf"
 
 	"github.com/cirque-lb/lb/internal/testing/lan"
+	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // mostGrowth bounds the mean of a resource in the last quarter, relative to the second. The first one fills pools and caches.
@@ -64,7 +65,8 @@ func (n *node) measure() (resources, error) {
 	if err != nil {
 		return resources{}, err
 	}
-	var kB, descriptors, goroutines float64
+	var private int64
+	var descriptors, goroutines float64
 	for line := range strings.Lines(string(page)) {
 		if strings.HasPrefix(line, "lbd_worker_goroutines") || strings.HasPrefix(line, "go_goroutines") {
 			count, _ := strconv.ParseFloat(strings.Fields(line)[1], 64)
@@ -75,15 +77,13 @@ func (n *node) measure() (resources, error) {
 	for _, process := range processes {
 		if status, _ := os.ReadFile(process + "/status"); strings.HasPrefix(string(status), "Name:\tlbd") {
 			// Only private memory counts: the pages of files and of the cache have a bound, and become resident with use.
-			_, text, _ := strings.Cut(string(status), "RssAnon:")
-			var private float64
-			fmt.Sscan(text, &private)
+			private += rig.ProcSize(process+"/status", "RssAnon")
 			open, _ := os.ReadDir(process + "/fd")
-			kB, descriptors = kB+private, descriptors+float64(len(open))
+			descriptors += float64(len(open))
 		}
 	}
 	entries, err := countEntries(n.Path("/sys/fs/bpf"))
-	return resources{kB / 1024, descriptors, goroutines, float64(entries)}, err
+	return resources{float64(private) / (1 << 20), descriptors, goroutines, float64(entries)}, err
 }
 
 // countEntries counts the keys of the pinned maps below a directory. Arrays have a fixed number, and are omitted.

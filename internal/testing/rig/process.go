@@ -115,6 +115,16 @@ func Resident(pids []int) (sum int64) {
 	return sum
 }
 
+// ProcSize returns a size that a file of /proc gives in kB, such as "RssAnon" of a process's status, in bytes. It returns 0
+// if the process has ended.
+func ProcSize(file, field string) int64 {
+	text, _ := os.ReadFile(file)
+	_, value, _ := strings.Cut(string(text), "\n"+field+":")
+	var kib int64
+	fmt.Sscan(value, &kib)
+	return kib << 10
+}
+
 // Until is poll.Until for a check that explains its failure. It repeats check every 100 ms until it
 // returns nil. After the time limit, or the end of ctx, it returns the last error.
 func Until(ctx context.Context, limit time.Duration, check func() error) (err error) {
