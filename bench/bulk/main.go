@@ -12,7 +12,6 @@ import (
 	"crypto/aes"
 	"crypto/cipher"
 	"fmt"
-	"math"
 	"net/http"
 	"os"
 	"slices"
@@ -70,8 +69,8 @@ func run() error {
 		return err
 	}
 	defer small.Stop()
-	table := driver.NewTable(slices.Concat([]string{"CPU time per request, µs"}, columns,
-		[]string{"lbd / best", "target", "lbd / older"})...)
+	table := driver.NewTable("µs of CPU per request: median (spread)", "lbd", "nginx", "HAProxy", "relay", "older",
+		"lbd / best", "target", "lbd / older")
 	for _, r := range rows {
 		if !only(r.name) {
 			continue
@@ -89,8 +88,11 @@ func run() error {
 	return driver.Verdict(table)
 }
 
-// measure returns the µs per request, by proxy.
-func (r row) measure(origin, dir string) (map[string]float64, error) {
+// parts is the number of results of a row. Each covers several rounds, because one has too few requests to show the spread.
+const parts = 5
+
+// measure returns the µs per request in each part, by proxy.
+func (r row) measure(origin, dir string) (map[string][]float64, error) {
 	proxies, err := startProxies(origin, dir, r.relayOption())
 	for _, p := range proxies {
 		defer p.Stop()
@@ -108,15 +110,19 @@ func (r row) measure(origin, dir string) (map[string]float64, error) {
 		defer l.close()
 		loads, names = append(loads, l), append(names, p.name)
 	}
-	if err := driver.Alternate(r.rounds(), names, func(i int) error { return loads[i].round() }); err != nil {
-		return nil, err
-	}
-	costs := map[string]float64{}
-	for _, l := range loads {
-		costs[l.proxy.name] = float64(l.cpu.Microseconds()) / float64(l.requests)
-	}
-	if r.listener == onTLS {
-		costs["relay"] += cipherCost(cmp.Or(r.small, len(body)))
+	costs := map[string][]float64{}
+	for range parts {
+		if err := driver.Alternate(r.rounds(), names, func(i int) error { return loads[i].round() }); err != nil {
+			return nil, err
+		}
+		for _, l := range loads {
+			cost := float64(l.cpu.Microseconds()) / float64(l.requests)
+			if l.proxy.name == "relay" && r.listener == onTLS {
+				cost += cipherCost(cmp.Or(r.small, len(body)))
+			}
+			costs[l.proxy.name] = append(costs[l.proxy.name], cost)
+			l.cpu, l.requests = 0, 0
+		}
 	}
 	return costs, nil
 }
@@ -148,22 +154,21 @@ func cipherCost(size int) float64 {
 	return float64(least.Nanoseconds()) / 1e3
 }
 
-// rounds returns the number of rounds. Those of wrk and h2load take a second.
+// rounds returns the number of rounds in a part. Those of wrk and h2load take a second.
 func (r row) rounds() int {
 	if r.small > 0 {
-		return rounds.Count / 6
+		return rounds.Count / parts / 6
 	}
-	return rounds.Count
+	return rounds.Count / parts
 }
 
-func (r row) report(table *driver.Table, costs map[string]float64) {
-	cells := []string{r.name}
-	for _, name := range columns {
-		cells = append(cells, driver.Cell("%.4g", math.Round(10*costs[name])/10))
-	}
-	toBest, toOlder := costs["lbd"]/min(costs["nginx"], costs["HAProxy"]), 0.0
-	if older := costs["older"]; older > 0 {
-		toOlder = costs["lbd"] / older
+func (r row) report(table *driver.Table, costs map[string][]float64) {
+	cells := slices.Concat([]string{r.name}, driver.Compare(costs["lbd"], costs["nginx"], costs["HAProxy"]),
+		[]string{driver.Spread(costs["relay"]), driver.Spread(costs["older"])})
+	own := rig.Median(costs["lbd"])
+	toBest, toOlder := own/min(rig.Median(costs["nginx"]), rig.Median(costs["HAProxy"])), 0.0
+	if older := rig.Median(costs["older"]); older > 0 {
+		toOlder = own / older
 	}
 	cells = append(cells, driver.Cell("%.2f", toBest), driver.Cell("%.2f", r.target), driver.Cell("%.2f", toOlder))
 	table.Row(toBest <= r.target && toOlder <= driver.AgainstTarget, cells...)

@@ -16,8 +16,6 @@ const (
 	onTLS   = "{tls}"
 )
 
-var columns = []string{"lbd", "older", "nginx", "HAProxy", "relay"}
-
 type proxy struct {
 	*rig.Running
 	name  string

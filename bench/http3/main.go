@@ -104,7 +104,7 @@ func (r row) report(table *driver.Table, names []string, values [][]float64) {
 	var ratios []string
 	cells, held := []string{r.name}, true
 	for i, v := range values {
-		cells = append(cells, fmt.Sprintf("%.0f", rig.Median(v)))
+		cells = append(cells, driver.Spread(v))
 		target := r.targets[names[i]]
 		if names[i] == older {
 			target = driver.AgainstTarget

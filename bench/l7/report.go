@@ -128,27 +128,16 @@ func (c cost) get(q quantity) float64 {
 	return c.calls
 }
 
-// besidePeers returns the cells that compare the CPU times of lbd, nginx and HAProxy. A value is bold only if the win exceeds
-// the spread: even the worst round of that proxy is better than the best round of every other one.
+// besidePeers returns the cells that compare the CPU times of lbd, nginx and HAProxy.
 func besidePeers(name string, results map[string][]cost) []string {
-	cells := []string{name}
-	for _, own := range peers {
-		costs := results[own]
-		if len(costs) == 0 {
-			cells = append(cells, "")
-			continue
+	totals := make([][]float64, len(peers))
+	for i, proxy := range peers {
+		for _, c := range results[proxy] {
+			totals[i] = append(totals[i], us(c.total))
 		}
-		least, most := slices.MinFunc(costs, byTotal).total, slices.MaxFunc(costs, byTotal).total
-		hasRival := slices.ContainsFunc(peers, func(other string) bool {
-			return other != own && slices.ContainsFunc(results[other], func(c cost) bool { return c.total <= most })
-		})
-		median := fmt.Sprintf("%.0f", us(typical(costs).total))
-		if !hasRival {
-			median = "**" + median + "**"
-		}
-		cells = append(cells, fmt.Sprintf("%s (%.0f to %.0f)", median, us(least), us(most)))
 	}
-	return append(cells, fmt.Sprintf("%.2f", us(typical(results["lbd"]).total)/us(typical(results[better(results)]).total)))
+	toBetter := us(typical(results["lbd"]).total) / us(typical(results[better(results)]).total)
+	return slices.Concat([]string{name}, driver.Compare(totals...), []string{fmt.Sprintf("%.2f", toBetter)})
 }
 
 func printBesidePeers(rows [][]string) {

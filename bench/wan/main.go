@@ -8,7 +8,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math"
 	"net"
 	"os"
 	"os/exec"
@@ -113,7 +112,7 @@ func run() error {
 		fmt.Println(value)
 		return err
 	}
-	table := driver.NewTable(append([]string{"median"}, columns...)...)
+	table := driver.NewTable(append([]string{"median (spread)"}, columns...)...)
 	for _, r := range rows {
 		if !only(r.name) {
 			continue
@@ -132,9 +131,7 @@ func run() error {
 		var peers []float64
 		cells := make([]string, len(columns))
 		for i, all := range values {
-			if all != nil {
-				cells[i] = fmt.Sprintf("%.4g", math.Round(10*rig.Median(all))/10)
-			}
+			cells[i] = driver.Spread(all)
 			if all != nil && i > 1 && !strings.HasSuffix(columns[i], withBBR) {
 				peers = append(peers, rig.Median(all))
 			}
