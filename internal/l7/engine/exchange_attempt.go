@@ -275,7 +275,8 @@ func (x *Exchange) CanRiskTrial() bool {
 // Reselect implements waiter.
 func (x *Exchange) Reselect(current *View) {
 	x.endAttempt(nil)
-	x.admission.hasWaited = true
+	// The positions of the tried backends would mean other backends in the pool of a newer configuration.
+	x.admission.hasWaited, x.history.tried = true, x.history.tried[:0]
 	x.useState(current)
 	x.history.unprocessed++
 	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {

@@ -3,6 +3,7 @@ package proxy
 import (
 	"fmt"
 	"net"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -457,17 +458,30 @@ func TestQueuedRequestsLeaveABackendThatAReloadRemoves(t *testing.T) {
 	const document = `
 listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [ { pool: app } ]
-pools: { app: { %s connections: { requests: 1 }, backends: [%q] } }
+pools: { app: { %s connections: { requests: 1 }, backends: [%s] } }
 `
 	for _, keys := range []string{"", `balance: maglev, hash: { key: "{path}" },`} {
 		removed, asked, _ := startGatedOrigin(t)
-		l := startLab(t, labOptions{}, fmt.Sprintf(document, keys, removed.addr))
+		l := startLab(t, labOptions{}, fmt.Sprintf(document, keys, strconv.Quote(removed.addr)))
 		l.dial().send("GET /1 HTTP/1.1\r\nHost: a\r\n\r\n")
 		<-asked
-		waiting := l.dial().send("GET /2 HTTP/1.1\r\nHost: a\r\n\r\n")
-		l.await(func() bool { return l.queued() == 1 })
-		l.reload(fmt.Sprintf(document, keys, startOrigin(t, respondWith(ok)).addr))
-		waiting.response().want(t, "200", "ok")
+		var waiting []*peer
+		for i := range 20 {
+			waiting = append(waiting, l.dial().send(fmt.Sprintf("GET /%d HTTP/1.1\r\nHost: a\r\n\r\n", i)))
+		}
+		l.await(func() bool { return l.queued() == 20 })
+		const named = "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n"
+		a, b := startOrigin(t, respondWith(named+"a")), startOrigin(t, respondWith(named+"b"))
+		l.reload(fmt.Sprintf(document, keys, fmt.Sprintf("%q, %q", a.addr, b.addr)))
+		for i, c := range waiting {
+			got := c.response()
+			if !strings.Contains(got.status, " 200") {
+				t.Fatalf("%s request %d got %s", keys, i, got.status)
+			}
+			if keys != "" { // a new request finds the owner of the path
+				l.dial().get(fmt.Sprint("/", i)).want(t, "200", got.body)
+			}
+		}
 	}
 }
 
