@@ -44,9 +44,11 @@ func (p *program) loadState(file string) (*node.State, error) {
 		return state, err
 	}
 	c, text, rejected := p.originOf(file).Parse()
-	runDir := config.RunDirOf(text)
+	var runDir string
 	if rejected == nil {
 		runDir = c.Node.RunDir
+	} else if runDir = p.originOf(file).RunDir(text); supervisor.LockedBy(runDir) == 0 {
+		return retryOpen(load, node.ErrLocked) // the directory is a guess, and Lock would create it
 	}
 	lock, taken := supervisor.Lock(runDir)
 	if taken != nil {

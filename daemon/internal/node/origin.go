@@ -71,6 +71,9 @@ func (o Origin) Parse() (c *config.Config, text []byte, err error) {
 	return c, text, err
 }
 
+// RunDir returns the node.run_dir of a text, with the variables of this process. The text may have errors.
+func (o Origin) RunDir(text []byte) string { return config.RunDirOf(o.sourceWith(text).expand(text)) }
+
 // displayName returns the configuration's name as shown in the status and in events. For a compiled configuration it
 // omits the directory, so that operators do not look for a file there.
 func (o Origin) displayName() string {
