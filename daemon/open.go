@@ -44,10 +44,10 @@ func (p *program) loadState(file string) (*node.State, error) {
 		return state, err
 	}
 	c, text, rejected := p.originOf(file).Parse()
-	var runDir string
+	runDir := p.originOf(file).RunDir(text)
 	if rejected == nil {
 		runDir = c.Node.RunDir
-	} else if runDir = p.originOf(file).RunDir(text); supervisor.LockedBy(runDir) == 0 {
+	} else if supervisor.LockedBy(runDir) == 0 {
 		return retryOpen(load, node.ErrLocked) // the directory is a guess, and Lock would create it
 	}
 	lock, taken := supervisor.Lock(runDir)
