@@ -31,7 +31,7 @@ type row struct {
 	filters, pool string
 	backends      int // 0: 4
 	clients       int // 0: perThread for each thread
-	// The operations per request that remain by design; bench/README.md explains them.
+	// The operations per request that remain by design; test/results.md explains them.
 	writes, reads, locks float64
 }
 

@@ -26,7 +26,7 @@ func TestTheTestsThatDocumentsNameExist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, document := range []string{"SECURITY.md", "bench/README.md"} {
+	for _, document := range []string{"SECURITY.md", "test/results.md"} {
 		text, err := os.ReadFile(document)
 		names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(string(text), -1)
 		if len(names) == 0 {

@@ -97,7 +97,7 @@ func Alternate(rounds int, subjects []string, measure func(subject int) error) e
 	return nil
 }
 
-// A Table prints each row at once, in the Markdown of bench/README.md, and collects the missed targets.
+// A Table prints each row at once, in Markdown, and collects the missed targets.
 type Table struct {
 	rows   int
 	missed []string
