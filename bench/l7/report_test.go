@@ -36,3 +36,15 @@ func TestATargetIsJudgedByMedians(t *testing.T) {
 		t.Errorf("median of 9, 10 and 90 us: %v", own.total)
 	}
 }
+
+func TestTheCellsBesideThePeersHaveSpreadsAndTheRatio(t *testing.T) {
+	rounds := func(least, median, most time.Duration) []cost {
+		return []cost{{total: least * time.Microsecond}, {total: median * time.Microsecond}, {total: most * time.Microsecond}}
+	}
+	for want, lbd := range map[string][]cost{"**20** (18 to 24)": rounds(18, 20, 24), "20 (18 to 26)": rounds(18, 20, 26)} {
+		cells := besidePeers("", map[string][]cost{"lbd": lbd, "nginx": rounds(25, 30, 35), "haproxy": rounds(38, 40, 42)})
+		if cells[1] != want || cells[2] != "30 (25 to 35)" || cells[4] != "0.67" {
+			t.Errorf("got %q, want %q for lbd", cells, want)
+		}
+	}
+}
