@@ -33,7 +33,7 @@ type Listener struct {
 	generation uint32
 	pauseTimer Timer
 	closed     bool
-	pauses     atomic.Uint64 // counts the pauses caused by running out of descriptors
+	pauses     atomic.Uint64 // counts the calls of pause
 }
 
 // Listen accepts connections from the listening socket fd. The loop takes ownership of fd, even if Listen fails.
@@ -86,9 +86,13 @@ func (ln *Listener) ready(uint32) {
 			return
 		case unix.ECONNABORTED, unix.EINTR, unix.EPROTO, unix.EPERM:
 			// Only this connection failed, so try the next one.
+		case unix.EINVAL:
+			// Another process has stopped the socket, as the supervisor does with a socket that it removes.
+			ln.pause()
+			return
 		default:
-			// Out of descriptors or memory (EMFILE, ENFILE, ENOBUFS, ENOMEM). Pause the listener, or else epoll would
-			// report it again in every turn.
+			// Out of descriptors or memory (EMFILE, ENFILE, ENOBUFS, ENOMEM).
+			ln.loop.acceptPauses.Add(1)
 			ln.pause()
 			return
 		}
@@ -100,9 +104,9 @@ func (ln *Listener) ready(uint32) {
 	}
 }
 
+// pause stops accepting for acceptBackoff. Without it, epoll would report the socket again in every turn.
 func (ln *Listener) pause() {
 	ln.pauses.Add(1)
-	ln.loop.acceptPauses.Add(1)
 	// Remove the socket from epoll entirely. If another process has shut it down, epoll reports it even with no events
 	// selected.
 	_ = ln.loop.control(unix.EPOLL_CTL_DEL, ln.fd, 0, 0, 0)

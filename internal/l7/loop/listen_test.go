@@ -131,6 +131,9 @@ func TestAListenerThatWasShutDownPausesUntilItListensAgain(t *testing.T) {
 	if took := time.Since(began); took < acceptBackoff {
 		t.Errorf("four pauses took %v: the loop spins", took)
 	}
+	if n := l.AcceptPauses(); n > 0 {
+		t.Errorf("%d pauses were blamed on a lack of descriptors", n)
+	}
 	if err := unix.Listen(ln.fd, 1); err != nil {
 		t.Fatal(err)
 	}
