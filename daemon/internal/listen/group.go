@@ -138,22 +138,35 @@ func (g *Group) Repair(slots int) (stopped bool, err error) {
 // later would inherit that flag, and could read nothing.
 func disconnect(fd int) {
 	to := unix.RawSockaddr{Family: unix.AF_UNSPEC}
-	// Ignore the error. If the socket is left in the wrong state, the caller's listen(2) fails.
+	// Ignore the error. If the socket is left in the wrong state, the next listen(2) fails.
 	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&to)), unsafe.Sizeof(to))
 }
 
-// Shrink closes sockets, last first, until only the given number of slots remains.
+// Shrink closes sockets, last first, until only the given number of slots remains. The sockets stop listening in all
+// processes at once, which resets the connections in their queues.
+//
+// Closing the descriptors would not be enough. A busy worker may close its duplicates much later, and until then the
+// kernel would queue connections that nobody accepts.
 func (g *Group) Shrink(slots int) {
 	for len(g.FDs) > slots {
 		last := len(g.FDs) - 1
+		disconnect(g.FDs[last])
 		unix.Close(g.FDs[last])
 		g.FDs = g.FDs[:last]
 		g.Live = nil // the attached steering program was built for a different number of slots
 	}
 }
 
-// Close closes all sockets of the group.
+// Close closes all sockets of the group, as Shrink does.
 func (g *Group) Close() { g.Shrink(0) }
+
+// Release closes only this process's descriptors. The sockets listen for as long as a worker has them.
+func (g *Group) Release() {
+	for _, fd := range g.FDs {
+		unix.Close(fd)
+	}
+	g.FDs, g.Live = nil, nil
+}
 
 // bindFirst binds the socket that tests whether the port is free.
 func bindFirst(name Endpoint, ours map[uint64]bool) (int, error) {

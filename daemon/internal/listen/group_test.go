@@ -76,6 +76,40 @@ func TestConnectionsAreSteeredToLiveSlots(t *testing.T) {
 	}
 }
 
+// duplicate keeps the sockets open, as a worker does.
+func duplicate(t *testing.T, fds []int) {
+	t.Helper()
+	for _, fd := range fds {
+		dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { unix.Close(dup) })
+	}
+}
+
+func TestARemovedSlotGetsNoConnectionsWhileAWorkerHasItsSocket(t *testing.T) {
+	g := loopback(t, 4)
+	duplicate(t, g.FDs)
+	g.Shrink(2)
+	if got := land(t, g, 40); got[0]+got[1] != 40 {
+		t.Errorf("the remaining slots got %v of 40 connections", got)
+	}
+	if err := errors.Join(g.Grow(4), g.Listen(2), g.Steer([]bool{false, false, true, false}, nil)); err != nil {
+		t.Fatal(err)
+	}
+	if got := land(t, g, 5); got[2] != 5 {
+		t.Errorf("the connections for a new slot 2 reach %v", got)
+	}
+}
+
+func TestAReleasedGroupListensWhileAWorkerHasItsSockets(t *testing.T) {
+	g := loopback(t, 2)
+	duplicate(t, g.FDs)
+	g.Release()
+	land(t, g, 1)
+}
+
 func TestListeningSocketsHaveTheNecessaryOptions(t *testing.T) {
 	g := loopback(t, 2)
 	for slot, fd := range g.FDs {

@@ -431,8 +431,7 @@ func (sv *Supervisor) takeUnused(c *config.Config) []*listen.Group {
 	return closed
 }
 
-// closeUnused closes the sockets in every process, because the kernel keeps a socket open until the last duplicate of
-// the socket is closed.
+// closeUnused closes the sockets, and has the workers close their duplicates.
 func (sv *Supervisor) closeUnused(closed []*listen.Group) {
 	names, _ := sockets(closed)
 	if len(names) == 0 {

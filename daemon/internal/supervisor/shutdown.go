@@ -41,7 +41,7 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	// The workers accept the queued connections and close their duplicates of the sockets. The supervisor then holds
 	// the last descriptors, so closing those makes the kernel reject new connections.
 	sv.drain(leaving, timeout, 0)
-	sv.closeSockets()
+	sv.releaseSockets()
 	sv.await(ctx, leaving, timeout+sv.exitTime())
 	released := make(chan struct{})
 	go func() {
@@ -80,10 +80,13 @@ func (sv *Supervisor) await(ctx context.Context, workers []*worker, timeout time
 	}
 }
 
-func (sv *Supervisor) closeSockets() {
+// releaseSockets closes the supervisor's descriptors of the listening sockets. The workers can still accept on theirs.
+func (sv *Supervisor) releaseSockets() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	closeGroups(sv.groups)
+	for _, g := range sv.groups {
+		g.Release()
+	}
 	sv.groups = nil
 }
 
@@ -103,7 +106,7 @@ func (sv *Supervisor) Close() error {
 	sv.Stats()          // collect the counters now, in case a worker crashes before it is adopted
 	sv.saveStats()
 	sv.releaseAll()
-	sv.closeSockets()
+	sv.releaseSockets()
 	return nil
 }
 

@@ -589,6 +589,76 @@ func TestAnUpgradeMayChangeTheNumberOfSlots(t *testing.T) {
 	}
 }
 
+// duplicateSockets keeps the listening sockets open, as a worker does whose event loop is busy.
+func duplicateSockets(t *testing.T, sv *Supervisor) {
+	t.Helper()
+	for _, fd := range sv.Sockets()[0].Sockets {
+		dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { unix.Close(dup) })
+	}
+}
+
+func TestARemovedListenerFreesItsPortBeforeASlowWorkerClosesIt(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	a, b := porttest.Free(t), porttest.Free(t)
+	sv := openSupervisor(t, shortDir(t))
+	apply(t, sv, update(1, documentOn(a)))
+	duplicateSockets(t, sv)
+	apply(t, sv, update(2, documentOn(b)))
+	if c, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", a)); err == nil {
+		c.Close()
+		t.Error("the port still takes connections")
+	}
+	apply(t, sv, update(3, documentOn(a)))
+	request(t, fmt.Sprintf("127.0.0.1:%d", a))
+}
+
+func TestAnUpgradeToFewerSlotsLosesNoConnection(t *testing.T) {
+	testenv.SkipIfShort(t)
+	if !inOwnProcess(t) {
+		return
+	}
+	port := porttest.Free(t)
+	addr := fmt.Sprintf("127.0.0.1:%d", port)
+	sv := openSupervisor(t, shortDir(t))
+	apply(t, sv, update(1, documentOn(port)))
+	apply(t, sv, update(2, strings.Replace(documentOn(port), "processes: 2", "processes: 1", 1)))
+	duplicateSockets(t, sv)
+	// With this option, the kernel ignores the last segment of a handshake until the client sends data. The clients below
+	// thus look as if that segment were still on its way.
+	for _, fd := range sv.Sockets()[0].Sockets {
+		if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, 60); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var distant []*client
+	for range 20 {
+		distant = append(distant, dial(t, addr))
+	}
+	if err := sv.Upgrade(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(300 * time.Millisecond) // a round trip between continents
+	for _, c := range distant {
+		c.send("hello")
+	}
+	for _, c := range distant {
+		c.receive()
+	}
+	until(t, "two sockets are left", func() bool {
+		s := sv.Sockets()[0]
+		return len(s.Sockets) == 2 && !slices.Contains(s.Live, false)
+	})
+	for range 40 {
+		request(t, addr)
+	}
+}
+
 func TestWorkersRejectABadConfigurationWithTheLineOfTheError(t *testing.T) {
 	if !inOwnProcess(t) {
 		return

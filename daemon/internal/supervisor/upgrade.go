@@ -165,9 +165,12 @@ func (sv *Supervisor) removeSlots() {
 	}
 }
 
-// An upgrade to a smaller worker set leaves surplus slots. These stay open until their accept queues are empty, or
-// until removeSlotsTimeout has passed.
+// An upgrade to a smaller worker set leaves surplus slots. These stay open for handshakeTime, and then until their
+// accept queues are empty or removeSlotsTimeout has passed.
 const (
+	// A handshake that has begun at a socket can end only there, and the accept queue does not show it yet. handshakeTime
+	// suffices even if the kernel has to repeat its SYN-ACK twice, which it does after 1 s and after 3 s.
+	handshakeTime      = 4 * time.Second
 	removeSlotsTick    = 100 * time.Millisecond
 	removeSlotsTimeout = 10 * time.Second
 )
@@ -175,9 +178,10 @@ const (
 // runRemoveSlots closes the slots for which a smaller set has no thread. New connections already avoid these slots, and
 // other threads accept the connections that are still queued there.
 func (sv *Supervisor) runRemoveSlots(set *workerSet) {
-	for end := time.Now().Add(removeSlotsTimeout); time.Now().Before(end); {
+	end := time.Now().Add(removeSlotsTimeout)
+	for pause := handshakeTime; time.Now().Before(end); pause = removeSlotsTick {
 		select {
-		case <-time.After(removeSlotsTick):
+		case <-time.After(pause):
 		case <-sv.ctx.Done():
 			return
 		}
