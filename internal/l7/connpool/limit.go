@@ -52,8 +52,8 @@ type episode struct {
 	round          round
 
 	isDraining bool // the backends are still working on requests from before the limit
-	// doubted is non-zero if the limit was turned on by a gradual rise in latency, which may not be due to a queue. If
-	// the first round's latency is above this value, the limit has not helped and is turned off again.
+	// doubted is the latency at which a gradual rise turned the limit on. Such a rise may not be due to a queue.
+	// resolveDoubt sets doubted to 0 once the limit has helped.
 	doubted time.Duration
 	// shortfall grows with each round whose throughput is below 70 % of the capacity, and shrinks with better rounds;
 	// see costsThroughput.
@@ -274,11 +274,9 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	load := float64(d.loads) / float64(len(d.latencies))
 	rate := float64(d.responses) / (now - d.began).Seconds()
 
-	if l.doubted > 0 && latency > l.doubted {
-		l.refuted, l.refutedUntil = latency, now+time.Minute
-		l.limited.Store(0)
+	if l.doubted > 0 {
+		l.resolveDoubt(latency, now)
 	}
-	l.doubted = 0
 	// Once a minute, try a lower target, because the reason for the higher target may have gone. All processes try at
 	// the same time, because a process that tried alone would just lose its share to the others.
 	if minute != l.lastMinute {
@@ -296,6 +294,20 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	// Mix in a little of the long-term capacity, so that the processes' shares of the pool do not drift apart.
 	window := ((1-anchor)*load/latency.Seconds() + anchor*min(l.capacity, 2*rate)) * l.target.Seconds()
 	return min(max(window, 0.7*l.window), 1.5*l.window)
+}
+
+// resolveDoubt turns the limit off if the latency keeps rising under it, and ends the doubt if the latency has clearly
+// fallen. One round cannot show either, because the other processes turn their limits on and off at other moments. For
+// example, a real queue may still grow in the first round. And while a service is slowing down, the latency dips when
+// the backends have finished the requests that another process was holding.
+func (l *Limit) resolveDoubt(latency, now time.Duration) {
+	switch {
+	case l.lastLatency > 0 && latency > max(l.doubted, l.lastLatency):
+		l.refuted, l.refutedUntil = latency, now+time.Minute
+		l.limited.Store(0)
+	case latency <= l.target*3/2, latency < l.doubted*3/4:
+		l.doubted = 0
+	}
 }
 
 // costsThroughput reports whether the limit has held the throughput down without lowering the latency. The test adds up
@@ -329,7 +341,7 @@ func (l *Limit) advance(now time.Duration) {
 func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
 	l.advance(now)
 	window := l.window
-	if l.doubted == 0 && (rank == Served || rank == New && isTurnOfNew(l.sinceNew)) {
+	if rank == Served || rank == New && isTurnOfNew(l.sinceNew) {
 		window = 1.5*window + 2
 	}
 	if !l.IsOn() || float64(l.leases.held) < math.Round(window) {

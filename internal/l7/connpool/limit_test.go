@@ -59,6 +59,43 @@ func TestAGrowingQueueDoesNotRaiseTheLatencyThatEndsIt(t *testing.T) {
 	}
 }
 
+func TestAfterAGradualRiseTheLimitStaysOnOnlyIfItHelps(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		rounds []time.Duration // their latencies in ms; the limit turns on at about 500
+		wantOn bool
+	}{
+		{"a queue that shrinks at once", []time.Duration{400, 350, 380}, true},
+		{"a queue that another process fills for a while", []time.Duration{750, 700, 550, 400}, true},
+		{"a queue that was cured and grows again", []time.Duration{400, 700, 800}, true},
+		{"a service that slows down", []time.Duration{600, 700}, false},
+		{"a service that slows down after a dip", []time.Duration{470, 600}, false},
+	} {
+		var l Limit
+		now := time.Hour
+		respond := func(latency time.Duration) {
+			now += 20 * time.Millisecond
+			r := Response{Latency: latency, Load: int(latency / time.Millisecond), Permit: Permit{l.round.first, 20}}
+			l.Observe(r, now, 10*time.Second)
+		}
+		for range 1000 {
+			respond(100 * time.Millisecond)
+		}
+		for latency := slowResponse; !l.IsOn() && latency < time.Second; latency += 2 * time.Millisecond {
+			respond(latency)
+		}
+		respond(500 * time.Millisecond) // the first response under the limit begins the first round
+		for _, ms := range c.rounds {
+			for began := l.round.began; l.IsOn() && l.round.began == began; {
+				respond(ms * time.Millisecond)
+			}
+		}
+		if l.IsOn() != c.wantOn {
+			t.Errorf("%s: IsOn is %t", c.name, l.IsOn())
+		}
+	}
+}
+
 // traffic feeds a Limit with the outcomes of evenly spaced requests.
 type traffic struct {
 	Limit
