@@ -53,7 +53,7 @@ type episode struct {
 
 	isDraining bool // the backends are still working on requests from before the limit
 	// doubted is the latency at which a gradual rise turned the limit on. Such a rise may not be due to a queue.
-	// resolveDoubt sets doubted to 0 once the limit has helped.
+	// It is 0 if there is no such doubt; see resolveDoubt.
 	doubted time.Duration
 	// shortfall grows with each round whose throughput is below 70 % of the capacity, and shrinks with better rounds;
 	// see costsThroughput.
@@ -164,6 +164,7 @@ func (l *Limit) ObserveLoss(c Class, waited, now, maxWait time.Duration) {
 	if l.IsOn() { // another class has collapsed first
 		l.capacity += h.arrivals.rate
 		l.window += h.arrivals.rate * l.target.Seconds()
+		l.doubted = 0 // a collapse proves a queue
 	} else {
 		l.begin(h.arrivals.rate, target, target, now)
 	}
@@ -296,10 +297,12 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	return min(max(window, 0.7*l.window), 1.5*l.window)
 }
 
-// resolveDoubt turns the limit off if the latency keeps rising under it, and ends the doubt if the latency has clearly
-// fallen. One round cannot show either, because the other processes turn their limits on and off at other moments. For
-// example, a real queue may still grow in the first round. And while a service is slowing down, the latency dips when
-// the backends have finished the requests that another process was holding.
+// resolveDoubt turns the limit off if the latency is higher than both at the beginning and in the previous round. It ends
+// the doubt if the latency is near the target, or has fallen by a quarter.
+//
+// The first round alone would mislead, because the other processes turn their limits on and off at other moments. For
+// example, a real queue may still grow in that round. And while a service is slowing down, the latency dips when the
+// backends have finished the requests that another process was holding.
 func (l *Limit) resolveDoubt(latency, now time.Duration) {
 	switch {
 	case l.lastLatency > 0 && latency > max(l.doubted, l.lastLatency):
