@@ -138,7 +138,7 @@ func (g *Group) Repair(slots int) (stopped bool, err error) {
 // later would inherit that flag, and could read nothing.
 func disconnect(fd int) {
 	to := unix.RawSockaddr{Family: unix.AF_UNSPEC}
-	// Ignore the error. If the socket is left in the wrong state, the next listen(2) fails.
+	// Ignore the error. Repair notices it when listen(2) fails, and for Shrink the socket still ends with its last descriptor.
 	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&to)), unsafe.Sizeof(to))
 }
 

@@ -75,6 +75,9 @@ func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error
 	sv.recoverDatagrams(ctx, current)
 	sv.synchronize(ctx, current, u)
 	if sv.slots > sv.current.slots() { // an upgrade to a smaller worker set was interrupted
+		// The last supervisor may already have stopped the surplus sockets. Repair them without a note, or runRepair
+		// would suspect a worker.
+		sv.repairSockets()
 		sv.run(func() { sv.runRemoveSlots(sv.current) })
 	}
 	return nil

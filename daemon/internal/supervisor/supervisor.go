@@ -322,8 +322,8 @@ func (sv *Supervisor) isDraining(set *workerSet, index int) bool {
 }
 
 // Sockets returns the bound addresses with the listening socket of each slot. The
-// descriptors belong to the Supervisor, and are valid until the next Apply, Upgrade,
-// Shutdown or Close.
+// descriptors belong to the Supervisor, which closes them when it removes a listener or a
+// slot, and in Shutdown and Close.
 func (sv *Supervisor) Sockets() []steering.SteeredBind {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

@@ -590,7 +590,7 @@ func TestAnUpgradeMayChangeTheNumberOfSlots(t *testing.T) {
 }
 
 // duplicateSockets keeps the listening sockets open, as a worker does whose event loop is busy.
-func duplicateSockets(t *testing.T, sv *Supervisor) {
+func duplicateSockets(t *testing.T, sv *Supervisor) (fds []int) {
 	t.Helper()
 	for _, fd := range sv.Sockets()[0].Sockets {
 		dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
@@ -598,7 +598,9 @@ func duplicateSockets(t *testing.T, sv *Supervisor) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { unix.Close(dup) })
+		fds = append(fds, dup)
 	}
+	return fds
 }
 
 func TestARemovedListenerFreesItsPortBeforeASlowWorkerClosesIt(t *testing.T) {
@@ -656,6 +658,26 @@ func TestAnUpgradeToFewerSlotsLosesNoConnection(t *testing.T) {
 	})
 	for range 40 {
 		request(t, addr)
+	}
+}
+
+func TestSurplusSocketsThatTheLastSupervisorStoppedCastNoSuspicion(t *testing.T) {
+	testenv.SkipIfShort(t)
+	if !inOwnProcess(t) {
+		return
+	}
+	dir, document := shortDir(t), documentOn(porttest.Free(t))
+	sv := openSupervisor(t, dir)
+	apply(t, sv, update(1, document))
+	apply(t, sv, update(2, strings.Replace(document, "processes: 2", "processes: 1", 1)))
+	fds := duplicateSockets(t, sv)
+	if err := errors.Join(sv.Upgrade(t.Context(), ""), sv.Close()); err != nil {
+		t.Fatal(err)
+	}
+	unix.Shutdown(fds[3], unix.SHUT_RD)
+	unix.Shutdown(fds[2], unix.SHUT_RD)
+	if line := openSupervisor(t, dir).repairSockets(); line != "" {
+		t.Error(line)
 	}
 }
 
