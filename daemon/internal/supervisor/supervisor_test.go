@@ -625,11 +625,8 @@ func TestAnUpgradeToFewerSlotsLosesNoConnection(t *testing.T) {
 	if !inOwnProcess(t) {
 		return
 	}
-	port := porttest.Free(t)
-	addr := fmt.Sprintf("127.0.0.1:%d", port)
-	sv := openSupervisor(t, shortDir(t))
-	apply(t, sv, update(1, documentOn(port)))
-	apply(t, sv, update(2, strings.Replace(documentOn(port), "processes: 2", "processes: 1", 1)))
+	sv, addr := started(t)
+	apply(t, sv, update(2, strings.Replace(string(sv.update.Document), "processes: 2", "processes: 1", 1)))
 	duplicateSockets(t, sv)
 	// With this option, the kernel ignores the last segment of a handshake until the client sends data. The clients below
 	// thus look as if that segment were still on its way.
@@ -666,17 +663,15 @@ func TestSurplusSocketsThatTheLastSupervisorStoppedCastNoSuspicion(t *testing.T)
 	if !inOwnProcess(t) {
 		return
 	}
-	dir, document := shortDir(t), documentOn(porttest.Free(t))
-	sv := openSupervisor(t, dir)
-	apply(t, sv, update(1, document))
-	apply(t, sv, update(2, strings.Replace(document, "processes: 2", "processes: 1", 1)))
+	sv, _ := started(t)
+	apply(t, sv, update(2, strings.Replace(string(sv.update.Document), "processes: 2", "processes: 1", 1)))
 	fds := duplicateSockets(t, sv)
 	if err := errors.Join(sv.Upgrade(t.Context(), ""), sv.Close()); err != nil {
 		t.Fatal(err)
 	}
 	unix.Shutdown(fds[3], unix.SHUT_RD)
 	unix.Shutdown(fds[2], unix.SHUT_RD)
-	if line := openSupervisor(t, dir).repairSockets(); line != "" {
+	if line := openSupervisor(t, sv.options.RunDir).repairSockets(); line != "" {
 		t.Error(line)
 	}
 }

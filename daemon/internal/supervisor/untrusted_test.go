@@ -150,15 +150,7 @@ func TestStoppedListeningSocketsAreRepaired(t *testing.T) {
 		t.Run(when, func(t *testing.T) {
 			sv, addr := started(t)
 			workers := pids(sv.Workers())
-			var copies []int // as a worker has them
-			for _, fd := range sv.Sockets()[0].Sockets {
-				fd, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
-				if err != nil {
-					t.Fatal(err)
-				}
-				copies = append(copies, fd)
-			}
-			defer control.CloseAll(copies)
+			copies := duplicateSockets(t, sv)
 			if when == "before an adoption" {
 				sv.Close()
 			}
