@@ -74,6 +74,7 @@ type responseProgress struct {
 	chunkedRequest   bool   // the request body is chunked
 	requestSent      bool   // the whole request was written
 	upgradeRequested bool   // the request asks for an upgrade
+	isEventStream    bool   // as the backend has sent it; once the exchange has the response, its fields belong to the filters
 	started          bool   // bytes arrived, other than whole interim responses
 	requestOffset    uint64 // bytes written to the socket before this request began
 	interimBytes     int    // size of the interim heads so far
@@ -371,6 +372,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 	case 426:
 		res.response.Upgrade = r.Upgrade
 	}
+	res.isEventStream = r.Framing == h1.Chunked && strings.HasPrefix(res.response.Header.Get("content-type"), eventStream)
 	res.body.ResetResponse(r.Framing, r.Length, &c.exchange.View.Limits)
 	if r.Framing == h1.Chunked && bytes.Equal(rest, LastChunk) {
 		// The body is empty. Consume its terminating chunk now, so that filters already know this when they see the
@@ -449,7 +451,7 @@ func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 		c.Close()
 	case c.use == useBound:
 		c.awaitOwner()
-	case res.parser.Framing == h1.Chunked && strings.HasPrefix(res.response.Header.Get("content-type"), eventStream):
+	case res.isEventStream:
 		// Do not reuse the connection after an event stream. AI model servers such as llama.cpp close it even though
 		// they announced keep-alive. The next request would then fail, and as a POST it could not be retried.
 		c.Close()

@@ -1,6 +1,10 @@
 package proxy
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/cirque-lb/lb/l7"
+)
 
 // llama-server of llama.cpp 9222 closes the connection after each stream, although it announces keep-alive. Here its FIN
 // is so late that the next request would always come first.
@@ -12,8 +16,11 @@ func TestAConnectionIsNotReusedAfterAnEventStream(t *testing.T) {
 			"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n")
 		c.r.ReadByte()
 	})
-	client := startLab(t, labOptions{}, pool(o.addr)).dial()
-	for range 3 {
-		client.send("POST /v1/completions HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").response().want(t, "200", "data: [DONE]\n\n")
+	retypes := l7.Filter{Response: func(_ *l7.Session, r *l7.Response) error { r.Header.Set("Content-Type", "text/plain"); return nil }}
+	for _, f := range []l7.Filter{{}, retypes} {
+		client := startLab(t, withF(f), routed("filters: [f: {}]", o.addr)).dial()
+		for range 3 {
+			client.send("POST /v1/completions HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").response().want(t, "200", "data: [DONE]\n\n")
+		}
 	}
 }
