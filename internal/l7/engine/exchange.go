@@ -631,5 +631,5 @@ func (x *Exchange) Release() {
 
 // ForceClose ends an exchange whose client connection is closed by force.
 func (x *Exchange) ForceClose() {
-	x.Finish(&l7.Error{Status: 503, Reason: x.Thread.CloseReason(x.Session.Request.Client.Addr())})
+	x.Finish(&l7.Error{Status: 503, Reason: x.Thread.CloseReason(x.Request().Client.Addr())})
 }

@@ -273,15 +273,21 @@ func (x *Exchange) CanRiskTrial() bool {
 }
 
 // Reselect implements waiter.
-func (x *Exchange) Reselect(current *View) {
+func (x *Exchange) Reselect(*View) {
 	x.endAttempt(nil)
-	// The positions of the tried backends would mean other backends in the pool of a newer configuration.
-	x.admission.hasWaited, x.history.tried = true, x.history.tried[:0]
-	x.useState(current)
 	x.history.unprocessed++
-	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
-		x.attempt()
+	if x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
+		return
 	}
+	x.reselect()
+}
+
+// reselect starts another attempt, with the current backends.
+func (x *Exchange) reselect() {
+	// The positions of the tried backends would mean other backends in the pool of a newer configuration.
+	x.history.tried = x.history.tried[:0]
+	x.useLatestBackends()
+	x.attempt()
 }
 
 // connected continues the attempt on its connection, which is ready for a request.

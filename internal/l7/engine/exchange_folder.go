@@ -73,7 +73,7 @@ func (x *Exchange) tryFolder() bool {
 	}
 	x.awaitFolder(d)
 	if len(x.chain.upstream) == 0 {
-		d.Start(x.Session.Request)
+		x.startDownload(d)
 		return true
 	}
 	x.BuildUpstreamRequest()
@@ -92,6 +92,15 @@ func (x *Exchange) awaitFolder(d Download) {
 		x.pauseBothSides()
 	}
 	x.setTimer(waitFolder, x.Timeout.Request)
+}
+
+// startDownload gives d the client's request. d keeps it, so d gets a copy if a Blocking phase may run before its end.
+func (x *Exchange) startDownload(d Download) {
+	req := x.Request()
+	if x.chain.blockingIn {
+		req = copyRequest(req)
+	}
+	d.Start(req)
 }
 
 func (x *Exchange) leaveFolder() {
@@ -113,6 +122,9 @@ func (x *Exchange) PassToPool() {
 func (x *Exchange) ShareOwner() fairshare.Client {
 	if x.kind == KindFetch {
 		return fairshare.Client{Network: fairshare.Network(x.causedBy)}
+	}
+	if c := x.suspension.before; c != nil {
+		return c.owner
 	}
 	return stock.Of(&x.Session).ShareOwner()
 }
@@ -162,7 +174,7 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 	if x.requestPaused && !x.suspension.active {
 		x.resumeRequestBody() // many clients read only after they have sent everything
 	}
-	d.Start(x.Session.Request)
+	x.startDownload(d)
 	return true
 }
 

@@ -23,6 +23,48 @@ type suspension struct {
 	events []deferredEvent
 	ctx    context.Context // the running Blocking phase's context, or nil
 	cancel context.CancelFunc
+	before *sessionCopy // nil unless a Blocking phase is running
+}
+
+// sessionCopy is what the loop may know of a session that a Blocking phase is using. The request's attempt goes on
+// meanwhile: it can get its turn in a queue, receive a response or lose its client. The strings are not copied, because
+// they stay valid until the exchange ends.
+type sessionCopy struct {
+	request  *l7.Request
+	response *l7.Response // may be nil
+	owner    fairshare.Client
+}
+
+func copyRequest(r *l7.Request) *l7.Request {
+	c := *r
+	c.Header = slices.Clone(r.Header)
+	return &c
+}
+
+func copySession(s *l7.Session, owner fairshare.Client) *sessionCopy {
+	c := &sessionCopy{request: copyRequest(s.Request), owner: owner}
+	if s.Response != nil {
+		c.response = new(*s.Response)
+		c.response.Header, c.response.Trailer = slices.Clone(s.Response.Header), nil
+	}
+	return c
+}
+
+// Request returns the client's request, for reading on the loop. While a Blocking phase runs, the result is a copy from
+// before that phase. Code that can run during such a phase must use Request instead of Session.Request.
+func (x *Exchange) Request() *l7.Request {
+	if c := x.suspension.before; c != nil {
+		return c.request
+	}
+	return x.Session.Request
+}
+
+// response is like Request, for Session.Response.
+func (x *Exchange) response() *l7.Response {
+	if c := x.suspension.before; c != nil {
+		return c.response
+	}
+	return x.Session.Response
 }
 
 // begin starts to defer events. cancel is called if the client leaves, and again when the suspension ends.
@@ -89,13 +131,14 @@ const (
 	eventUpstreamFailed
 	eventConnected
 	eventReselect
+	eventAdmitted
 	eventDispatch
 )
 
 // Offload calls phase() on a new goroutine, and passes the result to then() on the event loop. In between, the loop
-// does not touch the session. It stops reading from the client and the backend, and defers any events that still
-// arrive. If the client has used up its share of MaxBlocking, Offload skips the phase and calls then() at once with an
-// error.
+// does not touch the session; see Request. It stops reading from the client and the backend, and defers any events that
+// still arrive. If the client has used up its share of MaxBlocking, Offload skips the phase and calls then() at once
+// with an error.
 func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.offloadWithin(&x.Thread.Engine.Blocking, MaxBlocking, phase, then)
 }
@@ -126,6 +169,7 @@ func (x *Exchange) startPhase(
 	running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error),
 ) {
 	x.suspension.beginWithTimeout(x.Timeout.Request)
+	x.suspension.before = copySession(&x.Session, owner)
 	if !x.Finished {
 		x.pauseBothSides()
 	}
@@ -327,7 +371,9 @@ func (x *Exchange) replay(e deferredEvent) {
 			x.connected()
 		}
 	case eventReselect:
-		x.attempt()
+		x.reselect()
+	case eventAdmitted:
+		x.admitted()
 	case eventDispatch:
 		if x.Failure == nil { // do not dispatch if a RequestBody phase has failed meanwhile
 			x.dispatch()

@@ -87,7 +87,7 @@ func (h *attemptHistory) retried(e *l7.Error, reused bool) {
 // isIdempotent reports whether the request may be processed twice: its method is in
 // retry.methods.
 func (x *Exchange) isIdempotent() bool {
-	return slices.Contains(x.Route.retry.methods, x.Session.Request.Method)
+	return slices.Contains(x.Route.retry.methods, x.Request().Method)
 }
 
 // needsReplayBuffer reports whether the request body must be kept for a possible retry. Even a POST may need this,

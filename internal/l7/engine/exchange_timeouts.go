@@ -271,7 +271,7 @@ const eventStream = "text/event-stream"
 // because AI model servers also stream JSON and plain text. The rule is stricter for a cache fetch, which other
 // requests may be waiting for: there, only an event stream counts.
 func (x *Exchange) isStream() bool {
-	res := x.Session.Response
+	res := x.response()
 	if res == nil || res.Length >= 0 {
 		return false
 	}

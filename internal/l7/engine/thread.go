@@ -159,9 +159,9 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	}
 	// A request with NTLM or Negotiate credentials needs a new connection, because the backend may close a reused one
 	// halfway through the authentication.
-	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header)
+	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Request().Header)
 	for !newConnection {
-		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Session.Request))
+		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Request()))
 		if c == nil {
 			break
 		}

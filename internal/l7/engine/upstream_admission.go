@@ -305,10 +305,14 @@ func (x *Exchange) endAdmissionWait(outcome string) {
 		x.admission.delayedFor += waited
 	}
 	x.wait = waitNothing
-	x.useState(x.Thread.Engine.View.Load())
-	if !x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
-		x.attempt()
+	if !x.suspension.deferEvent(deferredEvent{kind: eventAdmitted}) {
+		x.admitted()
 	}
+}
+
+func (x *Exchange) admitted() {
+	x.useState(x.Thread.Engine.View.Load())
+	x.attempt()
 }
 
 // admissionTimer polls for room while any of a thread's requests are waiting for their pools. Polling is needed because

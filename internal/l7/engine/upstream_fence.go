@@ -76,7 +76,7 @@ func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 		case x.wait == waitConnection:
 			x.Reselect(current)
 		case reason == lb.BackendDown && x.retryElsewhere():
-		case reason == lb.BackendDown || x.tunnel || !x.requestHeadSent || !x.RequestComplete || x.Session.Request.Upgrade != "":
+		case reason == lb.BackendDown || x.tunnel || !x.requestHeadSent || !x.RequestComplete || x.Request().Upgrade != "":
 			x.failAttempt(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
 		}
 	}

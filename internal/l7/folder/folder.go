@@ -151,7 +151,7 @@ var replacedFields = []string{"x-accel-redirect", "content-length", "content-enc
 	"last-modified", "content-md5", "content-digest", "repr-digest", "digest", "trailer", "x-content-type-options"}
 
 func (st *stage) HasGuardedNames(x *engine.Exchange) bool {
-	own := l7.CanonicalPath(x.Session.Request.Target)
+	own := l7.CanonicalPath(x.Request().Target)
 	for i := range st.tries {
 		for _, isIndex := range [...]bool{false, true} { // after a rewrite, any path may name a directory
 			for path := range st.otherPaths(own, candidate{try: &st.tries[i], isIndex: isIndex}) {
