@@ -7,7 +7,6 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 	"github.com/cirque-lb/lb/internal/l7/engine"
-	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
 // A client can tie up two shared resources through the cache: memory, which its slow responses pin, and backend
@@ -49,7 +48,7 @@ var networkSeed = maphash.MakeSeed()
 type networkIndex uint16
 
 func (r *Reader) network() networkIndex {
-	address := fairshare.Network(r.x.Session.Client()).As16()
+	address := r.x.ShareOwner().Network.As16()
 	return networkIndex(maphash.Comparable(networkSeed, address) % networkShares)
 }
 

@@ -359,7 +359,7 @@ func (x *Exchange) useChain(c *Chain) {
 // Rejected requests are counted and logged like any other.
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 	x.rejectedByServer = true
-	if x.Session.Request == nil {
+	if x.Request() == nil {
 		x.receiveRejected(req)
 		x.failUnrouted(e)
 		return

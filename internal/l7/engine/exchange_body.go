@@ -163,7 +163,7 @@ func (x *Exchange) replayLimit() int { return max(ReplayLimit, x.body.Released()
 // Body implements Session.Body.
 func (x *filterView) Body() ([]byte, bool) {
 	if !x.body.isCollecting() {
-		return nil, x.RequestComplete && x.BytesIn == 0
+		return nil, x.BytesIn == 0 && x.RequestComplete // in this order, because the loop may be dropping a buffered body
 	}
 	return x.body.prefix(x.chain.Filters[x.currentFilter].ReadBody)
 }

@@ -184,7 +184,7 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 // It does not try to recognise the routes that are meant to keep a client out, because any route can be. Only a route
 // that sends the same file ends the search in the client's favour, so a neutral route cannot hide a guard behind it.
 func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
-	req, serving := x.Session.Request, x.Route.rule
+	req, serving := x.Request(), x.Route.rule
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
 	switch {
 	case x.kind != KindClient:

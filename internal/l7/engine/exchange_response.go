@@ -73,7 +73,7 @@ func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
 
 // sendGeneratedBody sends body and trailers of a generated response.
 func (x *Exchange) sendGeneratedBody(res *l7.Response) {
-	trailers := res.Trailer
+	trailers := slices.Clone(res.Trailer) // a Blocking phase may still have res when they are sent
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
 		x.awaitClient()
 		x.sendInPieces(res.Body)

@@ -261,7 +261,7 @@ func (x *Exchange) expectsFailure() bool {
 // even in cases that the route's retry settings do not list. That would be unsafe for a write, even an idempotent one:
 // an abandoned PUT can still complete later, and overwrite the client's next PUT.
 func (x *Exchange) onlyReads() bool {
-	method := x.Session.Request.Method
+	method := x.Request().Method
 	return (method == "GET" || method == "HEAD") && x.isIdempotent()
 }
 

@@ -22,41 +22,37 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// blockedRequest is a request that is held in one phase of a Blocking filter.
-type blockedRequest struct {
-	*labH3
-	phase, backend, document string
-
+// heldPhase holds a request in one phase of a Blocking filter.
+type heldPhase struct {
+	phase             string
 	entered, released chan struct{} // closed when the phase has begun, and to end it
-	proceed           func()        // lets the backend complete its responses
-	hangUp            func()        // closes the backend's connections
-	leave             func()        // cancels the request
-	upload            *io.PipeWriter
 	logged            atomic.Int32
 }
 
-// filter returns a filter that blocks once in b.phase. It uses the session between two signals, so the race detector
+func holdPhase(phase string) *heldPhase {
+	return &heldPhase{phase: phase, entered: make(chan struct{}), released: make(chan struct{})}
+}
+
+// filter returns a filter that blocks once in h.phase. It uses the session between two signals, so the race detector
 // sees no order between that use and anything that the test makes the loop do.
-func (b *blockedRequest) filter() l7.Filter {
+func (h *heldPhase) filter() l7.Filter {
 	var once sync.Once
-	run := func(phase string, s *l7.Session) {
-		if phase == b.phase {
-			once.Do(func() { close(b.entered); useWholeSession(s); <-b.released })
-		}
-	}
-	f := l7.Filter{Blocking: true, Cacheable: true,
-		Request:      func(s *l7.Session) (*l7.Response, error) { run("Request", s); return nil, nil },
-		RequestBody:  func(s *l7.Session, p []byte, _ bool) ([]byte, error) { run("RequestBody", s); return p, nil },
-		Upstream:     func(s *l7.Session, _ *l7.Request) error { run("Upstream", s); return nil },
-		Response:     func(s *l7.Session, _ *l7.Response) error { run("Response", s); return nil },
-		ResponseBody: func(s *l7.Session, p []byte, _ bool) ([]byte, error) { run("ResponseBody", s); return p, nil },
-		Log:          func(s *l7.Session, _ error) { run("Log", s); b.logged.Add(1) },
-	}
-	if b.phase != "Upstream" { // a filter before the cache must not have one
-		f.Upstream = nil
-	}
-	if b.phase == "Response" { // with a body phase, a head of unknown length would wait for the first byte
-		f.ResponseBody = nil
+	hold := func(s *l7.Session) { once.Do(func() { close(h.entered); useWholeSession(s); <-h.released }) }
+	holdBody := func(s *l7.Session, p []byte, _ bool) ([]byte, error) { hold(s); return p, nil }
+	f := l7.Filter{Blocking: true, Cacheable: true, Log: func(*l7.Session, error) { h.logged.Add(1) }}
+	switch h.phase {
+	case "Request":
+		f.Request = func(s *l7.Session) (*l7.Response, error) { hold(s); return nil, nil }
+	case "RequestBody":
+		f.RequestBody = holdBody
+	case "Upstream":
+		f.Upstream = func(s *l7.Session, _ *l7.Request) error { hold(s); return nil }
+	case "Response":
+		f.Response = func(s *l7.Session, _ *l7.Response) error { hold(s); return nil }
+	case "ResponseBody":
+		f.ResponseBody = holdBody
+	case "Log":
+		f.Log = func(s *l7.Session, _ error) { hold(s); h.logged.Add(1) }
 	}
 	return f
 }
@@ -65,6 +61,7 @@ func (b *blockedRequest) filter() l7.Filter {
 // The test's clock, which Backends reads, synchronises with the loop. So the writes come both before and after it.
 func useWholeSession(s *l7.Session) {
 	rewriteMessages(s)
+	s.Body()
 	s.LogField("seen", fmt.Sprint(s.Backend != nil, s.Attempt, s.FromBackend(), s.Result().Status, s.TLS() != nil))
 	for range s.Backends(s.Pool) {
 	}
@@ -81,7 +78,7 @@ func rewriteMessages(s *l7.Session) {
 	headers := []l7.Header{s.Request.Header, s.Trailer}
 	if s.Response != nil {
 		rewrite(s.Response)
-		headers = append(headers, s.Response.Header)
+		headers = append(headers, s.Response.Header, s.Response.Trailer)
 	}
 	for _, h := range headers {
 		for i := range h {
@@ -92,6 +89,18 @@ func rewriteMessages(s *l7.Session) {
 
 // rewrite stores the value that p has already. The indirection keeps the compiler from dropping the store.
 func rewrite[T any](p *T) { *p = *[]*T{new(*p)}[0] }
+
+// blockedRequest is a request in a heldPhase, with its proxy, its client and its backend.
+type blockedRequest struct {
+	*labH3
+	*heldPhase
+	backend, document string
+
+	proceed func() // lets the backend complete its responses
+	hangUp  func() // closes the backend's connections
+	leave   func() // cancels the request
+	upload  *io.PipeWriter
+}
 
 // startBackend starts a backend that sends a part of each response at once: "nothing", "some" or "all".
 func (b *blockedRequest) startBackend(t *testing.T, atOnce, source string) {
@@ -176,7 +185,7 @@ func (at blockedState) existsWith(variant string) bool {
 
 // block brings a request into the state. source is the rest of its route, and poolKeys are added to its pool.
 func block(t *testing.T, at blockedState, protocol, source, poolKeys string) (_ *blockedRequest, done <-chan struct{}) {
-	b := &blockedRequest{phase: at.phase, entered: make(chan struct{}), released: make(chan struct{})}
+	b := &blockedRequest{heldPhase: holdPhase(at.phase)}
 	b.startBackend(t, at.atOnce, source)
 	b.document = fmt.Sprintf(`
 listeners: { web: { bind: "127.0.0.1:1", protocol: https, tls: { certificates: [{ cert: a.pem, key: a.key }] } } }
@@ -206,7 +215,6 @@ pools: { app: { %s, connections: { requests: 1 }, check: { tcp: true, down: clos
 	before := b.requests()
 	done = b.send(ctx, clients[protocol], "/page", body)
 	b.advanceUntil(time.Millisecond, func() bool { return b.requests() > before })
-	b.await(func() bool { return b.proxy.engine.Blocking.Load() == 0 })
 	b.finishTurn()
 	go io.WriteString(upload, "hello")
 	return b, done
@@ -287,6 +295,60 @@ func (b *blockedRequest) survive(done <-chan struct{}, event func(*blockedReques
 	if logged, active, queued := b.logged.Load(), b.active(), b.queued(); logged != 1 || active != 0 || queued != 0 {
 		b.t.Errorf("the request was logged %d times; %d attempts are active, and %d are queued", logged, active, queued)
 	}
+}
+
+// In these cases, the event is already on its way when the phase begins.
+func TestAnUnusualRequestLeavesTheSessionToItsBlockingPhase(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/index.html", []byte("ok"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	responds := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) {
+		return &l7.Response{Body: []byte("ok"), Trailer: l7.Header{{Name: "X-Sum", Value: "7"}}}, nil
+	}}
+	const get, upload = "GET / HTTP/1.1\r\nHost: a\r\n", "PUT / HTTP/1.1\r\nHost: a\r\n"
+	backend := startOrigin(t, func(c *peer) { c.request(); c.body(100_000); c.send(ok) }).addr
+	for _, c := range []struct{ name, phase, document, request, status string }{
+		{"generated trailers", "ResponseBody", routed("filters: [f: {}, responds: {}]", backend), get + "\r\n", "200"},
+		{"a malformed chunk", "RequestBody", routed("filters: [f: {}]", backend),
+			upload + "Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\nno number\r\n", "400"},
+		{"a folder's index", "RequestBody", routed("filters: [f: {}], files: "+strconv.Quote(dir), backend),
+			get + "Content-Length: 2\r\n\r\nok", ""},
+		{"a buffered upload", "Response", withPoolKeys("buffer: true", routed("filters: [f: {}], retry: { status: 503 }", backend)),
+			upload + "Content-Length: 100000\r\n\r\n" + pattern(100_000), "200"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			h := holdPhase(c.phase)
+			l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": h.filter(), "responds": responds}}, c.document)
+			client := l.dial().send(c.request)
+			l.await(func() bool { return isClosed(h.entered) })
+			l.advance(time.Second)
+			close(h.released)
+			if got := client.line(); !strings.HasPrefix(got, "HTTP/1.1 "+c.status) {
+				t.Errorf("got %q, want a response with the status %q", got, c.status)
+			}
+		})
+	}
+}
+
+// A cache that is short of memory asks who reads each response that it is still storing.
+func TestTheCacheLeavesTheSessionToABlockingPhase(t *testing.T) {
+	t.Parallel()
+	const size = 1 << 20
+	addr, accepted := startPassiveOrigin(t)
+	h := holdPhase("Response")
+	l := startLab(t, withF(h.filter()), routed("filters: [f: {}, cache: {}]", addr))
+	l.proxy.cache.Memory.Pinned.Total.Add(1 << 20) // as if slow clients pinned more than half of the store
+	client, body := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n"), pattern(size)
+	backend, response := <-accepted, message("200 OK", "Cache-Control: max-age=60\r\n", body)
+	backend.request()
+	backend.send(response[:len(response)-size+1])
+	l.await(func() bool { return isClosed(h.entered) })
+	go backend.send(body[1:])
+	l.advance(time.Second)
+	close(h.released)
+	client.response().want(t, "200", body)
 }
 
 func isClosed(c <-chan struct{}) bool {
