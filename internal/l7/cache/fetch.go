@@ -334,7 +334,7 @@ func (f *fetch) relayBody(r *Reader, p []byte, end bool) {
 func (f *fetch) SendTrailers(h l7.Header) {
 	if r := f.requester(); f.fill == nil && r != nil && r.relays {
 		f.unlink()
-		r.x.UpstreamTrailers(h)
+		r.x.UpstreamTrailers(h.Clone()) // h is reused as soon as the fetch ends
 		return
 	}
 	f.SendBody(nil, true) // end the body and drop the trailers, which cannot be stored

@@ -541,7 +541,8 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 	x.filterResponseBody(p, end)
 }
 
-// UpstreamTrailers receives the trailers, which end the body.
+// UpstreamTrailers receives the trailers, which end the body. h and its strings must stay valid until the exchange is
+// released, because a Blocking phase may delay them.
 func (x *Exchange) UpstreamTrailers(h l7.Header) {
 	if x.Finished {
 		return

@@ -351,6 +351,32 @@ func TestTheCacheLeavesTheSessionToABlockingPhase(t *testing.T) {
 	client.response().want(t, "200", body)
 }
 
+// The trailers of a response that the cache relays are in the memory of its fetch, which ends before the phase does.
+func TestRelayedTrailersSurviveABlockingPhase(t *testing.T) {
+	t.Parallel()
+	o := startOrigin(t, func(c *peer) {
+		for head := c.request(); head != ""; head = c.request() {
+			c.send("HTTP/1.1 200 OK\r\nCache-Control: private\r\nTransfer-Encoding: chunked\r\n\r\n" +
+				"2\r\nok\r\n0\r\nX-User: " + field(head, "x-user") + "\r\n\r\n")
+		}
+	})
+	const request = "GET %s HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nX-User: %s\r\n\r\n"
+	for _, phase := range []string{"Response", "ResponseBody"} {
+		h := holdPhase(phase)
+		l := startLab(t, withF(h.filter()), strings.Replace(routed("filters: [f: {}, cache: {}]", o.addr),
+			"routes:\n", "routes:\n  - { match: { path: /other }, pool: app }\n", 1))
+		alice, bobby := l.dial().send(fmt.Sprintf(request, "/", "alice")), l.dial()
+		l.await(func() bool { return isClosed(h.entered) })
+		for range 8 { // in tests, the free lists delay the reuse of memory
+			bobby.send(fmt.Sprintf(request, "/other", "bobby")).response().want(t, "200", "ok")
+		}
+		close(h.released)
+		if got := alice.response().trailer; got != "X-User: alice" {
+			t.Errorf("%s: Alice got the trailer %q", phase, got)
+		}
+	}
+}
+
 func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
