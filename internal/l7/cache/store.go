@@ -141,14 +141,25 @@ func (f *fetch) failed(e *l7.Error, now time.Time) {
 	}
 	for _, r := range f.flight.Readers {
 		r.failures++
-		r.failure = e
+		r.failure = withoutCookies(e)
 	}
 	if r := f.requester(); r != nil {
+		r.failure = e
 		r.failures++ // count a second failure for the request that caused the fetch, so that it does not retry
 	}
 	if f.claim == nil {
 		f.flight.progress()
 	}
+}
+
+// withoutCookies returns a fetch's error, which may be nil, for the clients that did not cause the fetch.
+func withoutCookies(e *l7.Error) *l7.Error {
+	if e == nil || !e.Header.Has("set-cookie") {
+		return e
+	}
+	shared := *e
+	shared.Header = httpfield.Without(e.Header.Clone(), "set-cookie")
+	return &shared
 }
 
 // keepStale leaves the stale response in the store after a failed refresh, and records when to retry. It does not

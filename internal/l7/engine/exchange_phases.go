@@ -548,9 +548,10 @@ func (t *Thread) ReportPanic(filter, phase string, value any) *l7.Error {
 func (x *Exchange) filterError(i int, err error) *l7.Error {
 	var e *l7.Error
 	if errors.As(err, &e) {
-		if e.Status == 0 || e.Reason == "" {
+		if e.Status == 0 || e.Reason == "" || len(e.Header) > 0 {
 			e = new(*e)
 			e.Status, e.Reason = cmp.Or(e.Status, 500), cmp.Or(e.Reason, lb.FilterAnswer)
+			e.Header = e.Header.Clone() // the error of a cache's fetch outlives the fetch's memory
 		}
 		return e
 	}

@@ -67,7 +67,7 @@ func WithCheckedEdits(f l7.Filter) l7.Filter {
 // addresses of values, because the filter may have set the same value again, such as gzip.
 func describeReplaced(res *l7.Response, old l7.Header) {
 	res.Length = -1
-	res.Header = slices.DeleteFunc(res.Header, func(f l7.Field) bool {
+	res.Header = slices.DeleteFunc(slices.Clone(res.Header), func(f l7.Field) bool {
 		isSame := func(o l7.Field) bool { return o == f && unsafe.StringData(o.Value) == unsafe.StringData(f.Value) }
 		return describesBody(f, res.Status) && slices.ContainsFunc(old, isSame)
 	})
@@ -95,7 +95,7 @@ func isMultipart(contentType string) bool {
 // moveHost makes Header.Set("Host", ...) work, although the host is not a part of the header.
 func moveHost(r *l7.Request) {
 	if host, isSet := r.Header.Lookup("host"); isSet {
-		r.Host = host
+		r.Host, r.Header = host, slices.Clone(r.Header) // the array may be the filter's own
 		r.Header.Del("host")
 	}
 }

@@ -1,6 +1,7 @@
 package stock
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"unsafe"
@@ -8,52 +9,116 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// WithOwnStrings wraps a filter so that the filter may safely keep any string that it sees. Normally, the strings in a
-// request or response point into buffers that will be reused. The wrapper copies these strings before each phase, and
-// skips those that it has already copied.
+// WithOwnStrings wraps a filter so that it shares no memory with the proxy beyond a phase.
+//
+// The filter may keep any string that it sees. Normally, the strings in a request or response point into buffers that
+// will be reused. The wrapper copies these strings before each phase, and skips those that it has already copied.
+//
+// The filter may also keep any Header that it supplies. The proxy changes headers in place, and reuses their arrays for
+// other clients. So the wrapper copies such a Header after the phase.
 func WithOwnStrings(f l7.Filter) l7.Filter {
 	out := f
 	if f.Inline != nil {
-		out.Inline = func(s *l7.Session) bool { return f.Inline(keep(s, nil, nil)) }
+		out.Inline = func(s *l7.Session) bool {
+			defer lend(s, nil, nil).reclaim()
+			return f.Inline(s)
+		}
 	}
 	if f.Request != nil {
 		out.Request = func(s *l7.Session) (*l7.Response, error) {
-			res, err := f.Request(keep(s, nil, nil))
+			defer lend(s, nil, nil).reclaim()
+			res, err := f.Request(s)
 			return unshared(res), err
 		}
 	}
 	if f.RequestBody != nil {
 		out.RequestBody = func(s *l7.Session, p []byte, end bool) ([]byte, error) {
-			return f.RequestBody(keep(s, nil, nil), p, end)
+			defer lend(s, nil, nil).reclaim()
+			return f.RequestBody(s, p, end)
 		}
 	}
 	if f.Pick != nil {
-		out.Pick = func(s *l7.Session) (*l7.Backend, error) { return f.Pick(keep(s, nil, nil)) }
+		out.Pick = func(s *l7.Session) (*l7.Backend, error) {
+			defer lend(s, nil, nil).reclaim()
+			return f.Pick(s)
+		}
 	}
 	if f.Upstream != nil {
-		out.Upstream = func(s *l7.Session, r *l7.Request) error { return f.Upstream(keep(s, r, nil), r) }
+		out.Upstream = func(s *l7.Session, r *l7.Request) error {
+			defer lend(s, r, nil).reclaim()
+			return f.Upstream(s, r)
+		}
 	}
 	if f.Retry != nil {
-		out.Retry = func(s *l7.Session, err error) bool { return f.Retry(keep(s, nil, nil), err) }
+		out.Retry = func(s *l7.Session, err error) bool {
+			defer lend(s, nil, nil).reclaim()
+			return f.Retry(s, err)
+		}
 	}
 	if f.RetryStatus != nil {
-		out.RetryStatus = func(s *l7.Session, r *l7.Response) bool { return f.RetryStatus(keep(s, nil, r), r) }
+		out.RetryStatus = func(s *l7.Session, r *l7.Response) bool {
+			defer lend(s, nil, r).reclaim()
+			return f.RetryStatus(s, r)
+		}
 	}
 	if f.Response != nil {
-		out.Response = func(s *l7.Session, r *l7.Response) error { return f.Response(keep(s, nil, r), r) }
+		out.Response = func(s *l7.Session, r *l7.Response) error {
+			defer lend(s, nil, r).reclaim()
+			return f.Response(s, r)
+		}
 	}
 	if f.ResponseBody != nil {
 		out.ResponseBody = func(s *l7.Session, p []byte, end bool) ([]byte, error) {
-			return f.ResponseBody(keep(s, nil, nil), p, end)
+			defer lend(s, nil, nil).reclaim()
+			return f.ResponseBody(s, p, end)
 		}
 	}
 	if f.Fail != nil {
-		out.Fail = func(s *l7.Session, err error) *l7.Response { return unshared(f.Fail(keep(s, nil, nil), err)) }
+		out.Fail = func(s *l7.Session, err error) *l7.Response {
+			defer lend(s, nil, nil).reclaim()
+			return unshared(f.Fail(s, err))
+		}
 	}
 	if f.Log != nil {
-		out.Log = func(s *l7.Session, err error) { f.Log(keep(s, nil, nil), err) }
+		out.Log = func(s *l7.Session, err error) {
+			defer lend(s, nil, nil).reclaim()
+			f.Log(s, err)
+		}
 	}
 	return out
+}
+
+// loan lists the headers that a phase can replace, each with the array that it had before the phase.
+type loan [4]struct {
+	header *l7.Header // may be nil
+	array  *l7.Field
+}
+
+// lend prepares a session for a phase, along with req and res, which may be nil.
+func lend(s *l7.Session, req *l7.Request, res *l7.Response) (l loan) {
+	keep(s, req, res)
+	l[0].header, l[1].header = &s.Request.Header, &s.Trailer
+	if req != nil {
+		l[2].header = &req.Header
+	}
+	if res := cmp.Or(res, s.Response); res != nil {
+		l[3].header = &res.Header
+	}
+	for i := range l {
+		if h := l[i].header; h != nil {
+			l[i].array = unsafe.SliceData(*h)
+		}
+	}
+	return l
+}
+
+// reclaim copies each header that the phase has replaced.
+func (l loan) reclaim() {
+	for _, lent := range l {
+		if h := lent.header; h != nil && unsafe.SliceData(*h) != lent.array {
+			*h = slices.Clone(*h)
+		}
+	}
 }
 
 // unshared copies a response before other filters add fields for one client. The copy is needed because a filter may
@@ -72,7 +137,7 @@ func unshared(res *l7.Response) *l7.Response {
 const maxBlock = 1 << 10
 
 // keep copies the strings in a session, and in req and res, which may be nil. A typical head needs one allocation.
-func keep(s *l7.Session, req *l7.Request, res *l7.Response) *l7.Session {
+func keep(s *l7.Session, req *l7.Request, res *l7.Response) {
 	c := copier{session: Of(s)}
 	c.request(s.Request)
 	c.request(req)
@@ -82,7 +147,6 @@ func keep(s *l7.Session, req *l7.Request, res *l7.Response) *l7.Session {
 	}
 	c.fields(s.Trailer)
 	c.flush()
-	return s
 }
 
 // copier collects strings until they fill a block.
