@@ -41,15 +41,6 @@ func copyRequest(r *l7.Request) *l7.Request {
 	return &c
 }
 
-func copySession(s *l7.Session, owner fairshare.Client) *sessionCopy {
-	c := &sessionCopy{request: copyRequest(s.Request), owner: owner}
-	if s.Response != nil {
-		c.response = new(*s.Response)
-		c.response.Header, c.response.Trailer = slices.Clone(s.Response.Header), nil
-	}
-	return c
-}
-
 // Request returns the client's request, for reading on the loop. While a Blocking phase runs, the result is a copy from
 // before that phase. Code that can run during such a phase must use Request instead of Session.Request.
 func (x *Exchange) Request() *l7.Request {
@@ -169,7 +160,7 @@ func (x *Exchange) startPhase(
 	running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error),
 ) {
 	x.suspension.beginWithTimeout(x.Timeout.Request)
-	x.suspension.before = copySession(&x.Session, owner)
+	x.suspension.before = &sessionCopy{copyRequest(x.Session.Request), stock.Unshared(x.Session.Response), owner}
 	if !x.Finished {
 		x.pauseBothSides()
 	}

@@ -28,7 +28,7 @@ func WithOwnStrings(f l7.Filter) l7.Filter {
 		out.Request = func(s *l7.Session) (*l7.Response, error) {
 			defer lend(s, nil, nil).reclaim()
 			res, err := f.Request(s)
-			return unshared(res), err
+			return Unshared(res), err
 		}
 	}
 	if f.RequestBody != nil {
@@ -76,7 +76,7 @@ func WithOwnStrings(f l7.Filter) l7.Filter {
 	if f.Fail != nil {
 		out.Fail = func(s *l7.Session, err error) *l7.Response {
 			defer lend(s, nil, nil).reclaim()
-			return unshared(f.Fail(s, err))
+			return Unshared(f.Fail(s, err))
 		}
 	}
 	if f.Log != nil {
@@ -121,9 +121,10 @@ func (l loan) reclaim() {
 	}
 }
 
-// unshared copies a response before other filters add fields for one client. The copy is needed because a filter may
-// keep the original in a global variable, and return it to every client.
-func unshared(res *l7.Response) *l7.Response {
+// Unshared returns a copy of res that has its own Header and Trailer, or nil if res is nil. Strings and Body are not
+// copied. A filter's response needs this before other filters add fields for one client, because the filter may keep
+// the original in a global variable, and return it to every client.
+func Unshared(res *l7.Response) *l7.Response {
 	if res == nil {
 		return nil
 	}
