@@ -139,9 +139,10 @@ func (f *fetch) failed(e *l7.Error, now time.Time) {
 	if f.refreshes && f.object.UseOnError(now) {
 		f.keepStale(now.Add(retryStaleAfter))
 	}
+	shared := withoutCookies(e)
 	for _, r := range f.flight.Readers {
 		r.failures++
-		r.failure = withoutCookies(e)
+		r.failure = shared
 	}
 	if r := f.requester(); r != nil {
 		r.failure = e
