@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"strconv"
 	"strings"
@@ -57,7 +56,7 @@ func (h *heldPhase) filter() l7.Filter {
 	return f
 }
 
-// useWholeSession writes everything that a filter may write, without changing it, and reads everything else.
+// useWholeSession writes the request, the response and the trailers without changing them, and reads the rest.
 // The test's clock, which Backends reads, synchronises with the loop. So the writes come both before and after it.
 func useWholeSession(s *l7.Session) {
 	rewriteMessages(s)
@@ -105,7 +104,7 @@ type blockedRequest struct {
 // startBackend starts a backend that sends a part of each response at once: "nothing", "some" or "all".
 func (b *blockedRequest) startBackend(t *testing.T, atOnce, source string) {
 	proceeds := make(chan struct{})
-	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s := startDualBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/plain/first" {
 			return
 		}
@@ -126,12 +125,9 @@ func (b *blockedRequest) startBackend(t *testing.T, atOnce, source string) {
 			<-proceeds
 		}
 		w.Header().Set("X-Sum", "7")
-	}))
-	s.Config.Protocols = clearH2()
-	s.Config.Protocols.SetHTTP1(true)
-	s.Start()
+	})
 	b.backend, b.proceed, b.hangUp = s.Listener.Addr().String(), sync.OnceFunc(func() { close(proceeds) }), s.CloseClientConnections
-	t.Cleanup(func() { b.proceed(); b.hangUp(); s.Close() })
+	t.Cleanup(func() { b.proceed(); b.hangUp() }) // before the server closes, which waits for its handlers
 }
 
 // send starts a request, and returns a channel that is closed once the client is done with it.

@@ -90,12 +90,7 @@ func (l *labH3) clientsOfAllVersions() map[string]*http.Client {
 
 func TestFiltersAndBackendGetTheBodyInAnyPiecesAndProtocol(t *testing.T) {
 	t.Parallel()
-	s := httptest.NewUnstartedServer(http.HandlerFunc(echoWholeBody))
-	s.Config.Protocols = clearH2()
-	s.Config.Protocols.SetHTTP1(true)
-	s.Start()
-	t.Cleanup(s.Close)
-	backend := s.Listener.Addr().String()
+	backend := startDualBackend(t, echoWholeBody).Listener.Addr().String()
 	sizes := []int64{0, 1, 10, 70_000, 300_000}
 	var kinds []bodyFilter
 	filters := map[string]l7.Filter{}

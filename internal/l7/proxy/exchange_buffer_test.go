@@ -7,7 +7,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"strconv"
 	"strings"
@@ -222,14 +221,10 @@ func drawTransfer(t *rapid.T) *transfer {
 func TestBuffersPassEveryByteWhateverTheDiskDoes(t *testing.T) {
 	t.Parallel()
 	var transfers sync.Map
-	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s := startDualBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		c, _ := transfers.Load(r.URL.Path)
 		c.(*transfer).ServeHTTP(w, r)
-	}))
-	s.Config.Protocols = clearH2()
-	s.Config.Protocols.SetHTTP1(true)
-	s.Start()
-	t.Cleanup(s.Close)
+	})
 	pass := func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { return p, nil }
 	d, document := newFaultySpool(t), listenerTLS("", s.Listener.Addr().String())
 	l := startLabH3(t, labOptions{spool: d, stock: true, filters: map[string]l7.Filter{

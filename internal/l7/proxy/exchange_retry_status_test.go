@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -31,13 +30,7 @@ func TestAStatusIsRetriedAtAnotherBackend(t *testing.T) {
 			})
 			var backends []string
 			for range 3 {
-				s := httptest.NewUnstartedServer(handler)
-				s.Config.Protocols = new(http.Protocols)
-				s.Config.Protocols.SetHTTP1(true)
-				s.Config.Protocols.SetUnencryptedHTTP2(true)
-				s.Start()
-				t.Cleanup(s.Close)
-				backends = append(backends, s.Listener.Addr().String())
+				backends = append(backends, startDualBackend(t, handler).Listener.Addr().String())
 			}
 			c := startLab(t, labOptions{},
 				withPoolKeys("protocol: "+protocol, routed("retry: { status: 502-504, attempts: 5 }", backends...))).dial()

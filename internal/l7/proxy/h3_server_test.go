@@ -84,6 +84,16 @@ func startBackend(t testing.TB, h http.HandlerFunc) string {
 	return s.Listener.Addr().String()
 }
 
+// startDualBackend runs a server that speaks HTTP/1 and unencrypted HTTP/2 on one port.
+func startDualBackend(t testing.TB, h http.HandlerFunc) *httptest.Server {
+	s := httptest.NewUnstartedServer(h)
+	s.Config.Protocols = clearH2()
+	s.Config.Protocols.SetHTTP1(true)
+	s.Start()
+	t.Cleanup(s.Close)
+	return s
+}
+
 func exchangeH3(t *testing.T, c *http.Client, r *http.Request) (*http.Response, string) {
 	t.Helper()
 	res, err := c.Do(r)
