@@ -185,8 +185,7 @@ func (r *Reader) prepare() *l7.Error {
 		r.urlEnd = len(r.key)
 		return nil
 	}
-	x.SetPool(x.ChoosePool())
-	if x.Pool() == nil {
+	if x.ChoosePool() == nil {
 		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
 	if r.cache.edits {
@@ -278,6 +277,8 @@ func (r *Reader) miss(now time.Time) bool {
 		return r.pass(reason)
 	}
 	switch {
+	case r.x.UpdatePool(): // the route has moved while the request waited, and the key belongs to the old pool
+		return r.pass(httpcache.UncacheableBefore)
 	case r.failures > 1:
 		r.failWith(r.failure)
 		return true
@@ -386,6 +387,10 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 		o.Release()
 		r.failWith(errNotStored)
 		return true
+	}
+	if r.x.UpdatePool() { // as in miss
+		o.Release()
+		return r.pass(httpcache.UncacheableBefore)
 	}
 	if r.failures > 1 {
 		o.Release()

@@ -122,16 +122,17 @@ type Exchange struct {
 	Backend *Backend
 	// lastPool caches the compiled form of Session.Pool. It is out of date if a filter has changed Session.Pool, so
 	// call x.Pool() instead of reading this field.
-	lastPool *Pool
-	Thread   *Thread
+	lastPool  *Pool
+	poolsFrom *View // the view from which UpdatePool last took the pool
+	routedTo  *Pool // the pool that the route has selected, or nil if a filter did
+	Thread    *Thread
 	// Serial counts the earlier requests that used this struct.
 	Serial uint64 `recycle:"keep"`
 	// recordID identifies the request's record in the flight recorder, or is 0 if it has none.
 	recordID    uint64
 	activeIndex int    // position of this exchange in Thread.Active
 	arrival     uint64 // numbers the thread's requests in the order of their arrival
-	// View holds the configuration and the health of the backends. The configuration stays the same for the whole
-	// request, but useState may switch to newer health information.
+	// View holds the configuration that the request began with. Its backends may be out of date; see backendsOf.
 	View  *View
 	chain *Chain // the listener's and the route's filters
 	// skipped has a bit for each filter that was left out of chain because its condition did not match; see
@@ -247,7 +248,7 @@ type Exchange struct {
 
 	suspension suspension    // active while a phase runs off the loop
 	delay      time.Duration // the delay requested by Session.Delay, until BeginDelay starts it
-	wasDelayed bool          // the request has waited for such a delay or an adaptive limit, or is the fetch for a request that has
+	wasDelayed bool          // the request has waited for such a delay or in a queue, or is the fetch for a request that has
 
 	// For the log line.
 	client    netip.Addr // the client address before any filter ran
@@ -340,7 +341,7 @@ func (x *Exchange) register(req *l7.Request, v *View) {
 
 	x.StartedAt = x.Thread.Loop.Now()
 	x.Session.Start = x.Thread.Loop.Time()
-	x.View = v
+	x.View, x.poolsFrom = v, v
 	stock.Attach(&x.Session, (*filterView)(x), x.View.trusted)
 	x.chain = &noChain
 	x.Thread.requests.Add(1)

@@ -63,7 +63,7 @@ func (x *Exchange) dispatch() {
 }
 
 func (x *Exchange) bufferOrDispatch(pool *Pool) {
-	if !x.RequestComplete && (x.buffers(pool) || x.buffers(x.View.serving(pool))) {
+	if v, p := x.backendsOf(pool); !x.RequestComplete && (x.buffers(p) || x.buffers(v.serving(p))) {
 		x.beginUpload(pool)
 		return
 	}
@@ -77,19 +77,30 @@ func (x *Exchange) dispatchTo(pool *Pool) {
 	x.attempt()
 }
 
-// ChoosePool returns the pool that a filter selected. Failing that, it returns the pool to which the client's
-// connection or session is tied, or else picks one by weight. It returns nil if all weights are 0.
+// ChoosePool sets and returns the request's pool: the one that a filter selected, or else one of the route's. It returns
+// nil if all weights are 0.
 func (x *Exchange) ChoosePool() *Pool {
-	if p := x.Pool(); p != nil {
+	if x.Pool() == nil {
+		x.routedTo = x.poolOfRoute(x.View, x.Route)
+		if x.routedTo == nil {
+			return nil
+		}
+		x.SetPool(x.routedTo)
+	}
+	x.UpdatePool()
+	return x.Pool()
+}
+
+// poolOfRoute returns the pool to which the client's connection or session is tied, or else picks one by weight. r must
+// belong to v. The result is nil if all weights are 0.
+func (x *Exchange) poolOfRoute(v *View, r *Route) *Pool {
+	if p := x.boundPool(v, r); p != nil {
 		return p
 	}
-	if p := x.boundPool(); p != nil {
+	if p := x.sessionPool(v, r); p != nil {
 		return p
 	}
-	if p := x.sessionPool(x.Route); p != nil {
-		return p
-	}
-	return x.View.selectPool(x.Route, rand.Uint64())
+	return v.selectPool(r, rand.Uint64())
 }
 
 // attempt selects a backend and starts connecting to it. The exchange continues in x.connected on success, in
@@ -101,12 +112,18 @@ func (x *Exchange) attempt() {
 	}
 	x.setBackend(nil)
 	x.pickedByBalancer, x.pickedByFilter, x.load = false, false, attemptLoad{}
-	if p := x.Pool(); p != nil && p.Config.Fallback != "" && !x.followsReload(p) && !x.hasEjectedSession() {
-		if to := x.View.FallBack(x.Thread, p, &x.history.tried); to != p {
+	x.UpdatePool()
+	if v, p := x.lastKnown(x.Pool()); p.Config.Fallback != "" && !x.hasEjectedSession() {
+		if to := v.FallBack(x.Thread, p, &x.history.tried); to != p {
 			x.fallBackTo(to)
 		}
 	}
 	x.pick()
+}
+
+func (x *Exchange) needsFallback() bool {
+	v, p := x.lastKnown(x.Pool())
+	return v.serving(p) != p
 }
 
 func (x *Exchange) fallBackTo(p *Pool) {
@@ -134,15 +151,15 @@ func (x *Exchange) followsKey() bool {
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	v, p := x.backendsOf(x.Pool())
 	c := &v.PoolViews[p.Index]
-	for i, b := range c.Backends {
+	for _, b := range c.Backends {
 		if matches(b) && !b.Load.drained.Load() {
-			x.history.tried = append(x.history.tried, i)
+			x.history.tried = append(x.history.tried, b)
 			return b
 		}
 	}
 	for k := c.backups; k < len(c.spare) && !ejectsForAll(p.Config); k++ {
 		if b := c.spare[k]; matches(b) && !b.Load.drained.Load() {
-			x.history.tried = append(x.history.tried, len(c.Backends)+k)
+			x.history.tried = append(x.history.tried, b)
 			return b
 		}
 	}
@@ -168,7 +185,7 @@ func (x *Exchange) pickByBalancer() {
 	switch {
 	case b != nil:
 		x.connect(b)
-	case x.View.serving(x.Pool()) != x.Pool() && !x.followsReload(x.Pool()):
+	case x.UpdatePool() || x.needsFallback():
 		// The pool lost its last backend after the attempt began, so start again with the pool that now serves in its
 		// place.
 		x.history.unprocessed++
@@ -222,6 +239,7 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 	}
 	x.attemptedAt = x.Thread.Loop.Now()
 	if b != x.Backend { // another backend became free before the selected one
+		x.history.tried.Replace(x.Backend, b)
 		x.setBackend(b)
 		if x.trace != nil {
 			x.trace.attempt.backend = b
@@ -260,10 +278,6 @@ func (x *Exchange) enqueue(b *Backend) {
 
 // TryBackend implements waiter.
 func (x *Exchange) TryBackend(b *Backend) bool {
-	if b != x.Backend {
-		x.useState(x.Thread.Engine.View.Load())
-		x.View.ReplacePick(&x.history.tried, b)
-	}
 	return b.reserve() && x.connectReserved(b)
 }
 
@@ -273,7 +287,7 @@ func (x *Exchange) CanRiskTrial() bool {
 }
 
 // Reselect implements waiter.
-func (x *Exchange) Reselect(*View) {
+func (x *Exchange) Reselect() {
 	x.endAttempt(nil)
 	x.history.unprocessed++
 	if x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
@@ -282,11 +296,10 @@ func (x *Exchange) Reselect(*View) {
 	x.reselect()
 }
 
-// reselect starts another attempt, with the current backends.
+// reselect replaces an attempt that was still waiting for its backend.
 func (x *Exchange) reselect() {
-	// The positions of the tried backends would mean other backends in the pool of a newer configuration.
-	x.history.tried = x.history.tried[:0]
-	x.useLatestBackends()
+	x.history.tried.Undo(x.Backend)
+	x.wasDelayed = true
 	x.attempt()
 }
 
@@ -310,7 +323,7 @@ func (x *Exchange) connected() {
 
 // sendRequest runs after the Upstream phases. It sends the head and as much of the body as has arrived.
 func (x *Exchange) sendRequest() {
-	if hasWaited := x.Thread.Loop.Now() != x.StartedAt; hasWaited && x.endIfBanned() {
+	if isLater := x.Thread.Loop.Now() != x.StartedAt; isLater && x.endIfBanned() {
 		return
 	}
 	if x.chain.changesIn && !httpmsg.ValidRequestLine(&x.UpstreamRequest) {

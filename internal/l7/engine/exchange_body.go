@@ -150,7 +150,6 @@ func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 func (x *Exchange) releaseBody() {
 	serial := x.Serial
 	x.bodyDeadline = 0
-	x.useLatestBackends()
 	x.body.Release(x.Thread.Loop, x.filterRequestBody)
 	if x.Serial == serial && x.Failure == nil && !x.suspension.deferEvent(deferredEvent{kind: eventDispatch}) {
 		x.dispatch()

@@ -150,7 +150,6 @@ func (x *Exchange) streamUpload(why error) {
 func (x *Exchange) dispatchUpload() {
 	x.upload.collects, x.bodyDeadline, x.wait = false, 0, waitNothing
 	x.Thread.Loop.Disarm(&x.Timer)
-	x.useLatestBackends()
 	x.dispatchTo(x.Pool())
 }
 

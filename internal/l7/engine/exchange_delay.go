@@ -53,7 +53,6 @@ func (x *Exchange) shortenDelay() {
 func (x *Exchange) endDelay() {
 	x.wait, x.wasDelayed = waitNothing, true
 	x.Thread.Engine.Delayed.Release(stock.Of(&x.Session).ShareOwner())
-	x.useLatestBackends()
 	x.resume(nil, nil, func(*l7.Response, error) {
 		if x.Thread.Engine.Bans.Contains(x.client) {
 			x.Fail(errorBanned())

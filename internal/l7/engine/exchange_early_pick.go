@@ -28,8 +28,7 @@ func (x *Exchange) picksBefore(i int) bool {
 func (x *Exchange) pickEarly(k int) {
 	i := x.chain.pick[x.early.ran]
 	f := &x.chain.Filters[i]
-	x.SetPool(x.ChoosePool())
-	if x.Pool() == nil {
+	if x.ChoosePool() == nil {
 		x.afterRequestPhase(x.currentFilter, nil, &l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
 	}

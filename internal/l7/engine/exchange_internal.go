@@ -56,6 +56,7 @@ type Internal struct {
 // causing request has ended.
 type Parent struct {
 	view       *View
+	poolsFrom  *View
 	trace      telemetry.TraceContext
 	client     netip.Addr
 	wasDelayed bool
@@ -63,7 +64,7 @@ type Parent struct {
 
 // AsParent returns the request's configuration, trace span and client, for use by an internal request.
 func (x *Exchange) AsParent() Parent {
-	return Parent{x.View, x.traceContext(), x.Session.Client(), x.wasDelayed}
+	return Parent{x.View, x.poolsFrom, x.traceContext(), x.Session.Client(), x.wasDelayed}
 }
 
 // InternalClient is the downstream of an internal request.
@@ -91,9 +92,8 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
 	x.admission.hasFallback, x.early.backend = r.HasFallback, r.Picked
-	if r.Kind == KindFetch && r.Parent.wasDelayed {
-		x.wasDelayed = true
-		x.useLatestBackends()
+	if r.Kind == KindFetch {
+		x.poolsFrom, x.wasDelayed = cmp.Or(r.Parent.poolsFrom, x.View), r.Parent.wasDelayed
 	}
 	x.RequestComplete, x.buffer.fromStart, x.trailers = true, true, r.trailers
 	if len(r.body) > 0 {

@@ -182,7 +182,6 @@ func (x *Exchange) pauseBothSides() {
 func (x *Exchange) offloadRequest(i, k int) {
 	f := &x.chain.Filters[i]
 	x.offloadFilter(f, func() (*l7.Response, error) { return x.callRequest(f) }, func(res *l7.Response, err error) {
-		x.useLatestBackends()
 		if f.SelectsPool && x.followsNewPool(err) {
 			err = nil
 		}
@@ -364,7 +363,7 @@ func (x *Exchange) replay(e deferredEvent) {
 	case eventReselect:
 		x.reselect()
 	case eventAdmitted:
-		x.admitted()
+		x.attempt()
 	case eventDispatch:
 		if x.Failure == nil { // do not dispatch if a RequestBody phase has failed meanwhile
 			x.dispatch()

@@ -127,7 +127,7 @@ func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
 // selected one may be the only one that holds a tenant's data.
 func (x *Exchange) followPick(b *l7.Backend) {
 	if b.PoolName != "" {
-		if member := x.View.member(b); member != nil {
+		if member := x.presentMember(b); member != nil {
 			x.connect(member)
 		} else {
 			x.pickAgain(fmt.Errorf("pool %q has no backend %s", b.PoolName, b.Address))
@@ -137,6 +137,7 @@ func (x *Exchange) followPick(b *l7.Backend) {
 	// Use the original pool even after a fallback, because the fallback pool may have different TLS settings.
 	pool := cmp.Or(x.history.fellBackFrom, x.Pool())
 	x.SetPool(pool)
+	_, pool = x.backendsOf(pool)
 	address, err := addressOf(b)
 	switch member := pool.memberAt(address); {
 	case err != nil:
@@ -150,6 +151,14 @@ func (x *Exchange) followPick(b *l7.Backend) {
 	}
 }
 
+// presentMember returns the current version of a backend that a filter has selected, or nil if it has left its pool.
+func (x *Exchange) presentMember(b *l7.Backend) *Backend {
+	if _, p := x.backendsNamed(b.PoolName); p != nil {
+		return p.memberAt(b.Address)
+	}
+	return nil
+}
+
 // pickAgain handles a filter's choice of a backend that cannot be used. The backend may have been drained just after
 // the filter saw it, so the Pick phases run once more before the request fails.
 func (x *Exchange) pickAgain(why error) {
@@ -159,7 +168,7 @@ func (x *Exchange) pickAgain(why error) {
 		return
 	}
 	x.history.pickedAgain = true
-	x.useState(x.Thread.Engine.View.Load())
+	x.UpdatePool()
 	x.pickPhases(0)
 }
 
@@ -507,7 +516,7 @@ func (x *Exchange) followsNewPool(err error) bool {
 	if !isUnknown || current.ByName[e.pool] == nil {
 		return false
 	}
-	x.View = current
+	x.View, x.poolsFrom = current, current
 	x.SetPool(current.ByName[e.pool])
 	if m := x.PendingMirror; m != nil { // a pool's index is valid only in its own configuration
 		x.PendingMirror = nil

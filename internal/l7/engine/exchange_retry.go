@@ -40,14 +40,14 @@ func (b *retryBuffer) drop(l *loop.Loop) {
 // attemptHistory records the results of a request's earlier attempts, so that the next attempt does not fail in the
 // same way. Once set, a flag stays set.
 type attemptHistory struct {
-	tried              []int // the backends already tried, as indices into the balancer's candidates
-	unprocessed        int   // attempts that no backend processed; they do not count in retry.attempts
-	retries            int   // attempts caused by a failure rather than by a change to the pool
-	maybeProcessed     bool  // a backend may have processed one of the failed attempts
-	needsNewConnection bool  // the next attempt must not reuse an idle connection
-	blamesBackend      bool  // an attempt failed for a reason other than a routine connection close
-	hasSession         bool  // a session cookie chose the backend for one of the attempts
-	sessionResponded   bool  // the session's backend sent a status that caused a retry
+	tried              Tried
+	unprocessed        int  // attempts that no backend processed; they do not count in retry.attempts
+	retries            int  // attempts caused by a failure rather than by a change to the pool
+	maybeProcessed     bool // a backend may have processed one of the failed attempts
+	needsNewConnection bool // the next attempt must not reuse an idle connection
+	blamesBackend      bool // an attempt failed for a reason other than a routine connection close
+	hasSession         bool // a session cookie chose the backend for one of the attempts
+	sessionResponded   bool // the session's backend sent a status that caused a retry
 	// isolated is set if the backend closed an HTTP/2 connection during this request. The next attempt then gets a
 	// dedicated connection.
 	isolated     bool
@@ -185,7 +185,8 @@ func (x *Exchange) retryIsFree(e *l7.Error) bool {
 	if e.Failure != l7.FailedConnect && (x.connectionReused || e.Failure != l7.FailedNoResponse) {
 		return true
 	}
-	return x.pickedByBalancer && x.View.Candidates(x.Pool()) > len(x.history.tried)
+	v, p := x.nextBackends()
+	return x.pickedByBalancer && v.HasUntried(p, x.history.tried)
 }
 
 // hasUntriedBackend reports whether the next attempt may get a backend that this request did not try.
@@ -193,8 +194,9 @@ func (x *Exchange) hasUntriedBackend() bool {
 	if x.pickedByFilter && x.Backend != nil && x.Backend.isUnlisted() {
 		return true // only the filter knows its other choices
 	}
-	c := &x.View.PoolViews[x.Pool().Index]
-	return len(c.Backends)+c.backups > len(x.history.tried)
+	v, p := x.nextBackends()
+	c := &v.PoolViews[p.Index]
+	return x.history.tried.leftOf(c.Backends, c.spare[:c.backups]) > 0
 }
 
 // retriesAfter reports whether the route's retry.on includes the failure e.
@@ -239,7 +241,7 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 		return false
 	}
 	x.history.maybeProcessed = true
-	if own, _ := x.findSession(); own == x.Backend {
+	if own := x.findSession(); own != nil && own.isSame(x.Backend) {
 		x.history.sessionResponded = true
 	}
 	if end {
@@ -301,9 +303,9 @@ func (x *Exchange) retryElsewhere() bool {
 	if x.wait != waitResponseHead || x.suspension.active || x.interimSent || x.kind == KindPeerCall || !x.isIdempotent() {
 		return false
 	}
-	x.useState(x.Thread.Engine.View.Load())
+	v, p := x.nextBackends()
 	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.BackendDown, Sent: true, Failure: l7.FailedNoResponse}
-	if x.View.PoolViews[x.View.serving(x.Pool()).Index].availability != state.Available || !x.mayRetry(e) {
+	if v.availability(p) != state.Available || !x.mayRetry(e) {
 		return false
 	}
 	x.replaceAttempt(e)
@@ -366,13 +368,13 @@ func (x *Exchange) retry(e *l7.Error) {
 		x.endAttemptSpan(e)
 	}
 	if !x.pickedByBalancer && x.Backend != nil && len(x.chain.pick) > 0 {
-		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts the backend as tried
+		x.history.tried = append(x.history.tried, x.Backend)
 	}
 	x.requestHeadSent = false
 	if h := &x.history; !x.isRoutine(e) || e.Reason == lb.BackendDown {
 		h.blamesBackend = true
-	} else if x.Pool().Config.Hashes() && len(h.tried) > 0 { // let the hash key select the same backend again
-		h.tried = h.tried[:len(h.tried)-1]
+	} else if x.Pool().Config.Hashes() { // let the hash key select the same backend again
+		h.tried.Undo(x.Backend)
 	}
 	if x.isRoutine(e) && !httpmsg.IsUnprocessed(e) && !x.history.needsNewConnection {
 		x.history.closedIdle = x.Backend

@@ -1,10 +1,10 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -43,7 +43,15 @@ func (x *Exchange) Pool() *Pool {
 	if p := x.lastPool; p != nil && x.Session.Pool == &p.Pool {
 		return p
 	}
-	return x.View.poolOf(x.Session.Pool)
+	return cmp.Or(x.View.poolOf(x.Session.Pool), x.poolsFrom.poolOf(x.Session.Pool))
+}
+
+// backendsNamed is like backendsOf, for a pool that a filter names. It returns nil if the request knows no such pool.
+func (x *Exchange) backendsNamed(name string) (*View, *Pool) {
+	if p := cmp.Or(x.poolsFrom.ByName[name], x.View.ByName[name]); p != nil {
+		return x.backendsOf(p)
+	}
+	return nil, nil
 }
 
 // poolOf returns this snapshot's pool with the same name as p, or nil if there is none. p is a pool that a filter
@@ -88,14 +96,14 @@ func (x *filterView) PoolNamed(name string) *l7.Pool {
 			return &p.Pool
 		}
 	}
-	if p := x.View.ByName[name]; p != nil {
+	if _, p := (*Exchange)(x).backendsNamed(name); p != nil {
 		return &p.Pool
 	}
 	return &l7.Pool{Name: name}
 }
 
 func (x *filterView) ConfigOf(pool *l7.Pool) *config.Pool {
-	if p := x.View.poolOf(pool); p != nil {
+	if p := cmp.Or(x.poolsFrom.poolOf(pool), x.View.poolOf(pool)); p != nil {
 		return p.Config
 	}
 	return nil
@@ -135,12 +143,16 @@ func (x *filterView) SetTimeout(d time.Duration) {
 func (x *filterView) SetHashKey(key string) { x.ownHash = balance.Hash(key) }
 
 func (x *filterView) Backends(pool *l7.Pool, yield func(*l7.Backend, int) bool) {
-	p, now := x.View.poolOf(pool), x.Thread.Loop.Clock()
+	if pool == nil {
+		return
+	}
+	v, p := (*Exchange)(x).backendsNamed(pool.Name)
 	if p == nil {
 		return
 	}
-	for i, b := range x.View.PoolViews[p.Index].Backends {
-		failed := b.Endpoint.Reachability.avoidedUntil.Load() > int64(now) || p == x.lastPool && slices.Contains(x.history.tried, i)
+	now := x.Thread.Loop.Clock()
+	for _, b := range v.PoolViews[p.Index].Backends {
+		failed := b.Endpoint.Reachability.avoidedUntil.Load() > int64(now) || x.history.tried.has(b)
 		if !failed && !b.Load.drained.Load() && !yield(&b.Backend, int(b.Load.Active.Load())) {
 			return
 		}

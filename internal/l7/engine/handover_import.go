@@ -36,9 +36,7 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 		return p, fmt.Errorf("no backend %s in pool %q", s.Backend.Address, s.Backend.Pool)
 	}
 	p.pool = cmp.Or(v.ByName[s.Pool], p.Backend.Pool)
-	probe := &Exchange{View: v}
-	probe.Session.Request = httpmsg.CloneRequest(req)
-	stock.Attach(&probe.Session, (*filterView)(probe), v.trusted)
+	probe := v.trialExchange(req)
 	l, answered := v.Listeners[req.Listener], s.Response != nil
 	if l == nil || l.Index == nil {
 		return p, fmt.Errorf("no listener %q with routes", req.Listener)

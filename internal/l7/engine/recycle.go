@@ -61,6 +61,7 @@ func (x *Exchange) Reset() {
 	clear(x.responseH2.Header) // drop the strings, so that the garbage collector can free their memory
 	fields := x.responseH2.Header[:0]
 	clear(x.attachments)
+	clear(tried[:cap(tried)])
 	t, attachments := x.Thread, x.attachments[:0]
 	*x = Exchange{}
 	x.attachments = attachments

@@ -84,7 +84,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 	x.announceUpload(out)
 	f := httpmsg.ForwardedFields{By: x.View.Config.ProxyHeaders.ForwardedBy}
 	header = f.Separate(header, &x.Session, &x.View.Cleaner)
-	if x.View.guards != nil && x.kind == KindClient {
+	if x.kind == KindClient {
 		header = x.withoutGuarded(header)
 	}
 	header, x.forwardedText = f.AppendTo(header, x.forwardedText, in, x.View.Config.ProxyHeaders.Forwarded)

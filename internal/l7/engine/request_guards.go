@@ -16,9 +16,21 @@ type guards struct {
 
 // withoutGuarded removes, in place, the client-supplied fields that this attempt's backend would trust.
 func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
-	guards := x.View.guards
+	h = x.withoutGuardedIn(x.View, h)
+	if x.poolsFrom.Snapshot != x.View.Snapshot {
+		h = x.withoutGuardedIn(x.poolsFrom, h)
+	}
+	return h
+}
+
+// withoutGuardedIn removes the fields that the backend trusts according to one configuration.
+func (x *Exchange) withoutGuardedIn(v *View, h l7.Header) l7.Header {
+	guards := v.guards
+	if guards == nil {
+		return h
+	}
 	if x.Backend != nil {
-		isNewer := !x.View.containsPool(x.Backend.Pool) // see backendsOf; byAddress may lack it
+		isNewer := !v.containsPool(x.Backend.Pool) // see backendsOf; byAddress may lack it
 		if isNewer || x.Backend.isUnlisted() {
 			h = x.withoutUnverified(h, guards.byPool[x.Backend.Pool.Name])
 		}

@@ -44,7 +44,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	splits, best, total := v.splitsOf(r), state.Unavailable, 0
 	for _, s := range splits {
-		switch f := v.PoolViews[v.serving(s.Pool).Index].availability; {
+		switch f := v.availability(s.Pool); {
 		case s.weight == 0 || f < best:
 		case f > best:
 			best, total = f, s.weight
@@ -57,7 +57,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	at := int(random % uint64(total))
 	for _, s := range splits {
-		if v.PoolViews[v.serving(s.Pool).Index].availability != best {
+		if v.availability(s.Pool) != best {
 			continue
 		}
 		at -= s.weight

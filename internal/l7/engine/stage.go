@@ -154,6 +154,7 @@ func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	x := t.NewExchange(nil)
 	defer t.recycle(x)
 	x.View, x.chain, x.RequestComplete = t.Engine.View.Load(), &noChain, true
+	x.poolsFrom = x.View
 	x.Session.Request, x.Session.Start = req, t.Loop.Time()
 	stock.Attach(&x.Session, (*filterView)(x), x.View.trusted)
 	req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)

@@ -39,7 +39,6 @@ type admissionState struct {
 	class       connpool.Class
 	rank        connpool.Rank
 	isRanked    bool
-	hasWaited   bool // the request has waited in the pool's queue, or for a delay, a filter or its body; see backendsOf
 	forRestart  bool // the request waits for an outage to end, not for the limit
 	hasFallback bool // see Internal.HasFallback
 }
@@ -241,7 +240,7 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 	x.Session.Attempt-- // the attempt will start again, so do not count it twice
 	x.setBackend(nil)
 	x.setTimer(waitQueue, longest)
-	a.hasWaited, a.forRestart = true, cause != forRoom
+	a.forRestart = cause != forRoom
 	room := poolRoom{pool: p, thread: t, cause: cause}
 	var maxWait time.Duration
 	if cause == forRoom {
@@ -306,13 +305,8 @@ func (x *Exchange) endAdmissionWait(outcome string) {
 	}
 	x.wait = waitNothing
 	if !x.suspension.deferEvent(deferredEvent{kind: eventAdmitted}) {
-		x.admitted()
+		x.attempt()
 	}
-}
-
-func (x *Exchange) admitted() {
-	x.useState(x.Thread.Engine.View.Load())
-	x.attempt()
 }
 
 // admissionTimer polls for room while any of a thread's requests are waiting for their pools. Polling is needed because

@@ -88,11 +88,11 @@ func (x *Exchange) boundTo(p *Pool) *ClientH1 {
 }
 
 // boundPool returns the pool in the route's split where the client has authenticated, or nil.
-func (x *Exchange) boundPool() *Pool {
+func (x *Exchange) boundPool(v *View, r *Route) *Pool {
 	if len(x.boundConnections()) == 0 {
 		return nil
 	}
-	for _, s := range x.View.splitsOf(x.Route) {
+	for _, s := range v.splitsOf(r) {
 		if s.weight > 0 && x.boundTo(s.Pool) != nil {
 			return s.Pool
 		}

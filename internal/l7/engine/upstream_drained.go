@@ -12,9 +12,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request selects its backend from the view that was current when the request began. That view may be out of date by
-// then, for example after a blocking filter or in a retry. An operator may have drained a backend in the meantime, and
-// be about to stop it. So every request also checks the flag load.drained, which is always current.
+// An operator may drain a backend just after a request has selected it, and be about to stop it.
+// So every request also checks the flag load.drained, which is always current.
 //
 // A request increments load.Active before it reads the flag. So if a request races with a drain, either the request
 // sees the flag or the drain sees the request. Once SetState has returned and load.Active is 0, the backend gets no
@@ -59,17 +58,8 @@ func (x *Exchange) pickUndrained() *Backend {
 			x.load.isFree, x.load.isTrial = choice.IsFree, choice.IsTrial
 			return b
 		}
-		x.useState(x.Thread.Engine.View.Load())
 	}
 	return nil
-}
-
-// useState switches the request to the health state and operator overrides in the given view. It does nothing if the
-// configuration has changed since the request began.
-func (x *Exchange) useState(current *View) {
-	if current != x.View && current.Snapshot == x.View.Snapshot {
-		x.View, x.history.tried = current, x.history.tried[:0]
-	}
 }
 
 // closeBackendRequests ends the attempts at backends that an operator disabled, or whose

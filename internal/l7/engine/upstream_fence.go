@@ -63,7 +63,6 @@ func (en *Engine) storeAndFence(v *View) {
 // in full, because aborting them would not undo their effects.
 func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 	isFenced := func(b *Backend) bool { return b != nil && b.Load.drained.Load() && fenced[b.ID()] != "" }
-	current := t.Engine.View.Load()
 	for i := len(t.Active) - 1; i >= 0; i-- {
 		if i >= len(t.Active) || !isFenced(t.Active[i].Backend) {
 			continue
@@ -71,10 +70,10 @@ func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 		x := t.Active[i]
 		switch reason := fenced[x.Backend.ID()]; {
 		case x.QueueEntry.Queue != nil:
-			x.Reselect(current)
+			x.Reselect()
 		case x.Upstream == nil:
 		case x.wait == waitConnection:
-			x.Reselect(current)
+			x.Reselect()
 		case reason == lb.BackendDown && x.retryElsewhere():
 		case reason == lb.BackendDown || x.tunnel || !x.requestHeadSent || !x.RequestComplete || x.Request().Upgrade != "":
 			x.failAttempt(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
@@ -82,7 +81,7 @@ func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 	}
 	for d := range t.Dials {
 		if b := d.Target(); isFenced(b) {
-			d.Fence(current, fenced[b.ID()])
+			d.Fence(fenced[b.ID()])
 		}
 	}
 }

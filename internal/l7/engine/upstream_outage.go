@@ -88,15 +88,6 @@ func (v *View) endsOutage(p *Pool) bool {
 	return p != nil
 }
 
-// replacement returns v's pool with the same name as p, or nil if there is none or its protocol differs. A request
-// cannot change its protocol.
-func (v *View) replacement(p *Pool) *Pool {
-	if next := v.ByName[p.Name]; next != nil && next.Config.Protocol == p.Config.Protocol {
-		return next
-	}
-	return nil
-}
-
 func (v *View) isReachable(p *Pool) bool {
 	c, isReachable := &v.PoolViews[p.Index], func(b *Backend) bool { return !b.isAvoided() }
 	return slices.ContainsFunc(c.Backends, isReachable) || slices.ContainsFunc(c.spare, isReachable)
@@ -108,36 +99,12 @@ func (x *Exchange) foundNoListener(e *l7.Error) bool {
 	if e.Failure != l7.FailedConnect || e.Source != l7.FromUpstream || e.Reason != lb.ConnectFailed || !x.pickedByBalancer {
 		return false
 	}
-	v, p := x.backendsOf(x.Pool())
+	v, p := x.nextBackends()
 	return x.Route.retry.connect && x.Session.Response == nil && x.canReplayBody() && !v.isReachable(p)
 }
 
-// backendsOf returns the view and the pool from which the request selects a backend. A request that has waited uses the
-// current configuration rather than its own, because the backend may have been removed, or restarted at another address.
-func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
-	if x.admission.hasWaited {
-		v := x.Thread.Engine.View.Load()
-		if next := v.replacement(p); next != nil && v.Snapshot != x.View.Snapshot {
-			return v, v.serving(next)
-		}
-	}
-	return x.View, p
-}
-
-// useLatestBackends follows a wait before the first attempt, during which backends may have failed or been replaced.
-func (x *Exchange) useLatestBackends() {
-	x.admission.hasWaited = true
-	x.useState(x.Thread.Engine.View.Load())
-}
-
-// followsReload reports whether backendsOf selects from a newer configuration. The health in x.View is then out of date.
-func (x *Exchange) followsReload(p *Pool) bool {
-	v, _ := x.backendsOf(p)
-	return v != x.View
-}
-
-// hasLostPool reports whether a reload has removed p while the request was delayed, or waited for p's backends to
-// restart. Whatever now listens at their addresses must not get the request.
+// hasLostPool reports whether a reload has removed p while the request was delayed or queued, and the request could
+// not follow its route. Whatever now listens at the addresses of p's backends must not get the request.
 //
 // Other waits do not count. A request that was only in a blocking filter or still uploading is in progress, and a reload
 // must not fail it.
@@ -158,10 +125,12 @@ func (p *Pool) hasBackendsOf(other *Pool) bool {
 // surviveOutage sends a request whose pool has no backend to the fallback, or lets it wait. It returns false if the request
 // must fail instead.
 func (x *Exchange) surviveOutage() bool {
-	p, t := x.Pool(), x.Thread
+	x.UpdatePool()
+	v, p := x.lastKnown(x.Pool())
+	t := x.Thread
 	x.returnPermit()
 	left := x.outageLeft(p)
-	if next := x.View.ByName[p.Config.Fallback]; next != nil && x.View.Candidates(x.View.serving(next)) > 0 {
+	if next := v.ByName[p.Config.Fallback]; next != nil && v.Candidates(v.serving(next)) > 0 {
 		t.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))
 		x.history.tried = x.history.tried[:0]
 		x.Session.Attempt--

@@ -17,17 +17,18 @@ type Choice struct {
 	IsTrial bool // the request tests whether a slow or suspended backend has recovered
 }
 
-// Pick selects one of the pool's backends and adds it to tried, a list of candidate indices. It returns nil if the pool
-// has no backend. It prefers, in this order:
+// Pick selects one of the pool's backends and adds it to tried. It returns nil if the pool has no backend.
+// It prefers, in this order:
 //   - a sound backend with room (see isSound)
 //   - a sound backend that is full
 //   - a backup
 //   - a backend that is reachable but failing
 //   - a backend that was already tried or is unreachable
-func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, Choice) {
+func (v *View) Pick(t *Thread, p *Pool, client picker, tried *Tried) (*Backend, Choice) {
 	c := &v.PoolViews[p.Index]
 	o := balance.PickOptions{
-		Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection(),
+		Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: tried.positionsIn(c.Backends), Turns: &t.turns,
+		IsConnection: client.IsConnection(),
 	}
 	isOverloaded := p.monitor.IsOverloaded()
 	// Tell the balancer whether requests are queueing inside the backends. Assume that they are if the pool is
@@ -78,28 +79,17 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	}
 	if len(c.spare) > 0 && (isPassed && !b.serves(hasKey) || isExhausted && client.NeedsAnother()) {
 		if k := c.pickSpare(o.Key, *tried); k >= 0 && (k < c.backups || b.isAvoided()) {
-			*tried = append(*tried, len(c.Backends)+k)
+			*tried = append(*tried, c.spare[k])
 			return c.spare[k], Choice{}
 		}
 	}
-	*tried = append(*tried, i)
+	*tried = append(*tried, b)
 	return b, Choice{IsFree: !hasKey, IsTrial: isTrial}
 }
 
 // Candidates returns the number of backends that Pick can return.
 func (v *View) Candidates(p *Pool) int {
 	return len(v.PoolViews[p.Index].Backends) + len(v.PoolViews[p.Index].spare)
-}
-
-// ReplacePick corrects the list of tried backends after a wait in the pool's queue. The last entry is the balancer's
-// original pick, but the queue has sent the client to b. So that entry is replaced with b.
-func (v *View) ReplacePick(tried *[]int, b *Backend) {
-	if !v.containsPool(b.Pool) {
-		return
-	}
-	if i := slices.Index(v.PoolViews[b.Pool.Index].Backends, b); i >= 0 {
-		*tried = append((*tried)[:max(0, len(*tried)-1)], i)
-	}
 }
 
 // isSound reports whether b is reachable and in normal service. A backend that is not sound gets only trial requests
@@ -135,10 +125,10 @@ func (b *Backend) serves(hasKey bool) bool {
 // pickSpare returns the index of an untried spare backend, or -1. It prefers reachable backends, and then backups. Ties
 // are broken by rendezvous hashing, which respects the weights and maps a key to the same backend each time, without
 // needing a table.
-func (c *poolView) pickSpare(key uint64, tried []int) int {
+func (c *poolView) pickSpare(key uint64, tried Tried) int {
 	best, bestRank, bestCost := -1, 0, 0.0
 	for k, b := range c.spare {
-		if slices.Contains(tried, len(c.Backends)+k) {
+		if tried.has(b) {
 			continue
 		}
 		rank, cost := 1, balance.RendezvousCost(key, balance.Hash(b.Address), float64(b.Config.Weight))

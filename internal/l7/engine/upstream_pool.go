@@ -138,7 +138,7 @@ func (p *Pool) add(c *config.Backend, e *Endpoint, l *load) *Backend {
 }
 
 // memberAt returns the backend with the given address, or nil. The index is built lazily, because discovery often
-// replaces large pools and only Pick phases and upgrades need this lookup.
+// replaces large pools and only Pick phases, sticky sessions and upgrades need this lookup.
 func (p *Pool) memberAt(address string) *Backend {
 	p.indexOnce.Do(func() {
 		p.byAddress = make(map[string]*Backend, len(p.Members))

@@ -53,10 +53,10 @@ type poolView struct {
 	algorithm     string
 	usesHash      bool // the balancer picks by a hash of the request
 	availability  state.Availability
-	ignoresHealth bool             // panic mode, because too few backends are up
-	starting      bool             // a slow start is scaling the weights
-	sticky        *stickySessions  // nil if the pool has no sticky sessions
-	sessions      map[*Backend]int // see sessionBackends
+	ignoresHealth bool              // panic mode, because too few backends are up
+	starting      bool              // a slow start is scaling the weights
+	sticky        *stickySessions   // nil if the pool has no sticky sessions
+	sessions      map[*Backend]bool // see sessionBackends
 }
 
 // view builds the pool's view. reweighAfter is the time until a slow start next changes the weights, or 0 if none is in
@@ -153,21 +153,21 @@ func (v *View) servingBackends() map[terms.BackendID]bool {
 // Contains reports whether b gets requests.
 func (c *poolView) Contains(b *Backend) bool { return slices.Contains(c.Backends, b) }
 
-// sessionBackends maps each backend that may continue its sticky sessions to its index in c.Candidates. The index is -1
-// for a backend that gets no new sessions, because it is a backup, ejected or drained.
-func (p *viewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]int {
+// sessionBackends returns the backends that may continue their sticky sessions. Some of them may get no new sessions,
+// because they are backups, ejected or drained.
+func (p *viewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]bool {
 	if p.config.Sticky == nil {
 		return nil
 	}
-	all := make(map[*Backend]int, len(p.members))
+	all := make(map[*Backend]bool, len(p.members))
 	for _, b := range p.members {
 		isEjected := o.ejected[b.ID()] != nil && ejectsForAll(p.config)
 		if !o.State.Health[b.ID()].Fails() && !isEjected && !o.State.Admin[b.ID()].EndsSessions() {
-			all[b] = -1
+			all[b] = true
 		}
 	}
-	for i, b := range c.Backends {
-		all[b] = i
+	for _, b := range c.Backends {
+		all[b] = true
 	}
 	return all
 }

@@ -26,7 +26,7 @@ type waiter interface {
 	CanRiskTrial() bool
 	// Reselect selects another backend from the current view. It is called when the waiter's backend has been taken out
 	// of service.
-	Reselect(current *View)
+	Reselect()
 }
 
 // QueueEntry is a waiter's entry in a queue. Only the waiter's thread uses it.
@@ -314,20 +314,27 @@ func (en *Engine) reselectQueued(v *View, isNewSnapshot bool) {
 	}
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
+			if x, isRequest := p.waiter.(*Exchange); isRequest && x.leaveMovedQueue(v) {
+				return
+			}
 			// After a reload, a waiter in the pool's queue can use the new pool's backends, so it keeps its place.
 			old := p.pool
-			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
+			follows := p.isInPoolQueue() && !old.retired.Load() && old.successor() != old &&
+				len(*old.successor().selected.Load()) > 0
 			if p.backend != nil && !follows && (excluded[p.backend.ID()] || v.hasRemoved(p.backend)) {
-				p.waiter.Reselect(v)
+				p.waiter.Reselect()
 			}
 		})
 	})
 }
 
-// hasRemoved reports whether v still has b's pool, but b is no longer a member of it.
+// hasRemoved reports whether b is no longer a member of its pool, or the whole pool is gone.
 func (v *View) hasRemoved(b *Backend) bool {
 	next := v.replacement(b.Pool)
-	return next != nil && next != b.Pool && next.memberAt(b.Address) == nil && b.Pool.memberAt(b.Address) != nil
+	if next == nil {
+		return b.Pool.retired.Load()
+	}
+	return next != b.Pool && next.memberAt(b.Address) == nil && b.Pool.memberAt(b.Address) != nil
 }
 
 // sweepQueues helps queued requests to discover that a failing backend has recovered. Normally a newly arriving request

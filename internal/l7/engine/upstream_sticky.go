@@ -5,7 +5,6 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/base64"
-	"slices"
 	"strings"
 	"time"
 
@@ -105,62 +104,59 @@ func (s *stickySessions) setCookie(session *l7.Session, b *Backend, inUse func(c
 // Moving a client to another backend loses its session for good. So that happens only after a failed health check, on
 // an operator's command, or when this very request has failed at the backend. Other clients' failures do not count.
 func (x *Exchange) sessionBackend() *Backend {
-	b, at := x.findSession()
+	b := x.findSession()
 	if b == nil {
 		return nil
 	}
 	x.history.hasSession = true
-	if at >= 0 && !slices.Contains(x.history.tried, at) {
-		x.history.tried = append(x.history.tried, at)
+	if !x.history.tried.has(b) {
+		x.history.tried = append(x.history.tried, b)
 	}
 	return b
 }
 
-// findSession returns the backend at which the client's session continues, or nil. The second result is the backend's
-// index among the balancer's candidates, or -1 if the backend takes no new sessions.
-func (x *Exchange) findSession() (b *Backend, at int) {
+// findSession returns the backend at which the client's session continues, or nil.
+func (x *Exchange) findSession() *Backend {
 	p := x.Pool()
 	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
-		return nil, 0
+		return nil
 	}
 	v, p := x.backendsOf(p)
 	c := &v.PoolViews[p.Index]
 	if c.sticky == nil { // a reload has turned sticky sessions off
-		return nil, 0
+		return nil
 	}
-	b = c.sticky.Find(c.sticky.cookie(x.Session.Request))
-	at, continues := c.sessions[b]
-	if !continues || b.Load.drained.Load() {
-		return nil, 0
+	b := c.sticky.Find(c.sticky.cookie(x.Session.Request))
+	if !c.sessions[b] || b.Load.drained.Load() {
+		return nil
 	}
-	return b, at
+	return b
 }
 
 // hasEjectedSession reports whether the client's session continues at an ejected backend. Such a session stays there
 // even when the rest of the pool is down and other requests go to the fallback.
 func (x *Exchange) hasEjectedSession() bool {
-	b, _ := x.findSession()
+	b := x.findSession()
 	return b != nil && b.Load.Stats.WasEjected() && !ejectsForAll(b.Pool.Config)
 }
 
 // sessionPool returns the pool in the route's split where the client has a session, or nil. Pools with weight 0 are
 // skipped, except a canary's stable pool, so that promoting a canary ends no sessions.
-func (x *Exchange) sessionPool(r *Route) *Pool {
+func (x *Exchange) sessionPool(v *View, r *Route) *Pool {
 	if len(r.Splits) < 2 {
 		return nil
 	}
 	var newest *Pool
 	first := maxStickyPools
-	for _, s := range x.View.splitsOf(r) {
-		c := &x.View.PoolViews[s.Pool.Index]
+	for _, s := range v.splitsOf(r) {
+		c := &v.PoolViews[s.Pool.Index]
 		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name
 		if c.sticky == nil || s.weight == 0 && !isStable {
 			continue
 		}
 		at := 0
 		for token := range strings.SplitSeq(c.sticky.cookie(x.Session.Request), ".") {
-			_, continues := c.sessions[c.sticky.Find(token)]
-			if continues && at < first {
+			if c.sessions[c.sticky.Find(token)] && at < first {
 				newest, first = s.Pool, at
 			}
 			at++
@@ -180,13 +176,12 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if b == nil && x.Responder != nil {
 		b = x.Responder.Source()
 	}
-	v := x.View
-	if b != nil && p != nil && b.Pool != p && b.Pool.poolState == p.poolState { // a reload replaced the pool while the request was waiting
-		if current := x.Thread.Engine.View.Load(); current.containsPool(b.Pool) {
-			v, p = current, b.Pool
-		}
+	if b == nil || p == nil || p.Config.Sticky == nil || b.PoolName != p.Name || b.isUnlisted() {
+		return
 	}
-	if b == nil || p == nil || b.Pool != p || p.Config.Sticky == nil || b.isUnlisted() {
+	v, p := x.backendsOf(p)
+	b = p.memberAt(b.Address)
+	if b == nil || p.Config.Sticky == nil { // a reload has changed the pool since the attempt began
 		return
 	}
 	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
@@ -199,7 +194,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 		return
 	}
 	if x.Backend == nil {
-		if own, _ := x.findSession(); own != nil && own != b {
+		if own := x.findSession(); own != nil && own != b {
 			return
 		}
 	}

@@ -20,7 +20,7 @@ type Dial interface {
 	LimitUnacked() // see loop.Conn
 	// Fence is called when the backend may no longer be used; see upstream_fence.go. It aborts an established
 	// connection, and otherwise selects another backend.
-	Fence(current *View, reason lb.Reason)
+	Fence(reason lb.Reason)
 }
 
 // closeDials ends the TCP connections and handed-over tunnels to backends that were just disabled.

@@ -12,7 +12,7 @@ import (
 )
 
 // View is a configuration together with the state of its backends. A request keeps the same configuration from start to
-// end, but Exchange.useState can replace the state.
+// end, but takes its backends from the current view; see upstream_present.go.
 type View struct {
 	*Snapshot
 	PoolViews         []poolView         // indexed by Pool.Index
@@ -64,9 +64,14 @@ func (v *View) serving(p *Pool) *Pool {
 	return best
 }
 
+// availability returns how well p, or else a fallback, can serve p's requests.
+func (v *View) availability(p *Pool) state.Availability {
+	return v.PoolViews[v.serving(p).Index].availability
+}
+
 // FallBack returns the pool that serves p's requests. If that pool is not p, FallBack counts a fallback and empties
 // *tried, the list of backends already tried.
-func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
+func (v *View) FallBack(t *Thread, p *Pool, tried *Tried) *Pool {
 	to := v.serving(p)
 	if to != p {
 		*tried = (*tried)[:0]

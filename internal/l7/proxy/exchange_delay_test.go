@@ -144,7 +144,8 @@ pools: { %[2]s: { protocol: %s, backends: [%q] } }
 				l := startLab(t, o, fmt.Sprintf(document, filters, "app", "http1", old))
 				client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 				l.awaitDelayed(t, 1)
-				l.reload(fmt.Sprintf(document, filters, c.pool, c.protocol, c.backend))
+				// The new filter keeps the request from following its route.
+				l.reload(fmt.Sprintf(document, filters+", request_id", c.pool, c.protocol, c.backend))
 				l.advance(time.Hour - time.Second)
 				l.outlast(time.Second)
 				client.response().want(t, c.status, c.body)

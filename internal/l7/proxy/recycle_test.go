@@ -61,7 +61,7 @@ func TestAClosedHTTP2ConnectionKeepsNoRecycledStream(t *testing.T) {
 func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 	t.Parallel()
 	for name, disturb := range map[string]func(*engine.Exchange){
-		"its backend leaves the pool": func(x *engine.Exchange) { x.Reselect(x.View) },
+		"its backend leaves the pool": func(x *engine.Exchange) { x.Reselect() },
 		"the proxy ends it":           func(x *engine.Exchange) { x.Finish(engine.ErrorFull()) },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -99,11 +99,19 @@ func testRestarts(t *testing.T, keys string) {
 	l.configure(document(app.addr))
 	stays.response().want(t, "200", "order")
 
-	// The pool is removed.
+	// The route moves to another pool.
 	app.server.Close()
 	stays.send(postOrder)
 	awaitQueued(l, 1)
-	l.configure(strings.ReplaceAll(document("127.0.0.1:1"), "app", "green"))
+	app = startRestartable(t)
+	l.configure(strings.ReplaceAll(document(app.addr), "app", "green"))
+	stays.response().want(t, "200", "order")
+
+	// The pool is removed, and the request cannot follow its route, because that is gone too.
+	app.server.Close()
+	stays.send(postOrder)
+	awaitQueued(l, 1)
+	l.configure(routed("match: { path: /other }", "127.0.0.1:1"))
 	stays.response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
 }
 

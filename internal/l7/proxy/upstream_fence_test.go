@@ -40,7 +40,7 @@ func startNamedHTTP(t testing.TB, name string, slow chan bool) string {
 				slow <- true
 				<-slow
 			}
-			c.send("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n" + name)
+			c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(name), name))
 		}
 	}).addr
 }

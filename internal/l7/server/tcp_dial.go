@@ -30,7 +30,7 @@ type tcpDial struct {
 	backend *engine.Backend // the backend being waited for, dialled or used; otherwise nil
 	client  netip.AddrPort
 	user    dialUser
-	tried   []int
+	tried   engine.Tried
 	counted quota.Use // the permit that counts this connection among the node's connections to the backend
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
@@ -140,15 +140,17 @@ func (d *tcpDial) connect() { d.connectOr(connectFailed()) }
 
 // connectOr is like connect, but ends the client's connection with e if no backend is left.
 func (d *tcpDial) connectOr(e *l7.Error) {
-	for len(d.tried) < min(maxDialAttempts, max(1, d.view.Candidates(d.pool))) {
-		d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
+	for len(d.tried) < maxDialAttempts {
+		d.updatePool()
+		if len(d.tried) > 0 && !d.view.HasUntried(d.pool, d.tried) {
+			break
+		}
 		b, choice := d.view.Pick(d.thread, d.pool, d, &d.tried)
 		if b == nil {
 			d.user.Finish(&l7.Error{Reason: lb.NoHealthyBackend})
 			return
 		}
 		if b.IsDrained() {
-			d.useState(d.thread.Engine.View.Load())
 			continue
 		}
 		d.backend = b
@@ -181,7 +183,6 @@ func (d *tcpDial) dial() *l7.Error {
 	if b.IsDrained() { // b was drained after it was selected
 		b.End()
 		d.backend = nil
-		d.useState(d.thread.Engine.View.Load())
 		return connectFailed()
 	}
 	d.dialedAt = d.thread.Loop.Now()
@@ -202,12 +203,11 @@ func (d *tcpDial) dial() *l7.Error {
 // TryBackend tries to dial b for a queued client. TryBackend and Reselect implement the interface that Thread.Enqueue
 // needs.
 func (d *tcpDial) TryBackend(b *engine.Backend) bool {
-	d.useState(d.thread.Engine.View.Load())
 	if !b.ReserveDial(d.thread) {
 		return false
 	}
+	d.tried.Replace(d.backend, b)
 	d.backend = b
-	d.view.ReplacePick(&d.tried, b)
 	d.leaveQueue(engine.OutcomeServed)
 	switch e := d.dial(); {
 	case e == nil:
@@ -224,10 +224,10 @@ func (d *tcpDial) leaveQueue(outcome string) {
 	d.thread.Loop.Stop(&d.timer)
 }
 
-func (d *tcpDial) Reselect(current *engine.View) {
+func (d *tcpDial) Reselect() {
+	d.tried.Undo(d.backend)
 	d.leaveQueue("gone")
 	d.backend = nil
-	d.useState(current)
 	d.connect()
 }
 
@@ -260,12 +260,13 @@ func (d *tcpDial) releaseBackend() {
 	d.backend = nil
 }
 
-// useState makes d use the latest version of its pool. If a reload has removed the pool, d keeps the old version.
-// Switching is safe because a TCP client has no route that depends on the old configuration.
-func (d *tcpDial) useState(current *engine.View) {
-	if pool := current.ByName[d.pool.Name]; current != d.view && pool != nil {
-		d.view, d.pool, d.tried = current, pool, d.tried[:0]
+// updatePool makes d use the latest version of its pool, or that pool's fallback. If a reload has removed the pool, d
+// keeps the old version.
+func (d *tcpDial) updatePool() {
+	if now := d.thread.Engine.View.Load(); now != d.view && now.ByName[d.pool.Name] != nil {
+		d.view, d.pool = now, now.ByName[d.pool.Name]
 	}
+	d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
 }
 
 // Target implements engine.Dial, as do the methods below.
@@ -277,15 +278,14 @@ func (d *tcpDial) LimitUnacked() { d.user.LimitUnacked() }
 
 func (d *tcpDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
 
-func (d *tcpDial) Fence(current *engine.View, reason lb.Reason) {
+func (d *tcpDial) Fence(reason lb.Reason) {
 	switch {
 	case d.isQueued():
-		d.Reselect(current)
+		d.Reselect()
 	case !d.connected:
 		d.thread.Loop.Stop(&d.timer)
 		d.user.CancelDial()
 		d.releaseBackend()
-		d.useState(current)
 		d.connect()
 	default:
 		d.Abort(reason)

@@ -1,0 +1,141 @@
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// startHeldFailure starts a backend that holds each request until release is closed, and then drops the connection.
+func startHeldFailure(t *testing.T, asked chan<- bool, release <-chan bool) string {
+	return startBackend(t, func(_ http.ResponseWriter, r *http.Request) {
+		asked <- true
+		select {
+		case <-release:
+		case <-r.Context().Done():
+		}
+		panic(http.ErrAbortHandler)
+	})
+}
+
+func TestARetryGoesToAnUntriedBackendOfThePresentPool(t *testing.T) {
+	t.Parallel()
+	added := startNamedHTTP(t, "added", nil)
+	for name, next := range map[string]func(old string) string{
+		"replaced":     func(string) string { return pool(added) },
+		"added before": func(old string) string { return pool(added, old) },
+		"added after":  func(old string) string { return pool(old, added) },
+		"new pool":     func(string) string { return strings.ReplaceAll(pool(added), "app", "next") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			asked, release := make(chan bool, 10), make(chan bool)
+			old := startHeldFailure(t, asked, release)
+			l := startLab(t, labOptions{}, pool(old))
+			c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+			<-asked
+			l.reload(next(old))
+			close(release)
+			c.response().want(t, "200", "added")
+			if len(asked) > 0 {
+				t.Error("the old backend was tried again")
+			}
+		})
+	}
+}
+
+// blueGreen has the addresses of the pools blue and green, whose backends respond with these names.
+type blueGreen struct{ blue, green string }
+
+func startBlueGreen(t *testing.T) blueGreen {
+	return blueGreen{startNamedHTTP(t, "blue", nil), startNamedHTTP(t, "green", nil)}
+}
+
+func (b blueGreen) document(listenerKeys, routes, poolKeys string) string {
+	return fmt.Sprintf(`
+listeners: { web: { %s bind: "127.0.0.1:1" } }
+routes: [%s]
+pools: { blue: { %s backends: [%q] }, green: { %[3]s backends: [%[5]q] } }
+`, listenerKeys, routes, poolKeys, b.blue, b.green)
+}
+
+// beginUpload returns once the proxy waits for the two bytes of a request's body.
+func (l *lab) beginUpload() *peer {
+	c := l.dial().send("POST /admin HTTP/1.1\r\nHost: a\r\nX-User: me\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n")
+	c.head()
+	return c
+}
+
+func TestAnUnsentRequestFollowsItsRouteUnlessItWouldSkipAGuard(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	o := labOptions{stock: true, filters: map[string]l7.Filter{
+		"choose": {Request: func(s *l7.Session) (*l7.Response, error) { s.Pool = s.PoolNamed("blue"); return nil, nil }},
+		"edit":   {Request: func(s *l7.Session) (*l7.Response, error) { s.Request.Target = "/"; return nil, nil }},
+		"user":   {Identity: []string{"x-user"}},
+	}}
+	const admin = "{ match: { path: /admin }, respond: { status: 403 } }, "
+	for _, c := range []struct{ name, filters, listener, routes, want string }{
+		{"moved", "", "", "{ pool: green }", "green"},
+		{"same filters", "request_id", "", "{ filters: [request_id], pool: green }", "green"},
+		{"weight 0", "", "", "{ split: { blue: 0, green: 1 } }", "green"},
+		{"unrelated route", "", "", "{ match: { path: /x }, pool: blue }, { pool: green }", "green"},
+		{"still in the split", "", "", "{ split: { blue: 1, green: 99 } }", "blue"},
+		{"new filter", "", "", "{ filters: [request_id], pool: green }", "blue"},
+		{"new settings", "request_id", "", "{ filters: [request_id: { header: X-Id }], pool: green }", "blue"},
+		{"new condition", "{ request_id: {}, when: { path: /x } }", "", "{ filters: [request_id], pool: green }", "blue"},
+		{"listener's filter", "", "filters: [request_id],", "{ pool: green }", "blue"},
+		{"new match", "", "", "{ match: { host: a }, pool: green }", "blue"},
+		{"route in front", "", "", admin + "{ pool: green }", "blue"},
+		{"route in front of an edit", "edit", "", admin + "{ filters: [edit], pool: green }", "blue"},
+		{"newly trusted field", "", "", "{ match: { path: /x }, filters: [user], pool: green }, { pool: green }", "blue"},
+		{"filter's choice", "choose", "", "{ filters: [choose], pool: green }", "blue"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			l := startLab(t, o, b.document("", "{ filters: ["+c.filters+"], pool: blue }", "buffer: true,"))
+			client := l.beginUpload()
+			l.reload(b.document(c.listener, c.routes, "buffer: true,"))
+			client.send("ab").response().want(t, "200", c.want)
+		})
+	}
+}
+
+func TestAnUnsentRequestLeavesADrainedPoolOfItsSplit(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	l := startLab(t, labOptions{}, b.document("", "{ split: { blue: 1, green: 1 } }", "buffer: true,"))
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "green", Address: b.green}: {Drain: true}}})
+	client := l.beginUpload()
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "blue", Address: b.blue}: {Drain: true}}})
+	client.send("ab").response().want(t, "200", "green")
+}
+
+func TestAQueuedRequestFollowsItsRouteAtOnce(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	const limit = "connections: { requests: 1, wait: 5m },"
+	l := startLab(t, labOptions{}, b.document("", "{ pool: blue }", limit))
+	l.openTunnel()
+	client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.await(func() bool { return l.queued() == 1 })
+	l.reload(b.document("", "{ pool: green }", limit))
+	client.response().want(t, "200", "green")
+}
+
+func TestARequestThatWaitedForAFailedFetchFollowsItsRoute(t *testing.T) {
+	t.Parallel()
+	asked, release := make(chan bool, 10), make(chan bool)
+	b := blueGreen{startHeldFailure(t, asked, release), startNamedHTTP(t, "green", nil)}
+	l := startLab(t, labOptions{stock: true}, b.document("", "{ filters: [cache], pool: blue }", ""))
+	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-asked
+	client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.waiting(3) // the two clients and the fetch
+	l.reload(b.document("", "{ filters: [cache], pool: green }", ""))
+	close(release)
+	client.response().want(t, "200", "green")
+}
