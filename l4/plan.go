@@ -27,7 +27,7 @@ var limits = []struct {
 	{"sources", bpf.Sources / 2, func(s steering.Steering) int { return len(s.Sources) }},
 	{"listed networks", bpf.MaxListed, func(s steering.Steering) int { return len(s.Listed) }},
 	{"services", bpf.Services/2 - 1, func(s steering.Steering) int { return len(s.Services) }},
-	{"backends of services", bpf.Backends/2 - 1, backendsOf},
+	{"backends of services", steering.MaxServiceBackends, backendsOf},
 	{"tags", 2, func(s steering.Steering) int { return len(s.Tags) }},
 }
 

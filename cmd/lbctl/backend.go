@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -189,15 +190,60 @@ func (c *ctl) overrideWeight(cmd *cobra.Command, id, text, node string, a api.Ch
 
 func (c *ctl) backendRemove() *cobra.Command {
 	var a api.ChangeOptions
+	var wait bool
+	var limit time.Duration
 	cmd := &cobra.Command{
 		Use: "remove POOL/ADDRESS", Short: "Remove a backend from the configuration", Args: cobra.ExactArgs(1),
 		ValidArgsFunction: c.completeBackend,
+		Long: `Remove a backend from the configuration. It gets nothing new, and "lbctl backend list"
+shows it as removed until its requests have ended.
+
+With --wait, the backend is drained first, so you can stop it as soon as the command
+has succeeded.`,
 	}
+	cmd.Flags().BoolVar(&wait, "wait", false, "drain the backend first, and wait until it is empty; exit with code 4 after --timeout")
+	cmd.Flags().DurationVar(&limit, "timeout", drainWait, "timeout for --wait")
 	confirmFlags(cmd, &a)
+	cmd.MarkFlagsMutuallyExclusive("wait", "confirm") // a revert would bring the backend back drained
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.edit(cmd, api.BackendEdit{Action: "remove"}, args[0], a)
+		drains := wait && !a.DryRun
+		if drains {
+			if err := c.drainForRemoval(cmd, args[0], a, limit); err != nil {
+				return err
+			}
+		}
+		err := c.edit(cmd, api.BackendEdit{Action: "remove"}, args[0], a)
+		if err != nil && drains {
+			fmt.Fprintf(c.errs, "warning: %s stays drained; `lbctl backend undrain %[1]s` puts it back into service\n", args[0])
+		}
+		return err
 	}
 	return cmd
+}
+
+// drainForRemoval drains a backend and waits until it is empty. It first tries the removal as a dry run, so that it does
+// not drain a backend that cannot be removed.
+func (c *ctl) drainForRemoval(cmd *cobra.Command, name string, a api.ChangeOptions, limit time.Duration) error {
+	id, err := backendID(name)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := withTimeout(cmd)
+	defer cancel()
+	a.DryRun = true
+	if _, err := c.client().EditBackend(ctx, api.BackendEdit{Action: "remove", ID: id}, a); err != nil {
+		return err
+	}
+	d := c.drainableBackend(new(""))
+	_, _, err = d.send(ctx, name, true, api.ChangeOptions{Force: a.Force})
+	if err != nil && !isLate(err) {
+		return err
+	}
+	if err := c.awaitDrained(cmd, d, id.String(), err == nil, limit); err != nil {
+		return err
+	}
+	fmt.Fprintln(c.errs, name, d.result(d.empty))
+	return nil
 }
 
 func (c *ctl) edit(cmd *cobra.Command, e api.BackendEdit, id string, a api.ChangeOptions) error {

@@ -21,8 +21,8 @@ are back.
 
 Sticky sessions continue for the pool's sticky.drain_timeout, then their clients move to
 other backends. After that, requests in progress can finish until drain.timeout; any that
-remain are aborted. The drain survives restarts and reloads, and ends when the backend
-is removed.
+remain are aborted, and --wait says how many. The drain survives restarts and reloads,
+and ends when the backend is removed and empty.
 
 To drain the last usable backend of a pool, you need --force. You do not need it if
 the traffic can go to the pool's fallback, or to another pool in the route's split.`
@@ -32,24 +32,32 @@ const nodeFlagHelp = "limit the change to the node with this `name`"
 // backendDrain returns the command "drain" or "undrain".
 func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Command {
 	var node string
+	cmd := command(c.drainableBackend(&node))
+	c.nodeFlag(cmd, &node, nodeFlagHelp)
+	return cmd
+}
+
+// drainableBackend describes the drain of a backend. node points to the value of --node.
+func (c *ctl) drainableBackend(node *string) drainable {
 	var unreachable []string // nodes that were unreachable at the last progress check
-	cmd := command(drainable{
+	var aborted int
+	return drainable{
 		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend, forcible: true,
 		drain: "Stop new requests to a backend; those in progress can finish", long: backendDrainHelp,
 		undrain: "Put a drained or disabled backend back into service", empty: "is empty", undrained: "gets new requests",
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
 		qualify: func(predicate string) string {
 			if len(unreachable) > 0 {
-				return "has no requests from the reachable nodes; it may have some from " + words.SomeOf(unreachable)
+				return "has no requests from the reachable nodes; it may have some from " + words.SomeOf(unreachable) + abortedText(aborted)
 			}
-			return predicate + onNode(node)
+			return predicate + onNode(*node) + abortedText(aborted)
 		},
 		send: func(ctx context.Context, id string, drain bool, a api.ChangeOptions) (any, string, error) {
 			backend, err := backendID(id)
 			if err != nil {
 				return nil, "", err
 			}
-			o := api.BackendOverride{ID: backend, Drain: &drain, Node: node}
+			o := api.BackendOverride{ID: backend, Drain: &drain, Node: *node}
 			if !drain {
 				o.Disable = &drain
 			}
@@ -61,12 +69,28 @@ func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Comman
 				return "", false, err
 			}
 			var left string
-			left, unreachable, err = drainLeft(id, node, all)
+			left, unreachable, err = drainLeft(id, *node, all)
+			aborted = max(aborted, abortedOn(*node, all))
 			return left, left == "", err
 		},
-	})
-	c.nodeFlag(cmd, &node, nodeFlagHelp)
-	return cmd
+	}
+}
+
+// abortedOn returns how many requests a drain has aborted on one node, or on all nodes if `only` is empty.
+func abortedOn(only string, all []api.DrainProgress) (n int) {
+	for _, p := range all {
+		if (only == "" || p.Node == only) && (p.State == api.DrainBusy || p.State == api.DrainEmpty) {
+			n += p.Aborted
+		}
+	}
+	return n
+}
+
+func abortedText(n int) string {
+	if n == 0 {
+		return ""
+	}
+	return "; the drain aborted " + words.Plural(n, "request")
 }
 
 // drainLeft describes what a drain is still waiting for, or returns "" if the drain is over. It covers all nodes,

@@ -14,6 +14,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
+// drainWait is the default of --timeout for a drain.
+const drainWait = 2 * time.Minute
+
 // drainable describes the "drain" and "undrain" commands for one kind of object: node, listener, worker or backend.
 type drainable struct {
 	noun     string
@@ -67,7 +70,7 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 	cmd.Long = d.long
 	until := cmp.Or(d.until, "the "+d.noun+" "+d.empty)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until "+until+"; exit with code 4 after --timeout")
-	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "timeout for --wait")
+	cmd.Flags().DurationVar(&limit, "timeout", drainWait, "timeout for --wait")
 	ifMatchFlag(cmd, &a)
 	if d.forcible {
 		forceFlag(cmd, &a)

@@ -173,7 +173,7 @@ type Backend struct {
 	Address string `json:"address"`
 	// Primary marks the one backend that gets all of the pool's traffic, for as long as it passes its health check.
 	Primary bool `json:"primary,omitempty"`
-	// up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled
+	// up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled | removed (but not yet empty)
 	State      string `json:"state"`
 	Health     string `json:"health"`
 	Weight     int    `json:"weight"`     // current weight

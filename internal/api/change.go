@@ -174,6 +174,8 @@ type DrainProgress struct {
 	// Uncounted is set if the backend may still have connections through an L4 service without NAT. Nodes do not count
 	// such connections, so they are missing from Active.
 	Uncounted bool `json:"uncounted,omitempty"`
+	// Aborted counts the requests, tunnels and flows that the drain has ended by force.
+	Aborted int `json:"aborted,omitempty"`
 }
 
 // The values of DrainProgress.State.

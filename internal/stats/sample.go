@@ -64,6 +64,9 @@ type BackendLoad struct {
 
 	Reasons map[lb.Reason]uint64 `json:"reasons,omitempty"` // failures by reason; must not be modified
 	Waiting int                  `json:"waiting,omitempty"` // queued requests that have selected this backend
+	// Aborted counts the requests and connections that an override has ended since the backend's last drain began.
+	Aborted  int `json:"aborted,omitempty"`
+	NATFlows int `json:"-"` // the part of Active that the fast path forwards
 	// Slowness is how many times slower than expected the backend responds, or 0 if it is not slow. The balancer
 	// compares the backend with its own past and with the majority of its pool.
 	Slowness int `json:"slowness,omitempty"`
@@ -82,6 +85,7 @@ type BackendLoad struct {
 func (l *BackendLoad) Add(o BackendLoad) {
 	l.Active, l.Connections, l.Requests, l.Failures = l.Active+o.Active, l.Connections+o.Connections, l.Requests+
 		o.Requests, l.Failures+o.Failures
+	l.Aborted, l.NATFlows = l.Aborted+o.Aborted, l.NATFlows+o.NATFlows
 	l.Connected, l.Unconnected = l.Connected+o.Connected, l.Unconnected+o.Unconnected
 	l.Latency, l.Waiting, l.Slowness = l.Latency.Add(o.Latency), l.Waiting+o.Waiting, max(l.Slowness, o.Slowness)
 	if o.Ejected != nil && (l.Ejected == nil || o.Ejected.Until.After(l.Ejected.Until)) {

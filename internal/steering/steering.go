@@ -245,6 +245,10 @@ type SteeredService struct {
 // IsNAT reports whether nodes translate the flows of the service, and get its replies.
 func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 
+// MaxServiceBackends is how many backends all services may have together. It is below half of bpf.Backends, because the
+// fast path holds both the old and the new backends during a change.
+const MaxServiceBackends = 8191
+
 // SteeredBackend is a backend of a SteeredService.
 type SteeredBackend struct {
 	ID         terms.BackendID

@@ -48,6 +48,23 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 	return all
 }
 
+// withRemoved adds the backends that have left the configuration, but still have requests or flows.
+func withRemoved(all []admin.Backend, s stats.Stats) []admin.Backend {
+	loads, configured := loadsOf(s), len(all)
+	for _, b := range all {
+		delete(loads, terms.BackendID{Pool: b.Pool, Address: b.Address})
+	}
+	for id, l := range loads {
+		if l.Active > 0 {
+			b := backendOf(new(config.Backend), id, terms.Unknown, state.Admin{}, l, api.HealthReport{})
+			b.State = "removed"
+			all = append(all, b)
+		}
+	}
+	slices.SortFunc(all[configured:], func(a, b admin.Backend) int { return cmp.Compare(a.ID, b.ID) })
+	return all
+}
+
 // markLastResort marks ejected backends that still get requests, because their pool has no
 // other usable backend.
 func markLastResort(all []admin.Backend) {

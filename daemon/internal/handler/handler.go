@@ -110,7 +110,8 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 }
 
 func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
-	return backendsOf(c.parts.Node.Snapshot(), c.parts.Node.Stats(), c.parts.Node.Reports()), nil
+	loads := c.parts.Node.Stats()
+	return withRemoved(backendsOf(c.parts.Node.Snapshot(), loads, c.parts.Node.Reports()), loads), nil
 }
 
 func (c adminHandler) Samples() []stats.Sample {

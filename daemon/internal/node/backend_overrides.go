@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
@@ -28,7 +29,7 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	if err := checkMatch(a, now.Generation); err != nil {
 		return err
 	}
-	if !configures(now.Config, o.ID) && !n.backends.State().Has(o.ID) {
+	if !configures(now.Config, o.ID) && !n.backends.State().Has(o.ID) && !n.emptiesRemoved(o) {
 		return noBackend(o.ID)
 	}
 	if err := n.checkOverriddenByName(now.Config, o.ID, o.ClearWeight || o.Drain != nil && !*o.Drain); err != nil {
@@ -59,7 +60,11 @@ func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a
 	if a.DryRun {
 		return none, nil
 	}
-	receipt, err := n.backends.Command(o, a.By)
+	command := n.backends.Command
+	if n.emptiesRemoved(o) {
+		command = n.backends.CommandRemoved
+	}
+	receipt, err := command(o, a.By)
 	if err == nil || errors.Is(err, datadir.ErrHanging) {
 		n.event(overrideEvent(o, a.By))
 	}
@@ -141,16 +146,17 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 	return nil
 }
 
-// BackendDrain returns the progress of a backend's drain on every node. The list is empty if the backend was removed.
+// BackendDrain returns the progress of a backend's drain on every node.
 func (n *Node) BackendDrain(ctx context.Context, id terms.BackendID) ([]api.DrainProgress, error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return nil, err
 	}
-	if !configures(n.Snapshot().Config, id) && !n.backends.State().Has(id) {
-		return []api.DrainProgress{}, nil
-	}
 	all, uncounted := n.backends.Progress(ctx, id), hasUncountedFlows(n.Snapshot().Config, id)
+	isGone := !configures(n.Snapshot().Config, id) && !n.backends.State().Has(id)
 	for i := range all {
+		if isGone && all[i].State == api.DrainNone { // the drain of a removed backend ends when the backend is empty
+			all[i].State = api.DrainEmpty
+		}
 		all[i].Uncounted = uncounted && all[i].State == api.DrainBusy
 	}
 	return all, nil
@@ -169,16 +175,17 @@ func (n *Node) followBackendOverrides() {
 }
 
 // countDrained implements override.Options.Count.
-func (n *Node) countDrained(ctx context.Context) (map[terms.BackendID]int, error) {
+func (n *Node) countDrained(ctx context.Context) (none override.Counts, _ error) {
 	if err := n.Turn(); err != nil {
-		return nil, err
+		return none, err
 	}
 	now := n.Snapshot()
 	overrides := now.State.Admin
-	if err := n.awaitOverrides(ctx); err != nil || len(overrides) == 0 {
-		return nil, err
+	if err := n.awaitOverrides(ctx); err != nil || len(overrides) == 0 && n.removals.recent.isEmpty() {
+		return none, err
 	}
-	busy := map[terms.BackendID]int{}
+	busy, aborted := map[terms.BackendID]int{}, map[terms.BackendID]int{}
+	maps.Copy(aborted, now.abortedFlows)
 	for id, a := range overrides {
 		forwards := a.Drain && !a.Cut && !a.Since.IsZero() && hasUncountedFlows(now.Config, id)
 		if (a.KeepSessions || forwards) && !a.Disable {
@@ -189,11 +196,17 @@ func (n *Node) countDrained(ctx context.Context) (map[terms.BackendID]int, error
 		if a := overrides[b.ID]; b.Active > 0 && (a.Drain || a.Disable) {
 			busy[b.ID] += b.Active
 		}
+		if b.Aborted > 0 {
+			aborted[b.ID] += b.Aborted
+		}
 	}
 	for id, name := range namedBackends(now.Config) {
 		if active, isBusy := busy[id]; isBusy {
 			busy[name] += active
 		}
+		if aborted[id] > 0 {
+			aborted[name] += aborted[id]
+		}
 	}
-	return busy, nil
+	return override.Counts{Busy: busy, Aborted: aborted}, nil
 }

@@ -269,7 +269,7 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 		return then, api.ChangeResult{}, err
 	}
 	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun,
-		Changes: append(lc.differences(now, then), fileDifferences(now, then)...),
+		Changes: append(differences(now, then), fileDifferences(now, then)...),
 		Trial:   now.shownTrial()}
 	if e.entire || e.action == diffAction {
 		done.Upgrade = lc.upgradeKeys(then.listed)

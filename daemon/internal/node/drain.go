@@ -23,6 +23,7 @@ type drain struct {
 
 	keepsSessions bool          // the backend still gets the requests of its sticky sessions
 	sessionTime   time.Duration // how long sessions are kept; drain.timeout starts afterwards
+	flows         int           // the backend's NAT flows at the last count before the deadline
 }
 
 func (d *drain) state() *drain     { return d }

@@ -25,12 +25,12 @@ func (n *Node) tickBackendDrains() bool {
 	return changed
 }
 
-// updateBackendDrains starts and ends drains of configured backends according to the overrides, and reports whether any
+// updateBackendDrains starts and ends drains of known backends according to the overrides, and reports whether any
 // drain ended.
 func (n *Node) updateBackendDrains() bool {
 	starts := map[terms.BackendID]time.Time{}
 	for id, a := range n.overrides.Backends {
-		if a.Drain && (n.backendDrains[id] != nil || configures(n.running.config, id)) {
+		if a.Drain && (n.backendDrains[id] != nil || configures(n.running.config, id) || n.removals.recent.has(id)) {
 			starts[id] = a.Since
 		}
 	}
@@ -43,7 +43,7 @@ func (n *Node) updateBackendDrains() bool {
 
 // sessionTime returns how long a draining backend keeps getting the requests of its sticky sessions.
 func sessionTime(c *config.Config, id terms.BackendID) time.Duration {
-	if p := c.Pool(id.Pool); p != nil && p.Sticky != nil {
+	if p := c.Pool(id.Pool); p != nil && p.Sticky != nil && configures(c, id) {
 		return p.Sticky.DrainTimeout
 	}
 	return 0
@@ -81,16 +81,31 @@ func configures(c *config.Config, id terms.BackendID) bool {
 }
 
 func (n *Node) countBackendRequests(drains map[terms.BackendID]*drain, s stats.Stats) {
-	left := map[terms.BackendID]int{}
+	left, flows := map[terms.BackendID]int{}, map[terms.BackendID]int{}
 	for _, b := range s.Backends {
 		left[b.ID] += b.Active
+		flows[b.ID] += b.NATFlows
 	}
 	for id, d := range drains {
+		if !d.overdue {
+			d.flows = flows[id]
+		}
 		// Skip a drain that was ended while we were counting, and a backend that still serves its sticky sessions.
 		if n.backendDrains[id] == d && !d.keepsSessions {
 			n.setEmpty(d, left[id] == 0 && (d.overdue || !hasUncountedFlows(n.running.config, id)))
 		}
 	}
+}
+
+// abortedFlows returns how many NAT flows each overdue drain had at its last count before the deadline.
+func (n *Node) abortedFlows() map[terms.BackendID]int {
+	all := map[terms.BackendID]int{}
+	for id, d := range n.backendDrains {
+		if d.overdue && d.flows > 0 {
+			all[id] = d.flows
+		}
+	}
+	return all
 }
 
 // hasUncountedFlows reports whether a backend belongs to an L4 service whose backends reply directly to clients. Nodes

@@ -14,7 +14,6 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
-	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -73,7 +72,6 @@ type Lifecycle struct {
 // host is what a Lifecycle needs from its node.
 type host interface {
 	Snapshot() *Snapshot
-	Stats() stats.Stats
 	AwaitServing(context.Context) error
 	Wake()
 	event(terms.Event)

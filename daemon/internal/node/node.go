@@ -129,6 +129,7 @@ type Node struct {
 	banned         banView
 	nodeDrain      nodeDrain
 	listenerDrains map[string]*listenerDrain
+	removals       removals
 	backendDrains  map[terms.BackendID]*drain
 	counting       bool // countDrains is in progress
 	sharing        sharing
@@ -407,6 +408,7 @@ func (n *Node) tick() bool {
 	changed = n.tickNodeDrain() || changed
 	changed = n.tickListenerDrains() || changed
 	changed = n.tickBackendDrains() || changed
+	changed = n.endLeavingFlows() || changed
 	n.tickDisk()
 	changed = n.config.tick() || changed
 	changed = n.tickLinks() || changed

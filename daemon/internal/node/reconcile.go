@@ -40,7 +40,9 @@ func (n *Node) reconcile() {
 
 // observeAll brings overrides, bans, checks and primaries up to date, and returns the input of plan.Derive.
 func (n *Node) observeAll() plan.Observed {
+	n.followRemovals()
 	n.followBackendOverrides()
+	n.endLeavingFlows()
 	n.followBans()
 	n.updateTargets()
 	f := n.observe()
@@ -83,6 +85,7 @@ func (n *Node) observe() plan.Observed {
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue),
 		OverdueBackends:  drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends:  drainsThat(n.backendDrains, (*drain).hasSessions),
+		LeavingBackends:  n.removals.leaving(),
 		Sockets:          n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),
 		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active, Listed: n.running.blocked.List,
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Snapshot is the state of a node at one moment. It is immutable.
@@ -66,6 +67,8 @@ type Snapshot struct {
 
 	Problems []api.Problem // problems that an operator can fix, except backend problems
 	Notes    []string      // chosen modes, and limitations of this host
+
+	abortedFlows map[terms.BackendID]int // see Node.abortedFlows
 }
 
 // DrainStatus is the state of this node's drain.
@@ -93,7 +96,7 @@ func (n *Node) publish(d plan.Desired) {
 		EmptyListeners:  drainsThat(n.listenerDrains, (*listenerDrain).isEmpty),
 		ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
 		VIPs:            d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
-		Readiness: n.observed.readiness, Servable: d.Servable,
+		Readiness: n.observed.readiness, Servable: d.Servable, abortedFlows: n.abortedFlows(),
 	}
 	s.SharedGeneration = cmp.Or(n.running.revision.Generation, n.running.revision.Inherited)
 	if s.Serving {

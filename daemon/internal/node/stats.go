@@ -84,6 +84,7 @@ func withNATFlows(s stats.Stats, flows map[terms.BackendID]int) stats.Stats {
 		}
 		s.Backends[i].Active += n
 		s.Backends[i].Connections += n
+		s.Backends[i].NATFlows += n
 		s.Connections += n
 		s.NATFlows += n
 	}

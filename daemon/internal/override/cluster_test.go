@@ -81,7 +81,7 @@ func (n *node) start() {
 	var warning string
 	n.Controller, warning = New(Options{
 		Node: n.name, Cluster: n, DataDir: n.store, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return n.now },
-		Count: func(context.Context) (map[terms.BackendID]int, error) { return n.busy, nil }, Event: func(terms.Event) {}, Changed: func() {},
+		Count: func(context.Context) (Counts, error) { return Counts{Busy: n.busy}, nil }, Event: func(terms.Event) {}, Changed: func() {},
 	})
 	if warning != "" {
 		n.cluster.t.Fatalf("%s", warning)
@@ -257,7 +257,7 @@ func TestProgressAddsUpTheNodesThatHaveConfirmed(t *testing.T) {
 	c, a, b, z := three(t)
 	check := func(want string) {
 		t.Helper()
-		if got := strings.ReplaceAll(fmt.Sprint(a.Progress(t.Context(), first)), " false", ""); got != want {
+		if got := strings.ReplaceAll(fmt.Sprint(a.Progress(t.Context(), first)), " false 0", ""); got != want {
 			t.Fatalf("the progress is %s, want %s", got, want)
 		}
 	}
@@ -375,5 +375,27 @@ func TestABackendIsDrainedWhileTheDiskHangs(t *testing.T) {
 	n.start()
 	if !n.State().Backends[first].Drain {
 		t.Error("the drain was not saved after the disk had returned")
+	}
+}
+
+func TestTheDrainOfARemovedBackendLastsUntilItIsEmptyOnAllNodes(t *testing.T) {
+	for _, drainsFirst := range []bool{true, false} {
+		c, a, b, _ := three(t)
+		b.busy = map[terms.BackendID]int{first: 1}
+		if drainsFirst {
+			a.drain(first, true)
+		}
+		c.settle()
+		for _, n := range c.nodes {
+			n.configure(listing())
+		}
+		if !drainsFirst {
+			if _, err := a.CommandRemoved(api.BackendOverride{ID: first, Drain: new(true)}, "ann"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c.drainedOn("abz")
+		b.busy = nil
+		c.drainedOn("")
 	}
 }

@@ -49,15 +49,23 @@ type Options struct {
 	Log     *slog.Logger
 	Now     func() time.Time
 
-	// Count returns the number of requests in progress on each drained or disabled backend. Idle backends are omitted.
-	// But a backend that may still have sticky sessions or uncounted flows is listed, even with 0 requests.
+	// Count counts the requests of drained and disabled backends.
 	//
 	// Before counting, the function waits until the workers and the fast path have applied the latest overrides. It
 	// must set its own timeout for that wait.
-	Count func(context.Context) (map[terms.BackendID]int, error)
+	Count func(context.Context) (Counts, error)
 	// Event is called when an override changes, except for changes made by a command on this node. It must not block.
 	Event   func(terms.Event)
 	Changed func() // called after State changes; must not block
+}
+
+// Counts is the result of Options.Count.
+type Counts struct {
+	// Busy has the requests in progress. It omits idle backends, but lists one that may still have sticky sessions or
+	// uncounted flows, even with 0 requests.
+	Busy map[terms.BackendID]int
+	// Aborted has the requests that each backend's last drain has aborted, if there were any.
+	Aborted map[terms.BackendID]int
 }
 
 // Controller holds a node's backend overrides, saves them to disk, and exchanges them with the cluster.
@@ -65,8 +73,9 @@ type Controller struct {
 	opts     Options
 	writer   string
 	current  atomic.Pointer[State]
-	received chan struct{} // wakes Run
-	changed  chan struct{} // wakes runReport
+	reported atomic.Pointer[report] // this node's last report
+	received chan struct{}          // wakes Run
+	changed  chan struct{}          // wakes runReport
 
 	saving sync.Mutex // serialises commands and writes, and guards saved; lock it before mu
 	saved  *replica   // what the file contains; nil if it must be rewritten
@@ -102,6 +111,7 @@ func New(o Options) (c *Controller, warning string) {
 		c.saved = new(r)
 	}
 	backends := r.inForce(o.Node, o.Now(), true)
+	c.reported.Store(new(report))
 	c.current.Store(&State{Backends: backends, replica: r})
 	return c, warning
 }
@@ -116,6 +126,14 @@ type Receipt struct{ dot dot }
 // datadir.ErrHanging: the change is then in force, and is saved when the disk responds again.
 func (c *Controller) Command(o api.BackendOverride, by string) (Receipt, error) {
 	return c.execute(func(t table) (table, dot) { return t.commanded(o, c.writer, c.origin(by)) })
+}
+
+// CommandRemoved is like Command, for a backend that has been removed but may still have requests. The override ends as
+// if it had been set before the removal: when the backend is empty on all nodes, or when it is added again.
+func (c *Controller) CommandRemoved(o api.BackendOverride, by string) (Receipt, error) {
+	receipt, err := c.Command(o, by)
+	c.update(c.opts.Now(), func(r *replica) { r.removeAgain(o.ID) })
+	return receipt, err
 }
 
 // Restore replaces all overrides with those from a backup. In other respects, Restore behaves like Command.
@@ -301,7 +319,7 @@ func (c *Controller) runReport(ctx context.Context) {
 		if err != nil {
 			again = time.After(saveAgain)
 		}
-		if c.opts.Cluster != nil && !c.publishReport(ctx, s) {
+		if (c.opts.Cluster != nil || s.replica.hasEnding()) && !c.publishReport(ctx, s) {
 			again = time.After(countAgain)
 		}
 		select {

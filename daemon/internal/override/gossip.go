@@ -31,7 +31,7 @@ func (c *Controller) exchange() {
 				r.Table = r.Table.merge(t)
 			}
 			if collects {
-				r.collect(peers)
+				r.collect(*c.reported.Load(), peers)
 			}
 			// Reading c.config is safe here, because c.update holds c.mu while it calls this function.
 			if collects && c.config != nil {

@@ -147,15 +147,27 @@ func (r *replica) observe(find func(terms.BackendID) presence) {
 	r.Backends, r.Table = next, r.Table.without(func(m mark) bool { return ended[m.dot] })
 }
 
-// collect deletes the overrides of backends that every node has removed. A dead peer may still have the backend, so
-// collect normally waits for that peer to return.
+// removeAgain makes the next observe treat an absent backend as just removed, so that all its present marks end.
+func (r *replica) removeAgain(id terms.BackendID) {
+	if r.Backends[id].Absent {
+		r.Backends = maps.Clone(r.Backends)
+		r.Backends[id] = backend{Presence: listed}
+	}
+}
+
+// collect deletes the overrides of backends that every node has removed, once no live node has a request left there.
+// own is this node's report. A dead peer may still have the backend, so collect normally waits for that peer to return.
 //
 // Discovered backends are an exception. Nothing else cleans up their overrides, so a peer that never returns would keep
 // them in the table for ever. For these backends collect ignores dead peers, as long as most nodes are alive.
-func (r *replica) collect(peers []peer) {
+func (r *replica) collect(own report, peers []peer) {
 	live := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
 	ended := map[dot]bool{}
 	for id, b := range r.Backends {
+		isBusy := func(p peer) bool { return !p.report.isDoneWith(id, b.Ending) }
+		if !own.isDoneWith(id, b.Ending) || slices.ContainsFunc(live, isBusy) {
+			continue
+		}
 		asked := peers
 		if b.Presence == discovered && 2*(len(live)+1) > len(peers)+1 {
 			asked = live

@@ -23,6 +23,8 @@ type report struct {
 	Busy    map[terms.BackendID]int `json:"busy,omitempty"`   // requests left on each drained backend
 	More    bool                    `json:"more,omitempty"`   // Busy is incomplete
 	Absent  []terms.BackendID       `json:"absent,omitempty"` // backends that have marks but are not in the node's configuration
+
+	Aborted map[terms.BackendID]int `json:"aborted,omitempty"` // see Counts
 }
 
 // peer is another node that has not left the cluster.
@@ -35,31 +37,43 @@ type peer struct {
 // publishReport publishes the report for s, and returns true if that report is final. A report is final once no drained
 // backend is busy.
 func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
-	busy, err := c.opts.Count(ctx)
+	counts, err := c.opts.Count(ctx)
 	if err != nil {
 		return false
 	}
-	if err := reportTopic.Publish(c.opts.Cluster, newReport(s.replica, busy)); err != nil {
-		c.opts.Log.Error("confirm the overrides of backends", "err", err)
+	own := newReport(s.replica, counts)
+	c.reported.Store(&own)
+	if s.replica.hasEnding() {
+		c.Wake() // a removed backend may have become empty
 	}
-	return len(busy) == 0
+	if c.opts.Cluster != nil {
+		if err := reportTopic.Publish(c.opts.Cluster, own); err != nil {
+			c.opts.Log.Error("confirm the overrides of backends", "err", err)
+		}
+	}
+	return len(counts.Busy) == 0
 }
 
-func newReport(r replica, busy map[terms.BackendID]int) report {
-	out := report{Applied: map[string]uint64{}, Busy: map[terms.BackendID]int{}}
+func newReport(r replica, counts Counts) report {
+	out := report{Applied: map[string]uint64{}, Busy: fittingCounts(counts.Busy), Aborted: fittingCounts(counts.Aborted)}
 	for name, w := range r.Table.Writers {
 		out.Applied[name] = w.Last
-	}
-	for _, id := range fitting(slices.Collect(maps.Keys(busy))) {
-		out.Busy[id] = busy[id]
 	}
 	for id, b := range r.Backends {
 		if b.Absent {
 			out.Absent = append(out.Absent, id)
 		}
 	}
-	out.Absent, out.More = fitting(out.Absent), len(out.Busy) < len(busy)
+	out.Absent, out.More = fitting(out.Absent), len(out.Busy) < len(counts.Busy)
 	return out
+}
+
+func fittingCounts(all map[terms.BackendID]int) map[terms.BackendID]int {
+	some := map[terms.BackendID]int{}
+	for _, id := range fitting(slices.Collect(maps.Keys(all))) {
+		some[id] = all[id]
+	}
+	return some
 }
 
 // fitting sorts the backends by name, and returns as many as fit into listSize.
@@ -78,6 +92,12 @@ func fitting(all []terms.BackendID) []terms.BackendID {
 }
 
 func (r report) has(d dot) bool { return d.Number <= r.Applied[d.Writer] }
+
+// isDoneWith reports whether the node has applied the marks of a backend, and has no requests left there.
+func (r report) isDoneWith(id terms.BackendID, marks []dot) bool {
+	_, isBusy := r.Busy[id]
+	return !isBusy && !r.More && !slices.ContainsFunc(marks, func(d dot) bool { return !r.has(d) })
+}
 
 func (c *Controller) peers() (all []peer) {
 	if c.opts.Cluster == nil {
@@ -111,9 +131,9 @@ func (c *Controller) Confirmations(r Receipt) (pending, unreachable []string) {
 // Progress returns the state of a backend's drain on every node, starting with this node.
 func (c *Controller) Progress(ctx context.Context, id terms.BackendID) []api.DrainProgress {
 	s, self := c.State(), peer{name: c.opts.Node, alive: true}
-	if busy, err := c.opts.Count(ctx); err == nil {
-		self.report = newReport(s.replica, nil)
-		self.report.Busy = busy
+	if counts, err := c.opts.Count(ctx); err == nil {
+		self.report = newReport(s.replica, Counts{})
+		self.report.Busy, self.report.Aborted = counts.Busy, counts.Aborted
 	}
 	t := s.replica.Table
 	t.Marks = slices.DeleteFunc(slices.Clone(t.Marks), func(m mark) bool { return m.ID != id || m.Kind == weight })
@@ -135,7 +155,7 @@ func (t table) progress(p peer, id terms.BackendID) api.DrainProgress {
 		confirmed = confirmed && t.received(dot{name, last})
 	}
 	active, busy := p.report.Busy[id]
-	out := api.DrainProgress{Node: p.name, State: api.DrainEmpty}
+	out := api.DrainProgress{Node: p.name, State: api.DrainEmpty, Aborted: p.report.Aborted[id]}
 	switch {
 	case !p.alive:
 		out.State = api.DrainUnreachable

@@ -39,6 +39,8 @@ type Observed struct {
 	WithdrawingListeners map[string]bool // listeners drained so recently that some peers may not know it yet
 	OverdueBackends      map[terms.BackendID]bool
 	SessionBackends      map[terms.BackendID]bool // drained backends that keep their sticky sessions
+	// LeavingBackends lists, by service name, the backends that have left a NAT service but keep their flows for now.
+	LeavingBackends map[string][]steering.SteeredBackend
 
 	Health    map[terms.BackendID]terms.Health // see state.State
 	Up        map[string]state.AddressSet

@@ -26,7 +26,26 @@ func services(f Observed) []steering.SteeredService {
 			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p),
 		})
 	}
+	addLeavingBackends(all, f.LeavingBackends)
 	return all
+}
+
+// addLeavingBackends adds the backends that only finish their flows, as far as the fast path has room for them.
+func addLeavingBackends(all []steering.SteeredService, leaving map[string][]steering.SteeredBackend) {
+	room := steering.MaxServiceBackends
+	for _, s := range all {
+		room -= len(s.Backends)
+	}
+	for i := range all {
+		s := &all[i]
+		for _, b := range leaving[s.Name] {
+			isSame := func(o steering.SteeredBackend) bool { return o.Address == b.Address && o.Port == b.Port }
+			if room > 0 && b.Address.Is4() == s.VIP.Addr.Unmap().Is4() && !slices.ContainsFunc(s.Backends, isSame) {
+				s.Backends = append(s.Backends, steering.SteeredBackend{ID: b.ID, Address: b.Address, Port: b.Port, KeepsFlows: true})
+				room--
+			}
+		}
+	}
 }
 
 // serviceBackends divides a service's flows among the backends of its pool. Backups get no share while enough other

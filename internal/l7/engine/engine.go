@@ -261,6 +261,7 @@ func (en *Engine) SetState(s state.State) {
 	en.slowStarts.addRestored(&en.state, &s, time.Now())
 	was := en.state.Disabled()
 	en.closeUnused(&en.state, &s)
+	en.resetAborted(&en.state, &s)
 	down := newlyDown(&en.state, &s)
 	if s.Partitioned && !en.state.Partitioned {
 		en.graceUntil.Store(int64(en.Threads[0].Loop.Clock() + partitionGrace))

@@ -37,11 +37,12 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, o.Err)
 }
 
-// wasCut reports whether lbd has ended a transfer because of a timeout or a limit. Its status may be 200, so it is
+// wasCut reports whether lbd has ended a transfer because of a timeout, a limit or a drain. Its status may be 200, so it is
 // listed even if it does not count as a failure.
 func wasCut(o *telemetry.Record) bool {
 	switch o.Reason {
-	case lb.ClientTimeout, lb.SlowClient, lb.UpstreamTimeout, lb.Overload, lb.MemoryLimit, lb.ConnectionLimit, lb.NoDescriptors:
+	case lb.ClientTimeout, lb.SlowClient, lb.UpstreamTimeout, lb.Overload, lb.MemoryLimit, lb.ConnectionLimit, lb.NoDescriptors,
+		lb.BackendDisabled:
 		return o.Status != 0 || o.Pool != ""
 	}
 	return false

@@ -72,7 +72,17 @@ func (t *Thread) closeBackendRequests(disabled map[terms.BackendID]bool) {
 		x := t.Active[i]
 		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && !x.QueueEntry.isInPoolQueue() &&
 			disabled[b.ID()] {
+			b.Load.aborted.Add(1)
 			x.failAttempt(x.errorDisabled())
+		}
+	}
+}
+
+// resetAborted restarts the count of aborted requests at each backend whose drain begins. The caller holds mu.
+func (en *Engine) resetAborted(before, now *state.State) {
+	for id, a := range now.Admin {
+		if l := en.Loads[id]; l != nil && a.Drain && !before.Admin[id].Drain {
+			l.aborted.Store(0)
 		}
 	}
 }

@@ -30,6 +30,7 @@ func (t *Thread) closeDials(disabled map[terms.BackendID]bool) {
 	}
 	for d := range t.Dials {
 		if b := d.Target(); b != nil && !d.Entry().isInPoolQueue() && disabled[b.ID()] {
+			b.Load.aborted.Add(1)
 			d.Abort(lb.Draining)
 		}
 	}

@@ -14,13 +14,13 @@ import (
 
 // Cause describes the request's outcome, but leaves the route unset. It also reports whether the request failed, which
 // covers both errors and rejections. A client that disconnects is not a failure. Nor is a configured 5xx response, such
-// as a maintenance page.
+// as a maintenance page, or a request that an operator's drain or disable has aborted.
 func (o *Record) Cause() (c stats.Cause, failed bool) {
 	c = stats.Cause{Pool: o.Pool, Backend: o.Backend, Status: o.Status, GRPC: stats.ParseGRPCCode(o.GRPCStatus), Reason: o.Reason}
 	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied
 	isConfigured := o.Generated && (o.Reason == "" || o.Reason == lb.FilterAnswer)
 	switch {
-	case o.Reason == lb.ClientAbort:
+	case o.Reason == lb.ClientAbort, o.Reason == lb.BackendDisabled:
 		return c, false
 	case !blamesClient && stats.IsError(stats.CodeClasses[classOf(o)]):
 		return c, !isConfigured
