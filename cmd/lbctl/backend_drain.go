@@ -20,9 +20,9 @@ exits with code 4. Unreachable nodes cause a warning; they apply the drain when 
 are back.
 
 Sticky sessions continue for the pool's sticky.drain_timeout, then their clients move to
-other backends. After that, requests in progress can finish until drain.timeout; any that
-remain are aborted, and --wait says how many. The drain survives restarts and reloads,
-and ends when the backend is removed and empty.
+other backends, and their WebSockets are closed. After that, requests in progress can
+finish until drain.timeout; any that remain are aborted, and --wait says how many. The
+drain survives restarts and reloads, and ends when the backend is removed and empty.
 
 To drain the last usable backend of a pool, you need --force. You do not need it if
 the traffic can go to the pool's fallback, or to another pool in the route's split.`

@@ -280,11 +280,11 @@ func (en *Engine) SetState(s state.State) {
 		en.onEachThread(func(t *Thread) { t.retryUnanswered(down) })
 	}
 
-	if disabled := s.Disabled(); len(disabled) > 0 {
-		newly := maps.Clone(disabled)
+	if v := en.View.Load(); v != nil && len(v.disabled)+len(v.moved) > 0 {
+		newly := maps.Clone(v.disabled)
 		maps.DeleteFunc(newly, func(id terms.BackendID, _ bool) bool { return was[id] })
 		en.onEachThread(func(t *Thread) {
-			t.closeBackendRequests(disabled)
+			t.closeBackendRequests(v.disabled, v.moved)
 			t.closeDials(newly)
 		})
 	}

@@ -63,15 +63,16 @@ func (x *Exchange) pickUndrained() *Backend {
 }
 
 // closeBackendRequests ends the attempts at backends that an operator disabled, or whose
-// drain time is over.
-func (t *Thread) closeBackendRequests(disabled map[terms.BackendID]bool) {
+// drain time is over. At the backends in `moved`, whose sticky sessions have moved, it ends only the tunnels. A visitor
+// would otherwise have a WebSocket at one backend, and send requests to another.
+func (t *Thread) closeBackendRequests(disabled, moved map[terms.BackendID]bool) {
 	for i := len(t.Active) - 1; i >= 0; i-- {
 		if i >= len(t.Active) {
 			continue
 		}
 		x := t.Active[i]
 		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && !x.QueueEntry.isInPoolQueue() &&
-			disabled[b.ID()] {
+			(disabled[b.ID()] || moved[b.ID()] && x.tunnel) {
 			b.Load.aborted.Add(1)
 			x.failAttempt(x.errorDisabled())
 		}

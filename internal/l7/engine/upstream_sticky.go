@@ -9,8 +9,11 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -168,40 +171,75 @@ func (x *Exchange) sessionPool(v *View, r *Route) *Pool {
 	return newest
 }
 
-// setSessionCookie adds the session cookie to a backend's response, unless the client already has the cookie. Caches
-// must not pass the cookie to other clients. So a response that caches may share gets no cookie, and any response that
-// does get one is marked private.
+// setSessionCookie adds the session cookie to a response, unless the client already has the cookie. Caches must not pass
+// the cookie to other clients, so a response that gets one is marked private. To keep assets cacheable, a response that
+// caches may share gets none. Pages are an exception, because their scripts must come from the same release.
 func (x *Exchange) setSessionCookie(res *l7.Response) {
-	p, b := x.Pool(), x.Backend
-	if b == nil && x.Responder != nil {
-		b = x.Responder.Source()
-	}
-	if b == nil || p == nil || p.Config.Sticky == nil || b.PoolName != p.Name || b.isUnlisted() {
+	// The session does not move if its backend did respond, but with a status that caused a retry.
+	if p := x.Pool(); p == nil || p.Config.Sticky == nil || x.kind == KindFetch || x.history.sessionResponded {
 		return
 	}
-	v, p := x.backendsOf(p)
-	b = p.memberAt(b.Address)
-	if b == nil || p.Config.Sticky == nil { // a reload has changed the pool since the attempt began
+	isPage := x.kind != KindPeer && httpmsg.IsPage(x.Request(), res)
+	if !isPage && httpmsg.IsShareable(res.Header) {
 		return
 	}
-	if x.kind == KindFetch || httpmsg.IsShareable(res.Header) {
+	v, p := x.backendsOf(x.Pool())
+	c, b := &v.PoolViews[p.Index], x.Backend
+	if b == nil && c.sticky != nil {
+		b = x.backendBehindCache(c, res, isPage)
+	}
+	if b == nil || c.sticky == nil || b.PoolName != p.Name || b.isUnlisted() || !v.Has(b) {
 		return
 	}
-	// A response from a different backend does not always mean that the session should move. Keep the cookie if the
-	// session's backend did respond, but with a status that caused a retry. Also keep it if the cache fetched the
-	// response from another backend.
-	if x.history.sessionResponded {
-		return
-	}
-	if x.Backend == nil {
-		if own := x.findSession(); own != nil && own != b {
-			return
-		}
-	}
-	if field := v.PoolViews[p.Index].sticky.setCookie(&x.Session, b, v.hasSession); field != "" {
+	if field := c.sticky.setCookie(&x.Session, p.memberAt(b.Address), v.hasSession); field != "" {
 		res.Header.Add("Set-Cookie", field)
 		x.private = true
 	}
+}
+
+// backendBehindCache returns the backend for the session of a client whose response comes through the cache, or nil.
+// A stored page has no backend, but belongs to the pool c. So any backend of that pool will do.
+func (x *Exchange) backendBehindCache(c *poolView, res *l7.Response, isPage bool) *Backend {
+	if x.Responder == nil || x.folder.responds || c.sticky.isSetIn(res.Header) { // the node that fetched it may have set the cookie
+		return nil
+	}
+	source := x.Responder.Source()
+	isFetchedHere := source != nil && source.PoolName != PeerListener
+	switch own := x.findSession(); {
+	case !isFetchedHere && !isPage:
+		return nil
+	case own != nil:
+		return own
+	case isFetchedHere:
+		return source
+	}
+	t := x.Thread
+	o := balance.PickOptions{Random: t.random.Uint64(), Key: t.random.Uint64(), Now: t.Loop.Now(), Turns: &t.turns}
+	if i := c.Balancer.Pick(o); i >= 0 {
+		return c.Backends[i]
+	}
+	return nil
+}
+
+// isSetIn reports whether a response sets the session cookie.
+func (s *stickySessions) isSetIn(h l7.Header) bool {
+	for field := range h.Values("set-cookie") {
+		if name, _, _ := strings.Cut(field, "="); name == s.config.Cookie {
+			return true
+		}
+	}
+	return false
+}
+
+// movedSessions returns the backends whose sticky sessions an override has moved to other backends.
+func (s *Snapshot) movedSessions(overrides map[terms.BackendID]state.Admin) map[terms.BackendID]bool {
+	moved := map[terms.BackendID]bool{}
+	for id, a := range overrides {
+		if p := s.ByName[id.Pool]; p != nil && p.Config.Sticky != nil && a.EndsSessions() {
+			moved[id] = true
+		}
+	}
+	return moved
 }
 
 // hasSession reports whether token identifies a backend in any pool that uses the given cookie name.

@@ -22,6 +22,7 @@ type View struct {
 	createdAt         time.Time
 	fenced            map[terms.BackendID]lb.Reason // Engine.fenced when the view was stored
 	disabled          map[terms.BackendID]bool      // state.State.Disabled
+	moved             map[terms.BackendID]bool      // see movedSessions
 	reweighAfter      time.Duration                 // time until a slow start next changes the weights, or 0 if none is in progress
 }
 
@@ -29,6 +30,7 @@ type View struct {
 func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, Leaving: o.State.Leaving, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
+	v.moved = s.movedSessions(o.State.Admin)
 	for _, pool := range s.Pools {
 		p := viewSource{config: pool.Config, members: pool.Members, state: pool.poolState}
 		if o.Old != nil && o.Old.ByName[pool.Name] != nil {

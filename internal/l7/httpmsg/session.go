@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // SessionCookie returns the Set-Cookie value for a sticky session. The cookie carries the given tokens, which identify
@@ -34,4 +35,16 @@ func SessionCookieIsDue(c *config.Sticky, cookie string, now time.Time) bool {
 	minute, err := strconv.ParseInt(cookie[strings.LastIndexByte(cookie, '.')+1:], 36, 64)
 	age := time.Duration(now.Unix()/60-minute) * time.Minute
 	return err != nil || age < 0 || age > c.MaxAge/10
+}
+
+// IsPage reports whether a response is an HTML page. A 304 has no Content-Type, so there the first type that the client
+// accepts decides; browsers put text/html first only when they load a page.
+func IsPage(req *l7.Request, res *l7.Response) bool {
+	kind := res.Header.Get("content-type")
+	if res.Status == 304 && kind == "" {
+		kind, _, _ = strings.Cut(req.Header.Get("accept"), ",")
+	}
+	kind, _, _ = strings.Cut(kind, ";")
+	kind = strings.TrimSpace(kind)
+	return strings.EqualFold(kind, "text/html") || strings.EqualFold(kind, "application/xhtml+xml")
 }

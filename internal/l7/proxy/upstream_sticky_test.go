@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -224,4 +225,58 @@ func TestSessionsContinueOnOtherNodes(t *testing.T) {
 			t.Fatalf("the session moved from backend %s to %s on another node", first, got)
 		}
 	}
+}
+
+func TestACacheablePageTiesItsVisitorToItsRelease(t *testing.T) {
+	t.Parallel()
+	release := func(name string) string {
+		return startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Cache-Control", "public, max-age=600")
+			w.Header().Set("ETag", `"1"`)
+			http.ServeContent(w, r, r.URL.Path, time.Time{}, strings.NewReader(name))
+		})
+	}
+	b := blueGreen{release("blue"), release("green")}
+	for _, filters := range []string{"", "cache"} {
+		l := startLab(t, labOptions{stock: true}, b.document("", "{ filters: ["+filters+"], split: { blue: 1, green: 1 } }", "sticky: edge,"))
+		var visitor *browser
+		for range 20 {
+			visitor = l.browser()
+			if page, script := visitor.get("/a.html"), visitor.get("/a.js"); page != script {
+				t.Fatalf("filters %q: the page is %s, and its script %s", filters, page, script)
+			}
+		}
+		for _, c := range []struct {
+			path, fields string
+			cookies      int
+		}{
+			{"/a.html", "", 1},
+			{"/a.html", "Accept: text/html,*/*\r\nIf-None-Match: \"1\"\r\n", 1},
+			{"/a.html", "Cookie: edge=" + visitor.cookies["edge"] + "\r\n", 0},
+			{"/a.js", "", 0},
+		} {
+			res := l.dial().send("GET " + c.path + " HTTP/1.1\r\nHost: a\r\n" + c.fields + "\r\n").response()
+			if len(setCookies(res)) != c.cookies || strings.Contains(field(res.head, "cache-control"), "private") != (c.cookies > 0) {
+				t.Errorf("filters %q, %+v: got\n%s", filters, c, res.head)
+			}
+		}
+	}
+}
+
+func TestADrainClosesWebSocketsWhenItMovesTheirSessions(t *testing.T) {
+	t.Parallel()
+	slow := make(chan bool)
+	id := terms.BackendID{Pool: "app", Address: startNamedHTTP(t, "a", slow)}
+	l := startLab(t, labOptions{}, withPoolKeys("sticky: edge", pool(id.Address)))
+	tunnel, request := l.openTunnel(), l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-slow
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{id: {Drain: true, KeepSessions: true}}})
+	l.finishTurn()
+	if n := l.member(0).Load.Active.Load(); n != 2 {
+		t.Errorf("%d requests are left while the sessions continue, want 2", n)
+	}
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{id: {Drain: true}}})
+	tunnel.wantClosed(t)
+	slow <- true
+	request.response().want(t, "200", "a")
 }
