@@ -705,7 +705,7 @@ type Listener struct {
 	Streams int `key:"streams"`
 	// When lbd sends GOAWAY on an HTTP/2 connection that it is closing gracefully. `first` sends it before the
 	// remaining responses, and `last` sends it after them. Most clients need `last`, but `fetch` in Node.js needs
-	// `first`. `auto` selects `first` for requests with `User-Agent: node` or `Accept-Language: *`.
+	// `first`. `auto` selects `first` for `fetch` and the other Node.js clients that lbd recognises.
 	// Values: auto, first, last. Default: auto.
 	Goaway string `key:"goaway"`
 	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. This key applies to

@@ -51,7 +51,7 @@ type Listener struct {
 	Streams int `yaml:"streams" default:"250" range:"1..10000"`
 	// When lbd sends GOAWAY on an HTTP/2 connection that it is closing gracefully. `first` sends it before the
 	// remaining responses, and `last` sends it after them. Most clients need `last`, but `fetch` in Node.js needs
-	// `first`. `auto` selects `first` for requests with `User-Agent: node` or `Accept-Language: *`.
+	// `first`. `auto` selects `first` for `fetch` and the other Node.js clients that lbd recognises.
 	Goaway Goaway `yaml:"goaway" default:"auto" one:"auto|first|last"`
 	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. This key applies to
 	// `https` listeners.

@@ -123,8 +123,8 @@ func (x *Exchange) callMovable(f *Filter) bool {
 	return f.Movable != nil && (!f.Blocking || f.Upstream == nil) && f.Movable(&x.Session)
 }
 
-// Cut ends the exchange by force. It is used when a worker is about to exit and this exchange blocks the handover of
-// other connections.
+// Cut ends the exchange by force. It is used at the deadline of a drain, and when a worker is about to exit and this
+// exchange blocks the handover of other connections.
 func (x *Exchange) Cut() {
 	if !x.Finished && !x.suspension.active {
 		x.preempt(lb.Draining)

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -131,6 +132,8 @@ func TestH2DrainSendsGoawayToNodeBeforeTheEndsOfResponses(t *testing.T) {
 		idle, silent       bool
 	}{
 		{name: "own language", field: "user-agent", value: "node"},
+		{name: "axios", field: "user-agent", value: "axios/1.23.0"},
+		{name: "got", field: "user-agent", value: "got (https://github.com/sindresorhus/got)"},
 		{name: "own user agent", field: "accept-language", value: "*"},
 		{name: "first request during the drain", field: "user-agent", value: "node", idle: true},
 		{name: "no acknowledgement", field: "user-agent", value: "node", silent: true},
@@ -221,4 +224,37 @@ func TestAListenerCanSetTheOrderOfGoaway(t *testing.T) {
 			}
 		})
 	}
+}
+
+// skipTo reads up to a frame whose description begins with prefix.
+func (r *raw) skipTo(t *testing.T, prefix string) {
+	t.Helper()
+	for f := r.next(); !strings.HasPrefix(f, prefix); f = r.next() {
+		if f == "EOF" {
+			t.Fatalf("the connection ended without %s", prefix)
+		}
+	}
+}
+
+func TestANodeDrainSendsGoawayAndThenResetsWhatIsLeft(t *testing.T) {
+	t.Parallel()
+	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n"))
+	l := startLab(t, labOptions{}, pool(o.addr))
+	idle, streaming := l.raw(), l.raw()
+	idle.fr.WritePing(false, [8]byte{})
+	idle.want("PONG")
+	streaming.head(1, true, request("GET", "/")...)
+	streaming.skipTo(t, "DATA 1")
+
+	l.proxy.SetState(state.State{Draining: true})
+	l.finishTurn()
+	l.outlast(l.proxy.engine.View.Load().Config.Drain.Timeout / 2)
+	idle.skipTo(t, "GOAWAY")
+	streaming.skipTo(t, "GOAWAY")
+
+	l.proxy.SetState(state.State{Draining: true, Cut: true})
+	streaming.skipTo(t, "RST 1 INTERNAL_ERROR")
+	l.finishTurn()
+	l.outlast(time.Second)
+	l.waitForNoClients()
 }

@@ -49,7 +49,7 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 		t.Clients.Each(func(c ClientConn) {
 			switch name := c.clientInfo().Listener; {
 			case toClose[name]:
-				c.ForceClose()
+				closeOverdue(c)
 			case toDrain[name]:
 				c.Drain()
 			}
@@ -57,15 +57,25 @@ func (srv *Server) drainListeners(before, now map[string]bool) {
 	})
 }
 
-// beginNodeDrain sends GOAWAY to all HTTP/3 clients, including idle ones. Other clients learn of the node's drain with
-// their next response; see mustClose.
+// beginNodeDrain drains all HTTP/2 and HTTP/3 connections, so that idle and streaming ones get GOAWAY too. HTTP/1 clients
+// learn of the node's drain with their next response; see mustClose.
 func (t *Thread) beginNodeDrain() {
 	t.nodeDrainBegan = t.Loop.Now()
 	t.Clients.Each(func(c ClientConn) {
-		if _, isH3 := c.(*ServerH3); isH3 {
+		switch c.(type) {
+		case *ServerH2, *ServerH3:
 			c.Drain()
 		}
 	})
+}
+
+// closeOverdue ends a connection that has outlasted a drain.
+func closeOverdue(c ClientConn) {
+	if h, isH2 := c.(*ServerH2); isH2 {
+		h.cut()
+	} else {
+		c.ForceClose()
+	}
 }
 
 // drainTimeLeft returns the time until the connection would make a drain of its worker, node or listener overdue. It
@@ -180,7 +190,7 @@ func (srv *Server) closeRemaining() {
 	var closing sync.WaitGroup
 	closing.Add(len(srv.Threads))
 	srv.OnEachThread(func(t *Thread) {
-		t.Clients.Each(ClientConn.ForceClose)
+		t.Clients.Each(closeOverdue)
 		closing.Done()
 	})
 	closing.Wait()

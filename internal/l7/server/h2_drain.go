@@ -1,6 +1,8 @@
 package server
 
 import (
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -18,7 +20,7 @@ import (
 // each response (END_STREAM). The client's tasks keep waiting for their responses, and send no new requests. Once all
 // responses are ready, the proxy ends the streams and sends GOAWAY, all in one write.
 //
-// Node.js's fetch needs GOAWAY to come first. It starts the next request as soon as a response ends, and fails that
+// Node.js needs GOAWAY to come first. It starts the next request as soon as a response ends, and fails that
 // request if GOAWAY follows in the same read. For this client, the proxy withholds END_STREAM from the start of the
 // drain, and sends a PING. The reply shows that the client has read all earlier responses. The proxy then sends GOAWAY,
 // and ends the streams afterwards.
@@ -28,15 +30,20 @@ import (
 func (c *Client) needsGoawayFirst(h l7.Header) bool {
 	l := c.Server.View.Load().Listeners[c.Listener]
 	if l == nil || l.Config.Goaway == config.GoawayAuto {
-		return isNodeFetch(h)
+		return isNodeClient(h)
 	}
 	return l.Config.Goaway == config.GoawayFirst
 }
 
-// isNodeFetch reports whether a request has either of two header values that Node.js's fetch sends by default. One is
-// enough, because libraries often replace the other.
-func isNodeFetch(h l7.Header) bool {
-	return h.Get("user-agent") == "node" || h.Get("accept-language") == "*"
+// nodeAgents lists how the User-Agent begins for libraries that are built on the HTTP/2 module of Node.js.
+var nodeAgents = []string{"axios/", "got (", "adobe-fetch", "aws-sdk-js/", "connect-es/"}
+
+// isNodeClient reports whether a request comes from one of nodeAgents, or has either of two header values that Node.js's
+// fetch sends by default. One is enough, because libraries often replace the other.
+func isNodeClient(h l7.Header) bool {
+	agent := h.Get("user-agent")
+	return agent == "node" || h.Get("accept-language") == "*" ||
+		slices.ContainsFunc(nodeAgents, func(prefix string) bool { return strings.HasPrefix(agent, prefix) })
 }
 
 // Drain implements ClientConn.
@@ -128,4 +135,33 @@ func (t *Thread) goawayDelay() time.Duration {
 		return t.BusyGrace
 	}
 	return t.Engine.View.Load().Config.Drain.Timeout / 2
+}
+
+// cutLinger is how long a client has to read the errors with which a drain has ended its streams.
+const cutLinger = time.Second
+
+// cut ends a connection at the deadline of a drain. Node.js takes a plain close for the end of a body, so each stream first
+// gets an error: a response if none has begun, a status if it is a gRPC call, and otherwise a reset.
+func (c *ServerH2) cut() {
+	if c.isCut {
+		return
+	}
+	c.conn.HoldEnds(false)
+	c.conn.Each(func(s *h2.Stream) {
+		if x := s.Owner.(*StreamH2).exchange; x != nil {
+			x.Cut()
+		}
+	})
+	c.flush()
+	if c.state == serverOpen {
+		c.resetStreams()
+		c.conn.Close(h2.NoError)
+		out := c.conn.Output() // flush would keep it back from a slow client
+		c.transport.Write(out)
+		c.conn.Advance(len(out))
+		c.startLinger()
+	}
+	c.isCut = true
+	c.thread.Loop.Stop(&c.timer)
+	c.thread.Loop.Set(&c.timer, cutLinger, c)
 }

@@ -32,6 +32,7 @@ type ServerH2 struct {
 	// StreamWritable.
 	awaitsRefill bool
 	goawayFirst  bool          // GOAWAY must precede the ends of responses, see h2_drain.go
+	isCut        bool          // a drain's time is over; see cut
 	idleSince    time.Duration // when the last stream ended
 	goawayBy     time.Duration // when GOAWAY is due; 0 unless the connection is draining
 	// EndsHeldUntil is the time until which a drain withholds the ends of responses, or 0 if no ends are withheld. See
@@ -349,6 +350,12 @@ func (c *ServerH2) setTimer() {
 func (c *ServerH2) Expired(*loop.Timer) {
 	now := c.thread.Loop.Now()
 	switch {
+	case c.isCut:
+		if c.transport.Buffered() > 0 { // the resets have not left, and a FIN could pass for the end of a body
+			c.transport.ResetOnClose()
+		}
+		c.closeNow()
+		return
 	// The client is still reading; the loop closes the connection if the client is too slow.
 	case c.state == serverLinger && c.transport.Buffered() > 0:
 		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
@@ -467,16 +474,24 @@ func (c *ServerH2) clientAddr() netip.AddrPort { return c.client.peer() }
 
 // ForceClose implements ClientConn: it ends all exchanges and the connection.
 func (c *ServerH2) ForceClose() {
+	c.resetStreams()
+	c.closeNow()
+}
+
+// resetStreams ends all streams and their exchanges. It avoids CANCEL, which Node.js takes for the end of a body.
+func (c *ServerH2) resetStreams() {
 	c.conn.Each(func(s *h2.Stream) {
-		st := s.Owner.(*StreamH2)
-		st.resetStream(h2.Cancel)
+		st, code := s.Owner.(*StreamH2), h2.InternalError
+		if st.lingerBudget != nil && s.Buffered() == 0 { // the response is complete
+			code = h2.NoError
+		}
+		st.resetStream(code)
 		if st.exchange == nil {
 			c.recycle(st)
 			return
 		}
 		st.exchange.ForceClose()
 	})
-	c.closeNow()
 }
 
 // startLinger sends FIN and keeps reading for a while. Closing with unread bytes would send a RST, and the client could

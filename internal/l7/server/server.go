@@ -125,7 +125,7 @@ func (srv *Server) ApplyState(s *state.State) {
 	}
 	srv.nodeDrains = s.Draining
 	if s.Cut {
-		srv.OnEachThread(func(t *Thread) { t.Clients.Each(ClientConn.ForceClose) })
+		srv.OnEachThread(func(t *Thread) { t.Clients.Each(closeOverdue) })
 	}
 	srv.onClients(s.Moved, drainMoved)
 }
