@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/pace"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
@@ -77,6 +78,20 @@ func (d *daemon) healthChanged(c health.Change) {
 		}
 	}
 	d.node.Note(c.Event())
+}
+
+// runRefusals makes each backend that has refused a worker's connection pass its check again.
+func (d *daemon) runRefusals(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case backends := <-d.supervisor.Refusals():
+			for _, id := range backends {
+				d.monitor.RequirePass(id, state.AfterRefusal)
+			}
+		}
+	}
 }
 
 // isExcluded implements health.Options.Excluded.

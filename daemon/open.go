@@ -157,7 +157,7 @@ func (d *daemon) open() error {
 	d.monitor = health.New(health.Options{
 		Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath,
 		DialPath: d.dialPath, Func: d.program.check,
-		AsWorker: workers.AsWorker,
+		AsWorker: workers.AsWorker, RechecksChanged: func() { d.node.Wake() },
 	})
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note})

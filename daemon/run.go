@@ -247,6 +247,7 @@ func (d *daemon) serve() (next *successor, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	ended := make(chan error, 1)
+	d.run("refusals", func() error { return d.runRefusals(ctx) })
 	d.run("monitor", func() error { return errors.Join(d.monitor.Run(ctx), d.paths.Close()) })
 	d.run("health file", func() error { return d.runHealthFile(ctx) })
 	d.run("traffic", func() error { return d.runTraffic(ctx) })

@@ -5,8 +5,8 @@
 // consecutive failures. A reload resets a target's results only if the target's pool, address or check changes.
 //
 // Start reading at Monitor.Run. state.go decides when health changes, and probe.go runs the probes, with dialogue.go
-// and udp.go for protocols other than HTTP. refusal.go recognises a busy backend, and share.go exchanges results within
-// a cluster.
+// and udp.go for protocols other than HTTP. refusal.go recognises a busy backend, recheck.go follows one through a
+// restart, and share.go exchanges results within a cluster.
 //
 // All methods of a Monitor may be called concurrently.
 //
@@ -87,8 +87,11 @@ const (
 type Options struct {
 	// Changed is called for each change, in order and one at a time. Probes continue during the call, and Changed may
 	// call the Monitor's methods. If Changed is nil, changes are not reported.
-	Changed   func(Change)
-	MaxProbes int // limit on concurrent probes; default 256
+	Changed func(Change)
+	// RechecksChanged is called when the result of Monitor.Rechecks may have changed. It must not block or call the
+	// Monitor, and may be nil.
+	RechecksChanged func()
+	MaxProbes       int // limit on concurrent probes; default 256
 	// Served reports whether a backend has recently answered a real request with a status that the check expects. The
 	// Monitor uses the result to distinguish a full accept queue from a dead host. Served may block for a second, and
 	// may be nil.
@@ -114,13 +117,14 @@ type Options struct {
 
 // Monitor probes targets. Create it with New.
 type Monitor struct {
-	changed    func(Change)
-	served     func(id terms.BackendID, within time.Duration) bool
-	excluded   func(terms.BackendID) bool
-	prober     prober
-	inProgress chan struct{} // one element per probe in progress
-	wake       chan struct{} // signalled when the schedule has a new first entry
-	hasChanges chan struct{} // signalled when there are changes to deliver
+	changed         func(Change)
+	rechecksChanged func()
+	served          func(id terms.BackendID, within time.Duration) bool
+	excluded        func(terms.BackendID) bool
+	prober          prober
+	inProgress      chan struct{} // one element per probe in progress
+	wake            chan struct{} // signalled when the schedule has a new first entry
+	hasChanges      chan struct{} // signalled when there are changes to deliver
 
 	mu      sync.Mutex // guards what follows, and every target's fields
 	targets map[key]*target
@@ -130,6 +134,9 @@ type Monitor struct {
 	up      upSets                           // cache for Results; any change in a pool deletes the pool's entry
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
+
+	rechecking map[*target]bool      // the targets that have to pass again
+	hurried    map[*target]time.Time // until when each of them is probed more often
 
 	sharing sharing
 	saved   map[uint64]terms.Health // from Restore, by target.hash
@@ -202,6 +209,11 @@ type target struct {
 	// probes, provided that another backend can take its traffic. At other times relievedAt is zero.
 	relievedAt time.Time
 
+	recheck recheck
+	// Until ownProbesUntil, this node probes the target itself instead of relying on its peers.
+	ownProbesUntil time.Time
+	countedAt      time.Time // when the last probe began that counts in the state
+
 	state   state
 	since   time.Time
 	upSince time.Time // see api.HealthReport
@@ -225,6 +237,9 @@ func New(o Options) *Monitor {
 	if o.Changed == nil {
 		o.Changed = func(Change) {}
 	}
+	if o.RechecksChanged == nil {
+		o.RechecksChanged = func() {}
+	}
 	return &Monitor{
 		changed:    o.Changed,
 		served:     o.Served,
@@ -238,6 +253,10 @@ func New(o Options) *Monitor {
 		failing:    map[terms.BackendID]terms.Health{},
 		up:         upSets{},
 		sharing:    sharing{pools: map[string]uint64{}},
+
+		rechecksChanged: o.RechecksChanged,
+		rechecking:      map[*target]bool{},
+		hurried:         map[*target]time.Time{},
 	}
 }
 
@@ -276,6 +295,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 		if t.removed {
 			delete(m.targets, t.key)
 			t.probing = false
+			m.endRecheck(t)
 		}
 	}
 	m.assignProbers(slices.Values(listed))
@@ -437,11 +457,12 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	t.results = t.results[:min(len(t.results), maxResults)]
 	from := t.state.health
 	m.advance(t, r)
+	m.updateRecheck(t, from, r)
 	if t.state.health != from {
 		t.noteChange(from, r.Detail)
 		m.queueChange(Change{ID: t.ID, From: from, To: t.state.health, At: t.since, Detail: r.Detail, ByRole: t.ByRole})
 	}
-	t.nextProbe = r.Time.Add(spread(t.interval()))
+	t.nextProbe = r.Time.Add(spread(m.nextInterval(t)))
 	t.scheduled = true
 	heap.Push(&m.due, t)
 	if m.due[0] == t {
@@ -464,6 +485,10 @@ func (t *target) interval() time.Duration {
 	if t.fastProbes == 0 && !t.state.isContradicted() {
 		return t.Check.Interval
 	}
+	return t.fastInterval()
+}
+
+func (t *target) fastInterval() time.Duration {
 	return min(cmp.Or(t.Check.Fast, max(t.Check.Interval/4, minInterval)), t.Check.Interval)
 }
 

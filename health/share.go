@@ -209,10 +209,10 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 	for t := range targets {
 		t.peers = s.resultsOf(t)
 	}
-	cutOff := cutOffPools(targets)
+	cutOff, at := cutOffPools(targets), time.Now()
 	for t := range targets {
 		results := t.peers.up + t.peers.down
-		probe := t.assigned || results == 0 || cutOff[t.ID.Pool]
+		probe := t.assigned || results == 0 || cutOff[t.ID.Pool] || at.Before(t.ownProbesUntil)
 		if probe && !t.probing {
 			m.startProbing(t)
 		}
@@ -232,6 +232,7 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 				fmt.Sprintf("%d of %d nodes that check the backend report it as %s", max(t.peers.up, t.peers.down), results, now))
 		}
 		t.state = state{health: now, ok: now == terms.Up}
+		m.endRecheck(t)
 	}
 	m.pruneSchedule()
 }

@@ -59,12 +59,16 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 		t.relievedAt = r.Time
 	}
 	isFrozen := !t.relievedAt.IsZero() && r.Time.Sub(t.relievedAt) >= frozenAfter
-	found, fall := terms.Down, t.Check.Fall
+	found, rise, fall := terms.Down, t.Check.Rise, t.Check.Fall
 	switch {
-	case r.Refusal == api.NotProbed, r.OK && r.Time.Sub(t.refusedAt) < icmpPause && t.passesBySilence():
+	case r.Refusal == api.NotProbed, t.isExtraFailure(r), r.OK && r.Time.Sub(t.refusedAt) < icmpPause && t.passesBySilence():
 		return
 	case r.OK:
 		found = terms.Up
+		// `rise` spares clients a backend that flaps, but that one is better than none. A wrong role is not.
+		if t.state.health == terms.Down && !t.ByRole && !t.isPath() && !m.hasLive(t.ID.Pool) {
+			rise = 1
+		}
 	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
 		// The database has no free connections, which would normally make it busy. But `balance: first` would then send
 		// the writes to the next backend. That may be a standby, because this check does not test the role. So count
@@ -79,7 +83,14 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 	case r.Refusal == api.Full, r.Refusal == api.Silent, r.Refusal == api.Backlogged:
 		found = terms.Busy
 	}
-	t.state = t.state.after(found, t.Check.Rise, fall)
+	t.state, t.countedAt = t.state.after(found, rise, fall), r.Time
+}
+
+// hasLive reports whether a backend of a pool is up or busy, may get traffic, and is not in doubt. The caller holds mu.
+func (m *Monitor) hasLive(pool string) bool {
+	return slices.ContainsFunc(m.byPool[pool], func(t *target) bool {
+		return (t.state.health == terms.Up || t.state.health == terms.Busy) && t.recheck.cause == "" && !m.excluded(t.ID)
+	})
 }
 
 // hasUsable reports whether a backend of a pool is up and may get traffic. The caller holds mu.

@@ -20,7 +20,7 @@ import (
 func (c *ctl) backend() *cobra.Command {
 	return noun("backend", "List, change and drain backends",
 		c.backendList(), c.backendAdd(), c.backendSet(), c.backendRemove(),
-		c.backendDrain(c.drain), c.backendDrain(c.undrain), c.backendDisable())
+		c.backendDrain(), c.backendUndrain(), c.backendDisable())
 }
 
 func (c *ctl) backendList() *cobra.Command {

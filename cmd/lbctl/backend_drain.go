@@ -29,10 +29,9 @@ the traffic can go to the pool's fallback, or to another pool in the route's spl
 
 const nodeFlagHelp = "limit the change to the node with this `name`"
 
-// backendDrain returns the command "drain" or "undrain".
-func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Command {
+func (c *ctl) backendDrain() *cobra.Command {
 	var node string
-	cmd := command(c.drainableBackend(&node))
+	cmd := c.drain(c.drainableBackend(&node))
 	c.nodeFlag(cmd, &node, nodeFlagHelp)
 	return cmd
 }
@@ -44,7 +43,7 @@ func (c *ctl) drainableBackend(node *string) drainable {
 	return drainable{
 		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend, forcible: true,
 		drain: "Stop new requests to a backend; those in progress can finish", long: backendDrainHelp,
-		undrain: "Put a drained or disabled backend back into service", empty: "is empty", undrained: "gets new requests",
+		empty: "is empty",
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
 		qualify: func(predicate string) string {
 			if len(unreachable) > 0 {
@@ -58,9 +57,6 @@ func (c *ctl) drainableBackend(node *string) drainable {
 				return nil, "", err
 			}
 			o := api.BackendOverride{ID: backend, Drain: &drain, Node: *node}
-			if !drain {
-				o.Disable = &drain
-			}
 			return o, id, c.override(ctx, o, a)
 		},
 		progress: func(ctx context.Context, id string) (string, bool, error) {

@@ -494,6 +494,10 @@ func (n *fakeNode) SetBackendOverride(_ context.Context, o api.BackendOverride, 
 	return noBackend(o.ID.String())
 }
 
+func (n *fakeNode) BackendCheck(context.Context, terms.BackendID) ([]api.CheckProgress, error) {
+	return []api.CheckProgress{{Node: "edge-1", State: api.CheckPassed}}, nil
+}
+
 func (n *fakeNode) BackendDrain(ctx context.Context, id terms.BackendID) ([]api.DrainProgress, error) {
 	all, _ := n.Backends(ctx)
 	for _, b := range all {

@@ -119,6 +119,10 @@ func (f *fake) Diff(_ context.Context, d api.Draft) (api.ChangeResult, error) {
 		Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Fatal: []string{file, string(text)},
 	}, f.heard()
 }
+func (f *fake) BackendCheck(context.Context, terms.BackendID) ([]api.CheckProgress, error) {
+	return []api.CheckProgress{}, nil
+}
+
 func (f *fake) BackendDrain(context.Context, terms.BackendID) ([]api.DrainProgress, error) {
 	return []api.DrainProgress{{Node: "edge-1", State: api.DrainBusy, Active: 2}}, nil
 }

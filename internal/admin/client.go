@@ -166,6 +166,11 @@ func (c *Client) BackendDrain(ctx context.Context, backend string) (all []api.Dr
 	return all, c.get(ctx, "/v1/backends/drain?id="+url.QueryEscape(backend), &all)
 }
 
+// BackendCheck reports for every node whether a backend (POOL/ADDRESS) has passed its check.
+func (c *Client) BackendCheck(ctx context.Context, backend string) (all []api.CheckProgress, err error) {
+	return all, c.get(ctx, "/v1/backends/check?id="+url.QueryEscape(backend), &all)
+}
+
 // Traffic returns cumulative counters of listeners and backends.
 func (c *Client) Traffic(ctx context.Context) (t Traffic, err error) {
 	return t, c.get(ctx, "/v1/traffic", &t)

@@ -74,7 +74,9 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/backends/explain", everyUser, "Explanation of a backend's state",
 			[]param{{"id", "string", "POOL/ADDRESS"}}, nil, BackendExplanation{}, a.explainBackend},
 		{"GET", "/v1/backends/drain", everyUser, "Progress of a backend's drain on every node; empty if there is no such backend",
-			[]param{{"id", "string", "POOL/ADDRESS"}}, nil, []api.DrainProgress{}, a.backendDrain},
+			[]param{{"id", "string", "POOL/ADDRESS"}}, nil, []api.DrainProgress{}, readBackend(c.BackendDrain)},
+		{"GET", "/v1/backends/check", everyUser, "Whether a backend has passed its check, on every node",
+			[]param{{"id", "string", "POOL/ADDRESS"}}, nil, []api.CheckProgress{}, readBackend(c.BackendCheck)},
 		{"GET", "/v1/traffic", everyUser, "Counters per listener, backend, route and host", nil, nil, Traffic{}, read(c.Traffic)},
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil,
 			nil, []api.Certificate{}, read(c.Certificates)},
@@ -378,16 +380,19 @@ func (c *call) answer(done api.ChangeResult, err error) error {
 	return writeJSON(c.w, done)
 }
 
-func (a *endpointServer) backendDrain(c *call) error {
-	var id terms.BackendID
-	if err := id.UnmarshalText([]byte(c.r.URL.Query().Get("id"))); err != nil {
-		return badRequest("id: %v", err)
+// readBackend returns a handler that reports on the backend that the parameter id names.
+func readBackend[T any](report func(context.Context, terms.BackendID) (T, error)) func(*call) error {
+	return func(c *call) error {
+		var id terms.BackendID
+		if err := id.UnmarshalText([]byte(c.r.URL.Query().Get("id"))); err != nil {
+			return badRequest("id: %v", err)
+		}
+		all, err := report(c.r.Context(), id)
+		if err != nil {
+			return err
+		}
+		return writeJSON(c.w, all)
 	}
-	all, err := a.control.BackendDrain(c.r.Context(), id)
-	if err != nil {
-		return err
-	}
-	return writeJSON(c.w, all)
 }
 
 // explainBackend responds with the reasons for a backend's state. It adds the backend's entries from this node's audit

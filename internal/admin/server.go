@@ -30,6 +30,7 @@ type Control interface {
 	RecentTraffic(context.Context) (*verdict.Report, error)
 	Backends(context.Context) ([]Backend, error)
 	ExplainBackend(ctx context.Context, backend string) (BackendExplanation, error)
+	BackendCheck(context.Context, terms.BackendID) ([]api.CheckProgress, error)
 	BackendDrain(context.Context, terms.BackendID) ([]api.DrainProgress, error)
 	Traffic(context.Context) (Traffic, error)
 	Cache(context.Context) (Cache, error)

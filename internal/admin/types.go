@@ -193,6 +193,10 @@ type Backend struct {
 	Took        time.Duration `json:"took_ns,omitempty"`
 	Disputed    bool          `json:"disputed,omitempty"` // this node finds the backend down, but all peers find it up
 
+	// Recheck is set while the backend has to pass its check again: "refused" after a refused connection, and "unchecked"
+	// when it enters service. Its state is then unknown instead of up.
+	Recheck string `json:"recheck,omitempty"`
+
 	// CheckFix is advice for the operator. It is set if the check seems to fail because of its own settings.
 	CheckFix string `json:"check_fix,omitempty"`
 

@@ -166,6 +166,22 @@ type BackendOverride struct {
 // MaxWeight is the highest weight of a backend.
 const MaxWeight = 1000
 
+// CheckProgress says whether a backend has passed its health check on one node, since it last entered service.
+type CheckProgress struct {
+	Node   string `json:"node"`
+	State  string `json:"state"`            // passed | waiting | unused | pending | unreachable
+	Detail string `json:"detail,omitempty"` // the reason for the state, such as the error of the last probe
+}
+
+// The values of CheckProgress.State.
+const (
+	CheckPassed      = "passed"  // the backend gets traffic; a backend without a check passes at once
+	CheckWaiting     = "waiting" // the backend has yet to pass
+	CheckUnused      = "unused"  // the backend gets no traffic for another reason, for example because it is a standby
+	CheckPending     = "pending" // the node is alive, but has not answered
+	CheckUnreachable = "unreachable"
+)
+
 // DrainProgress is the state of a backend's drain on one node.
 type DrainProgress struct {
 	Node   string `json:"node"`

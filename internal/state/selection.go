@@ -18,26 +18,31 @@ import (
 //	too few are up                        those that are up, and the backups
 //	some are up                           those that are up
 //	a backup is up                        the backups
-//	otherwise                             the busy and the ejected ones, which may still respond
+//	some are busy or ejected              those, because they may still respond
+//	otherwise                             those that await a check BeforeUse
 //
-// The last line matters when an operator drains some backends while errors eject the others: max_ejected does not count
+// The ejected ones matter when an operator drains some backends while errors eject the others: max_ejected does not count
 // drained backends, so the pool would be empty.
 //
 // A backend may have no check result yet. It normally counts as up if no other backend is up or busy. But if
-// Policy.AwaitsCheck is set, it must pass its check first.
+// Policy.AwaitsCheck is set, it must pass its check first. A backend that awaits a check AfterRefusal counts as up in the
+// table, but is left out of the result while another regular backend is up.
 //
 // Select is pure, and takes linear time.
 func Select(p Policy, backends []Backend) Selection {
 	s := Selection{Verdicts: make([]Verdict, len(backends))}
-	var up, backups, lastResort, regular []int
+	var up, backups, lastResort, entering, regular []int
 	hasChecked := p.HasCheck && slices.ContainsFunc(backends, func(b Backend) bool {
-		return b.Health == terms.Up && b.Verdict() == Usable || b.Verdict() == Busy
+		return b.Health == terms.Up && b.Recheck != BeforeUse && b.Verdict() == Usable || b.Verdict() == Busy
 	})
 	for i, b := range backends {
 		v := b.Verdict()
 		yields := hasChecked && !p.AwaitsCheck && b.Health == terms.Unknown
 		if !v.IsExcluded() && (yields || p.awaits(b)) && !p.OneAtATime {
 			v = Unchecked
+		}
+		if p.HasCheck && b.Recheck == BeforeUse && (v == Usable || v == Ejected) {
+			v, entering = Unchecked, append(entering, i)
 		}
 		s.Verdicts[i] = v
 		if !v.IsExcluded() && v != Unchecked && !b.Backup {
@@ -63,14 +68,38 @@ func Select(p Policy, backends []Backend) Selection {
 		s.mark(up, Usable)
 	case len(s.Healthy) == 0:
 		s.Selected = lastResort
-		s.mark(lastResort, LastResort)
+		if len(lastResort) == 0 && !p.AwaitsCheck {
+			s.Selected = entering
+		}
+		s.mark(s.Selected, LastResort)
 	case s.TooFewUp || len(up) == 0:
 		s.Selected = s.Healthy
 	default:
 		s.Selected = up
 		s.mark(backups, IdleBackup)
 	}
+	if p.HasCheck {
+		s.omitRefusing(backends)
+	}
 	return s
+}
+
+// omitRefusing deselects the backends that have refused a connection, if a regular backend can take their traffic.
+func (s *Selection) omitRefusing(backends []Backend) {
+	hasRefused := func(i int) bool { return s.Verdicts[i] == Usable && backends[i].Recheck == AfterRefusal }
+	takesOver := func(i int) bool { return s.Verdicts[i] == Usable && !backends[i].Backup && backends[i].HasPassed() }
+	if !slices.ContainsFunc(s.Selected, hasRefused) || !slices.ContainsFunc(s.Selected, takesOver) {
+		return
+	}
+	var rest []int
+	for _, i := range s.Selected {
+		if hasRefused(i) {
+			s.Verdicts[i] = Refused
+		} else {
+			rest = append(rest, i)
+		}
+	}
+	s.Selected = rest
 }
 
 // selectFirst selects the backend of a pool with a single writer, such as the primary of a database.
@@ -191,6 +220,7 @@ type Backend struct {
 	Weight  int // the configured weight, before any override
 	Backup  bool
 	Health  terms.Health
+	Recheck Recheck
 	Admin   Admin
 	Ejected bool // ejected because its requests are failing
 	// Serves is set if the backend was selected last time. If the health check is reconfigured, this backend keeps
@@ -202,7 +232,16 @@ type Backend struct {
 
 // Backend returns the input to Select for a configured backend, including its health and its override.
 func (s *State) Backend(id terms.BackendID, weight int, backup bool) Backend {
-	return Backend{Weight: weight, Backup: backup, Health: s.HealthOf(id), Admin: s.Admin[id], Primary: s.Primaries[id.Pool] == id.Address}
+	return Backend{
+		Weight: weight, Backup: backup, Health: s.HealthOf(id), Recheck: s.Rechecks[id], Admin: s.Admin[id],
+		Primary: s.Primaries[id.Pool] == id.Address,
+	}
+}
+
+// HasPassed reports whether the backend has passed its check, and has not gone down since or been told to pass it again.
+// It may be busy.
+func (b Backend) HasPassed() bool {
+	return (b.Health == terms.Up || b.Health == terms.Busy) && b.Recheck == ""
 }
 
 // Verdict is the first step of Select. It judges a backend without regard to the others of its pool.
@@ -240,7 +279,7 @@ type Availability uint8
 // These are the ranks, lowest first.
 const (
 	Unavailable Availability = iota // no backend is selected
-	Degraded                        // only backends that are down, busy or ejected are selected
+	Degraded                        // only backends that are down, busy, ejected or entering service are selected
 	Available
 )
 
@@ -262,7 +301,7 @@ type Verdict uint8
 const (
 	Usable      Verdict = iota
 	UsedInPanic         // down, busy or ejected, but used because too few backends are up
-	LastResort          // busy or ejected, but used because no other backend is left
+	LastResort          // busy, ejected or entering service, but used because no other backend is left
 
 	Disabled
 	Drained
@@ -271,6 +310,7 @@ const (
 	Busy
 	Ejected
 	Unchecked       // the backend has to pass its check first
+	Refused         // the backend has refused a connection, and has to pass its check again
 	BehindUnchecked // a `balance: first` pool awaits an earlier backend's check
 	Standby         // a `balance: first` pool is using another backend
 	NotPrimary      // another backend is the pool's primary, so this one is unused even if healthy

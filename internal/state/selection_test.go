@@ -26,6 +26,17 @@ func TestBusyAndUncheckedBackendsServeOnlyIfNoneIsUp(t *testing.T) {
 		{plain, "unknown, up drained, down", []int{0}, Available},
 		{plain, "unknown, unknown backup", []int{0}, Available},
 		{Policy{HasCheck: true, Panic: .5}, "up, down, unknown", []int{0}, Available},
+		{plain, "up refused, up", []int{1}, Available},
+		{plain, "up refused, up refused, busy, unknown", []int{0, 1}, Available},
+		{plain, "up refused, up backup", []int{0}, Available},
+		{Policy{HasCheck: true, Panic: .6}, "up refused, up, up backup", []int{1}, Available},
+		{first, "up refused serves, up", []int{0}, Available},
+		{plain, "up undrained, up", []int{1}, Available},
+		{plain, "up undrained, up backup", []int{1}, Available},
+		{plain, "up undrained, busy", []int{1}, Degraded},
+		{plain, "up undrained, down", []int{0}, Degraded},
+		{first, "up undrained, up serves", []int{1}, Available},
+		{role, "up undrained", nil, Unavailable},
 		{role, "busy, unknown", []int{0}, Degraded},
 		{role, "up, unknown serves", []int{0, 1}, Available},
 		{first, "busy serves, up", []int{1}, Available},
@@ -44,7 +55,12 @@ func TestBusyAndUncheckedBackendsServeOnlyIfNoneIsUp(t *testing.T) {
 			is := func(word string) bool { return strings.Contains(text, word) }
 			b := Backend{
 				Weight: 1, Backup: is("backup"), Ejected: is("ejected"), Serves: is("serves"), Primary: is("primary"),
-				Admin: Admin{Drain: is("drained")},
+				Admin: Admin{Drain: is(" drained")},
+			}
+			if is("refused") {
+				b.Recheck = AfterRefusal
+			} else if is("undrained") {
+				b.Recheck = BeforeUse
 			}
 			if err := b.Health.UnmarshalText([]byte(strings.Fields(text)[0])); err != nil {
 				t.Fatal(err)

@@ -42,12 +42,27 @@ func (a Admin) Excludes() bool { return Backend{Weight: 1, Admin: a}.Verdict().I
 // not end them; it only prevents new sessions.
 func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessions }
 
+// Recheck says why a backend has to pass its check again, although it is not down. The empty value means that it need not.
+type Recheck string
+
+const (
+	// AfterRefusal is for a backend in service that has refused a connection, and so may be restarting. That is weak
+	// evidence. The backend stands back only for another regular backend that is up, and otherwise still counts as up.
+	AfterRefusal Recheck = "refused"
+	// BeforeUse is for a backend that enters service, as after a drain. Whatever serves in its place continues, be it
+	// a backup or another pool.
+	BeforeUse Recheck = "unchecked"
+)
+
 // State is what the workers need besides the configuration, mainly observed health and operator overrides.
 type State struct {
 	// Health lists the backends that fail their check. Up lists, for each pool, the backends that pass. HealthOf
 	// combines the two maps.
 	Health map[terms.BackendID]terms.Health `json:"health,omitempty"`
 	Up     map[string]AddressSet            `json:"up,omitempty"`
+	// Rechecks lists the backends that have to pass their check again. A worker drops the list when it loses its
+	// supervisor, because nobody probes them then.
+	Rechecks map[terms.BackendID]Recheck `json:"rechecks,omitempty"`
 
 	Admin map[terms.BackendID]Admin `json:"admin,omitempty"`
 	// Primaries maps each pool with config.Pool.KeepsPrimary to the address of the only backend that may serve it.

@@ -73,7 +73,7 @@ func (s *site) deploy(ctx context.Context) error {
 		return err
 	}
 	rig.Sleep(ctx, time.Second)
-	return n.Ctl("backend", "undrain", id)
+	return n.Ctl("backend", "undrain", "--no-wait", id)
 }
 
 // sicken lets the check of a backend fail for 10 s, during the next events.

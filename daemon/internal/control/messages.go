@@ -50,6 +50,7 @@ const (
 	OpDetach     = "detach"     // the supervisor will disconnect as planned
 	OpDescriptor = "descriptor" // return a descriptor named in HelloReply, or FDBinary   int -> + fd
 	OpProfile    = "profile"    // record a profile                 api.ProfileRequest -> []byte
+	OpRefused    = "refused"    // sent by the worker: these backends have refused connections []terms.BackendID
 	OpBye        = "bye"        // sent by the worker before it exits stats.Stats
 )
 

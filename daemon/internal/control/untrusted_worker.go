@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // The supervisor is privileged, and a worker may be compromised. So a worker may only send replies and OpBye. The one
@@ -28,6 +29,7 @@ const (
 	maxProcesses = 1024
 	maxThreads   = 4096
 	maxDatagrams = 4096 // UDP addresses that serve HTTP/3
+	maxRefused   = 256  // backends in one OpRefused
 	maxName      = 253  // bytes in a version string or a domain
 	maxDrain     = 24 * time.Hour
 	maxReasons   = 32      // entries in each map of stats.Handover
@@ -54,6 +56,8 @@ func checkReply(reply any) error {
 		r.Certificates = slices.DeleteFunc(r.Certificates, func(c stats.CertificateRequest) bool { return !isDomain(c.Domain) })
 		r.Offenders = r.Offenders[:min(len(r.Offenders), stats.MaxOffenders)]
 		r.Active = r.Active[:min(len(r.Active), stats.SampleSize)]
+	case *[]terms.BackendID:
+		*r = (*r)[:min(len(*r), maxRefused)]
 	case *stats.Clients:
 		for _, l := range []*[]stats.ClientLoad{&r.Addresses, &r.Networks} {
 			*l = slices.DeleteFunc((*l)[:min(len(*l), len(stats.ClientOrders)*stats.TopClients)],

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
@@ -38,9 +37,12 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			if health == terms.Unknown && (p.Check == nil || probed[id].Health == terms.Up) {
 				health = terms.Up
 			}
-			all = append(all, backendOf(b, id, health, override, loads[id], probed[id]))
-			all[len(all)-1].Standby = standbys[id]
-			all[len(all)-1].Primary = s.State.Primaries[p.Name] == b.Address
+			one := backendOf(b, id, health, override, loads[id], probed[id])
+			one.Standby, one.Primary, one.Recheck = standbys[id], s.State.Primaries[p.Name] == b.Address, string(s.State.Rechecks[id])
+			if one.Recheck != "" && one.State == terms.Up.String() {
+				one.State = terms.Unknown.String()
+			}
+			all = append(all, one)
 		}
 	}
 	markPaths(all, s, probed)
@@ -140,7 +142,7 @@ func usable(b admin.Backend) bool {
 // ejected it.
 func factsOf(b admin.Backend) state.Backend {
 	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Primary: b.Primary, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
-		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of}
+		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of, Recheck: state.Recheck(b.Recheck)}
 	switch b.Health {
 	case terms.Up.String():
 		facts.Health = terms.Up
@@ -302,35 +304,6 @@ func relateProblems(s *admin.Status) {
 
 // kindUnusable is the problem kind for a pool that cannot serve.
 const kindUnusable = "unusable"
-
-// returnTime is how long a backend may stay down after an undrain before a problem is reported. awaitChecks adds the
-// time that the backend needs to pass its health checks (rise times interval).
-const returnTime = 10 * time.Second
-
-// awaitChecks turns the problems of freshly undrained backends into notes. A deploy typically drains a server, restarts
-// it, and undrains it at once. At that moment the health check still shows the failure from the restart, although
-// nothing is wrong.
-func awaitChecks(s *admin.Status, c *config.Config, events []terms.Event, now time.Time) {
-	undrained := map[string]time.Time{}
-	for _, e := range events {
-		if e.Kind == "backend.undrain" {
-			undrained[e.Subject] = e.Time
-		}
-	}
-	s.Problems = slices.DeleteFunc(s.Problems, func(p api.Problem) bool {
-		id, isBackend := strings.CutPrefix(p.Subject, "backend ")
-		name, _, _ := strings.Cut(id, "/")
-		end := undrained[id].Add(returnTime)
-		if pool := c.Pool(name); pool != nil && pool.Check != nil {
-			end = end.Add(time.Duration(pool.Check.Rise) * pool.Check.Interval)
-		}
-		returns := isBackend && now.Before(end)
-		if returns {
-			s.Notes = append(slices.Clip(s.Notes), p.Subject+" was just undrained, and gets requests when it passes its check")
-		}
-		return returns
-	})
-}
 
 // primaryProblems lists the pools in which several backends claim to be the primary. An operator can resolve the
 // conflict by draining or disabling the extra backends.

@@ -3,7 +3,6 @@ package handler
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
@@ -37,21 +36,6 @@ func TestAnOldProbeIsNotTheReasonForAResultOfPeers(t *testing.T) {
 	r := api.HealthReport{ByPeers: true, Reason: "3 of 3 nodes", Last: []api.CheckResult{{OK: true, Detail: "primary"}}}
 	if got := backendOf(new(config.Backend), terms.BackendID{}, terms.Down, state.Admin{}, stats.BackendLoad{}, r).Check; got != r.Reason {
 		t.Errorf("the backend is down with the reason %q", got)
-	}
-}
-
-func TestAnUndrainedBackendHasTimeToPassItsCheck(t *testing.T) {
-	c := &config.Config{Pools: []*config.Pool{{Name: "app", Check: &config.Check{Interval: time.Minute, Rise: 2}}}}
-	undrain := terms.Event{Time: time.Now(), Kind: "backend.undrain", Subject: "app/a:1"}
-	for after, want := range map[time.Duration]int{2 * time.Minute: 1, 2*time.Minute + returnTime: 2} {
-		s := admin.Status{Problems: backendProblems(c, nil, []admin.Backend{
-			{ID: "app/a:1", Pool: "app", Health: "down", Disputed: true},
-			{ID: "app/b:1", Pool: "app", Health: "down"},
-		})}
-		awaitChecks(&s, c, []terms.Event{undrain}, undrain.Time.Add(after))
-		if len(s.Problems) != want || len(s.Notes) != 2-want || s.Problems[want-1].Subject != "backend app/b:1" {
-			t.Errorf("after %v: %+v, %q", after, s.Problems, s.Notes)
-		}
 	}
 }
 

@@ -473,6 +473,8 @@ func backendChoices(
 			why = ejection(b.Ejected)
 		case state.Unchecked:
 			why = "has not passed its check yet"
+		case state.Refused:
+			why = "has refused a connection, and has not passed its check since"
 		case state.BehindUnchecked:
 			why = "balance: first waits for the first check of " + backends[s.Healthy[0]].ID
 		case state.Standby:

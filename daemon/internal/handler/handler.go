@@ -83,8 +83,6 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	}
 	reports := c.parts.Node.Reports()
 	out := statusOf(&s, counters, reports, packets)
-	events, _ := c.parts.Node.Events(0)
-	awaitChecks(&out, s.Config, events, c.parts.Now())
 	relateProblems(&out)
 	c.parts.Timeline.count(counters)
 	out.Recent = c.recentTraffic(&s)
@@ -279,6 +277,11 @@ func (c adminHandler) SetBackendOverride(ctx context.Context, o api.BackendOverr
 
 func (c adminHandler) BackendDrain(ctx context.Context, id terms.BackendID) ([]api.DrainProgress, error) {
 	all, err := c.parts.Node.BackendDrain(ctx, id)
+	return all, apiError(err)
+}
+
+func (c adminHandler) BackendCheck(ctx context.Context, id terms.BackendID) ([]api.CheckProgress, error) {
+	all, err := c.parts.Node.BackendCheck(ctx, id)
 	return all, apiError(err)
 }
 

@@ -171,6 +171,7 @@ func (n *Node) followBackendOverrides() {
 		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedShared)
 	}
 	n.overrides.Backends = n.overridesInForce()
+	n.recheckRestored()
 	n.updateBackendDrains()
 }
 

@@ -305,6 +305,10 @@ func (m *fakeMonitor) Results() (map[terms.BackendID]terms.Health, map[string]st
 	return maps.Clone(m.health), nil
 }
 
+func (m *fakeMonitor) RequirePass(terms.BackendID, state.Recheck) {}
+
+func (m *fakeMonitor) Rechecks() map[terms.BackendID]state.Recheck { return nil }
+
 func (m *fakeMonitor) Reports() []api.HealthReport { return nil }
 
 func (m *fakeMonitor) set(id terms.BackendID, h terms.Health) {

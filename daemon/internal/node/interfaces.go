@@ -171,6 +171,9 @@ type Monitor interface {
 	// Results returns two maps, which the caller then owns. The first holds the backends that are down or busy. The
 	// second holds the addresses of the healthy backends, by pool.
 	Results() (failing map[terms.BackendID]terms.Health, up map[string]state.AddressSet)
+	// RequirePass makes a backend pass its check again. Rechecks lists such backends until they have passed or are down.
+	RequirePass(terms.BackendID, state.Recheck)
+	Rechecks() map[terms.BackendID]state.Recheck
 	Reports() []api.HealthReport // sorted by identity
 }
 

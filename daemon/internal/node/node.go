@@ -292,6 +292,7 @@ func (n *Node) Run(ctx context.Context) error {
 	n.addresses.refresh(n.opts)
 	if n.opts.Calls != nil {
 		n.opts.Calls.Handle(banTopic, n.replyBan)
+		n.opts.Calls.Handle(checkTopic, n.replyCheck)
 	}
 	n.catchUp(ctx)
 	n.opts.Supervisor.Hold(n.replica != nil && !n.hasAdopted())

@@ -106,6 +106,7 @@ func (n *Node) observe() plan.Observed {
 	}
 	if n.opts.Monitor != nil {
 		var up map[string]state.AddressSet
+		f.Rechecks = n.opts.Monitor.Rechecks()
 		f.Health, up = n.opts.Monitor.Results()
 		f.Disputes = disputes(n.opts, f.Config, f.Health)
 		n.observed.disputes = f.Disputes
@@ -284,7 +285,7 @@ func hasClosedSocket(used, open []steering.SteeredBind) bool {
 // sameState compares two states. With many backends it is faster than reflect.DeepEqual.
 func sameState(a, b state.State) bool {
 	return a.Draining == b.Draining && a.Leaving == b.Leaving && a.Cut == b.Cut && a.Partitioned == b.Partitioned &&
-		maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&
+		maps.Equal(a.Health, b.Health) && maps.Equal(a.Rechecks, b.Rechecks) && maps.Equal(a.Listeners, b.Listeners) &&
 		reflect.DeepEqual(a.Cache, b.Cache) && reflect.DeepEqual(a.Admin, b.Admin) && maps.Equal(a.Canaries, b.Canaries) &&
 		slices.Equal(a.SessionKey, b.SessionKey) && slices.Equal(a.QUICSecret, b.QUICSecret) && slices.Equal(a.Moved, b.Moved) &&
 		maps.EqualFunc(a.Up, b.Up, func(x, y state.AddressSet) bool { return bytes.Equal(x, y) }) &&

@@ -44,6 +44,7 @@ type Observed struct {
 
 	Health    map[terms.BackendID]terms.Health // see state.State
 	Up        map[string]state.AddressSet
+	Rechecks  map[terms.BackendID]state.Recheck
 	Primaries Primaries
 	Disputes  Disputes
 	Sockets   []steering.SteeredBind
@@ -177,6 +178,7 @@ func WorkerState(f Observed) state.State {
 	s := state.State{
 		Health:   f.Health,
 		Up:       f.Up,
+		Rechecks: f.Rechecks,
 		Admin:    f.backendOverrides(),
 		Canaries: f.Canaries,
 		Banned:   f.Banned,

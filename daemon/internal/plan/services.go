@@ -53,7 +53,7 @@ func addLeavingBackends(all []steering.SteeredService, leaving map[string][]stee
 func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
 	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p,
-		&state.State{Health: health, Up: f.Up, Admin: overrides})
+		&state.State{Health: health, Up: f.Up, Rechecks: f.Rechecks, Admin: overrides})
 	selection := state.Select(policy, facts)
 	var main, backup []steering.SteeredBackend
 	for i, b := range p.Backends {
@@ -67,6 +67,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		id := b.ID(p.Name)
 		override := overrides[id]
 		verdict, replies := selection.Verdicts[i], f.Disputes.Replying[steering.PathID(s.Name, b.Address)]
+		// A backend does not yield after a refusal alone, because that would move the clients that have an affinity to it.
 		yields := verdict == state.Unchecked || verdict == state.Busy && !replies
 		up := selection.IgnoresHealth && !b.Backup || health[id] != terms.Down || replies
 		keeps := up && reachable(b)

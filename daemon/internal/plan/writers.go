@@ -36,7 +36,7 @@ func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	for _, i := range selection.Healthy {
 		id := p.Backends[i].ID(p.Name)
 		addresses = append(addresses, id.Address)
-		if p.Check == nil || s.HealthOf(id) == terms.Up {
+		if p.Check == nil || s.HealthOf(id) == terms.Up && s.Rechecks[id] != state.BeforeUse {
 			return addresses
 		}
 	}

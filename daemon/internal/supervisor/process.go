@@ -93,7 +93,10 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, co
 	stop := context.AfterFunc(sv.ctx, c.Close)
 	sv.run(func() {
 		defer stop()
-		c.RunReplies(func(msg control.Message) { sv.receiveFinalStats(w, msg) })
+		c.RunReplies(func(msg control.Message) {
+			sv.receiveRefusals(msg)
+			sv.receiveFinalStats(w, msg)
+		})
 	})
 	var h control.HelloReply
 	if _, err := c.Call(ctx, control.OpHello, control.HelloRequest{Protocol: control.Protocol, Version: sv.options.Version},

@@ -139,6 +139,7 @@ type Supervisor struct {
 	reloaded       chan struct{} // see RecheckFolders
 	outdated       chan struct{} // see Outdated
 	banReports     chan stats.BanReport
+	refusals       chan []terms.BackendID
 	events         chan terms.Event
 
 	datagrams []*datagramBind // owned by runAssign, once the adoption is complete
@@ -221,6 +222,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
 		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan terms.Event, 256),
+		refusals:   make(chan []terms.BackendID, 64),
 		banReports: make(chan stats.BanReport, 64), reloaded: make(chan struct{}, 1), outdated: make(chan struct{}, 1),
 		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}

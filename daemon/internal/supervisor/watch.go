@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // These limits apply to unresponsive workers. If a worker does not respond for a second, other workers accept on its
@@ -138,6 +139,21 @@ func (sv *Supervisor) receiveFinalStats(w *worker, msg control.Message) {
 	sv.setStats(w, s)
 	w.finalStats = true
 }
+
+// receiveRefusals queues a worker's report of refused connections for the reader of Refusals.
+func (sv *Supervisor) receiveRefusals(msg control.Message) {
+	var backends []terms.BackendID
+	if msg.Op != control.OpRefused || msg.Into(&backends) != nil {
+		return
+	}
+	select {
+	case sv.refusals <- backends:
+	default: // the regular probes will find these backends
+	}
+}
+
+// Refusals delivers the backends that have refused a worker's connection. Reports are dropped if the reader is slow.
+func (sv *Supervisor) Refusals() <-chan []terms.BackendID { return sv.refusals }
 
 // ensureRestart starts restarting a position, unless that is already in progress. The `lived` argument is how long the
 // previous worker ran.

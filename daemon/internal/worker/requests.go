@@ -111,7 +111,7 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		fds, err := p.descriptor(m)
 		return nil, fds, err
 	case control.OpState:
-		return nil, nil, decodeAndRun(m, func(s state.State) error { p.server.SetState(s); return nil })
+		return nil, nil, decodeAndRun(m, func(s state.State) error { p.setState(s); return nil })
 	case control.OpTickets:
 		return nil, nil, decodeAndRun(m, p.setTickets)
 	case control.OpResolver:

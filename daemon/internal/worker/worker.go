@@ -137,6 +137,8 @@ type process struct {
 	profiling sync.Mutex // one profile is recorded at a time
 	executing sync.Mutex // held while a request runs, and while a new supervisor takes over
 
+	state state.State // the last state from a supervisor; guarded by executing
+
 	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
 
 	mu            sync.Mutex    // guards the fields below
@@ -290,6 +292,9 @@ func (p *process) run(socket *net.UnixListener, term <-chan os.Signal) int {
 		if s, ok := p.server.(memoryUser); ok && p.inProcess == nil {
 			go paceCollector(ctx, s)
 		}
+		if s, ok := p.server.(refusalSource); ok {
+			go p.runRefusals(ctx, s)
+		}
 		if err := p.server.Run(ctx); err != nil {
 			p.log.Error("the proxy ended", "err", err)
 			p.quit(1)
@@ -389,6 +394,7 @@ func (p *process) serve(c *control.Conn, greeted func()) {
 			err = c.Failure()
 		}
 	}
+	p.dropRechecks(c)
 	p.supervisorLost(c)
 	c.Close()
 }

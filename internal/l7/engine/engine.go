@@ -68,6 +68,7 @@ type Engine struct {
 	// overflowLogged numbers the period in which reportOverflow last wrote to the log.
 	overflowLogged atomic.Int64
 	Bans           Bans
+	Refusals       Refusals
 	Handshakes     *tlsconn.Gates
 	Certificates   certs.Store
 	Blocking       fairshare.Counter // counts the filter phases that are running off the event loops
@@ -121,6 +122,7 @@ func New(o Options) (*Engine, error) {
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
 	}
+	p.Refusals.Noted = make(chan struct{}, 1)
 	p.ClientCounts = p.Limits.Counts("clients", nil)
 	p.balancerKeys = p.Limits.Counts("balancers", nil)
 	p.state.SessionKey = make([]byte, 32)

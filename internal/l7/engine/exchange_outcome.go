@@ -165,6 +165,9 @@ func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
 	if o.Result == balance.Failed || o.Result == balance.Unreachable || isHung {
 		b.Load.Failures.Add(reason)
 	}
+	if o.Result == balance.Unreachable && reason == lb.ConnectFailed && b.Pool.Config.Check != nil {
+		t.Engine.Refusals.note(b.ID())
+	}
 	if b.Pool.monitor.Observe(&b.Load.Stats, t.Loop.Now(), o) {
 		go t.Engine.updateEjections()
 	}

@@ -44,7 +44,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	splits, best, total := v.splitsOf(r), state.Unavailable, 0
 	for _, s := range splits {
-		switch f := v.availability(s.Pool); {
+		switch f := v.rankInSplit(s.Pool); {
 		case s.weight == 0 || f < best:
 		case f > best:
 			best, total = f, s.weight
@@ -57,7 +57,7 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 	}
 	at := int(random % uint64(total))
 	for _, s := range splits {
-		if v.availability(s.Pool) != best {
+		if v.rankInSplit(s.Pool) != best {
 			continue
 		}
 		at -= s.weight
@@ -66,6 +66,16 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 		}
 	}
 	return nil
+}
+
+// rankInSplit returns the availability of a pool or its fallback. It is one rank lower until a backend has passed its
+// check, so that a canary that is still starting gets no requests.
+func (v *View) rankInSplit(p *Pool) state.Availability {
+	c := &v.PoolViews[v.serving(p).Index]
+	if c.isUnchecked {
+		return c.availability - 1
+	}
+	return c.availability
 }
 
 // selectRoute returns the request's route on a listener, or nil if none matches. It returns an error if the request is

@@ -36,6 +36,41 @@ type ViewInputs struct {
 	unchanged bool // State and ejected are the same as for Old
 	// except lists the exceptions to `unchanged`: the names of the pools whose health may have changed. It is sorted.
 	except []string
+
+	inService map[string]bool // caches the result of wasInService by address
+}
+
+// isTrusted reports whether b may count as working without a further check. A backend that lacks a current result keeps
+// the trust that it had in the old view, for example while its check is being changed, but gains none.
+func (o *ViewInputs) isTrusted(b *Backend) bool {
+	f := o.State.Backend(b.ID(), b.Config.Weight, b.Config.Backup)
+	if b.Pool.Config.Check == nil || f.HasPassed() {
+		return true
+	}
+	if o.Old == nil {
+		return f.Recheck != state.BeforeUse
+	}
+	return o.wasInService(b.Address)
+}
+
+// wasInService reports whether the old view has an address in use, in any pool. A pool may have been renamed.
+func (o *ViewInputs) wasInService(address string) bool {
+	if o.inService == nil {
+		o.inService = map[string]bool{}
+		for i := range o.Old.PoolViews {
+			c := &o.Old.PoolViews[i]
+			if c.isUnchecked {
+				continue
+			}
+			for _, b := range c.Backends {
+				o.inService[b.Address] = true
+			}
+			for b := range c.sessions {
+				o.inService[b.Address] = true
+			}
+		}
+	}
+	return o.inService[address]
 }
 
 // poolView lists the backends in a pool that requests may go to now.
@@ -43,11 +78,12 @@ type poolView struct {
 	Backends   []*Backend
 	Candidates []balance.Candidate
 	Balancer   balance.Balancer
-	// spare lists the last resorts for requests that no backend above can serve: first idle backups, then ejected
-	// backends.
+	// spare lists the last resorts for requests that no backend above can serve: first idle backups, then the backends
+	// that are ejected or have refused a connection.
 	spare         []*Backend
 	backups       int  // number of backups at the start of spare
 	isWithheld    bool // an operator has drained or disabled all backends
+	isUnchecked   bool // backends are selected, but none of them has passed its check yet
 	isMonitored   bool // the pool's monitor has been configured with these backends
 	maxLoad       float64
 	algorithm     string
@@ -68,6 +104,7 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 	for i, member := range s.Selected {
 		c.Backends[i] = p.members[member]
 	}
+	c.isUnchecked = len(c.Backends) > 0 && !slices.ContainsFunc(c.Backends, o.isTrusted)
 	c.isWithheld = len(s.Verdicts) > 0
 	for i, verdict := range s.Verdicts {
 		c.isWithheld = c.isWithheld && verdict.IsExcluded()
@@ -75,7 +112,7 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 		case state.IdleBackup:
 			c.spare = slices.Insert(c.spare, c.backups, p.members[i])
 			c.backups++
-		case state.Ejected:
+		case state.Ejected, state.Refused:
 			c.spare = append(c.spare, p.members[i])
 		}
 	}
@@ -162,7 +199,7 @@ func (p *viewSource) sessionBackends(c *poolView, o *ViewInputs) map[*Backend]bo
 	all := make(map[*Backend]bool, len(p.members))
 	for _, b := range p.members {
 		isEjected := o.ejected[b.ID()] != nil && ejectsForAll(p.config)
-		if !o.State.Health[b.ID()].Fails() && !isEjected && !o.State.Admin[b.ID()].EndsSessions() {
+		if !o.State.Health[b.ID()].Fails() && !isEjected && !o.State.Admin[b.ID()].EndsSessions() && o.isTrusted(b) {
 			all[b] = true
 		}
 	}

@@ -97,7 +97,7 @@ func (x *Exchange) movedPool(now *View) *Pool {
 	}
 	to := x.poolOfRoute(now, r)
 	hasWeight := slices.ContainsFunc(now.splitsOf(r), func(s Split) bool { return s.Pool == own && s.weight > 0 })
-	if to == nil || to == own || hasWeight && now.availability(own) >= now.availability(to) {
+	if to == nil || to == own || hasWeight && now.rankInSplit(own) >= now.rankInSplit(to) {
 		return nil
 	}
 	return to

@@ -154,7 +154,7 @@ func (x *Exchange) sessionPool(v *View, r *Route) *Pool {
 	for _, s := range v.splitsOf(r) {
 		c := &v.PoolViews[s.Pool.Index]
 		isStable := r.Config.Promote != nil && r.Config.Promote.Stable == s.Pool.Name
-		if c.sticky == nil || s.weight == 0 && !isStable {
+		if c.sticky == nil || c.isUnchecked || s.weight == 0 && !isStable {
 			continue
 		}
 		at := 0

@@ -222,6 +222,21 @@ func (p *Proxy) Clients() stats.Clients {
 // The caller decides whom to ban, and passes the bans to SetState.
 func (p *Proxy) BanReport() stats.BanReport { return p.engine.Bans.TakeReport(time.Now()) }
 
+// AwaitRefusals waits until a backend with a health check has refused a connection, and returns all that have done so
+// since the last call. It returns nil when ctx ends. The caller checks them again; see state.State.Rechecks.
+func (p *Proxy) AwaitRefusals(ctx context.Context) []terms.BackendID {
+	for {
+		select {
+		case <-p.engine.Refusals.Noted:
+			if all := p.engine.Refusals.Take(); all != nil {
+				return all
+			}
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
 // Done returns a channel that is closed at the end of a drain.
 func (p *Proxy) Done() <-chan struct{} { return p.server.Done() }
 
