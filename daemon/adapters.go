@@ -92,7 +92,15 @@ type monitor struct {
 // Update replaces the targets of changed pools. The targets' protocol and TLS settings come from the last configuration
 // that the workers applied.
 func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
-	u := m.supervisor.last()
+	m.Monitor.UpdateExcept(m.targetsIn(m.supervisor.last(), targets), unchanged)
+}
+
+func (m monitor) Verify(ctx context.Context, u node.Update, targets []plan.Target) ([]terms.BackendID, func(), error) {
+	return m.Monitor.Verify(ctx, m.targetsIn(u, targets))
+}
+
+// targetsIn adds to each target the settings that its pool has in u.
+func (m monitor) targetsIn(u node.Update, targets []plan.Target) []health.Target {
 	pools := map[string]health.Target{}
 	out := make([]health.Target, len(targets))
 	for i, t := range targets {
@@ -104,7 +112,7 @@ func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
 		to.ID, to.Check, to.Path, to.Name, to.IPv6 = t.ID, t.Check, t.Path, t.Name, t.IPv6
 		out[i] = to
 	}
-	m.Monitor.UpdateExcept(out, unchanged)
+	return out
 }
 
 // reach returns the settings that all of a pool's targets share, so that probes connect in the same way as requests.

@@ -348,9 +348,16 @@ func (w *modelWorkers) Sockets() []steering.SteeredBind {
 type modelMonitor struct{ *health.Monitor }
 
 func (m modelMonitor) Update(targets []plan.Target, unchanged map[string]bool) {
-	var all []health.Target
+	m.UpdateExcept(modelTargets(targets), unchanged)
+}
+
+func (m modelMonitor) Verify(ctx context.Context, _ node.Update, targets []plan.Target) ([]terms.BackendID, func(), error) {
+	return m.Monitor.Verify(ctx, modelTargets(targets))
+}
+
+func modelTargets(targets []plan.Target) (all []health.Target) {
 	for _, t := range targets {
 		all = append(all, health.Target{ID: t.ID, Check: t.Check})
 	}
-	m.UpdateExcept(all, unchanged)
+	return all
 }

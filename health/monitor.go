@@ -6,7 +6,7 @@
 //
 // Start reading at Monitor.Run. state.go decides when health changes, and probe.go runs the probes, with dialogue.go
 // and udp.go for protocols other than HTTP. refusal.go recognises a busy backend, recheck.go follows one through a
-// restart, and share.go exchanges results within a cluster.
+// restart, verify.go tests backends before a command relies on them, and share.go exchanges results within a cluster.
 //
 // All methods of a Monitor may be called concurrently.
 //
@@ -123,6 +123,7 @@ type Monitor struct {
 	excluded        func(terms.BackendID) bool
 	prober          prober
 	inProgress      chan struct{} // one element per probe in progress
+	verifying       chan struct{} // the same for Verify, which must not delay the regular probes
 	wake            chan struct{} // signalled when the schedule has a new first entry
 	hasChanges      chan struct{} // signalled when there are changes to deliver
 
@@ -135,8 +136,9 @@ type Monitor struct {
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
 
-	rechecking map[*target]bool      // the targets that have to pass again
-	hurried    map[*target]time.Time // until when each of them is probed more often
+	rechecking    map[*target]bool      // the targets that have to pass again
+	hurried       map[*target]time.Time // until when each of them is probed more often
+	verifications map[*verification]bool
 
 	sharing sharing
 	saved   map[uint64]terms.Health // from Restore, by target.hash
@@ -257,6 +259,8 @@ func New(o Options) *Monitor {
 		rechecksChanged: o.RechecksChanged,
 		rechecking:      map[*target]bool{},
 		hurried:         map[*target]time.Time{},
+		verifying:       make(chan struct{}, o.MaxProbes),
+		verifications:   map[*verification]bool{},
 	}
 }
 
@@ -318,12 +322,13 @@ func (m *Monitor) list(targets []Target, passed map[terms.BackendID]bool) []*tar
 		t := m.targets[k]
 		switch {
 		case t == nil:
-			t = &target{key: k, hash: hashOf(k.id.Pool, k.id.Address, k.check), nextProbe: time.Now()}
+			t = &target{Target: *want, key: k, hash: hashOf(k.id.Pool, k.id.Address, k.check), nextProbe: time.Now()}
 			h := m.saved[t.hash]
 			t.passedEarlier = passed[k.id] || h == terms.Up || h == terms.Busy
 			if h == terms.Down || h != terms.Unknown && (m.recent || !want.ByRole) {
 				t.state, t.since, t.reason = state{health: h, ok: h == terms.Up}, time.Now(), "result from before the restart"
 			}
+			m.useVerifications(t)
 			m.targets[k] = t
 		case !t.removed: // the target is listed twice
 			continue
@@ -456,8 +461,10 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	t.results = slices.Insert(t.results, 0, r)
 	t.results = t.results[:min(len(t.results), maxResults)]
 	from := t.state.health
-	m.advance(t, r)
-	m.updateRecheck(t, from, r)
+	if !r.Time.Before(t.countedAt) { // otherwise Verify has supplied a newer result
+		m.advance(t, r)
+		m.updateRecheck(t, from, r)
+	}
 	if t.state.health != from {
 		t.noteChange(from, r.Detail)
 		m.queueChange(Change{ID: t.ID, From: from, To: t.state.health, At: t.since, Detail: r.Detail, ByRole: t.ByRole})

@@ -1,7 +1,6 @@
 package health
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
@@ -121,7 +120,12 @@ func (m *Monitor) nextInterval(t *target) time.Duration {
 	if t.state.health == terms.Busy { // more probes would only add to its load
 		return t.interval()
 	}
-	return min(t.interval(), max(cmp.Or(t.Check.Fast, recheckEvery), time.Duration(len(m.hurried))*time.Second/recheckRate))
+	return min(t.interval(), max(t.Check.Fast, recheckPause(len(m.hurried))))
+}
+
+// recheckPause returns the time between two probes of each backend, if so many backends share recheckRate.
+func recheckPause(backends int) time.Duration {
+	return max(recheckEvery, time.Duration(backends)*time.Second/recheckRate)
 }
 
 // isExtraFailure reports whether a failed probe has followed the previous failure sooner than the check's own schedule
@@ -140,6 +144,13 @@ func (m *Monitor) Rechecks() map[terms.BackendID]workerstate.Recheck {
 	for t := range m.rechecking {
 		if t.state.health != terms.Down {
 			all[t.ID] = t.recheck.cause
+		}
+	}
+	for v := range m.verifications {
+		for k := range v.failed {
+			if m.targets[k] == nil {
+				all[k.id] = workerstate.BeforeUse
+			}
 		}
 	}
 	if len(all) == 0 {

@@ -237,7 +237,7 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 	m.pruneSchedule()
 }
 
-// changeHealth reports a change that results from the probes of peers.
+// changeHealth reports a change that results from the probes of peers, or of Verify.
 func (m *Monitor) changeHealth(t *target, to terms.Health, reason string) {
 	from := t.state.health
 	t.noteChange(from, reason)

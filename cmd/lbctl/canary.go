@@ -22,13 +22,14 @@ func (c *ctl) canary() *cobra.Command {
 }
 
 func (c *ctl) canaryCommand(action, short, result string) *cobra.Command {
-	return &cobra.Command{
+	var a api.ChangeOptions
+	cmd := &cobra.Command{
 		Use: action + " POOL", Short: short, Args: cobra.ExactArgs(1), ValidArgsFunction: c.complete(statusWords(canaryNames)),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
 			o := api.CanaryCommand{Pool: args[0], Action: action}
-			if err := c.client().CommandCanary(ctx, o, api.ChangeOptions{}); err != nil {
+			if err := c.client().CommandCanary(ctx, o, a); err != nil {
 				return err
 			}
 			s, _ := c.client().Status(ctx) // the command has succeeded even if this fails
@@ -39,6 +40,10 @@ func (c *ctl) canaryCommand(action, short, result string) *cobra.Command {
 			}
 			return c.printResult(o, o.Pool, "pool %s %s%s", o.Pool, result, where)
 		}}
+	if action == "promote" || action == "rollback" { // only these take all traffic from a pool
+		forceFlag(cmd, &a)
+	}
+	return cmd
 }
 
 func canaryNames(s admin.Status) (names []string) {

@@ -266,11 +266,14 @@ func (c *Client) EditBackend(ctx context.Context, e api.BackendEdit, how api.Cha
 
 // SetBackendOverride changes the operator override of a backend.
 func (c *Client) SetBackendOverride(ctx context.Context, o api.BackendOverride, how api.ChangeOptions) error {
-	path := "/v1/backends/override"
+	return c.post(ctx, withForce("/v1/backends/override", how), how.Match, o, nil)
+}
+
+func withForce(path string, how api.ChangeOptions) string {
 	if how.Force {
-		path += "?force=true"
+		return path + "?force=true"
 	}
-	return c.post(ctx, path, how.Match, o, nil)
+	return path
 }
 
 // DrainListener starts or ends the drain of a listener.
@@ -290,7 +293,7 @@ func (c *Client) DrainNode(ctx context.Context, o DrainRequest, how api.ChangeOp
 
 // CommandCanary changes the state of a canary on all nodes.
 func (c *Client) CommandCanary(ctx context.Context, o api.CanaryCommand, how api.ChangeOptions) error {
-	return c.post(ctx, "/v1/canaries/command", how.Match, o, nil)
+	return c.post(ctx, withForce("/v1/canaries/command", how), how.Match, o, nil)
 }
 
 // RenewCertificate orders a new certificate for a domain, and returns before the CA has issued the certificate.

@@ -119,6 +119,16 @@ func (c *Config) Destinations(yield func(pools []string) bool) {
 	}
 }
 
+// AuthPools returns the pools that filters ask before they admit a request, in the order of the filters.
+func AuthPools(filters []FilterSpec) (names []string) {
+	for i := range filters {
+		if filters[i].role.Has(Authorizes) {
+			names = append(names, filters[i].pools...)
+		}
+	}
+	return names
+}
+
 func picks(f FilterSpec) bool { return f.role.Has(Picks) }
 
 // mayPick reports whether a filter might select the backend itself. It assumes so if the filter's roles are unknown, as

@@ -254,6 +254,18 @@ func (s *Set) Command(o api.CanaryCommand, by string, now time.Time) (map[string
 	return nil, fmt.Errorf("%w %q", ErrUnknown, o.Pool)
 }
 
+// Preview returns the share that a canary would have after a command, keyed as in Snapshot.Shares. It fails as Command does.
+func (s *Set) Preview(o api.CanaryCommand) (map[string]float64, error) {
+	decisions, err := s.Command(o, "", time.Time{})
+	shares := map[string]float64{}
+	for _, c := range s.Current {
+		if d, ok := decisions[c.ID]; ok {
+			shares[c.ID] = d.share(c.config)
+		}
+	}
+	return shares, err
+}
+
 // Count updates this node's counts from stats.Stats.Canaries. The first call in a period records the counters as a
 // baseline, so the counts start at zero. The baseline is reset if the counters fall below it, as after a reboot.
 func (s *Set) Count(counters map[string]stats.CanaryOutcomes) {

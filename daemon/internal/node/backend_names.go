@@ -20,6 +20,10 @@ func (n *Node) overridesInForce() map[terms.BackendID]state.Admin {
 	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
 }
 
+func (n *Node) overridesIn(c *config.Config) map[terms.BackendID]state.Admin {
+	return byAddress(n.backends.State().Backends, c)
+}
+
 // byAddress returns the overrides in saved, keyed by address. An override for a host name is replaced by one override
 // for each address to which the name resolves in configs. A name without addresses keeps its entry.
 func byAddress(saved map[terms.BackendID]state.Admin, configs ...*config.Config) map[terms.BackendID]state.Admin {

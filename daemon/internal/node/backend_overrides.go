@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/override"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
@@ -39,24 +37,18 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	if o.Node != "" && o.Node != now.Name && !slices.ContainsFunc(now.Peers, named) {
 		return fail(NotFound, "`lbctl node list` lists the nodes", "there is no node %q", o.Node)
 	}
-	receipt, err := n.saveBackendOverride(ctx, o, a)
+	var receipt override.Receipt
+	err := n.applyShift(ctx, shift{Override: &o}, a.Force, func() (err error) {
+		receipt, err = n.saveBackendOverride(o, a)
+		return err
+	})
 	if err != nil || a.DryRun {
 		return err
 	}
 	return n.awaitNodes(ctx, receipt, o.Node)
 }
 
-// saveBackendOverride checks and saves one command at a time. If two drains were checked concurrently, they could empty
-// a pool, because each would assume that the other's backend stays usable.
-func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) (none override.Receipt, _ error) {
-	if err := n.overrideChanges.acquire(ctx); err != nil {
-		return none, err
-	}
-	defer n.overrideChanges.release()
-	if !a.Force && takesLastBackend(n.Snapshot(), n.backends.State(), o) {
-		return none, fail(Conflict, "add or undrain another backend first; or "+forceHint,
-			"%s is the last usable backend of pool %s, whose traffic would fail", o.ID.Address, o.ID.Pool)
-	}
+func (n *Node) saveBackendOverride(o api.BackendOverride, a api.ChangeOptions) (none override.Receipt, _ error) {
 	if a.DryRun {
 		return none, nil
 	}
@@ -72,16 +64,6 @@ func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a
 		return none, n.unsavedOverride(err)
 	}
 	return receipt, nil
-}
-
-// takesLastBackend reports whether a command would leave some traffic without a usable backend, according to this
-// node's health checks.
-func takesLastBackend(now *Snapshot, overrides *override.State, o api.BackendOverride) bool {
-	view := func(saved map[terms.BackendID]state.Admin) poolView {
-		return newPoolView(now.Config, state.State{Health: now.State.Health, Up: now.State.Up, Admin: byAddress(saved, now.Config)})
-	}
-	before, after := overrides.Preview(o, cmp.Or(o.Node, now.Name))
-	return len(lostPools(view(before), view(after))) > 0
 }
 
 func (n *Node) unsavedOverride(err error) error {

@@ -20,19 +20,22 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	if err := checkMatch(a, n.Snapshot().Generation); err != nil {
 		return err
 	}
+	var s shift
+	n.canaries.Update(func(set *canary.Set) { s.Shares, err = set.Preview(o) })
+	if err != nil {
+		return canaryError(err, o)
+	}
 	var decisions map[string]canary.Decision
-	n.canaries.Update(func(set *canary.Set) {
-		if decisions, err = set.Command(o, a.By, n.opts.Now()); err == nil {
-			set.Merge(decisions, n.opts.Now())
-		}
+	err = n.applyShift(ctx, s, a.Force, func() (err error) {
+		n.canaries.Update(func(set *canary.Set) {
+			if decisions, err = set.Command(o, a.By, n.opts.Now()); err == nil {
+				set.Merge(decisions, n.opts.Now())
+			}
+		})
+		return canaryError(err, o)
 	})
-	switch {
-	case errors.Is(err, canary.ErrUnknown):
-		return fail(NotFound, "`lbctl canary list` lists the canaries", "%v", err)
-	case errors.Is(err, canary.ErrEnded):
-		return fail(Conflict, "`lbctl canary restart "+o.Pool+"` starts again from the first step", "%v", err)
-	case err != nil:
-		return fail(Invalid, "use pause, resume, promote, rollback or restart", "%v", err)
+	if err != nil {
+		return err
 	}
 	if err := n.Turn(); err != nil {
 		return afterEffect(err)
@@ -51,6 +54,19 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	if lacking != nil {
 		return fail(Late, "check `lbctl canary list` there", "the command is in force on this node, but not yet on %s",
 			words.SomeOf(lacking))
+	}
+	return nil
+}
+
+// canaryError adds a kind and a hint to an error from package canary. It returns nil for nil.
+func canaryError(err error, o api.CanaryCommand) error {
+	switch {
+	case errors.Is(err, canary.ErrUnknown):
+		return fail(NotFound, "`lbctl canary list` lists the canaries", "%v", err)
+	case errors.Is(err, canary.ErrEnded):
+		return fail(Conflict, "`lbctl canary restart "+o.Pool+"` starts again from the first step", "%v", err)
+	case err != nil:
+		return fail(Invalid, "use pause, resume, promote, rollback or restart", "%v", err)
 	}
 	return nil
 }

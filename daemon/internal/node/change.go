@@ -35,8 +35,9 @@ type edit struct {
 	adopts       bool   // moves the objects from the file to the shared configuration
 	replaces     bool   // overwrites the shared configuration instead of modifying it
 	decided      bool   // skip the review, because this carries out an earlier decision, such as a revert
-	onlyBackends bool   // can change only backends, so a short review is enough
+	onlyBackends bool   // review only what happens to the backends
 	command      string // identifies the edit when a request is retried; defaults to action
+	guard        *guard // set by Lifecycle.withProbes
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error
 	// rehearsed is an optional callback for a dry run on the shared configuration. It receives the configuration that
@@ -191,7 +192,7 @@ func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, erro
 	}
 	e.alone = lc.isAlone()
 	if !e.alone {
-		return lc.changeShared(ctx, e)
+		return lc.withProbes(ctx, e, lc.changeShared)
 	}
 	return lc.changeHere(ctx, e)
 }
@@ -199,10 +200,33 @@ func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, erro
 // isAlone reports whether the node applies edits by itself, without a store.
 func (lc *Lifecycle) isAlone() bool { return lc.replica == nil || lc.replica.Alone() }
 
-// changeHere applies an edit on this node. It reads and validates the text, and reads the files. Then the workers build
+// withProbes executes an edit with a guard, which probes the backends that the edit relies on.
+func (lc *Lifecycle) withProbes(
+	ctx context.Context, e edit, try func(context.Context, edit) (api.ChangeResult, error),
+) (done api.ChangeResult, err error) {
+	limit := probeTime
+	if e.Force || e.follows && e.DryRun {
+		limit = 0
+	} else if e.follows {
+		limit = followerProbeTime
+	}
+	err = lc.host.guarded(ctx, limit, func(g *guard) (err error) {
+		e.guard = g
+		done, err = try(ctx, e)
+		return err
+	})
+	return done, err
+}
+
+// changeHere applies an edit on this node.
+func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
+	return lc.withProbes(ctx, e, lc.tryHere)
+}
+
+// tryHere makes one attempt for changeHere. It reads and validates the text, and reads the files. Then the workers build
 // the configuration, the node saves it, and the workers switch. An error before the switch leaves the running
 // generation unchanged.
-func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
+func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, error) {
 	if err := lc.origin.checkEditable(); err != nil && e.action != reloadAction && e.action != poolsAction {
 		return api.ChangeResult{}, err
 	}
@@ -279,11 +303,14 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 	} else if then.shared != now.shared {
 		done.Notes = skippedParts(then.badFiles)
 	}
-	if !e.follows && !e.decided {
-		if err := lc.review(now, then, e, &done); err != nil {
-			lc.rejected(e, err)
-			return then, api.ChangeResult{}, err
-		}
+	if e.follows {
+		_, err = lc.strandedTraffic(now, then, e) // only for the probes; see followerProbeTime
+	} else if !e.decided {
+		err = lc.review(now, then, e, &done)
+	}
+	if err != nil {
+		lc.rejected(e, err)
+		return then, api.ChangeResult{}, err
 	}
 	then.asWritten, then.onlySent = nil, false
 	return then, done, nil
@@ -479,6 +506,9 @@ func (e edit) event(then running) terms.Event {
 // rejected records an event for a failed edit. If the edit was a reload, the failure also appears in the status. Other
 // edits do not need that, because they always have a client that receives the error.
 func (lc *Lifecycle) rejected(e edit, err error) {
+	if errors.Is(err, errUnprobed) {
+		return // the edit runs again
+	}
 	if e.follows {
 		// This node has failed to apply a revision from the cluster. The status already shows that; see api.Drift.
 		return

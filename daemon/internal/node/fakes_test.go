@@ -309,6 +309,20 @@ func (m *fakeMonitor) RequirePass(terms.BackendID, state.Recheck) {}
 
 func (m *fakeMonitor) Rechecks() map[terms.BackendID]state.Recheck { return nil }
 
+// Verify lets all targets pass that the test has not set to fail.
+func (m *fakeMonitor) Verify(_ context.Context, _ Update, targets []plan.Target) (passed []terms.BackendID, _ func(), _ error) {
+	health, _ := m.Results()
+	for _, t := range targets {
+		if !health[t.ID].Fails() {
+			passed = append(passed, t.ID)
+		}
+	}
+	if passed == nil {
+		return nil, nil, fmt.Errorf("%s: connection refused", targets[0].ID)
+	}
+	return passed, func() {}, nil
+}
+
 func (m *fakeMonitor) Reports() []api.HealthReport { return nil }
 
 func (m *fakeMonitor) set(id terms.BackendID, h terms.Health) {

@@ -174,6 +174,9 @@ type Monitor interface {
 	// RequirePass makes a backend pass its check again. Rechecks lists such backends until they have passed or are down.
 	RequirePass(terms.BackendID, state.Recheck)
 	Rechecks() map[terms.BackendID]state.Recheck
+	// Verify probes targets of u.Config, which need not be running, until one passes. If ctx ends first, it returns a
+	// probe's error. Otherwise the results count, also for targets that Update adds, until the caller calls forget.
+	Verify(ctx context.Context, u Update, targets []plan.Target) (passed []terms.BackendID, forget func(), err error)
 	Reports() []api.HealthReport // sorted by identity
 }
 

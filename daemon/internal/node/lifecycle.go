@@ -14,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -78,6 +79,9 @@ type host interface {
 	doUnlessStopped(func())
 	unwritten(error)
 	overrideUpcoming(context.Context, *config.Config) (done func())
+	// overridesIn returns the overrides that apply to the addresses of a configuration.
+	overridesIn(*config.Config) map[terms.BackendID]state.Admin
+	guarded(ctx context.Context, limit time.Duration, command func(*guard) error) error
 
 	// updateWorkers adds the drains and the health of backends to an update, and sends the update to the workers.
 	updateWorkers(context.Context, Update) error

@@ -293,6 +293,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if n.opts.Calls != nil {
 		n.opts.Calls.Handle(banTopic, n.replyBan)
 		n.opts.Calls.Handle(checkTopic, n.replyCheck)
+		n.opts.Calls.Handle(shiftTopic, n.replyShift)
 	}
 	n.catchUp(ctx)
 	n.opts.Supervisor.Hold(n.replica != nil && !n.hasAdopted())

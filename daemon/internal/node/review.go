@@ -15,8 +15,6 @@ import (
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/netlist"
-	"github.com/cirque-lb/lb/internal/state"
-	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -54,9 +52,10 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 	return r.listed.Conceal(all)
 }
 
-// review adds notes to the result of an operator's edit. It rejects a harmful edit unless --force is set.
+// review adds notes to the result of an operator's edit. It rejects a harmful edit unless --force is set. It
+// returns errUnprobed if nothing is wrong so far, but the edit relies on backends that must be probed first.
 func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) error {
-	harm := lc.emptiedPools(now, then, e)
+	harm, unprobed := lc.strandedTraffic(now, then, e)
 	if !e.onlyBackends {
 		at := lc.now()
 		done.Notes = slices.Concat(done.Notes, lc.origin.notes(then, at), lostImpliedHosts(now, then, at))
@@ -81,7 +80,7 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 		harm = nil
 	}
 	if len(harm) == 0 {
-		return nil
+		return unprobed
 	}
 	hint := forceHint
 	// Name the full command in the hint. The reload may have come from SIGHUP, which cannot pass --force.
@@ -261,66 +260,25 @@ func supersedes(renewed, old []byte) bool {
 	return !issued.IsZero() && certfile.IssuedAt(renewed).After(issued)
 }
 
-func (lc *Lifecycle) emptiedPools(now, then running, e edit) (all config.Errors) {
+// strandedTraffic returns a fatal note for each pool in which an edit leaves traffic without a working backend. It fails
+// with errUnprobed if only probes can tell.
+func (lc *Lifecycle) strandedTraffic(now, then running, e edit) (all config.Errors, _ error) {
 	s := lc.host.Snapshot().State
-	before := newPoolView(now.config, s)
-	s.Health = maps.Clone(s.Health)
-	after := newPoolView(then.config, s)
-	// Ignore the results of a changed check, because the edit may be fixing that check.
-	maps.DeleteFunc(s.Health, func(id terms.BackendID, _ terms.Health) bool {
-		a, b := before.pools[id.Pool], after.pools[id.Pool]
-		return a != b && a != nil && b != nil && !config.Equal(a.Check, b.Check)
-	})
-	for _, name := range lostPools(before, after) {
-		// Skip a pool that uses discovery. It may look empty only because a new source has not responded yet.
-		if len(then.listed.Pool(name).Sources()) == 0 {
-			all = append(all, config.FatalNote("", "add another backend first", "pool %s loses its last usable backend", name))
+	before, after := newPoolView(now, s), newPoolView(then, s)
+	after.state.Admin = lc.host.overridesIn(then.config)
+	stranded, err := e.guard.stranded(after, slices.DeleteFunc(transfers(before, after), after.awaitsDiscovery))
+	for _, t := range stranded {
+		hint, text := "add a backend first", "traffic moves to pool "+t.pools[0]+", which has no usable backend"
+		if slices.Contains(t.pools, t.lost.pool.Name) {
+			hint, text = "add another backend first", "pool "+t.lost.pool.Name+" loses its last usable backend"
+		}
+		if t.failure != nil {
+			hint = probeHint
+		}
+		note := config.FatalNote("", hint, "%s", text+t.reason())
+		if !slices.ContainsFunc(all, func(other *config.Error) bool { return other.Message == note.Message }) {
+			all = append(all, note)
 		}
 	}
-	if !e.onlyBackends {
-		for _, name := range deadEnds(before, after, then.listed) {
-			all = append(all, config.FatalNote("", "add a backend first", "traffic moves to pool %s, which has no usable backend", name))
-		}
-	}
-	return all
-}
-
-// poolView is a configuration together with the health and the overrides of its backends.
-type poolView struct {
-	config *config.Config
-	pools  map[string]*config.Pool
-	state  state.State
-}
-
-func newPoolView(c *config.Config, s state.State) poolView {
-	v := poolView{c, make(map[string]*config.Pool, len(c.Pools)), s}
-	for _, p := range c.Pools {
-		v.pools[p.Name] = p
-	}
-	return v
-}
-
-// serves reports whether a pool or one of its fallback pools has a backend that is neither down nor excluded.
-func (v poolView) serves(name string) bool {
-	// This loop ends, because the parser rejects cycles of fallback pools.
-	for p := v.pools[name]; p != nil; p = v.pools[p.Fallback] {
-		for _, b := range p.Backends {
-			if verdict := v.state.Backend(b.ID(p.Name), b.Weight, b.Backup).Verdict(); verdict != state.Down && !verdict.IsExcluded() {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// lostPools returns the pools that lose their last usable backend in a change. A pool is not listed if another pool can
-// take over its traffic.
-func lostPools(before, after poolView) (names []string) {
-	for pools := range after.config.Destinations {
-		if i := slices.IndexFunc(pools, before.serves); i >= 0 && !slices.ContainsFunc(pools, after.serves) {
-			names = append(names, pools[i])
-		}
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return all, err
 }

@@ -105,7 +105,7 @@ func (lc *Lifecycle) savedSets(yield func(*sharedfiles.Set) bool) {
 // abandon reverts an unconfirmed change, including its files. No store is needed, because the cluster never received
 // the change.
 func (lc *Lifecycle) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
-	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true, decided: true,
+	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true, onlyBackends: true,
 		next: func(now running) (source, error) {
 			if now.trial == nil {
 				return source{}, fail(Conflict, "", "the change was confirmed or reverted in the meantime")

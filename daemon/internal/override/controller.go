@@ -146,10 +146,10 @@ func (c *Controller) Restore(overrides map[terms.BackendID]state.Admin, by strin
 // Shared returns the overrides that are not limited to a node.
 func (s *State) Shared() map[terms.BackendID]state.Admin { return s.replica.Table.overrides("") }
 
-// Preview returns a node's overrides as they are now, and as they would be after a command.
-func (s *State) Preview(o api.BackendOverride, node string) (before, after map[terms.BackendID]state.Admin) {
+// Preview returns a node's overrides as they would be after a command.
+func (s *State) Preview(o api.BackendOverride, node string) map[terms.BackendID]state.Admin {
 	next, _ := s.replica.Table.commanded(o, "preview", mark{})
-	return s.replica.Table.overrides(node), next.overrides(node)
+	return next.overrides(node)
 }
 
 // Has reports whether a backend has an override on any node.

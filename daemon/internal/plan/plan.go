@@ -250,10 +250,15 @@ func Targets(c *config.Config, except map[string]bool) (all []Target) {
 		}
 		all = slices.Grow(all, len(p.Backends))
 		for _, b := range p.Backends {
-			all = append(all, Target{ID: b.ID(p.Name), Check: p.Check.For(b), Name: b.Name, IPv6: b.IPv6})
+			all = append(all, TargetOf(p, b))
 		}
 	}
 	return all
+}
+
+// TargetOf returns the target for one backend of a pool that has a check.
+func TargetOf(p *config.Pool, b *config.Backend) Target {
+	return Target{ID: b.ID(p.Name), Check: p.Check.For(b), Name: b.Name, IPv6: b.IPv6}
 }
 
 func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []string) {

@@ -1,0 +1,105 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	workerstate "github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
+)
+
+func TestAShortRestartNeedsANewPassButChangesNoHealth(t *testing.T) {
+	run(t, 0, func(f *fakeBackends, m *Monitor, changes func() []Change) {
+		a := testTarget("a:1")
+		f.set("a:1", 200)
+		m.Update([]Target{a})
+		after(time.Second)
+		f.set("a:1", 503)
+		for range 700 {
+			m.RequirePass(a.ID, workerstate.AfterRefusal)
+			after(time.Millisecond)
+		}
+		if m.Rechecks()[a.ID] != workerstate.AfterRefusal || f.count("a:1") < 4 || f.count("a:1") > 5 {
+			t.Errorf("after %d probes: %v", f.count("a:1"), m.Rechecks())
+		}
+		f.set("a:1", 200)
+		after(recheckEvery + 2*time.Millisecond)
+		if m.Rechecks() != nil || len(changes()) != 1 {
+			t.Errorf("after the restart: %v, %+v", m.Rechecks(), changes())
+		}
+	})
+}
+
+func TestAProbeFromBeforeAnUndrainDoesNotCount(t *testing.T) {
+	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+		a := testTarget("a:1")
+		f.set("a:1", 200)
+		m.Update([]Target{a})
+		after(time.Millisecond / 2)
+		m.RequirePass(a.ID, workerstate.BeforeUse)
+		after(10 * time.Millisecond)
+		if m.Health()[a.ID] != terms.Up || m.Rechecks()[a.ID] != workerstate.BeforeUse || string(m.Save()) != "{}" {
+			t.Errorf("health %v, rechecks %v, saved %s", m.Health(), m.Rechecks(), m.Save())
+		}
+	})
+}
+
+func TestRechecksShareABoundedRateAndEnd(t *testing.T) {
+	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+		var all []Target
+		for i := range recheckRate {
+			all = append(all, testTarget(fmt.Sprint("a:", i)))
+			all[i].Check.Interval = time.Hour
+		}
+		m.Update(all)
+		after(2 * recheckTime)
+		if got, want := f.count("a:0"), int(recheckTime/time.Second); got < want || got > want*12/10 {
+			t.Errorf("%d probes, want about %d", got, want)
+		}
+	})
+}
+
+func TestRiseKeepsTheOnlyLiveBackendOutOnlyForARole(t *testing.T) {
+	for _, test := range []struct {
+		other  int
+		byRole bool
+		want   terms.Health
+	}{{0, false, terms.Up}, {200, false, terms.Down}, {0, true, terms.Down}} {
+		run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+			a := testTarget("a:1")
+			a.ByRole, a.Check.Rise = test.byRole, 100
+			f.set("b:1", test.other)
+			m.Update([]Target{a, testTarget("b:1")})
+			after(5 * time.Second)
+			f.set("a:1", 200)
+			after(3 * time.Second)
+			if got := m.Health()[a.ID]; got != test.want {
+				t.Errorf("%+v: %v", test, got)
+			}
+		})
+	}
+}
+
+func TestVerifyTellsAReadyBackendFromOneThatIsStarting(t *testing.T) {
+	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+		a, b := testTarget("a:1"), testTarget("b:1")
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		if _, _, err := m.Verify(ctx, []Target{a, b}); fmt.Sprint(err) != "app/a:1: connect: connection refused" {
+			t.Fatalf("with dead backends: %v", err)
+		}
+		time.AfterFunc(4*time.Second, func() { f.set("b:1", 200) })
+		passed, forget, err := m.Verify(context.Background(), []Target{a, b})
+		if !slices.Equal(passed, []terms.BackendID{b.ID}) || m.Rechecks()[a.ID] != workerstate.BeforeUse {
+			t.Fatalf("passed %v, rechecks %v, error %v", passed, m.Rechecks(), err)
+		}
+		m.Update([]Target{a, b})
+		forget()
+		if m.Health()[b.ID] != terms.Up || len(m.Rechecks()) != 1 {
+			t.Errorf("after the update: health %v, rechecks %v", m.Health(), m.Rechecks())
+		}
+	})
+}
