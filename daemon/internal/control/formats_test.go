@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/golden"
 )
 
@@ -34,6 +35,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		operation[api.CacheQuery, api.CacheExplanation](OpCached),
 		operation[ServedRequest, bool](OpServed),
 		operation[[][]byte, none](OpTickets),
+		operation[[]terms.BackendID, none](OpRefused),
 		operation[ResolverFiles, none](OpResolver),
 		operation[LogsRequest, none](OpLogs),
 		operation[DrainRequest, none](OpDrain),
