@@ -46,10 +46,10 @@ func (x *Exchange) buffers(p *Pool) bool {
 	return p.Config.Buffer && (p.Config.Protocol == config.HTTP1 || !grpc.IsNative(x.Session.Request))
 }
 
-func (x *Exchange) newSpool(rewinds bool) *spool.Body {
+func (x *Exchange) newSpool(isUpload bool) *spool.Body {
 	return x.Thread.Engine.Spool.NewBody(spool.Options{
 		Loop: x.Thread.Loop, User: (*spoolUser)(x), Client: fairshare.Site(x.ShareOwner().Network),
-		ReadTimeout: x.Timeout.Idle, Rewinds: rewinds,
+		ReadTimeout: x.Timeout.Idle, Rewinds: isUpload, IsResponse: !isUpload,
 	})
 }
 

@@ -33,6 +33,7 @@ type Options struct {
 	User        User
 	Client      netip.Addr    // whose share of the quota the body uses
 	ReadTimeout time.Duration // how long a read from the disk may take before the body is lost
+	IsResponse  bool          // responses together get half of the quota
 	Rewinds     bool          // keep the bytes that have been read, for Rewind
 }
 
@@ -102,6 +103,8 @@ func (b *Body) IsFull() bool { return b.Memory() > MaxMemory }
 // Refusal returns why the disk takes no more of the body for now. If it is nil, a full body will make room by itself.
 func (b *Body) Refusal() error { return b.refusal }
 
+func (b *Body) owner() owner { return owner{b.options.Client, b.options.IsResponse} }
+
 func (b *Body) chunk(i int) *chunk { return &b.chunks[i-b.first] }
 
 // Write appends a copy of p, even if the body is full.
@@ -135,7 +138,7 @@ func (b *Body) store() {
 	}
 	var chunks []chunk
 	for i := b.stored; i < complete; i++ {
-		block, err := b.file.allocate(b.options.Client, int64(i-b.first))
+		block, err := b.file.allocate(b.owner(), int64(i-b.first))
 		if err != nil && chunks == nil {
 			b.refusal = err
 			return
@@ -174,9 +177,9 @@ func (w *write) end(err error) {
 		switch i := w.from + k; {
 		case i < b.first: // the body has dropped the chunk meanwhile
 			c.freeMemory()
-			b.file.release(b.options.Client, c.block)
+			b.file.release(b.owner(), c.block)
 		case err != nil:
-			b.file.release(b.options.Client, c.block)
+			b.file.release(b.owner(), c.block)
 		default:
 			c.freeMemory()
 			*b.chunk(i), b.stored = c, i+1
@@ -242,7 +245,7 @@ func (b *Body) dropFirst() {
 	switch w := b.writing; {
 	case b.first < b.stored:
 		c.freeMemory()
-		b.file.release(b.options.Client, c.block)
+		b.file.release(b.owner(), c.block)
 	case w == nil || b.first >= w.from+len(w.chunks):
 		c.freeMemory()
 	}

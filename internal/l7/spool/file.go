@@ -89,14 +89,15 @@ type File struct {
 	overdue       atomic.Int64  // writes that have been running for longer than WriteTimeout
 	quota         atomic.Int64  // in blocks
 
-	mu       sync.Mutex // guards the fields below
-	used     int64
-	byClient map[netip.Addr]int64
-	end      int32   // the first block that was never used
-	spare    []int32 // a stack of unused blocks that still occupy the disk, which makes them cheap to write
-	idle     int     // this many blocks at the bottom of spare have been unused since the last Trim
-	holes    []int32
-	trims    bool
+	mu        sync.Mutex // guards the fields below
+	used      int64
+	responses int64 // the part of used that holds responses
+	byClient  map[netip.Addr]int64
+	end       int32   // the first block that was never used
+	spare     []int32 // a stack of unused blocks that still occupy the disk, which makes them cheap to write
+	idle      int     // this many blocks at the bottom of spare have been unused since the last Trim
+	holes     []int32
+	trims     bool
 }
 
 // NewFile returns a file with a quota of 0. If d is nil, bodies can only use their memory.
@@ -114,10 +115,19 @@ func (f *File) Used() int64 {
 	return f.used * blockSize
 }
 
+// owner says against which shares of the quota a block counts.
+type owner struct {
+	client     netip.Addr
+	isResponse bool
+}
+
 // allocate returns a block for a body that has `held` blocks already. A client gets one while it holds less than half
 // of what is still free (Choudhury and Hahne, "Dynamic queue length thresholds"). So one client can take a third of
 // the quota, and even many of them leave some for the next.
-func (f *File) allocate(client netip.Addr, held int64) (block int32, err error) {
+//
+// Responses divide half of the quota in a similar way. The rest is for uploads, because a response can always be
+// streamed, and an upload without a length cannot.
+func (f *File) allocate(by owner, held int64) (block int32, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch quota := f.quota.Load(); {
@@ -127,7 +137,7 @@ func (f *File) allocate(client netip.Addr, held int64) (block int32, err error) 
 		return 0, ErrHangs
 	case held >= quota/bodyShare:
 		return 0, ErrTooLarge
-	case 2*f.byClient[client] >= quota-f.used:
+	case 2*f.byClient[by.client] >= quota-f.used, by.isResponse && f.byClient[by.client] >= quota/2-f.responses:
 		return 0, ErrQuota
 	case len(f.spare) > 0:
 		block = pop(&f.spare)
@@ -138,8 +148,7 @@ func (f *File) allocate(client netip.Addr, held int64) (block int32, err error) 
 		block = f.end
 		f.end++
 	}
-	f.used++
-	f.byClient[client]++
+	f.count(by, 1)
 	return block, nil
 }
 
@@ -151,14 +160,21 @@ func pop(stack *[]int32) int32 {
 }
 
 // release takes a block back. No write to it may be in progress.
-func (f *File) release(client netip.Addr, block int32) {
+func (f *File) release(by owner, block int32) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.spare = append(f.spare, block)
-	f.used--
-	f.byClient[client]--
-	if f.byClient[client] == 0 {
-		delete(f.byClient, client)
+	f.count(by, -1)
+}
+
+func (f *File) count(by owner, blocks int64) {
+	f.used += blocks
+	if by.isResponse {
+		f.responses += blocks
+	}
+	f.byClient[by.client] += blocks
+	if f.byClient[by.client] == 0 {
+		delete(f.byClient, by.client)
 	}
 }
 

@@ -27,19 +27,42 @@ func newFileIn(t *testing.T, dir string) *File {
 func TestGreedyClientsLeaveBlocksForOthers(t *testing.T) {
 	f := newFileIn(t, t.TempDir())
 	client := netip.MustParseAddr("192.0.2.1")
-	if _, err := f.allocate(client, 750); !errors.Is(err, ErrTooLarge) {
+	if _, err := f.allocate(owner{client: client}, 750); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("a body with a quarter of the quota gets %v", err)
 	}
 	lent := map[int32]bool{}
 	for _, want := range []int{1000, 667, 445, 296} {
 		before := len(lent)
-		for block, err := f.allocate(client, 0); err == nil; block, err = f.allocate(client, 0) {
+		for block, err := f.allocate(owner{client: client}, 0); err == nil; block, err = f.allocate(owner{client: client}, 0) {
 			lent[block] = true
 		}
 		if got := len(lent) - before; got != want {
 			t.Errorf("%v got %d blocks, want %d", client, got, want)
 		}
 		client = client.Next()
+	}
+}
+
+func TestResponsesLeaveHalfOfTheQuotaForUploads(t *testing.T) {
+	f, client := newFileIn(t, t.TempDir()), netip.MustParseAddr("192.0.2.1")
+	takeAll := func(isResponse bool) (blocks int) {
+		client = client.Next()
+		for ; ; blocks++ {
+			if _, err := f.allocate(owner{client, isResponse}, 0); err != nil {
+				return blocks
+			}
+		}
+	}
+	first := owner{client.Next(), true}
+	for range 50 {
+		takeAll(true)
+	}
+	if responses, upload := f.Used()/blockSize, takeAll(false); responses != 1500 || upload != 500 {
+		t.Errorf("of 3000 blocks, responses got %d and an upload %d", responses, upload)
+	}
+	f.release(first, 0)
+	if got := takeAll(true); got != 1 {
+		t.Errorf("after one block was released, a response got %d", got)
 	}
 }
 
@@ -58,15 +81,15 @@ func TestTrimFreesOnlyBlocksThatStayUnused(t *testing.T) {
 	f, client := NewFile(d), netip.Addr{}
 	f.SetQuota(1 << 30)
 	for range 6 {
-		_, _ = f.allocate(client, 0)
+		_, _ = f.allocate(owner{client: client}, 0)
 	}
 	for _, block := range []int32{1, 0, 3, 4} {
-		f.release(client, block)
+		f.release(owner{client: client}, block)
 	}
 	f.Trim()
-	_, _ = f.allocate(client, 0) // takes block 4 again
+	_, _ = f.allocate(owner{client: client}, 0) // takes block 4 again
 	f.Trim()
-	if block, _ := f.allocate(client, 0); block != 6 {
+	if block, _ := f.allocate(owner{client: client}, 0); block != 6 {
 		t.Errorf("block %d was lent while blocks are being freed", block)
 	}
 	for _, want := range [][2]int64{{0, 2}, {3, 1}} {
