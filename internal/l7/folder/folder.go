@@ -129,15 +129,12 @@ func (st *stage) Open(x *engine.Exchange) engine.Download {
 }
 
 func (st *stage) Redirect(x *engine.Exchange, res *l7.Response, value string) engine.Download {
-	// Dot segments are not resolved, so that a name which the application has not checked cannot reach another user's files.
-	path, _, _ := strings.Cut(value, "?")
-	rest, isBelow := strings.CutPrefix(path, strings.TrimSuffix(x.Route.Config.AccelRedirect.Prefix, "/")+"/")
-	c := candidateAt("/" + strings.Clone(rest))
-	if !isBelow || c.name == "" || c.isHidden || c.name == "." {
+	name, ok := redirectedName(value, x.Route.Config.AccelRedirect.Prefix)
+	if !ok {
 		return nil
 	}
 	d := st.newDownload(x)
-	d.isRedirected, d.names = true, append(d.names, c)
+	d.isRedirected, d.names = true, append(d.names, candidate{name: name})
 	for _, f := range res.Header {
 		if f.Value != "" && !slices.Contains(replacedFields, strings.ToLower(f.Name)) {
 			d.response.Header.Add(strings.Clone(f.Name), strings.Clone(f.Value))

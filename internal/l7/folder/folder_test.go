@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"strings"
 	"testing"
 
@@ -281,4 +282,18 @@ func TestAHangingFolderCostsOnlyItsOwnRoute(t *testing.T) {
 
 func TestALoopOfLinksIsForbidden(t *testing.T) {
 	start(t, "mkdir www; ln -s a www/a", "routes: [files: DIR/www]").expect("GET /a", "", 403, "")
+}
+
+func TestABackendMaySpellANameInSeveralWaysButWithoutDots(t *testing.T) {
+	s := start(t, "mkdir -p www/u; touch www/u/a www/u/50%.pdf www/u/.env www/b",
+		"routes: [{ pool: app, accel_redirect: { prefix: /p, folder: DIR/www } }]")
+	for status, values := range map[int]string{
+		200: "/p/u//a /p/u%2Fa //p//u/a /p%2fu%2fa /p/u/50%.pdf /p/u/50%25.pdf /p/b?v=1",
+		404: "/p/u/%252e%252e/b",
+		502: "/p/u%2F..%2Fb /p/u//../b /p/u/%2e%2e/b /p/u%2F.env /p/b%00 /p// /pb p/b",
+	} {
+		for value := range strings.FieldsSeq(values) {
+			s.expect("GET /?to="+url.QueryEscape(value), "", status, "")
+		}
+	}
 }

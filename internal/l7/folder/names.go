@@ -75,6 +75,27 @@ func candidateAt(escaped string) candidate {
 	return candidate{name: name, isHidden: !config.IsServable(name)}
 }
 
+// redirectedName returns the file that a value of X-Accel-Redirect names below a prefix. It rejects dot segments, so
+// that a name which the application has not checked cannot reach another user's files.
+func redirectedName(value, prefix string) (name string, ok bool) {
+	value, _, _ = strings.Cut(value, "?")
+	all, above := segmentsOf(value), segmentsOf(prefix)
+	if !strings.HasPrefix(value, "/") || len(all) <= len(above) || !slices.Equal(all[:len(above)], above) {
+		return "", false
+	}
+	name = strings.Clone(strings.Join(all[len(above):], "/"))
+	return name, config.IsServable(name) && strings.Count(name, "/") <= maxDepth
+}
+
+// segmentsOf splits a path as applications write it. Some escape even the slashes, some escape nothing, as in
+// "50%.pdf", and some join two parts with two slashes.
+func segmentsOf(text string) []string {
+	if decoded, err := url.PathUnescape(text); err == nil {
+		text = decoded
+	}
+	return strings.FieldsFunc(text, func(r rune) bool { return r == '/' })
+}
+
 // below returns the part of a canonical path that follows the first matching prefix. It is "" or begins with a slash.
 func below(canonical string, prefixes []string) string {
 	for _, prefix := range prefixes {
