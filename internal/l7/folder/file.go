@@ -41,8 +41,8 @@ type file struct {
 	key
 	versions     [len(codings)]version // of the file, and of the compressed copies beside it
 	mediaType    string
-	lastModified string // "" if the time is fixed
-	isYoung      bool   // it was found in the second of its last change, so another version may get the same second
+	lastModified [len(codings)]string // "" if the time is fixed
+	isYoung      bool                 // it or a copy was found in the second of its last change, which another version may get too
 
 	tags    atomic.Pointer[tags] // nil until a file with a fixed time has been hashed
 	bodies  [len(codings)]atomic.Pointer[[]byte]
@@ -58,35 +58,50 @@ type file struct {
 // tags holds a file's ETag for each coding.
 type tags [len(codings)]string
 
-func newTags(text string) *tags {
+// newTags returns the tags for an original that text identifies. The tag of a copy on the disk identifies that copy
+// too, because a deploy writes it separately.
+func (f *file) newTags(text string, isYoung bool) *tags {
 	all := &tags{plain: `"` + text + `"`}
 	for i := plain + 1; i < len(all); i++ {
-		all[i] = httpfield.TagWithCoding(all[plain], codings[i].name)
+		tag := all[plain]
+		if f.isOnDisk(i) {
+			tag = `"` + text + "-" + f.versions[i].text(isYoung) + `"`
+		}
+		all[i] = httpfield.TagWithCoding(tag, codings[i].name)
 	}
 	return all
 }
 
+func (f *file) tagsByTime(isYoung bool) *tags {
+	return f.newTags(f.versions[plain].text(isYoung), isYoung)
+}
+
 func newFile(k key, versions [len(codings)]version, now time.Time) *file {
 	f := &file{key: k, versions: versions, mediaType: cmp.Or(config.MediaType(k.name), "application/octet-stream")}
-	v := &versions[plain]
-	if v.hasFixedTime() {
+	if versions[plain].hasFixedTime() {
 		return f
 	}
 	const tick = 20 * time.Millisecond // the clock of file systems lags by less than this
-	second := time.Unix(v.modified.Sec, 0)
-	f.isYoung = now.Sub(second).Abs() < time.Second+tick
-	f.lastModified = second.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")
-	f.tags.Store(v.tags(f.isYoung))
+	for i := range versions {
+		if f.isOnDisk(i) {
+			second := time.Unix(versions[i].modified.Sec, 0)
+			f.isYoung = f.isYoung || now.Sub(second).Abs() < time.Second+tick
+			f.lastModified[i] = second.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT")
+		} else {
+			f.lastModified[i] = f.lastModified[plain]
+		}
+	}
+	f.tags.Store(f.tagsByTime(f.isYoung))
 	return f
 }
 
-// tags returns ETags with whole seconds, which survive tar. A young file needs the fraction too.
-func (v *version) tags(isYoung bool) *tags {
+// text identifies a version by its size and whole seconds, which survive tar. A young file needs the fraction too.
+func (v *version) text(isYoung bool) string {
 	text := strconv.AppendInt(make([]byte, 0, 48), v.modified.Sec, 16)
 	if isYoung {
 		text = strconv.AppendInt(append(text, '.'), v.modified.Nsec, 16)
 	}
-	return newTags(string(strconv.AppendInt(append(text, '-'), v.size, 16)))
+	return string(strconv.AppendInt(append(text, '-'), v.size, 16))
 }
 
 func (f *file) size() int64 { return f.versions[plain].size }

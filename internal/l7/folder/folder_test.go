@@ -297,3 +297,17 @@ func TestABackendMaySpellANameInSeveralWaysButWithoutDots(t *testing.T) {
 		}
 	}
 }
+
+func TestARevalidationReplacesAHalfWrittenCopy(t *testing.T) {
+	const accept = "Accept-Encoding: gzip\n"
+	for _, filters := range []string{"[]", "[compress]"} {
+		for _, stamp := range []string{"@1", "@1700000000"} {
+			s := start(t, "mkdir www; cd www; seq 999 >a.js; printf half >a.js.gz; cp a.js b.js; printf whole >b.js.gz; touch -d "+stamp+" *",
+				"routes: [{ filters: "+filters+", files: { folder: DIR/www, precompressed: true } }]")
+			// Tags do not depend on names, so b.js stands for a.js at the end of the deploy.
+			tag := s.expect("GET /a.js", accept, 200, "<half>").Get("Etag")
+			s.expect("GET /a.js", accept+"If-None-Match: "+tag, 304, tag)
+			s.expect("GET /b.js", accept+"If-None-Match: "+tag, 200, "<whole>")
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -25,8 +26,8 @@ func (d *download) respond() {
 		return
 	}
 	h.Add("Etag", tag)
-	if f.lastModified != "" {
-		h.Add("Last-Modified", f.lastModified)
+	if f.lastModified[d.coding] != "" {
+		h.Add("Last-Modified", f.lastModified[d.coding])
 	}
 	if d.name == d.Fallback {
 		// The site's next release may replace the scripts that this page refers to, or add the missing file.
@@ -73,15 +74,20 @@ func (d *download) evaluate(length int64) (_ httpcache.Answer, tag string) {
 	}
 	o := httpcache.Object{Status: 200, Date: d.thread.Loop.Time().Unix()}
 	if v := &f.versions[plain]; !v.hasFixedTime() {
-		o.Modified = v.modified.Sec
+		o.Modified = max(v.modified.Sec, f.versions[d.coding].modified.Sec)
 		// A client that got this version when it was young may go on using that tag.
 		if mentions(req.Header, ".") {
-			if young := v.tags(true); mentions(req.Header, strings.TrimSuffix(young[plain], `"`)) {
+			if young := f.tagsByTime(true); mentions(req.Header, strings.TrimSuffix(young[plain], `"`)) {
 				own = young
 			}
 		}
 	}
 	valid := own[:]
+	for i := plain + 1; i < len(codings) && d.wish.compression != nil; i++ {
+		if f.isOnDisk(i) { // the filter compress may have removed the suffix
+			valid = append(valid, httpfield.TagsWithoutCoding(own[i], codings[i].name))
+		}
+	}
 	if q.HasRange() {
 		valid = own[:plain+1] // a client that holds compressed bytes cannot continue with plain ones
 	}

@@ -182,7 +182,7 @@ func (l *lookup) hash() error {
 	if err := cmp.Or(l.unhashed.verify(), err); err != nil {
 		return err
 	}
-	l.file.tags.Store(newTags(hex.EncodeToString(sum.Sum(nil)[:16])))
+	l.file.tags.Store(l.file.newTags(hex.EncodeToString(sum.Sum(nil)[:16]), false))
 	return nil
 }
 
