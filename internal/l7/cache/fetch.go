@@ -276,6 +276,10 @@ func (f *fetch) SendHead(res *l7.Response, end bool) {
 	now := f.thread.Loop.Time()
 	if r := f.waiting(); r != nil {
 		r.fetched = f.x.Summary()
+		// A 416 for the cache's own first slice means an empty file, and does not reach the client.
+		if f.x.HasFolderError() && !(f.opens && res.Status == 416) {
+			r.x.MarkFolderError()
+		}
 	}
 	if b := f.x.Backend; b != nil && f.owner.node == nil && !f.x.GeneratedError && !httpcache.IsError(res.Status) {
 		f.backend = balance.Hash(b.Address)

@@ -40,6 +40,7 @@ type Download interface {
 type folderState struct {
 	responds bool   // the upstream is a Download, or the response came from one
 	missed   bool   // the folder has passed the request to the pool
+	failed   bool   // see MarkFolderError
 	encoded  bool   // see SkipCompression
 	target   string // the request's own target, while RunGuards has replaced it
 }
@@ -141,6 +142,13 @@ func (x *Exchange) Compression() (_ stock.Compression, mayEncode bool) {
 
 // SkipCompression keeps the filter compress away from a response whose coding the folder has chosen.
 func (x *Exchange) SkipCompression() { x.folder.encoded = true }
+
+// MarkFolderError records that the response is an error which a folder has generated, such as a 404. Like the proxy's
+// other errors, it does not get the lifetime that a filter gives to the route's responses.
+func (x *Exchange) MarkFolderError() { x.folder.failed = true }
+
+// HasFolderError reports whether MarkFolderError was called.
+func (x *Exchange) HasFolderError() bool { return x.folder.failed }
 
 // followAccelRedirect reports whether a file or an error has replaced a backend's response.
 func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {

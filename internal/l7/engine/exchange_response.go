@@ -47,7 +47,7 @@ func (x *Exchange) sendResponseHead() {
 	if x.private {
 		httpmsg.MakePrivate(&res.Header)
 	}
-	if x.GeneratedError && res.Header.Has("cache-control") {
+	if (x.GeneratedError || x.folder.failed) && res.Header.Has("cache-control") {
 		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route
 	}
 	x.responseHeadSent = true

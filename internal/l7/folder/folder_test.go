@@ -311,3 +311,16 @@ func TestARevalidationReplacesAHalfWrittenCopy(t *testing.T) {
 		}
 	}
 }
+
+func TestNoCacheKeepsTheErrorsOfAFolder(t *testing.T) {
+	const year, cache = "headers: { response: { set: { cache-control: max-age=31536000 } } }", "cache: { ttl: 1h }"
+	for _, filters := range []string{year, year + ", " + cache, cache + ", " + year} {
+		s := start(t, "mkdir www; ln -s .. www/outer", "routes: [{ filters: ["+filters+"], files: DIR/www }]")
+		for range 2 {
+			s.expect("GET /new.js", "", 404, "Cache-Control:[no-store]")
+			s.expect("GET /outer", "", 403, "Cache-Control:[no-store]")
+		}
+		s.sh("touch www/new.js")
+		s.expect("GET /new.js", "", 200, "max-age=31536000")
+	}
+}

@@ -128,7 +128,10 @@ func (d *download) respondWith(status int) {
 	h := &d.response.Header
 	if d.isRedirected { // the backend's fields were meant for the file
 		h.Del("content-disposition")
+	}
+	if status >= 400 { // a deploy may bring the file in a moment
 		h.Set("Cache-Control", "no-store")
+		d.x.MarkFolderError()
 	}
 	h.Set("Content-Type", "text/plain; charset=utf-8")
 	d.parts = append(d.parts, part{text: []byte(h1.Reason(status) + "\n")})
