@@ -63,8 +63,10 @@ type Engine struct {
 	graceUntil atomic.Int64
 	// fewDescriptorsUntil is the loop time until which file descriptors count as short.
 	fewDescriptorsUntil atomic.Int64
-	Memory              memlimit.Watcher
-	Spool               *spool.File
+	// fewDownloadsUntil is the same for the memory that downloads from folders may use.
+	fewDownloadsUntil atomic.Int64
+	Memory            memlimit.Watcher
+	Spool             *spool.File
 	// overflowLogged numbers the period in which reportOverflow last wrote to the log.
 	overflowLogged atomic.Int64
 	Bans           Bans

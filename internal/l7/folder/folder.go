@@ -70,10 +70,21 @@ func New(en *engine.Engine) *Service {
 	return s
 }
 
+const descriptorShare = 8
+
 // maxOpen returns the limit for Service.open. Together with the counter's reserve, downloads take at most a quarter of
 // the descriptors, and their buffers about a third of the memory.
 func (s *Service) maxOpen() int {
-	return int(min(s.descriptors/8, s.engine.Memory.Limit.Load()/(512<<10)))
+	return int(min(s.descriptors/descriptorShare, s.engine.Memory.Limit.Load()/(512<<10)))
+}
+
+// noteShortage makes paused readers give way, in the name of the limit that decides maxOpen.
+func (s *Service) noteShortage(t *thread) {
+	if int64(s.maxOpen()) == s.descriptors/descriptorShare {
+		t.NoteFewDescriptors()
+	} else {
+		t.NoteFewDownloads()
+	}
 }
 
 // stage is the folder of one route. It implements engine.Folder.

@@ -8,12 +8,14 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/bypass"
 	"github.com/cirque-lb/lb/internal/l7/filter"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 const tree = `
@@ -258,6 +260,17 @@ func TestUnreadDownloadsLeaveDescriptorsForOthers(t *testing.T) {
 	}
 	s.transport = &http.Transport{DialContext: (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}).DialContext}
 	s.expect("GET /a", "Range: bytes=0-99999", 206, "")
+	if testing.Short() {
+		return // a reader counts as paused only after seconds
+	}
+	givesWay := func() bool {
+		s.transport = http.DefaultTransport
+		s.send("GET /a", "").Body.Close()
+		return strings.Contains(fmt.Sprintf("%#v", s.FailedRequests()), "not reading, and LimitNOFILE")
+	}
+	if !poll.Until(time.Minute, 500*time.Millisecond, givesWay) {
+		t.Error("no paused download gives way")
+	}
 }
 
 func TestAHangingFolderCostsOnlyItsOwnRoute(t *testing.T) {

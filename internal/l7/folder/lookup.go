@@ -51,6 +51,7 @@ type lookup struct {
 
 	content
 	unhashed *source // the original, if it still needs a hash
+	isShort  bool    // few further files may be opened
 	err      error
 
 	download *download // belongs to the loop; nil once the request has ended
@@ -231,7 +232,9 @@ func (l *lookup) load() error {
 	if !l.file.isOnDisk(l.coding) {
 		l.coding = plain
 	}
-	if !s.open.Acquire(l.owner, s.maxOpen()) {
+	isAdmitted := s.open.Acquire(l.owner, s.maxOpen())
+	l.isShort = !isAdmitted || s.open.Load() >= 2*s.maxOpen()*7/8 // the reserve doubles the limit
+	if !isAdmitted {
 		return errBusy
 	}
 	l.isLocal = readsWithoutWaiting(l.source)
@@ -278,6 +281,9 @@ func (l *lookup) deliver() {
 	if d == nil {
 		l.release(l.owner)
 		return
+	}
+	if l.isShort {
+		l.disk.service.noteShortage(d.thread)
 	}
 	d.lookup, d.content = nil, l.content
 	if l.err != nil {
