@@ -158,7 +158,7 @@ func (d *download) askDisk() {
 // found responds with the content, once the request has passed the guards of the file's own name.
 func (d *download) found() {
 	hasOneName := d.isRedirected || d.try.isIdentity() && !d.isIndex && !d.Precompressed
-	if !hasOneName && !d.passesGuards() {
+	if !hasOneName && !d.passesGuards(d.candidate) {
 		return
 	}
 	if d.upgradesAtPool() {
@@ -174,9 +174,9 @@ func (d *download) found() {
 func (d *download) upgradesAtPool() bool { return d.hasPool && d.x.Request().Upgrade != "" }
 
 // passesGuards returns false if it has rejected the request, or has handed it to further guards.
-func (d *download) passesGuards() bool {
+func (d *download) passesGuards(c candidate) bool {
 	x := d.x
-	for other := range d.otherPaths(l7.CanonicalPath(x.Request().Target), d.candidate) {
+	for other := range d.otherPaths(l7.CanonicalPath(x.Request().Target), c) {
 		missing, err := x.GuardsOf(other)
 		if err == nil && missing == nil {
 			continue
@@ -197,6 +197,9 @@ func (d *download) lookupFailed(err error) {
 	switch {
 	case isMissing(err), errors.Is(err, errNeedsSlash) && d.upgradesAtPool():
 		d.missed()
+	case errors.Is(err, errNoFolder) && d.hasPool:
+		d.disk.log(err)
+		d.passWithoutFolder()
 	case errors.Is(err, errHidden):
 		d.respondWith(404)
 	case errors.Is(err, errNeedsSlash):
@@ -212,6 +215,24 @@ func (d *download) lookupFailed(err error) {
 	default:
 		d.fail(err)
 	}
+}
+
+// passWithoutFolder keeps the application running while its folder is being rebuilt. The backend may be able to send
+// the files that lbd cannot see, so the request is checked as if each of its names existed.
+func (d *download) passWithoutFolder() {
+	for _, c := range d.names {
+		if c.isHidden && !c.try.isIdentity() {
+			continue // the rule has made up this name, as {path}.html does for /
+		}
+		if c.isHidden {
+			d.respondWith(404)
+			return
+		}
+		if !d.passesGuards(c) {
+			return
+		}
+	}
+	d.x.PassToPool()
 }
 
 func (d *download) missed() {

@@ -337,3 +337,20 @@ func TestNoCacheKeepsTheErrorsOfAFolder(t *testing.T) {
 		s.expect("GET /new.js", "", 200, "max-age=31536000")
 	}
 }
+
+func TestAPoolWorksWithoutItsFolderButGetsNoDeniedName(t *testing.T) {
+	s := start(t, "", `
+routes:
+  - { match: { path: =/closed/index.html }, respond: { status: 403 } }
+  - files: { folder: DIR/www, try: ["{path}.html"] }
+    pool: app
+    filters: [{ basic_auth: { file: users }, when: { path: =/admin.html } }, cache: { ttl: 1h }]`)
+	for _, script := range []string{"", "touch www"} {
+		s.sh(script)
+		s.expect("GET /", "", 200, "<backend>")
+		s.expect("GET /admin", "Authorization: Basic YTpi", 200, "<backend>")
+		for path, status := range map[string]int{"/login": 200, "/admin": 401, "/closed/": 403, "/.env": 404, "/.git%2Fconfig": 404} {
+			s.expect("GET "+path, "", status, "")
+		}
+	}
+}

@@ -12,7 +12,10 @@ import (
 	"github.com/cirque-lb/lb/internal/secretpath"
 )
 
-var errLink = errors.New("a link leaves the folder; name the directory of its target in files.links")
+var (
+	errLink     = errors.New("a link leaves the folder; name the directory of its target in files.links")
+	errNoFolder = errors.New("cannot open the folder")
+)
 
 // resolved records where the links in a folder's own path lead.
 type resolved struct {
@@ -41,7 +44,7 @@ func (d *disk) openRoot() (_ root, err error) {
 		r.Close()
 	}
 	// The cause is not wrapped, because a missing folder must not count as a missing file.
-	return root{}, fmt.Errorf("%v; if this lasts, `lbctl status` names the fix", err)
+	return root{}, fmt.Errorf("%w: %v; if this lasts, `lbctl status` names the fix", errNoFolder, err)
 }
 
 func (d *disk) pathOf(r *os.Root) (string, error) {
