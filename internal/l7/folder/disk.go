@@ -136,8 +136,13 @@ func (t *thread) lookUp(d *disk, batch []*lookup) {
 		l.complete()
 		done = append(done, l)
 	}
+	// Tools such as git-sync delete the old release right after the swap, so a miss in it proves nothing.
+	isOutdated := slices.ContainsFunc(done, func(l *lookup) bool { return isMissing(l.err) }) && d.isReplaced(r)
 	t.Loop.Post(func() {
 		for _, l := range done {
+			if isOutdated && isMissing(l.err) {
+				l.err = errChanged
+			}
 			l.deliver()
 		}
 	})

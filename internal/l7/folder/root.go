@@ -27,7 +27,7 @@ type resolved struct {
 // root is an open folder. Its methods may wait for the disk.
 type root struct {
 	*os.Root
-	path string // without links
+	*resolved
 }
 
 // openRoot opens the folder anew, so that lookups follow a deploy at once.
@@ -37,9 +37,9 @@ func (d *disk) openRoot() (_ root, err error) {
 		if r, err = os.OpenRoot(d.folder + "/"); err != nil {
 			break
 		}
-		var path string
-		if path, err = d.pathOf(r); err == nil {
-			return root{r, path}, nil
+		var at *resolved
+		if at, err = d.resolve(r); err == nil {
+			return root{r, at}, nil
 		}
 		r.Close()
 	}
@@ -47,20 +47,27 @@ func (d *disk) openRoot() (_ root, err error) {
 	return root{}, fmt.Errorf("%w: %v; if this lasts, `lbctl status` names the fix", errNoFolder, err)
 }
 
-func (d *disk) pathOf(r *os.Root) (string, error) {
+func (d *disk) resolve(r *os.Root) (*resolved, error) {
 	info, err := r.Stat(".")
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	if last := d.resolved.Load(); last != nil && os.SameFile(info, last.info) && time.Since(last.at) < freshFor {
-		return last.path, nil
+		return last, nil
 	}
 	path := secretpath.Resolve(d.folder)
 	if there, err := os.Lstat(path); err != nil || !os.SameFile(info, there) {
-		return "", errors.New("the folder keeps moving")
+		return nil, errors.New("the folder keeps moving")
 	}
-	d.resolved.Store(&resolved{path, info, time.Now()})
-	return path, nil
+	next := &resolved{path, info, time.Now()}
+	d.resolved.Store(next)
+	return next, nil
+}
+
+// isReplaced reports whether a deploy has put another directory in the place of r.
+func (d *disk) isReplaced(r root) bool {
+	info, err := os.Stat(d.folder)
+	return err == nil && !os.SameFile(info, r.info)
 }
 
 func (st *stage) checkSecrets(dir string) error {
