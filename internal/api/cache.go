@@ -64,7 +64,7 @@ func isHTTP(url string) bool {
 	return ok && (strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https"))
 }
 
-// CacheQuery describes a request for which the operator wants to know what the HTTP cache would do.
+// CacheQuery describes a request for which the operator wants to know what the HTTP cache or a folder would do.
 type CacheQuery struct {
 	Listener string            `json:"listener"`
 	Scheme   string            `json:"scheme"`
@@ -73,6 +73,7 @@ type CacheQuery struct {
 	Method   string            `json:"method"`
 	Header   map[string]string `json:"header,omitempty"`
 	Client   netip.AddrPort    `json:"client,omitzero"`
+	SNI      string            `json:"sni,omitempty"`
 }
 
 // CacheUnknown is the CacheExplanation.Result for a request whose key depends on a filter's Pick phase. The stored

@@ -33,6 +33,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		operation[none, stats.Clients](OpTopClients),
 		operation[api.CachePurge, PurgeReply](OpPurge),
 		operation[api.CacheQuery, api.CacheExplanation](OpCached),
+		operation[api.CacheQuery, []string](OpWithheld),
 		operation[ServedRequest, bool](OpServed),
 		operation[[][]byte, none](OpTickets),
 		operation[[]terms.BackendID, none](OpRefused),

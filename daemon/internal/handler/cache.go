@@ -91,11 +91,6 @@ func (c adminHandler) ExplainCache(ctx context.Context, q admin.ExplainRequest) 
 		return out, nil
 	}
 	out.Match = e.out.Routes[out.Route-1].Match
-	header := map[string]string{}
-	for _, f := range r.Header {
-		header[f.Name] = f.Value
-	}
-	out.CacheExplanation, err = c.parts.Workers.ExplainCache(ctx, api.CacheQuery{
-		Listener: r.Listener, Scheme: r.Scheme, Host: r.Host, Target: r.Target, Method: r.Method, Header: header, Client: r.Client})
+	out.CacheExplanation, err = c.parts.Workers.ExplainCache(ctx, queryOf(r))
 	return out, err
 }

@@ -29,8 +29,28 @@ import (
 
 // Explain describes how a flow or a request would be routed with the running configuration and health. No traffic is
 // sent.
-func (c adminHandler) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
-	return explainQuestion(c.parts.Node.Snapshot(), c.parts.Node, q)
+func (c adminHandler) Explain(ctx context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
+	e := explanation{s: c.parts.Node.Snapshot(), node: c.parts.Node}
+	e.withheld = func(r *l7.Request) []string {
+		lines, err := c.parts.Workers.Withheld(ctx, queryOf(r))
+		if err != nil {
+			return []string{"the guards of its files are unknown: " + api.Public(err)}
+		}
+		return lines
+	}
+	return e.answer(q)
+}
+
+// queryOf describes a request for a worker.
+func queryOf(r *l7.Request) api.CacheQuery {
+	header := map[string]string{}
+	for _, f := range r.Header {
+		header[f.Name] = f.Value
+	}
+	return api.CacheQuery{
+		Listener: r.Listener, Scheme: r.Scheme, Host: r.Host, Target: r.Target, Method: r.Method, Header: header, Client: r.Client,
+		SNI: r.ServerName,
+	}
 }
 
 // ExplainFile describes how a configuration that is not running would route a request. files holds the contents of the
@@ -48,8 +68,8 @@ type explainSource interface {
 	Explain(steering.Tuple) (node.Path, bool)
 }
 
-func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) (admin.Explanation, error) {
-	e := explanation{s: s, node: w, out: admin.Explanation{Scope: "none", Route: -1}}
+func (e *explanation) answer(q admin.ExplainRequest) (admin.Explanation, error) {
+	e.out = admin.Explanation{Scope: "none", Route: -1}
 	var err error
 	switch {
 	case q.QUICID != "":
@@ -84,6 +104,8 @@ type explanation struct {
 	s    *node.Snapshot
 	node explainSource // nil when explaining a file, which has no packet path and no health
 	out  admin.Explanation
+	// withheld asks a worker about the guards of a folder's files, which only built filters know. It may be nil.
+	withheld func(*l7.Request) []string
 }
 
 // flow explains where a packet goes: its listener, its row in the steering table, the nodes that own the row, and the
@@ -247,6 +269,11 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 		e.out.Verdict = fmt.Sprintf("answered with 404 (%s): no route matches", lb.NoRoute)
 	default:
 		e.target(found.Route)
+		if found.Route.Files != nil && e.withheld != nil {
+			for _, line := range e.withheld(r) {
+				e.out.Verdict += "; " + line
+			}
+		}
 	}
 	return r, nil
 }

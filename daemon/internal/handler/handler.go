@@ -58,6 +58,7 @@ type Workers interface {
 	Connections(stats.ConnectionQuery) stats.Connections
 	Clients() stats.Clients
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
+	Withheld(context.Context, api.CacheQuery) ([]string, error)
 }
 
 // New returns the API. Its responses contain no secrets, so all admin sockets share the same API.

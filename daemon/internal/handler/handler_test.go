@@ -572,3 +572,7 @@ func TestConnectionIDsAreExplained(t *testing.T) {
 		t.Errorf("a socket of this node: %+v, %v", e.QUIC, err)
 	}
 }
+
+func explainQuestion(s *node.Snapshot, w explainSource, q admin.ExplainRequest) (admin.Explanation, error) {
+	return (&explanation{s: s, node: w}).answer(q)
+}

@@ -189,19 +189,26 @@ func (sv *Supervisor) notePurge(recorded bool) error {
 	return nil
 }
 
-// ExplainCache returns what a request would get from the cache. The workers share the cache, so the first reply is
-// enough. Draining workers are asked last, because they may run an older configuration.
+// ExplainCache returns what a request would get from the cache, which the workers share.
 func (sv *Supervisor) ExplainCache(ctx context.Context, q api.CacheQuery) (e api.CacheExplanation, err error) {
-	err = errors.New("no worker is running")
+	if err := sv.askAny(ctx, control.OpCached, q, &e); err != nil {
+		return e, fmt.Errorf("explain the cache: %w", err)
+	}
+	return e, nil
+}
+
+// askAny gets the reply of one worker. Draining workers are asked last, because they may run an older configuration.
+func (sv *Supervisor) askAny(ctx context.Context, op string, body, reply any) error {
+	err := errors.New("no worker is running")
 	for _, w := range sv.connected() {
 		if sv.isUnresponsive(w) {
 			continue
 		}
-		if _, err = w.conn.Quick(ctx, control.OpCached, q, nil, &e); err == nil {
-			return e, nil
+		if _, err = w.conn.Quick(ctx, op, body, nil, reply); err == nil {
+			break
 		}
 	}
-	return e, fmt.Errorf("explain the cache: %w", err)
+	return err
 }
 
 // describeDisks lists the disks' timeouts, separated by spaces, for the environment variable control.DisksVariable.

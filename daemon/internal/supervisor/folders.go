@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -84,6 +85,12 @@ func (sv *Supervisor) renewWorkers(ctx context.Context) error {
 	}
 	sv.sendEvent(eventOf("workers.upgrade", title, "the workers need access to other files"))
 	return nil
+}
+
+// Withheld says which files a request would not get from its route's folder; see proxy.Proxy.Withheld.
+func (sv *Supervisor) Withheld(ctx context.Context, q api.CacheQuery) (lines []string, err error) {
+	err = sv.askAny(ctx, control.OpWithheld, q, &lines)
+	return lines, err
 }
 
 // PathProblems reports bad folders, and an access log that cannot be written.

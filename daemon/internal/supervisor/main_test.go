@@ -206,6 +206,8 @@ func (e *echo) PurgeCache(_ context.Context, c api.CachePurge) error {
 
 func (e *echo) PurgesRecorded() bool { return !e.unrecorded.Load() }
 
+func (e *echo) Withheld(context.Context, api.CacheQuery) ([]string, error) { return nil, nil }
+
 func (e *echo) ExplainCache(_ context.Context, q api.CacheQuery) (api.CacheExplanation, error) {
 	return api.CacheExplanation{URL: q.Host, Verdict: e.Name}, nil
 }

@@ -93,8 +93,11 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		err := decodeAndRun(m, func(c api.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
 		return control.PurgeReply{Unrecorded: !p.server.PurgesRecorded()}, nil, err
 	case control.OpCached:
-		e, err := p.explainCache(m)
+		e, err := explain(m, p.server.ExplainCache)
 		return e, nil, err
+	case control.OpWithheld:
+		lines, err := explain(m, p.server.Withheld)
+		return lines, nil, err
 	case control.OpServed:
 		var served bool
 		err := decodeAndRun(m, func(r control.ServedRequest) error { served = p.server.Served(r.Backend, r.Within); return nil })
@@ -166,11 +169,11 @@ func (p *process) descriptor(m control.Message) (fds []int, err error) {
 	return fds, err
 }
 
-func (p *process) explainCache(m control.Message) (e api.CacheExplanation, err error) {
+func explain[T any](m control.Message, ask func(context.Context, api.CacheQuery) (T, error)) (e T, err error) {
 	err = decodeAndRun(m, func(q api.CacheQuery) (err error) {
 		ctx, cancel := context.WithTimeout(context.Background(), control.QuickTimeout)
 		defer cancel()
-		e, err = p.server.ExplainCache(ctx, q)
+		e, err = ask(ctx, q)
 		return err
 	})
 	return e, err

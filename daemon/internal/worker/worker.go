@@ -63,6 +63,7 @@ type Server interface {
 	PurgeCache(context.Context, api.CachePurge) error
 	PurgesRecorded() bool // whether the cache's disks have recorded the purges
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
+	Withheld(context.Context, api.CacheQuery) ([]string, error)
 }
 
 // Start holds what a new worker process is given before it has a configuration.

@@ -47,6 +47,18 @@ type inquiry struct {
 
 var errNoListener = errors.New("explain the cache: the worker does not have this listener")
 
+// RequestOf returns the request that q describes.
+func RequestOf(q *api.CacheQuery) *l7.Request {
+	req := &l7.Request{
+		Method: q.Method, Scheme: q.Scheme, Host: q.Host, Target: q.Target, Version: l7.HTTP11, Listener: q.Listener, Client: q.Client,
+		ServerName: q.SNI,
+	}
+	for _, name := range slices.Sorted(maps.Keys(q.Header)) {
+		req.Header.Add(name, q.Header[name])
+	}
+	return req
+}
+
 // inquire works out what engine.Exchange.Begin and Reader.handle would do with the request in q.
 func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 	i := &inquiry{now: t.Loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
@@ -54,14 +66,7 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 		i.err = errNoListener
 		return i
 	}
-	req := &l7.Request{
-		Method: q.Method, Scheme: q.Scheme, Host: q.Host, Target: q.Target, Version: l7.HTTP11, Listener: q.Listener, Client: q.Client,
-	}
-	for _, name := range slices.Sorted(maps.Keys(q.Header)) {
-		req.Header.Add(name, q.Header[name])
-	}
-
-	t.Inspect(req, func(x *engine.Exchange, err error) {
+	t.Inspect(RequestOf(q), func(x *engine.Exchange, err error) {
 		switch c := t.cache.IndexOf(x.View.Snapshot).caches[x.Route]; {
 		case err != nil:
 			i.out.Verdict = "the request is rejected: " + err.Error()

@@ -24,6 +24,8 @@ type Folder interface {
 	// HasGuardedNames reports whether the request might get a file whose guards it has not passed yet. Such a request
 	// must bypass the cache, because a fetch has no client to which guards could apply.
 	HasGuardedNames(*Exchange) bool
+	// Withheld describes these files and their guards for an operator.
+	Withheld(*Exchange) []string
 	// FileAt returns the file that a target names, and the one that the folder tries first. It does not read the disk.
 	FileAt(target string) (named, first string)
 }
@@ -241,6 +243,16 @@ func (x *Exchange) appendGuards(missing, applied, waived []Filter) []Filter {
 		}
 	}
 	return missing
+}
+
+// MayRewritePath reports whether one of the request's filters may give the folder another path.
+func (x *Exchange) MayRewritePath() bool {
+	for i := range x.chain.Filters {
+		if f := &x.chain.Filters[i]; f.RewritesPath || f.Upstream != nil && f.Role().Has(config.MayGuard) {
+			return true
+		}
+	}
+	return false
 }
 
 // sendsSameFile reports whether r, with these filters, maps the request's target to the same file as x.Route does.

@@ -12,6 +12,7 @@
 package folder
 
 import (
+	"iter"
 	"maps"
 	"net/netip"
 	"slices"
@@ -159,15 +160,50 @@ var replacedFields = []string{"x-accel-redirect", "content-length", "content-enc
 	"last-modified", "content-md5", "content-digest", "repr-digest", "digest", "trailer", "x-content-type-options"}
 
 func (st *stage) HasGuardedNames(x *engine.Exchange) bool {
-	own := l7.CanonicalPath(x.Request().Target)
-	for i := range st.tries {
-		for _, isIndex := range [...]bool{false, true} { // after a rewrite, any path may name a directory
-			for path := range st.otherPaths(own, candidate{try: &st.tries[i], isIndex: isIndex}) {
-				if missing, err := x.GuardsOf(path); err != nil || missing != nil {
-					return true
+	for path := range st.possiblePaths(x) {
+		if missing, err := x.GuardsOf(path); err != nil || missing != nil {
+			return true
+		}
+	}
+	return false
+}
+
+func (st *stage) Withheld(x *engine.Exchange) (lines []string) {
+	if !onlyReads(x.Request()) {
+		return nil
+	}
+	for path := range st.possiblePaths(x) {
+		start := "if the folder finds the file whose own path is " + path + ", it is withheld"
+		missing, err := x.GuardsOf(path)
+		if err != nil {
+			lines = append(lines, start+" with 403: "+err.Error())
+			continue
+		}
+		for i := range missing {
+			lines = append(lines, start+" unless the request passes "+missing[i].Name)
+		}
+	}
+	return slices.Compact(lines)
+}
+
+// possiblePaths yields the other paths of all files that a request might get. It does not read the disk.
+func (st *stage) possiblePaths(x *engine.Exchange) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		own := l7.CanonicalPath(x.Request().Target)
+		isRewritten := x.MayRewritePath() // then any path may name a directory
+		for i := range st.tries {
+			t := &st.tries[i]
+			hasSlash := strings.HasSuffix(t.apply(below(own, st.prefixes)), "/")
+			for _, isIndex := range [...]bool{false, true} {
+				if isIndex != hasSlash && !isRewritten {
+					continue
+				}
+				for path := range st.otherPaths(own, candidate{try: t, isIndex: isIndex}) {
+					if !yield(path) {
+						return
+					}
 				}
 			}
 		}
 	}
-	return false
 }

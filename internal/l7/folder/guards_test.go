@@ -3,6 +3,8 @@ package folder_test
 import (
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 func TestALoginPageGuardsAFileButAShorterURLDoesNot(t *testing.T) {
@@ -91,5 +93,35 @@ func TestOrdinaryRoutesDoNotWithholdAPublicIndex(t *testing.T) {
 			t.Log(routes)
 			start(t, "mkdir -p www/app; printf page >www/app/index.html", "routes: ["+routes+"]").expect("GET /app/", "", 200, "<page>")
 		})
+	}
+}
+
+func TestOnlyAPathThatCanNameAGuardedIndexBypassesTheCache(t *testing.T) {
+	s := start(t, "mkdir -p www/a; touch www/a/index.html", `
+routes:
+  - { match: { path: '~[.]html$', not: { header: { x-inside: true } } }, redirect: { path: /blog } }
+  - { match: { path: /short }, filters: [cache: { ttl: 1h }, rewrite: { to: /a/ }], files: DIR/www }
+  - { filters: [cache: { ttl: 1h }], files: DIR/www, pool: app }`)
+	s.expect("GET /p/7", "", 200, "<backend>")
+	s.expect("GET /p/7", "", 200, "hit")
+	for _, path := range []string{"/a/", "/short"} {
+		s.expect("GET "+path, "X-Inside: 1", 200, "<>")
+		s.expect("GET "+path, "", 403, "")
+	}
+}
+
+func TestTheProxyExplainsWhichFilesItWithholds(t *testing.T) {
+	s := start(t, "", `
+routes:
+  - { match: { path: =/old/index.html }, redirect: { path: /blog } }
+  - { filters: [{ basic_auth: { file: users }, unless: { path: [=/, /assets] } }], files: DIR/www }`)
+	for target, want := range map[string]string{
+		"/": "/index.html, it is withheld unless the request passes basic_auth", "/old/": "/old/index.html, it is withheld with 403",
+		"/old": "", "/assets/": "", "/private/": "",
+	} {
+		lines, err := s.Withheld(t.Context(), api.CacheQuery{Listener: "web", Method: "GET", Scheme: "http", Host: "a", Target: target})
+		if err != nil || len(lines) != min(1, len(want)) || !strings.Contains(strings.Join(lines, ""), want) {
+			t.Errorf("%s: %q, %v; want %q", target, lines, err, want)
+		}
 	}
 }

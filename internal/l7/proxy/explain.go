@@ -1,11 +1,14 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/bypass"
+	"github.com/cirque-lb/lb/internal/l7/cache"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
@@ -105,6 +108,29 @@ func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, netwo
 		}
 	}
 	return nil
+}
+
+// Withheld returns a sentence for each file that a request might find in its route's folder, but would not get without
+// further guards. It sends no traffic, and does not check whether these files exist.
+func (p *Proxy) Withheld(ctx context.Context, q api.CacheQuery) ([]string, error) {
+	t, done := p.engine.Threads[0], make(chan []string, 1)
+	t.Loop.Post(func() {
+		defer close(done)
+		if v := p.engine.View.Load(); v == nil || v.Listeners[q.Listener] == nil {
+			return
+		}
+		t.Inspect(cache.RequestOf(&q), func(x *engine.Exchange, err error) {
+			if err == nil && x.Route != nil && x.Route.Folder != nil {
+				done <- x.Route.Folder.Withheld(x)
+			}
+		})
+	})
+	select {
+	case lines := <-done:
+		return lines, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("the event loop does not respond: %w", ctx.Err())
+	}
 }
 
 // Bypasses looks for ways around the routes that authorise or reject requests. It returns notes on how a request could
