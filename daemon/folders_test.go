@@ -102,67 +102,23 @@ func TestFoldersThatAreUnreadableOrSecretFailOnlyTheirRoute(t *testing.T) {
 	}
 }
 
-func TestFoldersBesideKeysGrantOnlyThemselves(t *testing.T) {
+func TestWorkersMayReadTheTopLevelDirectoriesOfTheirFolders(t *testing.T) {
 	dir, sh := publicDir(t)
-	sh("mkdir -p tls/www gossip/www")
-	c, err := thisProgram.parseAdopted(filepath.Join(dir, "lbd.yaml"), []byte(strings.ReplaceAll(`
-node: { address: 10.0.0.1 }
-cluster: { bind: "10.0.0.1:7946", key_file: gossip/key }
-listeners: { web: { bind: ":443", protocol: https, tls: { certificates: [ cert: DIR/tls/with-key.pem ] } } }
-routes: [ files: DIR/tls/www, files: ./gossip/www, files: DIR/tls, files: DIR/gossip ]`, "DIR", dir)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	trees, problems := folders.NewPolicy(c).Grant().Trees, folders.Check(c, nil)
-	if len(problems) != 2 || !slices.Equal(trees, []string{dir + "/gossip/www", dir + "/tls/www"}) {
-		t.Errorf("trees %v, problems %v", trees, problems)
-	}
-}
-
-func TestARecreatedFolderBesideTheConfigurationHealsByItself(t *testing.T) {
-	testenv.SkipIfShort(t)
-	t.Parallel()
-	s := newSite(t)
-	_, sh := publicDir(t)
-	deploy := func(body string) {
-		sh("cd " + s.dir + "; chmod 755 .; rm -rf public; mkdir public; printf " + body + " >public/a")
-	}
-	await := func(want string) {
-		s.until("the file is "+want, func() bool { return strings.Contains(text(http.DefaultClient, s.url()+"static/a"), want) })
-	}
-	isNamed := func() bool {
-		return strings.Contains(text(s.admin(), "http://lbd/v1/status"), "cannot read the folder "+s.dir+"/public")
-	}
-	deploy("first")
-	s.configure("  - { match: { path: /static }, files: ./public }")
-	s.start()
-	await("first")
-	sh("rm -r " + s.dir + "/public")
-	await("folder_error")
-	s.until("the status names the folder", isNamed)
-	deploy("second")
-	await("second")
-	s.until("the status is clean", func() bool { return !isNamed() })
-}
-
-func TestOnlyAConfiguredTreeIsRestored(t *testing.T) {
-	dir, sh := publicDir(t)
-	c, err := thisProgram.parseAdopted(filepath.Join(dir, "lbd.yaml"),
-		[]byte(`{ listeners: { web: { bind: ":80" } }, routes: [files: ./public] }`))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, step := range []struct {
-		script string
-		want   bool
-	}{
-		{"mkdir public", true}, {"touch public/a", false}, {"mv public old; mkdir public", true},
-		{"rmdir public; ln -s old public", false}, {"ln -sfn . public", false},
+	sh("ln -s /usr/share /etc /root /run /proc /sys /dev .; ln -s / all")
+	own := "/" + strings.Split(dir, "/")[1]
+	for routes, want := range map[string][]string{
+		"respond: { status: 200 }": nil, "files: /, files: /proc/self, files: /sys/fs, files: /dev/shm, files: /absent/www": nil,
+		"files: /var/absent/www": {"/var"}, "files: /etc/lbd/public": {"/etc"}, "files: ./share": {own, "/usr"},
+		"files: { folder: /var/absent, links: /usr/share }":                                    {"/usr", "/var"},
+		"files: etc, files: root, files: run, files: proc, files: sys, files: dev, files: all": {own},
 	} {
-		held := folders.NewPolicy(c).Grant()
-		sh(step.script)
-		if got := folders.NewPolicy(c).Grant().Restores(held.Trees, held.IDs); got != step.want {
-			t.Errorf("%s: new workers: %t", step.script, got)
+		c, err := thisProgram.parseAdopted(filepath.Join(dir, "lbd.yaml"), []byte(`{ listeners: { web: { bind: ":80" } }, routes: [`+routes+"] }"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		slices.Sort(want)
+		if got := folders.NewPolicy(c).Grant().Trees; !slices.Equal(got, slices.Compact(want)) {
+			t.Errorf("%s: got %v, want %v", routes, got, want)
 		}
 	}
 }

@@ -1,11 +1,10 @@
 // Package secretpath tells whether access to a directory would expose one of the node's secrets. Workers ask before
-// they serve a folder, and the supervisor asks before it lets workers read a directory.
+// they serve a folder, and the supervisor asks in order to report such a folder.
 package secretpath
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"os"
 	"path/filepath"
@@ -13,8 +12,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Patience is how long a file system may take to resolve a path before it counts as hanging.
@@ -92,30 +89,14 @@ type visit struct {
 	deadline time.Time
 	done     chan struct{}
 	target   string
-	id       string
 	err      error
 }
 
 // Visit is like Resolve, but gives up with ErrHangs and the unchanged path after Patience, or when ctx ends. Other
 // errors come from os.Stat.
 func Visit(ctx context.Context, path string) (string, error) {
-	target, _, err := Identify(ctx, path)
-	return target, err
-}
-
-// idOf includes the time of creation, because file systems reuse the numbers of inodes.
-func idOf(path string) string {
-	var x unix.Statx_t
-	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &x) != nil {
-		return ""
-	}
-	return fmt.Sprint(x.Dev_major, x.Dev_minor, x.Ino, x.Btime.Sec, x.Btime.Nsec)
-}
-
-// Identify is like Visit, and also returns a text that changes when the target is replaced.
-func Identify(ctx context.Context, path string) (target, id string, _ error) {
 	if ctx.Err() != nil {
-		return path, "", ErrHangs
+		return path, ErrHangs
 	}
 	stored, isRunning := visits.LoadOrStore(path, &visit{deadline: time.Now().Add(Patience), done: make(chan struct{})})
 	v := stored.(*visit)
@@ -123,7 +104,6 @@ func Identify(ctx context.Context, path string) (target, id string, _ error) {
 		go func() { // nobody waits for it, because it may never end
 			v.target = Resolve(path)
 			_, v.err = os.Stat(v.target)
-			v.id = idOf(v.target)
 			visits.Delete(path)
 			close(v.done)
 		}()
@@ -136,8 +116,8 @@ func Identify(ctx context.Context, path string) (target, id string, _ error) {
 	}
 	select {
 	case <-v.done: // also if this process was so slow that the time has passed too
-		return v.target, v.id, v.err
+		return v.target, v.err
 	default:
-		return path, "", ErrHangs
+		return path, ErrHangs
 	}
 }

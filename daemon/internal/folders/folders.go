@@ -1,9 +1,9 @@
-// Package folders decides which directories a worker may read, so that it can serve the routes' static files but cannot
-// read the node's secrets.
+// Package folders decides which directories a worker may read, so that it can serve the routes' static files, and
+// finds the folders that it cannot or must not serve.
 //
 // Landlock ties a permission to a directory's inode, and a running process cannot gain new permissions. A deploy
 // usually replaces that inode: it renames a new folder into place, or points a link such as /opt/app/current at another
-// release. So a worker may read a whole tree around each folder, here /opt/app, and nobody has to watch for deploys.
+// release. So a worker may read the whole top-level directory, here /opt, as far as its user may.
 package folders
 
 import (
@@ -12,12 +12,10 @@ import (
 	"fmt"
 	"io/fs"
 	"iter"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/privilege"
@@ -64,8 +62,7 @@ func directories(c *config.Config) iter.Seq2[string, *config.Folder] {
 
 // Includes reports whether other has no further directory or secret.
 func (p Policy) Includes(other Policy) bool {
-	both, own := p.With(other), p.With(Policy{})
-	return len(both.served) == len(own.served) && len(both.secrets) == len(own.secrets)
+	return includes(p.served, other.served) && includes(p.secrets, other.secrets)
 }
 
 // With returns the policy for workers that serve two configurations in turn.
@@ -79,97 +76,46 @@ func union(lists ...[]string) []string {
 
 // Grant is what a worker that starts now may read.
 type Grant struct {
-	Trees   []string          // with symbolic links resolved
-	IDs     map[string]string // of each tree; see secretpath.Identify
-	served  []string
-	secrets *secretpath.Set
+	Trees []string `json:"trees,omitempty"` // top-level directories, none of which is a link
 }
 
-// Grant returns the tree around each directory, and the tree to which its links lead now. It leaves out the trees that
-// hang or would expose a secret, and never waits for more than a few seconds.
-func (p Policy) Grant() Grant {
-	if len(p.served) == 0 {
-		return Grant{}
-	}
-	g := Grant{IDs: map[string]string{}, served: p.served, secrets: secretpath.New(p.secrets)}
-	byTree := map[string][]string{}
-	for _, dir := range p.served {
-		tree := g.treeOf(dir)
-		byTree[tree] = append(byTree[tree], dir)
-	}
+// Grant returns the top-level directories in which the folders lie, and those to which their links lead now. It never
+// waits for more than a few seconds.
+func (p Policy) Grant() (g Grant) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*secretpath.Patience)
 	defer cancel()
-	found := make([]map[string]string, len(byTree))
-	var visits sync.WaitGroup
-	for i, tree := range slices.Collect(maps.Keys(byTree)) {
-		visits.Go(func() { found[i] = g.visit(ctx, tree, byTree[tree]) })
+	var wanted []string
+	for _, dir := range p.served {
+		wanted = append(wanted, topOf(dir))
+		target, _ := secretpath.Visit(ctx, dir) // a deploy may create the folder later
+		if top := topOf(target); !slices.Contains(notByLink, top) {
+			wanted = append(wanted, top)
+		}
 	}
-	visits.Wait()
-	for _, ids := range found {
-		maps.Copy(g.IDs, ids)
+	entries, _ := os.ReadDir("/") // unlike a stat, this does not wait for a hanging mount
+	for _, e := range entries {
+		if top := "/" + e.Name(); e.IsDir() && slices.Contains(wanted, top) && !slices.Contains(neverGranted, top) {
+			g.Trees = append(g.Trees, top)
+		}
 	}
-	g.Trees = slices.Sorted(maps.Keys(g.IDs))
 	return g
 }
 
-// treeOf returns the highest directory above dir that holds no secret, or else dir. It is at least two levels deep, as
-// /var/www and /home/alice are. The exception is /srv, which exists for served data.
-func (g Grant) treeOf(dir string) string {
-	tree := dir
-	for above := range secretpath.Upwards(filepath.Dir(dir)) {
-		isTooWide := strings.Count(above, "/") < 2 && above != "/srv"
-		if isTooWide || g.secrets.ExposedBy(above) != "" {
-			break
-		}
-		tree = above
-	}
-	return tree
+var (
+	neverGranted = []string{"/proc", "/sys", "/dev"}
+	notByLink    = []string{"/etc", "/root", "/run"} // only the configuration can open these to workers
+)
+
+// topOf returns /var for /var/www/shop.
+func topOf(path string) string {
+	first, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")
+	return "/" + first
 }
 
-func (g Grant) visit(ctx context.Context, tree string, dirs []string) map[string]string {
-	var trees []string
-	ids := map[string]string{}
-	add := func(tree string) {
-		if target, id, err := secretpath.Identify(ctx, tree); err == nil && g.secrets.ExposedBy(target) == "" {
-			trees, ids[target] = append(trees, target), id
-		}
-	}
-	add(tree)
-	for _, dir := range dirs {
-		if target, err := secretpath.Visit(ctx, dir); err == nil && !isBelow(target, trees) {
-			add(g.treeOf(target))
-		}
-	}
-	return ids
-}
+// Fits reports whether a worker that started with held has all that g gives.
+func (g Grant) Fits(held Grant) bool { return includes(held.Trees, g.Trees) }
 
-func isBelow(path string, trees []string) bool {
-	for dir := range secretpath.Upwards(path) {
-		if slices.Contains(trees, dir) {
-			return true
-		}
-	}
-	return false
-}
-
-// Fits reports whether a worker that may read these trees can read all that g grants, and no secret.
-func (g Grant) Fits(held []string) bool {
-	exposes := func(tree string) bool { return g.secrets != nil && g.secrets.ExposedBy(tree) != "" }
-	isLacking := func(tree string) bool { return !isBelow(tree, held) }
-	return !slices.ContainsFunc(held, exposes) && !slices.ContainsFunc(g.Trees, isLacking)
-}
-
-// Restores reports whether g has a tree that was created or replaced after a worker got its own trees. A place to which
-// only a new link leads does not count, because a deploy must not widen what workers may read.
-func (g Grant) Restores(held []string, ids map[string]string) bool {
-	return slices.ContainsFunc(g.Trees, func(tree string) bool {
-		if id, isHeld := ids[tree]; isHeld {
-			return id != g.IDs[tree]
-		}
-		isInside := func(dir string) bool { return isBelow(dir, []string{tree}) }
-		return !isBelow(tree, held) && slices.ContainsFunc(g.served, isInside)
-	})
-}
+func includes(all, some []string) bool { return len(union(all, some)) == len(union(all)) }
 
 // Problem is a folder that workers cannot or must not serve.
 type Problem struct {

@@ -11,14 +11,9 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
-// A folder right beside a secret is its own tree, so workers lose their permission if a deploy recreates it. Only new
-// workers can get it again. The supervisor does not watch folders for that. It inspects them after a reload, when
-// the configured folders change, when requests have failed with folder_error, and while it knows of a bad one.
-
 const (
-	maxBadFolders = 10               // in the status and the log
-	renewalPause  = 10 * time.Second // between the sets of workers that deploys cause
-	inspectionGap = 20               // times the length of an inspection; clients can provoke them
+	maxBadFolders = 10 // in the status and the log
+	inspectionGap = 20 // times the length of an inspection; clients can provoke them
 )
 
 // folderRepair belongs to runFolders.
@@ -28,7 +23,6 @@ type folderRepair struct {
 	failures   uint64
 	isPending  bool // something is still wrong
 	restsUntil time.Time
-	renewed    time.Time
 }
 
 // RecheckFolders has the folders inspected soon, even if the configuration is the same.
@@ -89,37 +83,12 @@ func (sv *Supervisor) repairFolders(r *folderRepair, set *workerSet) {
 		return
 	}
 	r.restsUntil = time.Now().Add(min(inspectionGap*time.Since(began), time.Minute))
-	workers := sv.workers(set)
-	isLost := slices.ContainsFunc(workers, func(w *worker) bool { return grant.Restores(w.record.Trees, w.record.TreeIDs) })
-	isUnfit := slices.ContainsFunc(workers, func(w *worker) bool { return !grant.Fits(w.record.Trees) })
-	if isLost && time.Since(r.renewed) > renewalPause && sv.renewAfterDeploy(set) {
-		r.renewed = time.Now()
-	} else if isLost || isUnfit {
+	if slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Grant) }) {
 		problems = append(problems, api.Problem{Subject: "folders",
 			Text: "a deploy has replaced or left a tree that the workers may read", Do: "run `lbctl upgrade`"})
 	}
-	r.isPending = isLost || problems != nil
+	r.isPending = problems != nil
 	sv.setBadFolders(problems)
-}
-
-// renewAfterDeploy reports whether it has tried to replace the workers. It stays well below maxDrainingSets, at which
-// the deploys of one site would cut the downloads of others.
-func (sv *Supervisor) renewAfterDeploy(set *workerSet) bool {
-	if sv.beginChange(sv.ctx) != nil {
-		return false
-	}
-	defer sv.endChange()
-	draining := map[*workerSet]bool{}
-	sv.mu.Lock()
-	for _, w := range sv.draining {
-		draining[w.set] = true
-	}
-	mayRenew := sv.current == set && len(draining) < maxDrainingSets/4
-	sv.mu.Unlock()
-	if mayRenew {
-		sv.replaceForAccess(sv.ctx, set)
-	}
-	return mayRenew
 }
 
 func folderProblems(c *config.Config) (all []api.Problem) {

@@ -45,7 +45,7 @@ func (sv *Supervisor) lacksFolders(set *workerSet, before, wanted folders.Policy
 		return false
 	}
 	grant := wanted.Grant()
-	return slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Trees) })
+	return slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Grant) })
 }
 
 func (sv *Supervisor) replaceForAccess(ctx context.Context, set *workerSet) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/daemon/internal/folders"
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
@@ -21,21 +22,20 @@ import (
 
 // workerRecord describes a worker process. The record is saved in a file next to the worker's control socket.
 type workerRecord struct {
-	Socket    fileID            `json:"socket"`   // identifies the socket, whose name may be reused
-	PID       int               `json:"pid"`      // 0 if the worker has no record file
-	Start     string            `json:"start"`    // see startOf; empty if unknown
-	Protocol  int               `json:"protocol"` // protocol version of the supervisor that started the worker
-	Set       int               `json:"set"`
-	Index     int               `json:"index"`
-	Processes int               `json:"processes"`
-	Threads   int               `json:"threads"`
-	Program   fileID            `json:"program"`
-	Cache     fileID            `json:"cache"`
-	Limits    fileID            `json:"limits"`
-	Disks     []diskRecord      `json:"disks,omitempty"`
-	Trees     []string          `json:"trees,omitempty"`
-	TreeIDs   map[string]string `json:"tree_ids,omitempty"`
-	User      *privilege.User   `json:"user,omitempty"` // nil if the worker runs as the supervisor's user
+	Socket    fileID          `json:"socket"`   // identifies the socket, whose name may be reused
+	PID       int             `json:"pid"`      // 0 if the worker has no record file
+	Start     string          `json:"start"`    // see startOf; empty if unknown
+	Protocol  int             `json:"protocol"` // protocol version of the supervisor that started the worker
+	Set       int             `json:"set"`
+	Index     int             `json:"index"`
+	Processes int             `json:"processes"`
+	Threads   int             `json:"threads"`
+	Program   fileID          `json:"program"`
+	Cache     fileID          `json:"cache"`
+	Limits    fileID          `json:"limits"`
+	Disks     []diskRecord    `json:"disks,omitempty"`
+	User      *privilege.User `json:"user,omitempty"` // nil if the worker runs as the supervisor's user
+	folders.Grant
 	spoolRecord
 	drainRecord
 }

@@ -146,7 +146,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 		stateChanged: make(chan struct{}, 1), startLog: early, phase: starting,
 	}
 	w.record = newRecord(w)
-	w.record.Trees, w.record.TreeIDs, w.record.User = grant.Trees, grant.IDs, as
+	w.record.Grant, w.record.User = grant, as
 	w.record.spoolRecord = buffers
 	sv.saveRecord(recordPath(path), w.record)
 	go sv.runWatch(w) // ends with the worker process, not with the supervisor
