@@ -117,7 +117,7 @@ func TestWorkersMayReadTheTopLevelDirectoriesOfTheirFolders(t *testing.T) {
 			t.Fatal(err)
 		}
 		slices.Sort(want)
-		if got := folders.NewPolicy(c).Grant().Trees; !slices.Equal(got, slices.Compact(want)) {
+		if got := folders.NewPolicy(c).Grant(nil).Trees; !slices.Equal(got, slices.Compact(want)) {
 			t.Errorf("%s: got %v, want %v", routes, got, want)
 		}
 	}

@@ -77,11 +77,14 @@ func union(lists ...[]string) []string {
 // Grant is what a worker that starts now may read.
 type Grant struct {
 	Trees []string `json:"trees,omitempty"` // top-level directories, none of which is a link
+	// Secrets lists the secrets that the worker can read but could not recognise, because the configuration names them by a
+	// link in a directory that is closed to it.
+	Secrets []string `json:"secrets,omitempty"`
 }
 
 // Grant returns the top-level directories in which the folders lie, and those to which their links lead now. It never
-// waits for more than a few seconds.
-func (p Policy) Grant() (g Grant) {
+// waits for more than a few seconds. The user is that of the workers, or nil for this process's.
+func (p Policy) Grant(as *privilege.User) (g Grant) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*secretpath.Patience)
 	defer cancel()
 	var wanted []string
@@ -96,6 +99,11 @@ func (p Policy) Grant() (g Grant) {
 	for _, e := range entries {
 		if top := "/" + e.Name(); e.IsDir() && slices.Contains(wanted, top) && !slices.Contains(neverGranted, top) {
 			g.Trees = append(g.Trees, top)
+		}
+	}
+	for _, s := range p.readableSecrets(g.Trees, as) {
+		if s.isDisguised {
+			g.Secrets = append(g.Secrets, s.target)
 		}
 	}
 	return g
@@ -113,7 +121,9 @@ func topOf(path string) string {
 }
 
 // Fits reports whether a worker that started with held has all that g gives.
-func (g Grant) Fits(held Grant) bool { return includes(held.Trees, g.Trees) }
+func (g Grant) Fits(held Grant) bool {
+	return includes(held.Trees, g.Trees) && includes(held.Secrets, g.Secrets)
+}
 
 func includes(all, some []string) bool { return len(union(all, some)) == len(union(all)) }
 

@@ -73,7 +73,7 @@ func (sv *Supervisor) repairFolders(r *folderRepair, set *workerSet) {
 	var grant folders.Grant
 	began, policy, c, found := time.Now(), r.policy, r.update.Config, make(chan []api.Problem, 1)
 	go func() { // Close does not wait for it, because a file system may hang
-		grant = policy.Grant()
+		grant = policy.Grant(nil)
 		found <- folderProblems(c)
 	}()
 	var problems []api.Problem

@@ -44,7 +44,8 @@ func (sv *Supervisor) lacksFolders(set *workerSet, before, wanted folders.Policy
 	if sv.isOneProcess() || before.Includes(wanted) {
 		return false
 	}
-	grant := wanted.Grant()
+	as, _ := sv.runningUser() // starting a worker will report any error
+	grant := wanted.Grant(as)
 	return slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !grant.Fits(w.record.Grant) })
 }
 
@@ -57,14 +58,14 @@ func (sv *Supervisor) replaceForAccess(ctx context.Context, set *workerSet) {
 }
 
 // readableTrees returns the directories that a new worker may read, for the running configuration and the next one.
-func (sv *Supervisor) readableTrees() folders.Grant {
+func (sv *Supervisor) readableTrees(as *privilege.User) folders.Grant {
 	sv.mu.Lock()
 	u, policy := sv.update, sv.nextFolders
 	sv.mu.Unlock()
 	if u != nil {
 		policy = policy.With(folders.NewPolicy(u.Config))
 	}
-	return policy.Grant()
+	return policy.Grant(as)
 }
 
 func (sv *Supervisor) forgetNextFolders() {

@@ -70,18 +70,24 @@ var controlGroups = []string{"lbd-admin", "lbd-deploy", "lbd-store"}
 // AsWorker runs f with the permissions of the running workers. It uses the user and groups that the workers started
 // with. If their user has joined another group since, the workers lack that group, and so does f.
 func (sv *Supervisor) AsWorker(f func() error) error {
+	as, err := sv.runningUser()
+	if err != nil {
+		return err
+	}
+	return privilege.As(as, f)
+}
+
+// runningUser returns the user of the oldest worker, or else of the next one.
+func (sv *Supervisor) runningUser() (*privilege.User, error) {
 	sv.mu.Lock()
 	set := sv.current
 	sv.mu.Unlock()
 	if running := sv.workers(set); len(running) > 0 {
 		oldest := slices.MinFunc(running, func(a, b *worker) int { return a.started.Compare(b.started) })
-		return privilege.As(oldest.record.User, f)
+		return oldest.record.User, nil
 	}
 	as, _, err := sv.nextUser()
-	if err != nil {
-		return err
-	}
-	return privilege.As(as, f)
+	return as, err
 }
 
 // Launch describes how a binary's workers must be started.
@@ -113,7 +119,7 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	if err != nil {
 		return nil, err
 	}
-	grant := sv.readableTrees()
+	grant := sv.readableTrees(as)
 	sv.mu.Lock()
 	access := sv.access
 	sv.mu.Unlock()
@@ -121,6 +127,9 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	cmd, cpus := sv.command(set, index, early, socket, access), sv.cpusOf(set, index)
 	for _, tree := range grant.Trees {
 		cmd.Args = append(cmd.Args, "--folder", tree)
+	}
+	for _, path := range grant.Secrets {
+		cmd.Args = append(cmd.Args, "--secret", path)
 	}
 	spool, buffers := sv.newSpool()
 	if spool != nil {

@@ -76,6 +76,7 @@ type Start struct {
 	Disks   []proxy.CacheDisk // the disks that extend Cache
 	Limits  *os.File          // rate limit memory shared by all workers, or nil
 	Spool   *os.File          // the file for buffered bodies, or nil
+	Secrets []string          // see folders.Grant
 	Log     *slog.Logger
 }
 
@@ -109,6 +110,7 @@ type arguments struct {
 	disks                                 string   // the cache disks' timeouts, as in control.DisksVariable
 	limits                                int      // descriptor of the memory for limits
 	folders                               []string // directories from which the worker may serve files
+	secrets                               []string // see folders.Grant
 	unconfined                            string   // the error from confine, if any
 }
 
@@ -241,6 +243,10 @@ func parseArguments(args []string) (arguments, error) {
 		id.folders = append(id.folders, dir)
 		return nil
 	})
+	set.Func("secret", "", func(path string) error {
+		id.secrets = append(id.secrets, path)
+		return nil
+	})
 	if err := set.Parse(args); err != nil {
 		return id, err
 	}
@@ -262,7 +268,7 @@ func (pr Program) newIdle(id arguments, stderr *os.File) *process {
 
 func (pr Program) newProcess(id arguments) (*process, error) {
 	p := pr.newIdle(id, os.Stderr)
-	start := Start{Name: id.name(), Threads: id.threads, Log: p.log}
+	start := Start{Name: id.name(), Threads: id.threads, Log: p.log, Secrets: id.secrets}
 	start.Flight, p.args.flight = newFlightRecorder(id.threads)
 	start.Cache = inheritedCache()
 	if start.Cache != nil {

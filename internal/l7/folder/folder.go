@@ -26,7 +26,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
-	"github.com/cirque-lb/lb/internal/secretpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -39,12 +38,13 @@ type Service struct {
 	open        fairshare.Counter // downloads that hold a descriptor
 	extraCalls  chan struct{}     // see maxExtraCalls
 	encoders    chan struct{}     // bounds the cores that compress files
+	moreSecrets []string
 
 	mu          sync.Mutex // guards the fields below
 	disks       map[place]weak.Pointer[disk]
 	config      weak.Pointer[config.Config] // the argument of the last Build
 	secretNames []string
-	secrets     func() *secretpath.Set
+	secrets     *secrets
 }
 
 // thread is the state that belongs to one event loop.
@@ -55,13 +55,13 @@ type thread struct {
 	piece     []byte              // see scratch
 }
 
-// New returns the service for the threads of an engine.
-func New(en *engine.Engine) *Service {
+// New returns the service for the threads of an engine. No folder may contain the configuration's secrets, or moreSecrets.
+func New(en *engine.Engine, moreSecrets []string) *Service {
 	limit := unix.Rlimit{Cur: 1024}
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) // on failure, the usual limit stays
 	s := &Service{
 		engine: en, descriptors: int64(min(limit.Cur, 1<<30)), disks: map[place]weak.Pointer[disk]{},
-		extraCalls: make(chan struct{}, maxExtraCalls), encoders: make(chan struct{}, len(en.Threads)),
+		extraCalls: make(chan struct{}, maxExtraCalls), encoders: make(chan struct{}, len(en.Threads)), moreSecrets: moreSecrets,
 	}
 	s.memory.files, s.memory.limit = map[key]*file{}, &en.Memory.Limit
 	s.memory.pins, s.memory.shares = map[pin]int{}, map[netip.Addr]int64{}
@@ -92,9 +92,9 @@ func (s *Service) noteShortage(t *thread) {
 type stage struct {
 	*config.Folder
 	disk     *disk
-	secrets  func() *secretpath.Set // may wait for a disk
-	prefixes []string               // the folder replaces these in the path that it gets
-	matched  []string               // the route's prefixes, even if a filter rewrites the path
+	secrets  *secrets
+	prefixes []string // the folder replaces these in the path that it gets
+	matched  []string // the route's prefixes, even if a filter rewrites the path
 	tries    []try
 	hasPool  bool
 }
@@ -127,7 +127,7 @@ func (s *Service) follow(c *config.Config) {
 	s.config = weak.Make(c)
 	maps.DeleteFunc(s.disks, func(_ place, d weak.Pointer[disk]) bool { return d.Value() == nil })
 	if names := c.SecretFiles(); s.secrets == nil || !slices.Equal(names, s.secretNames) {
-		s.secretNames, s.secrets = names, sync.OnceValue(func() *secretpath.Set { return secretpath.New(names) })
+		s.secretNames, s.secrets = names, newSecrets(slices.Concat(names, s.moreSecrets))
 	}
 }
 

@@ -354,3 +354,13 @@ routes:
 		}
 	}
 }
+
+func TestASecretThatMovesWithEachReleaseIsNeverServed(t *testing.T) {
+	s := start(t, "mkdir -p 1/public 1/data 2/data; touch 1/public/a 1/data/key 2/data/key; ln -s . 2/public; ln -s 1 current", `
+node: { data_dir: DIR/current/data }
+routes: [{ match: { path: /all }, files: DIR/current }, files: DIR/current/public]`)
+	s.expect("GET /a", "", 200, "")
+	s.sh("ln -sfn 2 current")
+	s.expect("GET /data/key", "", 503, "folder_error")
+	s.expect("GET /all/data/key", "", 503, "folder_error")
+}

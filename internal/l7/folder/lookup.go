@@ -59,7 +59,7 @@ type lookup struct {
 
 // find opens the first candidate that exists.
 func (l *lookup) find(r root) error {
-	if err := l.checkSecrets(r.path); err != nil {
+	if err := l.secrets.check(l.disk.folder, r.path, r.movedAt); err != nil {
 		return err
 	}
 	var miss error = syscall.ENOENT

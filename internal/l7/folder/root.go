@@ -19,9 +19,10 @@ var (
 
 // resolved records where the links in a folder's own path lead.
 type resolved struct {
-	path string
-	info fs.FileInfo
-	at   time.Time
+	path    string
+	info    fs.FileInfo
+	at      time.Time
+	movedAt time.Time // when the links were first seen to lead to path
 }
 
 // root is an open folder. Its methods may wait for the disk.
@@ -52,14 +53,18 @@ func (d *disk) resolve(r *os.Root) (*resolved, error) {
 	if err != nil {
 		return nil, err
 	}
-	if last := d.resolved.Load(); last != nil && os.SameFile(info, last.info) && time.Since(last.at) < freshFor {
+	last := d.resolved.Load()
+	if last != nil && os.SameFile(info, last.info) && time.Since(last.at) < freshFor {
 		return last, nil
 	}
 	path := secretpath.Resolve(d.folder)
 	if there, err := os.Lstat(path); err != nil || !os.SameFile(info, there) {
 		return nil, errors.New("the folder keeps moving")
 	}
-	next := &resolved{path, info, time.Now()}
+	next := &resolved{path, info, time.Now(), time.Now()}
+	if last != nil && last.path == path {
+		next.movedAt = last.movedAt
+	}
 	d.resolved.Store(next)
 	return next, nil
 }
@@ -68,13 +73,6 @@ func (d *disk) resolve(r *os.Root) (*resolved, error) {
 func (d *disk) isReplaced(r root) bool {
 	info, err := os.Stat(d.folder)
 	return err == nil && !os.SameFile(info, r.info)
-}
-
-func (st *stage) checkSecrets(dir string) error {
-	if secret := st.secrets().ExposedBy(dir); secret != "" {
-		return fmt.Errorf("%s would expose %s; keep public files in a folder of their own", dir, secret)
-	}
-	return nil
 }
 
 // open opens a regular file. os.Root follows only relative links that stay inside it. Other links are resolved here,
@@ -88,7 +86,7 @@ func (st *stage) open(r root, name string) (*source, error) {
 	if rest, ok := within(r.path, target); ok {
 		s, err = openIn(r.Root, rest)
 	} else if st.Links != "" {
-		s, err = st.openLinked(target)
+		s, err = st.openLinked(r, target)
 	}
 	if escapes(err) {
 		return nil, fmt.Errorf("%s: %w", name, errLink)
@@ -96,10 +94,10 @@ func (st *stage) open(r root, name string) (*source, error) {
 	return s, err
 }
 
-func (st *stage) openLinked(target string) (*source, error) {
+func (st *stage) openLinked(from root, target string) (*source, error) {
 	dir := secretpath.Resolve(st.Links)
 	rest, ok := within(dir, target)
-	if !ok || st.checkSecrets(dir) != nil {
+	if !ok || st.secrets.check(st.Links, dir, from.movedAt) != nil {
 		return nil, errLink
 	}
 	r, err := os.OpenRoot(dir + "/")

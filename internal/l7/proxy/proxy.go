@@ -44,6 +44,8 @@ type Options struct {
 	Limits *os.File
 	// Spool stores the bodies of pools that buffer. If it is nil, long bodies are streamed.
 	Spool spool.Disk
+	// Secrets lists absolute paths that no folder may contain, beside those that the configuration names.
+	Secrets []string
 	// Span receives each sampled span as an OTLP JSON object, which is valid only during the call. It runs on the loops
 	// and must not block. If it is nil, traces are only propagated.
 	Span func([]byte)
@@ -98,7 +100,7 @@ func New(o Options) (*Proxy, error) {
 	}
 	p.server.MaxIdleGrace = o.IdleGrace
 	p.builder = engine.SnapshotBuilder{
-		Engine: en, Filters: o.Filters, Folder: folder.New(en).Build,
+		Engine: en, Filters: o.Filters, Folder: folder.New(en, o.Secrets).Build,
 		Stages: []engine.StageBuilder{p.limiter.BuildStage, p.cache.BuildStage}, ClusterSecret: channel.KeySecret,
 	}
 	return p, nil
