@@ -86,14 +86,14 @@ func TestFoldersThatAreUnreadableOrSecretFailOnlyTheirRoute(t *testing.T) {
 	sh("mkdir -m 0 closed; touch file; ln -s " + s.dir + "/data link")
 	s.start()
 	for root, want := range map[string]string{
-		dir + "/missing": "create it", dir + "/closed": "chmod", dir + "/file": "not a directory", dir + "/link": "would expose",
+		dir + "/missing": "create it", dir + "/closed": "to that group", dir + "/file": "not a directory", dir + "/link": "would expose",
 		s.dir: "would expose", s.dir + "/data/below": "would expose", "/": "would expose", "/proc/self": "would expose",
 	} {
 		s.configure("  - { match: { path: /static }, files: " + root + " }")
 		if code, text := s.lbd("validate"); code != exitConfig || !strings.Contains(text, want) {
 			t.Errorf("validate %s: exit %d, %s", root, code, text)
 		}
-		if code, text := s.reload(); code != 0 {
+		if code, text := s.reload(); code != 0 || !strings.Contains(text, want) {
 			t.Errorf("reload %s: exit %d, %s", root, code, text)
 		}
 		if got := text(http.DefaultClient, s.url()+"static/lbd.yaml"); !strings.Contains(got, "folder_error") {
@@ -112,7 +112,8 @@ func TestWorkersMayReadTheTopLevelDirectoriesOfTheirFolders(t *testing.T) {
 		"files: { folder: /var/absent, links: /usr/share }":                                    {"/usr", "/var"},
 		"files: etc, files: root, files: run, files: proc, files: sys, files: dev, files: all": {own},
 	} {
-		c, err := thisProgram.parseAdopted(filepath.Join(dir, "lbd.yaml"), []byte(`{ listeners: { web: { bind: ":80" } }, routes: [`+routes+"] }"))
+		c, err := thisProgram.parseAdopted(filepath.Join(dir, "lbd.yaml"),
+			[]byte(`{ listeners: { web: { bind: ":80" } }, routes: [`+routes+"] }"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -120,5 +121,90 @@ func TestWorkersMayReadTheTopLevelDirectoriesOfTheirFolders(t *testing.T) {
 		if got := folders.NewPolicy(c).Grant(nil).Trees; !slices.Equal(got, slices.Compact(want)) {
 			t.Errorf("%s: got %v, want %v", routes, got, want)
 		}
+	}
+}
+
+func TestTheStatusNamesABadFolderOrDiskForAsLongAsItIsBad(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t)
+	dir, sh := publicDir(t)
+	sh("mkdir public")
+	s.configure("  - { files: " + dir + "/public, pool: app }")
+	s.start()
+	sh("rmdir public")
+	s.until("the status names the folder", func() bool { return s.hasProblem("cannot read the folder " + dir) })
+	sh("mkdir public")
+	s.until("the status is clean", func() bool { return !s.hasProblem(dir) })
+
+	disk := dir + "/nvme/cache"
+	s.replaceInFile("routes:", "cache: { memory: 64MiB, disk: [{ file: "+disk+", size: 256MiB }] }\nroutes:")
+	if code, text := s.reload(); code != 0 || !strings.Contains(text, disk) {
+		t.Errorf("the reload does not name the disk: exit %d, %s", code, text)
+	}
+	s.ctl(0, "upgrade", "--wait")
+	s.killSupervisors()
+	s.start()
+	s.until("the next supervisor names the disk", func() bool { return s.hasProblem(disk) })
+	sh("mkdir nvme")
+	s.ctl(0, "upgrade", "--wait")
+	s.until("the disk is in use", func() bool { return !s.hasProblem(disk) })
+}
+
+func TestAReloadNamesAFolderThatWasMountedAfterTheStart(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t)
+	mounts := newMounts(t, s)
+	s.configure("  - files: /mnt/www")
+	s.start()
+	mounts.do("umask 022; mount -t tmpfs none /mnt; mkdir /mnt/www; printf page >/mnt/www/a")
+	works := func() bool { return text(http.DefaultClient, s.url()+"a") == "page" }
+	// Without Landlock the folder works, and nothing is to be named.
+	if _, out := s.reload(); strings.Contains(out, "the present /mnt; run `lbctl upgrade`") == works() {
+		t.Errorf("the folder works: %t; the reload says %s", works(), out)
+	}
+	s.ctl(0, "upgrade", "--wait")
+	s.until("the folder works", works)
+}
+
+func TestAReadableSecretIsNotedAndNeverServed(t *testing.T) {
+	testenv.SkipIfShort(t)
+	testenv.Need(t, testenv.OtherUsers)
+	t.Parallel()
+	s := newSite(t)
+	dir, sh := publicDir(t)
+	sh(`mkdir 1 shared sites; mkdir -m 700 closed; ln -s 1 current; echo 'pools: { b: { backends: ["127.0.0.1:1"] } }' >sites/a
+echo 'a:{SHA}hvfkN/qlp/zhXR3cuerq6jd2Z7g=' >shared/a; ln -s ../shared/a closed/users`)
+	s.configure("  - { match: { path: /admin }, filters: [basic_auth: { file: " + dir + "/closed/users }], pool: app }\n" +
+		"  - files: " + dir + "/current")
+	s.replaceInFile("routes:", "include: ["+dir+"/sites/a]\nroutes:")
+	s.start()
+	for _, place := range []string{"shared", "sites"} {
+		sh("ln -sfn " + place + " current")
+		if got := text(http.DefaultClient, s.url()+"a"); !strings.Contains(got, "folder_error") {
+			t.Errorf("%s serves %q", place, got)
+		}
+	}
+	note := "can read " + dir + "/shared/a"
+	for mode, want := range map[string]bool{"644": true, "640": false} {
+		sh("ln -sfn 1 current; chmod " + mode + " shared/a")
+		if code, out := s.lbd("validate"); code != 0 || strings.Contains(out, note) != want {
+			t.Errorf("validate with mode %s: exit %d, %s", mode, code, out)
+		}
+		s.until("the status follows mode "+mode, func() bool {
+			return strings.Contains(text(s.admin(), "http://lbd/v1/status"), note) == want
+		})
+	}
+}
+
+func TestExplainNamesAFileThatTheFolderWithholds(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t)
+	s.configure("  - { match: { path: =/index.html }, pool: app }\n  - files: ./public")
+	s.start()
+	if out := s.ctl(0, "explain", s.url()); !strings.Contains(out, "/index.html, it is withheld with 403") {
+		t.Error(out)
 	}
 }

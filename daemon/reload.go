@@ -100,14 +100,14 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		if !h.confirmed.Load() {
 			return api.ChangeResult{}, &node.Error{Kind: node.Restart, Text: "lbd is stopping"}
 		}
-		return api.ChangeResult{Generation: d.node.Snapshot().Generation, Changed: true}, h.reloadError()
+		return api.ChangeResult{Generation: d.node.Snapshot().Generation, Changed: true, Notes: d.pathNotes(ctx)}, h.reloadError()
 	}
 	done, err := d.node.Config().Reload(ctx, a)
 	switch {
 	case err != nil || a.DryRun:
 		return done, err
 	case done.Upgrade == nil:
-		d.supervisor.RecheckFolders()
+		done.Notes = append(done.Notes, d.pathNotes(ctx)...)
 		d.setLogLevel(d.node.Snapshot().Config)
 		return done, nil
 	case d.program.isOneProcess:
@@ -125,6 +125,16 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		program: program, reload: &pendingReload{Request: a.Request, By: a.By, Force: a.Force, Back: d.node.Config().SavedGeneration()},
 	})
 	return done, nil
+}
+
+// pathNotes names the folders, disks and logs that the running configuration cannot use. They do not fail a reload,
+// because the deploy of one site must not block the changes of others.
+func (d *daemon) pathNotes(ctx context.Context) (notes config.Errors) {
+	d.supervisor.RecheckFolders(ctx)
+	for _, p := range d.supervisor.PathProblems() {
+		notes = append(notes, config.FatalNote("", "", "%s: %s; %s", p.Subject, p.Text, p.Do))
+	}
+	return notes
 }
 
 // runningProgram opens the binary of this process. It avoids the binary's path, because a reload must not start a

@@ -45,7 +45,8 @@ func newValidate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		absent, err := checkFolders(cfg, *skipMissing)
+		problems, secrets := supervisor.CheckFolders(cfg)
+		absent, err := checkFolders(cfg, problems, *skipMissing)
 		if err != nil {
 			return err
 		}
@@ -57,6 +58,9 @@ func newValidate() *cobra.Command {
 		}
 		if len(notes) > 0 {
 			fmt.Fprintln(c.ErrOrStderr(), thisProgram.located(notes))
+		}
+		for _, line := range secrets {
+			fmt.Fprintln(c.ErrOrStderr(), "note: "+line)
 		}
 		if node.LooksTruncated(cfg) {
 			fmt.Fprintln(c.ErrOrStderr(),
@@ -116,11 +120,11 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (files map[stri
 	return files, missing, err
 }
 
-// checkFolders checks the folders that routes serve. If skipMissing is set, the folders that do not exist are returned
+// checkFolders turns bad folders into an error. If skipMissing is set, the folders that do not exist are returned
 // in missing.
-func checkFolders(c *config.Config, skipMissing bool) (missing []string, err error) {
+func checkFolders(c *config.Config, problems []folders.Problem, skipMissing bool) (missing []string, err error) {
 	var errs config.Errors
-	for _, p := range supervisor.CheckFolders(c) {
+	for _, p := range problems {
 		if skipMissing && p.IsMissing {
 			missing = append(missing, p.Folder)
 		} else {

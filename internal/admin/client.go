@@ -250,7 +250,7 @@ func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeR
 	if err == nil && result.Upgrade != nil {
 		err = errors.New("lbd has restarted during the reload, so its result is unknown; see `lbctl status`")
 	}
-	done.Generation = result.Generation
+	done.Generation, done.Notes = result.Generation, append(done.Notes, result.Notes...)
 	return done, err
 }
 

@@ -34,6 +34,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		operation[api.CachePurge, PurgeReply](OpPurge),
 		operation[api.CacheQuery, api.CacheExplanation](OpCached),
 		operation[api.CacheQuery, []string](OpWithheld),
+		operation[string, bool](OpDenied),
 		operation[ServedRequest, bool](OpServed),
 		operation[[][]byte, none](OpTickets),
 		operation[[]terms.BackendID, none](OpRefused),

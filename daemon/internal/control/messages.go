@@ -40,6 +40,7 @@ const (
 	OpPurge      = "purge"      // remove stored responses          api.CachePurge -> PurgeReply
 	OpCached     = "cached"     // explain the cache for a request  api.CacheQuery -> api.CacheExplanation
 	OpWithheld   = "withheld"   // explain a folder's guards        api.CacheQuery -> []string
+	OpDenied     = "denied"     // is a directory closed to it?     string -> bool
 	OpServed     = "served"     // recent responses of a backend    ServedRequest -> bool
 	OpTickets    = "tickets"    // keys of session tickets          [][]byte of 32 bytes each
 	OpResolver   = "resolver"   // replace the resolver's files     ResolverFiles

@@ -7,6 +7,7 @@
 package folders
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -120,6 +121,9 @@ func topOf(path string) string {
 	return "/" + first
 }
 
+// Excludes reports whether a path without links is outside the trees.
+func (g Grant) Excludes(path string) bool { return !slices.Contains(g.Trees, topOf(path)) }
+
 // Fits reports whether a worker that started with held has all that g gives.
 func (g Grant) Fits(held Grant) bool {
 	return includes(held.Trees, g.Trees) && includes(held.Secrets, g.Secrets)
@@ -135,11 +139,16 @@ type Problem struct {
 }
 
 // Check inspects the folders with the permissions of the workers' user. If that is nil, it uses those of this process.
-func Check(c *config.Config, as *privilege.User) (all []Problem) {
-	secrets := secretpath.New(NewPolicy(c).secrets)
+// isConfined reports whether Landlock keeps the workers from a directory. Check asks it once for each top-level one.
+func Check(c *config.Config, as *privilege.User, isConfined func(dir string) bool) (all []Problem) {
+	p := NewPolicy(c)
+	if p.served == nil {
+		return nil
+	}
+	secrets, confined := secretpath.New(p.secrets), map[string]bool{}
 	for dir, f := range directories(c) {
 		target, err := secretpath.Visit(context.Background(), dir)
-		if secret := secrets.ExposedBy(target); secret != "" {
+		if secret := cmp.Or(secrets.ExposedBy(target), secrets.ExposedBy(dir)); secret != "" {
 			all = append(all, Problem{Folder: dir, Err: f.ErrorAt(fmt.Sprintf("the folder %s would expose %s", dir, secret),
 				"keep public files in a folder of their own, such as /srv/www")})
 			continue
@@ -149,9 +158,25 @@ func Check(c *config.Config, as *privilege.User) (all []Problem) {
 		}
 		if err != nil {
 			all = append(all, unreadable(f, dir, as, err))
+			continue
+		}
+		top := topOf(target)
+		if _, isKnown := confined[top]; !isKnown {
+			confined[top] = isConfined(target)
+		}
+		if confined[top] {
+			all = append(all, outOfReach(f, dir, top))
 		}
 	}
 	return all
+}
+
+func outOfReach(f *config.Folder, dir, top string) Problem {
+	why, fix := "they have started without access to the present "+top, "run `lbctl upgrade`"
+	if top != topOf(dir) && slices.Contains(notByLink, top) {
+		why, fix = "its link leads into "+top, "move the files, or name their real path in the route"
+	}
+	return Problem{Folder: dir, Err: f.ErrorAt(fmt.Sprintf("workers cannot read the folder %s: %s", dir, why), fix)}
 }
 
 func unreadable(f *config.Folder, dir string, as *privilege.User, err error) Problem {
@@ -163,9 +188,9 @@ func unreadable(f *config.Folder, dir string, as *privilege.User, err error) Pro
 	case errors.Is(err, secretpath.ErrHangs):
 		fix = "check its mount"
 	case errors.Is(err, fs.ErrNotExist):
-		fix = "create it on every node; the systemd unit hides /home, /root and /tmp"
+		fix = "create it on every node"
 	case errors.Is(err, fs.ErrPermission):
-		fix = "run chmod -R o+rX on it, and chmod o+x on the folders above it; the systemd unit hides /home and /root"
+		fix = "let a group read it and enter the directories above it; add workers.user to that group, and run `lbctl upgrade`"
 	}
 	return Problem{Folder: dir, IsMissing: errors.Is(err, fs.ErrNotExist),
 		Err: f.ErrorAt(fmt.Sprintf("%s cannot read the folder %s: %v", who, dir, err), fix)}

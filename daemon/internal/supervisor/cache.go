@@ -25,12 +25,12 @@ import (
 // configuration.
 func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 	if c != nil {
-		set.disks = sv.openDisks(c)
+		set.disks, set.diskErrors = sv.openDisks(c)
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if c == nil && sv.current != nil {
-		set.disks = sv.current.disks
+		set.disks, set.diskErrors = sv.current.disks, sv.current.diskErrors
 	}
 	if c != nil {
 		memory, err := proxy.CacheMemory(c, sv.cache)
@@ -43,8 +43,8 @@ func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 	return nil
 }
 
-// openDisks opens the cache's disks, and adds a status note about any disks that cannot be used.
-func (sv *Supervisor) openDisks(c *config.Config) []proxy.CacheDisk {
+// openDisks opens the cache's disks, and returns a line about each one that cannot be used.
+func (sv *Supervisor) openDisks(c *config.Config) ([]proxy.CacheDisk, []string) {
 	disks, failed := proxy.CacheDisks(c)
 	var lines []string
 	disks, err := sv.emptyUnusedDisks(disks)
@@ -56,12 +56,11 @@ func (sv *Supervisor) openDisks(c *config.Config) []proxy.CacheDisk {
 			lines = append(lines, err.Error())
 		}
 	}
-	if lines == nil {
-		sv.note("disks", "")
-	} else {
-		sv.note("disks", "the cache works without a disk; correct the cause and run `lbctl upgrade`: "+strings.Join(lines, "; "))
+	for i := range lines {
+		lines[i] = c.ConcealText(lines[i])
+		sv.options.Log.Error("the cache works without a disk", "err", lines[i])
 	}
-	return disks
+	return disks, lines
 }
 
 // EmptyCache makes the next worker set start with new cache memory. Call EmptyCache if that set's binary uses a

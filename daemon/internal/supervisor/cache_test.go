@@ -129,8 +129,8 @@ func TestWorkersGetTheDisksOfTheCacheAfterRestartsAndUpgrades(t *testing.T) {
 	if got := diskOf(sv.Workers()[0].PID); got != file {
 		t.Errorf("after an upgrade, the worker has the disk %q, want %q", got, file)
 	}
-	if notes := strings.Join(sv.Notes(), "\n"); !strings.Contains(notes, "/nowhere/disk: no such file or directory") {
-		t.Errorf("the notes do not name the missing disk: %s", notes)
+	if all := sv.PathProblems(); len(all) != 1 || !strings.Contains(all[0].Text, "/nowhere/disk: no such file or directory") {
+		t.Errorf("the problems do not name the missing disk: %v", all)
 	}
 }
 

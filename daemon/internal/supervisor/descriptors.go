@@ -27,6 +27,9 @@ func recoverFiles(ctx context.Context, set *workerSet, current []foundWorker) (e
 		if set.limits == nil {
 			set.limits = w.openFile(ctx, h.Limits, os.O_RDWR, r.isMemory(r.Limits, "lbd-limits"))
 		}
+		if r.DiskErrors != nil {
+			set.diskErrors = r.DiskErrors
+		}
 		if len(set.disks) < len(r.Disks) {
 			set.disks = w.openDisks(ctx)
 		}

@@ -16,10 +16,12 @@ import (
 // A worker's permissions to read folders are fixed when the worker starts. If a new configuration needs other
 // permissions, the supervisor therefore replaces the workers, as in an upgrade to the same binary.
 
-// CheckFolders inspects the folders of a configuration as its workers would see them.
-func CheckFolders(c *config.Config) []folders.Problem {
+// CheckFolders inspects the folders of a configuration as its workers would see them. The notes name the secrets that
+// they could read.
+func CheckFolders(c *config.Config) (_ []folders.Problem, notes []string) {
 	as, _, _ := workerUser(c.Workers.User, privilege.StoreUser()) // starting a worker will report any error
-	return folders.Check(c, as)
+	grant := folders.NewPolicy(c).Grant(as)
+	return folders.Check(c, as, grant.Excludes), folders.SecretNotes(c, grant.Trees, as)
 }
 
 // grantAccess replaces the workers if they lack a folder or a spool that u needs. It cannot fail, because a bad folder
@@ -94,13 +96,20 @@ func (sv *Supervisor) Withheld(ctx context.Context, q api.CacheQuery) (lines []s
 	return lines, err
 }
 
-// PathProblems reports bad folders, and an access log that cannot be written.
+// PathProblems reports bad folders and cache disks, and an access log that cannot be written.
 func (sv *Supervisor) PathProblems() []api.Problem {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if sv.accessErr == nil {
-		return sv.badFolders
+	all := slices.Clone(sv.folderReport.problems)
+	if sv.current != nil {
+		for _, line := range sv.current.diskErrors {
+			all = append(all, api.Problem{Subject: "cache", Text: "works without a disk: " + line,
+				Do: "correct the cause, and run `lbctl upgrade`"})
+		}
 	}
-	return append(slices.Clone(sv.badFolders), api.Problem{Subject: "access log", Text: "is not written: " + sv.accessErr.Error(),
+	if sv.accessErr == nil {
+		return all
+	}
+	return append(all, api.Problem{Subject: "access log", Text: "is not written: " + sv.accessErr.Error(),
 		Do: "create its directory or correct the permissions, then send USR1 to lbd"})
 }

@@ -22,19 +22,20 @@ import (
 
 // workerRecord describes a worker process. The record is saved in a file next to the worker's control socket.
 type workerRecord struct {
-	Socket    fileID          `json:"socket"`   // identifies the socket, whose name may be reused
-	PID       int             `json:"pid"`      // 0 if the worker has no record file
-	Start     string          `json:"start"`    // see startOf; empty if unknown
-	Protocol  int             `json:"protocol"` // protocol version of the supervisor that started the worker
-	Set       int             `json:"set"`
-	Index     int             `json:"index"`
-	Processes int             `json:"processes"`
-	Threads   int             `json:"threads"`
-	Program   fileID          `json:"program"`
-	Cache     fileID          `json:"cache"`
-	Limits    fileID          `json:"limits"`
-	Disks     []diskRecord    `json:"disks,omitempty"`
-	User      *privilege.User `json:"user,omitempty"` // nil if the worker runs as the supervisor's user
+	Socket     fileID          `json:"socket"`   // identifies the socket, whose name may be reused
+	PID        int             `json:"pid"`      // 0 if the worker has no record file
+	Start      string          `json:"start"`    // see startOf; empty if unknown
+	Protocol   int             `json:"protocol"` // protocol version of the supervisor that started the worker
+	Set        int             `json:"set"`
+	Index      int             `json:"index"`
+	Processes  int             `json:"processes"`
+	Threads    int             `json:"threads"`
+	Program    fileID          `json:"program"`
+	Cache      fileID          `json:"cache"`
+	Limits     fileID          `json:"limits"`
+	Disks      []diskRecord    `json:"disks,omitempty"`
+	DiskErrors []string        `json:"disk_errors,omitempty"`
+	User       *privilege.User `json:"user,omitempty"` // nil if the worker runs as the supervisor's user
 	folders.Grant
 	spoolRecord
 	drainRecord
@@ -64,7 +65,7 @@ func newRecord(w *worker) workerRecord {
 	r := workerRecord{
 		Socket: idOfPath(w.socket), PID: w.pid, Start: startOf(w.pid), Protocol: control.Protocol,
 		Set: set.number, Index: w.index, Processes: set.processes, Threads: set.threads,
-		Program: idOf(set.binary), Cache: idOf(set.cache), Limits: idOf(set.limits),
+		Program: idOf(set.binary), Cache: idOf(set.cache), Limits: idOf(set.limits), DiskErrors: set.diskErrors,
 	}
 	for _, d := range set.disks {
 		r.Disks = append(r.Disks, diskRecord{idOf(d.File), d.Timeout})

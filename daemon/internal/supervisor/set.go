@@ -30,9 +30,10 @@ type workerSet struct {
 	// not count towards maxLingeringSets.
 	replacedForAccess atomic.Bool
 
-	cache  *os.File // shared cache memory; if nil, each worker has its own
-	disks  []proxy.CacheDisk
-	limits *os.File // shared memory for rate limits; if nil, each worker has its own
+	cache      *os.File // shared cache memory; if nil, each worker has its own
+	disks      []proxy.CacheDisk
+	diskErrors []string // why the other configured disks are not in use
+	limits     *os.File // shared memory for rate limits; if nil, each worker has its own
 
 	positions []*position // Guarded by Supervisor.mu.
 }

@@ -135,9 +135,9 @@ type Supervisor struct {
 	// runAssign closes that channel when it has finished.
 	assignRequests chan chan struct{}
 	changed        chan struct{}
-	requested      chan struct{} // see CertificateRequested
-	reloaded       chan struct{} // see RecheckFolders
-	outdated       chan struct{} // see Outdated
+	requested      chan struct{}      // see CertificateRequested
+	inspections    chan chan struct{} // like assignRequests, for runFolders
+	outdated       chan struct{}      // see Outdated
 	banReports     chan stats.BanReport
 	refusals       chan []terms.BackendID
 	events         chan terms.Event
@@ -165,7 +165,7 @@ type Supervisor struct {
 	cache        *os.File       // shared cache memory for new workers; nil until created
 	limits       *os.File       // shared rate limit memory for new workers; nil until created
 	nextFolders  folders.Policy // for the update that is being applied
-	badFolders   []api.Problem  // see runFolders
+	folderReport folderReport   // see runFolders
 	lastSet      int
 	dropped      uint64 // events dropped because the queue was full
 	user         string
@@ -223,7 +223,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
 		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan terms.Event, 256),
 		refusals:   make(chan []terms.BackendID, 64),
-		banReports: make(chan stats.BanReport, 64), reloaded: make(chan struct{}, 1), outdated: make(chan struct{}, 1),
+		banReports: make(chan stats.BanReport, 64), inspections: make(chan chan struct{}), outdated: make(chan struct{}, 1),
 		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
 	sv.ctx, sv.cancel = context.WithCancel(context.Background())
@@ -233,8 +233,8 @@ func newSupervisor(o Options) (*Supervisor, error) {
 // runAll starts the goroutines of the supervisor.
 func (sv *Supervisor) runAll() {
 	sv.run(sv.runAssign)
+	sv.run(sv.runFolders)
 	if !sv.isOneProcess() { // these watch over what confined workers can read
-		sv.run(sv.runFolders)
 		sv.run(sv.runRepair)
 		sv.run(sv.runResolver)
 	}
@@ -347,7 +347,7 @@ func (sv *Supervisor) Sockets() []steering.SteeredBind {
 func (sv *Supervisor) Notes() []string {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	var out []string
+	out := slices.Clone(sv.folderReport.notes)
 	for _, line := range sv.notes {
 		out = append(out, line)
 	}

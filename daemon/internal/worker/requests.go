@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -32,6 +33,10 @@ func (p *process) handle(c *control.Conn, m control.Message) {
 	}
 	if m.Op == control.OpProfile {
 		go p.runProfile(c, m)
+		return
+	}
+	if m.Op == control.OpDenied {
+		go p.runDenied(c, m)
 		return
 	}
 	p.executing.Lock()
@@ -54,6 +59,17 @@ func (p *process) runPrepare(c *control.Conn, m control.Message) {
 	})
 	control.CloseAll(fds)
 	p.answer(c, m, nil, nil, err)
+}
+
+// runDenied replies whether the worker lacks the permission to open a directory. It may wait for a disk.
+func (p *process) runDenied(c *control.Conn, m control.Message) {
+	control.CloseAll(m.Fds)
+	var denied bool
+	err := decodeAndRun(m, func(dir string) error {
+		denied = errors.Is(privilege.CheckReadable(nil, dir+"/."), os.ErrPermission)
+		return nil
+	})
+	p.answer(c, m, denied, nil, err)
 }
 
 // isCurrent reports whether c belongs to the current supervisor. A late request from an earlier supervisor must not
