@@ -76,7 +76,7 @@ func (x *filterView) NodeName() string { return x.View.Config.Node.Name }
 
 func (x *filterView) HasDefaultBody() bool {
 	if !x.generated {
-		return false
+		return x.folder.failed
 	}
 	respond := x.Route.Config.Respond
 	return x.GeneratedError || respond != nil && !respond.HasBody() && x.turnaround == len(x.chain.Filters)

@@ -77,7 +77,7 @@ func errorPage(n config.Node) (l7.Filter, error) {
 		if !accepts(s.Request.Header, mediaType) {
 			return nil
 		}
-		if ofBackend {
+		if s.FromBackend() { // a folder sends even its errors as a backend would
 			r = stock.Of(s).DiscardBody()
 		}
 		r.Body = c.File.Content

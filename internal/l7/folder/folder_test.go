@@ -364,3 +364,16 @@ routes: [{ match: { path: /all }, files: DIR/current }, files: DIR/current/publi
 	s.expect("GET /data/key", "", 503, "folder_error")
 	s.expect("GET /all/data/key", "", 503, "folder_error")
 }
+
+func TestAnErrorPageReplacesTheErrorsOfAFolder(t *testing.T) {
+	const page = "error_page: { file: sorry.html, status: 400-499 }"
+	for _, filters := range []string{page, page + ", cache", "cache, " + page, page + ", compress"} {
+		s := start(t, "mkdir www; ln -s .. www/outer", "routes: [{ filters: ["+filters+"], files: DIR/www }]")
+		for range 2 {
+			s.expect("GET /new.js", "", 404, "<sorry>")
+			s.expect("GET /outer", "", 403, "<sorry>")
+			s.expect("HEAD /a", "", 404, "Cache-Control:[no-store]")
+			s.expect("GET /b", "Accept: application/json", 404, "<Not Found")
+		}
+	}
+}

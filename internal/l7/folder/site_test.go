@@ -41,7 +41,8 @@ func start(t *testing.T, script, text string) *site {
 	t.Cleanup(app.Close)
 	hash, _ := bcrypt.GenerateFromPassword([]byte("b"), bcrypt.MinCost)
 	text = fmt.Sprintf("%s\npools: { app: { backends: [%q] } }", strings.ReplaceAll(text, "DIR", s.dir), app.Listener.Addr())
-	s.Proxy = proxytest.StartWithFiles(t, filter.All, map[string][]byte{"users": fmt.Appendf(nil, "a:%s\n", hash)}, text)
+	files := map[string][]byte{"users": fmt.Appendf(nil, "a:%s\n", hash), "sorry.html": []byte("sorry")}
+	s.Proxy = proxytest.StartWithFiles(t, filter.All, files, text)
 	return s
 }
 
