@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -63,10 +64,11 @@ type Engine struct {
 	graceUntil atomic.Int64
 	// fewDescriptorsUntil is the loop time until which file descriptors count as short.
 	fewDescriptorsUntil atomic.Int64
-	// fewDownloadsUntil is the same for the memory that downloads from folders may use.
-	fewDownloadsUntil atomic.Int64
-	Memory            memlimit.Watcher
-	Spool             *spool.File
+	Memory              memlimit.Watcher
+	Spool               *spool.File
+	// DownloadShortage returns the limit that may soon deny a client further downloads from folders, or nil. The field
+	// may be nil, and does not change once there are clients.
+	DownloadShortage func(client netip.Addr) *loop.Shortage
 	// overflowLogged numbers the period in which reportOverflow last wrote to the log.
 	overflowLogged atomic.Int64
 	Bans           Bans

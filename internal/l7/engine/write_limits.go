@@ -28,23 +28,18 @@ func (x *Exchange) WriteTimeout() loop.Timeout {
 	return idle
 }
 
-// shortFor spans two checks of each stalled transfer.
-const shortFor = 10 * time.Second
+// descriptorsShortFor spans two checks of each stalled transfer.
+const descriptorsShortFor = 10 * time.Second
 
 // NoteFewDescriptors records that the worker is running out of file descriptors.
 func (t *Thread) NoteFewDescriptors() {
-	t.Engine.fewDescriptorsUntil.Store(int64(t.Loop.Now() + shortFor))
-}
-
-// NoteFewDownloads records that limits.memory permits few further downloads from folders.
-func (t *Thread) NoteFewDownloads() {
-	t.Engine.fewDownloadsUntil.Store(int64(t.Loop.Now() + shortFor))
+	t.Engine.fewDescriptorsUntil.Store(int64(t.Loop.Now() + descriptorsShortFor))
 }
 
 // Shortage returns what the whole worker is short of, or nil.
 func (t *Thread) Shortage() *loop.Shortage {
 	switch {
-	case t.Engine.Memory.Level.Load() > memlimit.Normal, int64(t.Loop.Now()) < t.Engine.fewDownloadsUntil.Load():
+	case t.Engine.Memory.Level.Load() > memlimit.Normal:
 		return &loop.Shortage{Reason: lb.MemoryLimit, Limit: "limits.memory"}
 	case int64(t.Loop.Now()) < t.Engine.fewDescriptorsUntil.Load():
 		return &loop.Shortage{Reason: lb.NoDescriptors, Limit: "LimitNOFILE"}

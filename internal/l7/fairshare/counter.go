@@ -43,6 +43,15 @@ func (n *Counter) Acquire(c Client, limit int) bool {
 	return true
 }
 
+// IsShortFor reports whether a network has used up its share, or all networks together hold over 7/8 of the limit and
+// the reserve. One network cannot cause the latter.
+func (n *Counter) IsShortFor(network netip.Addr, limit int) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	free, held := 2*limit-n.total, n.networks[Site(network)]
+	return free < limit/4 || held > 0 && n.total >= limit && held*reserveShare >= free
+}
+
 // Add is like Acquire, but checks no limit. Call Release when done.
 func (n *Counter) Add(c Client) {
 	n.mu.Lock()

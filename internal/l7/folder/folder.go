@@ -22,10 +22,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -68,6 +70,7 @@ func New(en *engine.Engine, moreSecrets []string) *Service {
 	for _, t := range en.Threads {
 		s.threads = append(s.threads, &thread{Thread: t, lookups: map[*disk][]*lookup{}})
 	}
+	en.DownloadShortage = s.shortageFor
 	return s
 }
 
@@ -79,13 +82,15 @@ func (s *Service) maxOpen() int {
 	return int(min(s.descriptors/descriptorShare, s.engine.Memory.Limit.Load()/(512<<10)))
 }
 
-// noteShortage makes paused readers give way, in the name of the limit that decides maxOpen.
-func (s *Service) noteShortage(t *thread) {
-	if int64(s.maxOpen()) == s.descriptors/descriptorShare {
-		t.NoteFewDescriptors()
-	} else {
-		t.NoteFewDownloads()
+// shortageFor makes a client's paused readers give way, in the name of the limit that decides maxOpen.
+func (s *Service) shortageFor(client netip.Addr) *loop.Shortage {
+	switch limit := s.maxOpen(); {
+	case !s.open.IsShortFor(fairshare.Network(client), limit):
+		return nil
+	case int64(limit) == s.descriptors/descriptorShare:
+		return &loop.Shortage{Reason: lb.NoDescriptors, Limit: "LimitNOFILE"}
 	}
+	return &loop.Shortage{Reason: lb.MemoryLimit, Limit: "limits.memory"}
 }
 
 // stage is the folder of one route. It implements engine.Folder.

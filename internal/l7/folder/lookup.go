@@ -51,7 +51,6 @@ type lookup struct {
 
 	content
 	unhashed *source // the original, if it still needs a hash
-	isShort  bool    // few further files may be opened
 	err      error
 
 	download *download // belongs to the loop; nil once the request has ended
@@ -232,9 +231,7 @@ func (l *lookup) load() error {
 	if !l.file.isOnDisk(l.coding) {
 		l.coding = plain
 	}
-	isAdmitted := s.open.Acquire(l.owner, s.maxOpen())
-	l.isShort = !isAdmitted || s.open.Load() >= 2*s.maxOpen()*7/8 // the reserve doubles the limit
-	if !isAdmitted {
+	if !s.open.Acquire(l.owner, s.maxOpen()) {
 		return errBusy
 	}
 	l.isLocal = readsWithoutWaiting(l.source)
@@ -281,9 +278,6 @@ func (l *lookup) deliver() {
 	if d == nil {
 		l.release(l.owner)
 		return
-	}
-	if l.isShort {
-		l.disk.service.noteShortage(d.thread)
 	}
 	d.lookup, d.content = nil, l.content
 	if l.err != nil {

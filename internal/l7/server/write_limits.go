@@ -71,6 +71,10 @@ func (t *Thread) shortageFor(c *Client) *loop.Shortage {
 		return &loop.Shortage{Reason: lb.ConnectionLimit, Limit: "limits.connections"}
 	case l != nil && isNear(srv.Limits.Count(c.ofListener), l.Config.Connections):
 		return &loop.Shortage{Reason: lb.ConnectionLimit, Limit: "listeners." + c.Listener + ".connections"}
+	case t.Engine.DownloadShortage != nil:
+		if short := t.Engine.DownloadShortage(c.addr); short != nil {
+			return short
+		}
 	}
 	return t.Shortage()
 }
