@@ -51,6 +51,7 @@ type fetch struct {
 	responded  bool      // the head of the response, or an error, has arrived
 	background bool      // no request is waiting for this fetch
 	refreshes  bool      // this fetch revalidates a stored response
+	isGuarded  bool      // see engine.Internal.IsGuarded; an owner would not know of it
 	owner      ownerFetch
 	opens      bool // the client wants a range, and this fetch gets the slice where it begins; see slice.go
 	// part is the byte range to fetch for a stored response. It is empty if the whole response is fetched.
@@ -171,7 +172,7 @@ func (r *Reader) newFetch() *fetch {
 	f.thread, f.cache, f.route, f.pool = t, r.cache, x.Route, x.Pool()
 	f.since, f.parent, f.picked = t.Loop.Time(), x.AsParent(), x.PickedBackend()
 	r.compose()
-	f.query = r.query
+	f.query, f.isGuarded = r.query, r.isGuarded
 	f.query.Method, f.query.Fields = "GET", r.request.Header
 	return f
 }
@@ -230,7 +231,7 @@ func (f *fetch) begin() {
 	t := f.thread
 	r := engine.Internal{
 		Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total,
-		Picked: f.picked,
+		Picked: f.picked, IsGuarded: f.isGuarded,
 	}
 	f.owner.node = f.selectOwner()
 	if f.owner.node != nil {
@@ -294,6 +295,8 @@ func (f *fetch) SendHead(res *l7.Response, end bool) {
 		f.takeRest(res)
 	case f.part.Length > 0:
 		f.takeSlice(res, now)
+	case f.x.Failure != nil && errors.Is(f.x.Failure.Err, engine.ErrNeedsClient):
+		f.leaveToClients(now)
 	case f.x.GeneratedError:
 		f.failed(f.x.Failure, now)
 	case f.refreshes && res.Status == 304:

@@ -25,6 +25,7 @@ import (
 //   - the URL as the backend gets it: scheme, host without the default port, path and query
 //   - the pool, and a digest of the key settings, the filters after the cache and the filters that edit requests
 //   - the backend, if a filter before the cache has picked one
+//   - a marker if the request must not get a folder's file that others have stored, see engine.Internal.IsGuarded
 //   - the filters that the request has skipped, see selectsResponse
 //   - X-Forwarded-Host and -Port if they differ from the URL, and a digest of other forwarding fields, see
 //     forwarding.go
@@ -45,6 +46,9 @@ func (r *Reader) makeKey() {
 		for _, part := range [...]string{b.Address, b.Socket, b.ServerName, b.PoolName} {
 			r.key = strconv.AppendQuote(r.key, part)
 		}
+	}
+	if r.isGuarded {
+		r.key = append(r.key, "\x00guarded"...)
 	}
 	for n, i := range r.cache.selecting {
 		if r.x.Filters()[i].Skipped {

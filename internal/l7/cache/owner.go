@@ -60,7 +60,7 @@ func newOwnerRoute(c *config.Route) *engine.Route {
 // selectOwner returns the node from which the response is requested, or nil for the backend.
 func (f *fetch) selectOwner() *peers.Node {
 	c := f.thread.cache.owners()
-	if c == nil || f.cache.forNodes || f.owner.done || f.mirror != nil || f.picked != nil || f.urlEnd > maxNodeKey {
+	if c == nil || f.cache.forNodes || f.owner.done || f.mirror != nil || f.picked != nil || f.isGuarded || f.urlEnd > maxNodeKey {
 		return nil
 	}
 	n := c.OwnerOf(f.key[:f.urlEnd])

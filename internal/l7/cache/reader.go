@@ -44,6 +44,7 @@ type Reader struct {
 	queryText []byte // backing memory for the target without its ignored parameters
 	urlEnd    int    // length of the part of the key that does not depend on Vary
 	baseEnd   int    // length of the key without userMark
+	isGuarded bool   // see engine.Internal.IsGuarded
 	vary      varyRecord
 	starts    int // fetches that the request started or tried to start
 
@@ -163,7 +164,7 @@ func (r *Reader) bypassReason() httpcache.Reason {
 	if !x.RequestComplete || req.Upgrade != "" || grpc.IsNative(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
 		return httpcache.Method
 	}
-	if x.ConnectionAuthenticated() || x.Route.Folder != nil && x.Route.Folder.HasGuardedNames(x) {
+	if x.ConnectionAuthenticated() {
 		return httpcache.Authorization
 	}
 	if httpcache.IsSignedTarget(req.Target) {
@@ -185,6 +186,7 @@ func (r *Reader) prepare() *l7.Error {
 		r.urlEnd = len(r.key)
 		return nil
 	}
+	r.isGuarded = x.Route.Folder != nil && x.Route.Folder.HasGuardedNames(x)
 	if x.ChoosePool() == nil {
 		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}

@@ -110,6 +110,15 @@ func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason htt
 	r.relay(res, &answer, reason, !r.relays)
 }
 
+// leaveToClients makes the requests for the key bypass the cache, including the one that caused the fetch.
+func (f *fetch) leaveToClients(now time.Time) {
+	if r := f.unlink(); r != nil {
+		r.starts = maxStarts
+	}
+	f.refuse(httpcache.UncacheableBefore, 403, now)
+	f.count(fetchUncacheable)
+}
+
 // refuse marks the key as uncacheable for a while.
 func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	if f.claim != nil && f.refreshes && httpcache.IsError(status) {

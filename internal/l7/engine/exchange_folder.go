@@ -21,8 +21,8 @@ type Folder interface {
 	// Redirect is like Open, for a backend's response whose X-Accel-Redirect has this value. It returns nil if the
 	// value names no file that the backend may send.
 	Redirect(x *Exchange, res *l7.Response, value string) Download
-	// HasGuardedNames reports whether the request might get a file whose guards it has not passed yet. Such a request
-	// must bypass the cache, because a fetch has no client to which guards could apply.
+	// HasGuardedNames reports whether the request might get a file whose guards it has not passed yet. A fetch for such
+	// a request must get no file, because it has no client to which guards could apply; see Internal.IsGuarded.
 	HasGuardedNames(*Exchange) bool
 	// Withheld describes these files and their guards for an operator.
 	Withheld(*Exchange) []string
@@ -43,6 +43,7 @@ type folderState struct {
 	responds bool   // the upstream is a Download, or the response came from one
 	missed   bool   // the folder has passed the request to the pool
 	failed   bool   // see MarkFolderError
+	guarded  bool   // see Internal.IsGuarded
 	encoded  bool   // see SkipCompression
 	target   string // the request's own target, while RunGuards has replaced it
 }
@@ -54,6 +55,12 @@ var (
 	errExcluded    = errors.New("the route's `not` excludes that path; add a route that serves it")
 	errSuspended   = errors.New("its guards cannot run while a filter works on the request")
 )
+
+// ErrNeedsClient ends a fetch that has found a file; see Internal.IsGuarded.
+var ErrNeedsClient = errors.New("the file may have guards, so each client must ask for it")
+
+// IsGuardedFetch returns Internal.IsGuarded.
+func (x *Exchange) IsGuardedFetch() bool { return x.folder.guarded }
 
 // withheldError names the route that gets a file's own path, but does not send that file.
 type withheldError struct{ by *Route }

@@ -46,6 +46,9 @@ type Internal struct {
 	// HasFallback is set if the caller can serve a stale response when this request fails. The request then does not
 	// wait for a restarting backend to come back.
 	HasFallback bool
+	// IsGuarded is Folder.HasGuardedNames of a fetch's parent. The fetch then fails with ErrNeedsClient, unless the
+	// folder knows that it has no file to send.
+	IsGuarded bool
 
 	timeout  *config.RouteTimeout // overrides the route's timeouts; may be nil
 	body     []byte
@@ -91,7 +94,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.SetPool(r.Pool)
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
 	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
-	x.admission.hasFallback, x.early.backend = r.HasFallback, r.Picked
+	x.admission.hasFallback, x.early.backend, x.folder.guarded = r.HasFallback, r.Picked, r.IsGuarded
 	if r.Kind == KindFetch {
 		x.poolsFrom, x.wasDelayed = cmp.Or(r.Parent.poolsFrom, x.View), r.Parent.wasDelayed
 	}

@@ -157,7 +157,7 @@ func (d *download) askDisk() {
 
 // found responds with the content, once the request has passed the guards of the file's own name.
 func (d *download) found() {
-	hasOneName := d.isRedirected || d.try.isIdentity() && !d.isIndex && !d.Precompressed
+	hasOneName := d.isRedirected || d.try.isIdentity() && !d.isIndex && !d.Precompressed && !d.x.IsGuardedFetch()
 	if !hasOneName && !d.passesGuards(d.candidate) {
 		return
 	}
@@ -176,6 +176,11 @@ func (d *download) upgradesAtPool() bool { return d.hasPool && d.x.Request().Upg
 // passesGuards returns false if it has rejected the request, or has handed it to further guards.
 func (d *download) passesGuards(c candidate) bool {
 	x := d.x
+	if x.IsGuardedFetch() {
+		d.Abort()
+		x.UpstreamFailed(&l7.Error{Status: 403, Reason: lb.AccessDenied, Err: engine.ErrNeedsClient})
+		return false
+	}
 	for other := range d.otherPaths(l7.CanonicalPath(x.Request().Target), c) {
 		missing, err := x.GuardsOf(other)
 		if err == nil && missing == nil {

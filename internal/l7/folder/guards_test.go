@@ -125,3 +125,21 @@ routes:
 		}
 	}
 }
+
+func TestAGuardedNameWithoutAFileLeavesTheCacheOn(t *testing.T) {
+	s := start(t, "mkdir -p www/a; touch www/a/index.html www/b.html www/c.js", `
+routes:
+  - { match: { path: '~[.]html$', not: { header: { x-inside: true } } }, redirect: { path: /blog } }
+  - { filters: [cache: { ttl: 1h }], files: { folder: DIR/www, try: ["{path}.html"] }, pool: app }`)
+	for _, path := range []string{"/p/7", "/p/7/", "/"} {
+		s.expect("GET "+path, "", 200, "<backend>")
+		s.expect("GET "+path, "", 200, "hit")
+	}
+	for range 2 {
+		s.expect("GET /c.js", "", 200, "<>")
+		for _, path := range []string{"/a/", "/b"} {
+			s.expect("GET "+path, "X-Inside: 1", 200, "<>")
+			s.expect("GET "+path, "", 403, "")
+		}
+	}
+}
