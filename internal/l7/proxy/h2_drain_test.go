@@ -258,3 +258,21 @@ func TestANodeDrainSendsGoawayAndThenResetsWhatIsLeft(t *testing.T) {
 	l.outlast(time.Second)
 	l.waitForNoClients()
 }
+
+func TestH2DrainSendsGoawayAtOnceIfAFolderFails(t *testing.T) {
+	t.Parallel()
+	l := startLab(t, labOptions{}, "listeners: { web: { bind: '127.0.0.1:1' } }\nroutes: [files: "+t.TempDir()+"/missing]")
+	r := l.raw()
+	defer r.c.Close()
+	r.fr.WritePing(false, [8]byte{})
+	r.want("PONG")
+	l.proxy.server.OnEachThread(func(th *server.Thread) {
+		th.Drain(8 * patience)
+		th.IdleGrace = 2 * patience
+	})
+	l.withholdsEnds() // returns after the drain has begun
+	r.head(1, true, request("GET", "/")...)
+	if got := r.goawayAndEnd(false); got != "GOAWAY end" {
+		t.Errorf("got %q, want GOAWAY before the end of the response", got)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/l7"
@@ -92,6 +93,14 @@ func (c *ServerH2) drainBusy(now time.Duration) {
 		return
 	}
 	c.holdEnds(now)
+}
+
+// leaveIfOutdated sends GOAWAY at once if an old worker cannot serve a folder. It may lack a permission that the new
+// workers have, and the client's further requests would then fail too. e may be nil.
+func (c *ServerH2) leaveIfOutdated(e *l7.Error) {
+	if e != nil && e.Reason == lb.FolderError && c.thread.Draining && c.EndsHeldUntil == 0 {
+		c.conn.Drain()
+	}
 }
 
 // holdEnds withholds the ends of responses until sendGoaway.

@@ -67,6 +67,7 @@ func (st *StreamH2) SendHead(res *l7.Response, end bool) {
 		st.sendTunnelHead(res, end)
 		return
 	}
+	st.Conn.leaveIfOutdated(st.exchange.Failure)
 	dated := st.Conn.writeHead(st.stream, res.Status, res.Header)
 	if !dated {
 		conn.Field("date", st.Conn.thread.DateText())
