@@ -26,7 +26,6 @@ var ofHost = []string{"/proc", "/sys", "/dev", "/etc/shadow", "/etc/ssl/private"
 type Set struct {
 	secret map[string]bool
 	holds  map[string]string // maps each directory that contains a secret to one such secret
-	linked []string          // see Linked
 }
 
 // New returns the set of these absolute paths, the targets of their links, and the host's own secrets. It stops
@@ -38,19 +37,13 @@ func New(paths []string) *Set {
 	for _, name := range slices.Concat(ofHost, paths) {
 		target, _ := Visit(ctx, name) // a secret need not exist yet
 		s.add(name)
-		if target != name {
-			s.add(target)
-			s.linked = append(s.linked, name)
-		}
+		s.add(target)
 	}
 	if program, err := os.Executable(); err == nil { // a configuration may be compiled into it
 		s.add(program)
 	}
 	return s
 }
-
-// Linked returns the paths that lead through links, whose targets a deploy may change.
-func (s *Set) Linked() []string { return s.linked }
 
 func (s *Set) add(name string) {
 	s.secret[name] = true

@@ -132,7 +132,7 @@ func (s *Service) follow(c *config.Config) {
 	s.config = weak.Make(c)
 	maps.DeleteFunc(s.disks, func(_ place, d weak.Pointer[disk]) bool { return d.Value() == nil })
 	if names := c.SecretFiles(); s.secrets == nil || !slices.Equal(names, s.secretNames) {
-		s.secretNames, s.secrets = names, newSecrets(slices.Concat(names, s.moreSecrets))
+		s.secretNames, s.secrets = names, &secrets{names: slices.Concat(names, s.moreSecrets)}
 	}
 }
 

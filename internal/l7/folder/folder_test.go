@@ -377,3 +377,13 @@ func TestAnErrorPageReplacesTheErrorsOfAFolder(t *testing.T) {
 		}
 	}
 }
+
+func TestASecretStaysHiddenWhenItsDirectoryBecomesALink(t *testing.T) {
+	s := start(t, "mkdir -p current/public current/data; touch current/public/a current/data/key", `
+node: { data_dir: DIR/current/data, run_dir: DIR/run }
+routes: [{ match: { path: /all }, files: DIR/current }, files: DIR/current/public]`)
+	s.expect("GET /a", "", 200, "")
+	s.sh("mv current 1; ln -s 1 current; rm -r 1/public; ln -s . 1/public")
+	s.expect("GET /data/key", "", 503, "folder_error")
+	s.expect("GET /all/data/key", "", 503, "folder_error")
+}

@@ -22,7 +22,7 @@ type resolved struct {
 	path    string
 	info    fs.FileInfo
 	at      time.Time
-	movedAt time.Time // when the links were first seen to lead to path
+	movedAt time.Time // when the links were first seen to lead to path; zero without links
 }
 
 // root is an open folder. Its methods may wait for the disk.
@@ -61,9 +61,11 @@ func (d *disk) resolve(r *os.Root) (*resolved, error) {
 	if there, err := os.Lstat(path); err != nil || !os.SameFile(info, there) {
 		return nil, errors.New("the folder keeps moving")
 	}
-	next := &resolved{path, info, time.Now(), time.Now()}
+	next := &resolved{path, info, time.Now(), time.Time{}}
 	if last != nil && last.path == path {
 		next.movedAt = last.movedAt
+	} else if path != d.folder {
+		next.movedAt = next.at
 	}
 	d.resolved.Store(next)
 	return next, nil

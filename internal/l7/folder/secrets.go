@@ -9,29 +9,30 @@ import (
 	"github.com/cirque-lb/lb/internal/secretpath"
 )
 
-// followEvery is how often the links to secrets are followed while no folder moves.
-const followEvery = 5 * time.Second
+// While no folder moves, the links to secrets are followed again after followEvery. With very many secrets, the pause is
+// followGap times as long as that takes, up to maxFollowPause.
+const (
+	followEvery, maxFollowPause = 5 * time.Second, 30 * time.Second
+	followGap                   = 100
+)
 
 // secrets knows where the node's secrets are. They can move: /srv/shop/current/users is in another directory after each
-// deploy. Its methods may be called concurrently, and may wait for a disk.
+// deploy, even if current was no link at first. Its methods may be called concurrently, and may wait for a disk.
 type secrets struct {
-	first func() *secretpath.Set
+	names []string
 
-	mu         sync.Mutex // guards the fields below
-	linked     *secretpath.Set
-	followedAt time.Time
-}
-
-func newSecrets(names []string) *secrets {
-	return &secrets{first: sync.OnceValue(func() *secretpath.Set { return secretpath.New(names) })}
+	mu            sync.Mutex // guards the fields below
+	first, latest *secretpath.Set
+	followedAt    time.Time
+	pause         time.Duration
 }
 
 // check fails if a directory holds a secret. The directory's links have led to target since movedAt.
 func (s *secrets) check(dir, target string, movedAt time.Time) error {
-	first := s.first()
-	secret := first.ExposedBy(target)
-	if first.Linked() != nil {
-		secret = cmp.Or(secret, first.ExposedBy(dir), s.follow(movedAt).ExposedBy(target))
+	first, latest := s.follow(movedAt)
+	secret := cmp.Or(latest.ExposedBy(target), first.ExposedBy(target))
+	if dir != target {
+		secret = cmp.Or(secret, latest.ExposedBy(dir))
 	}
 	if secret != "" {
 		return fmt.Errorf("%s would expose %s; keep public files in a folder of their own", target, secret)
@@ -39,13 +40,15 @@ func (s *secrets) check(dir, target string, movedAt time.Time) error {
 	return nil
 }
 
-// follow returns the secrets behind links, as they were at some time after the given one.
-func (s *secrets) follow(after time.Time) *secretpath.Set {
+// follow returns where the secrets were at first, and at some time after the given one.
+func (s *secrets) follow(after time.Time) (first, latest *secretpath.Set) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.followedAt.Before(after) || time.Since(s.followedAt) > followEvery {
+	if s.followedAt.Before(after) || time.Since(s.followedAt) > s.pause {
 		s.followedAt = time.Now()
-		s.linked = secretpath.New(s.first().Linked())
+		s.latest = secretpath.New(s.names)
+		s.first = cmp.Or(s.first, s.latest)
+		s.pause = min(max(followEvery, followGap*time.Since(s.followedAt)), maxFollowPause)
 	}
-	return s.linked
+	return s.first, s.latest
 }
