@@ -71,12 +71,30 @@ func Upwards(path string) iter.Seq[string] {
 	}
 }
 
-// Resolve follows the links in the part of a clean path that exists.
+// Resolve follows the links in the part of a clean path that exists. That includes a link whose target is missing, as
+// it is while a deploy rebuilds it.
 func Resolve(path string) string {
+	const maxDangling = 4
+	return resolve(path, maxDangling)
+}
+
+func resolve(path string, dangling int) string {
+	below := "" // the first part that cannot be followed
 	for dir := range Upwards(path) {
-		if target, err := filepath.EvalSymlinks(dir); err == nil {
-			return filepath.Join(target, strings.TrimPrefix(path, dir))
+		target, err := filepath.EvalSymlinks(dir)
+		if err != nil {
+			below = dir
+			continue
 		}
+		if below != "" && dangling > 0 {
+			if to, err := os.Readlink(below); err == nil {
+				if !filepath.IsAbs(to) {
+					to = filepath.Join(target, to)
+				}
+				return resolve(filepath.Join(to, strings.TrimPrefix(path, below)), dangling-1)
+			}
+		}
+		return filepath.Join(target, strings.TrimPrefix(path, dir))
 	}
 	return path
 }
