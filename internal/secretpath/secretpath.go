@@ -17,6 +17,9 @@ import (
 // Patience is how long a file system may take to resolve a path before it counts as hanging.
 const Patience = 3 * time.Second
 
+// maxHanging bounds the threads that repeated calls of New leave waiting for a file system.
+const maxHanging = 8
+
 // ErrHangs means that a file system has not responded in time.
 var ErrHangs = errors.New("its file system does not respond")
 
@@ -29,20 +32,38 @@ type Set struct {
 }
 
 // New returns the set of these absolute paths, the targets of their links, and the host's own secrets. It stops
-// following links after twice the Patience, so that one hanging path leaves time for the others.
+// following links after twice the Patience, so that one hanging mount leaves time for the others.
 func New(paths []string) *Set {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*Patience)
 	defer cancel()
 	s := &Set{secret: map[string]bool{}, holds: map[string]string{}}
-	for _, name := range slices.Concat(ofHost, paths) {
-		target, _ := Visit(ctx, name) // a secret need not exist yet
+	names, hanging := slices.Concat(ofHost, paths), 0
+	for i, name := range names {
+		target, err := Visit(ctx, name) // a secret need not exist yet
 		s.add(name)
 		s.add(target)
+		if !errors.Is(err, ErrHangs) || ctx.Err() != nil {
+			continue
+		}
+		// Its neighbours probably hang too, so they go last.
+		slices.SortStableFunc(names[i+1:], func(a, b string) int { return sharedLength(a, name) - sharedLength(b, name) })
+		hanging++
+		if hanging == maxHanging {
+			cancel()
+		}
 	}
 	if program, err := os.Executable(); err == nil { // a configuration may be compiled into it
 		s.add(program)
 	}
 	return s
+}
+
+// sharedLength returns the length of the longest common prefix.
+func sharedLength(a, b string) (n int) {
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+	return n
 }
 
 func (s *Set) add(name string) {
