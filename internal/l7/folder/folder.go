@@ -28,6 +28,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/secretpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -132,7 +133,8 @@ func (s *Service) follow(c *config.Config) {
 	s.config = weak.Make(c)
 	maps.DeleteFunc(s.disks, func(_ place, d weak.Pointer[disk]) bool { return d.Value() == nil })
 	if names := c.SecretFiles(); s.secrets == nil || !slices.Equal(names, s.secretNames) {
-		s.secretNames, s.secrets = names, &secrets{names: slices.Concat(names, s.moreSecrets)}
+		all := slices.Concat(names, s.moreSecrets)
+		s.secretNames, s.secrets = names, &secrets{find: func() *secretpath.Set { return secretpath.New(all) }}
 	}
 }
 

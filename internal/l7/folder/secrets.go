@@ -2,6 +2,7 @@ package folder
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"sync"
 	"time"
@@ -16,15 +17,22 @@ const (
 	followGap                   = 100
 )
 
+// followWait is how long a round may delay the folders that have not moved. After that, they use the previous result.
+const followWait = 20 * time.Millisecond
+
+// round is one pass over the paths of all secrets.
+type round struct{ done, doneOrLate <-chan struct{} }
+
 // secrets knows where the node's secrets are. They can move: /srv/shop/current/users is in another directory after each
 // deploy, even if current was no link at first. Its methods may be called concurrently, and may wait for a disk.
 type secrets struct {
-	names []string
+	find func() *secretpath.Set
 
 	mu            sync.Mutex // guards the fields below
 	first, latest *secretpath.Set
 	followedAt    time.Time
 	pause         time.Duration
+	running       *round // may be nil
 }
 
 // check fails if a directory holds a secret. The directory's links have led to target since movedAt.
@@ -44,11 +52,38 @@ func (s *secrets) check(dir, target string, movedAt time.Time) error {
 func (s *secrets) follow(after time.Time) (first, latest *secretpath.Set) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.followedAt.Before(after) || time.Since(s.followedAt) > s.pause {
-		s.followedAt = time.Now()
-		s.latest = secretpath.New(s.names)
-		s.first = cmp.Or(s.first, s.latest)
-		s.pause = min(max(followEvery, followGap*time.Since(s.followedAt)), maxFollowPause)
+	for s.latest == nil || s.followedAt.Before(after) {
+		s.await(s.join().done)
+	}
+	if time.Since(s.followedAt) > s.pause {
+		s.await(s.join().doneOrLate)
 	}
 	return s.first, s.latest
+}
+
+// await releases s.mu until the channel is closed.
+func (s *secrets) await(c <-chan struct{}) {
+	s.mu.Unlock()
+	<-c
+	s.mu.Lock()
+}
+
+// join returns the running round, and starts one if there is none. The caller holds s.mu.
+func (s *secrets) join() *round {
+	if s.running != nil {
+		return s.running
+	}
+	wait, endWait := context.WithTimeout(context.Background(), followWait)
+	began, done := time.Now(), make(chan struct{})
+	s.running = &round{done, wait.Done()}
+	go func() { // secretpath.New bounds its time
+		found := s.find()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.first, s.latest, s.followedAt, s.running = cmp.Or(s.first, found), found, began, nil
+		s.pause = min(max(followEvery, followGap*time.Since(began)), maxFollowPause)
+		endWait()
+		close(done)
+	}()
+	return s.running
 }
