@@ -387,3 +387,12 @@ routes: [{ match: { path: /all }, files: DIR/current }, files: DIR/current/publi
 	s.expect("GET /data/key", "", 503, "folder_error")
 	s.expect("GET /all/data/key", "", 503, "folder_error")
 }
+
+func TestASecretStaysHiddenWhenALinkBecomesADirectory(t *testing.T) {
+	s := start(t, "mkdir -p 1/public 1/data 2/data; touch 1/public/a 2/data/key; ln -s 1/public www; ln -s 1 current", `
+node: { data_dir: DIR/current/data, run_dir: DIR/run }
+routes: [files: DIR/www]`)
+	s.expect("GET /a", "", 200, "")
+	s.sh("rm www current; mv 2 www; ln -s www current")
+	s.expect("GET /data/key", "", 503, "folder_error")
+}

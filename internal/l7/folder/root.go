@@ -22,7 +22,7 @@ type resolved struct {
 	path    string
 	info    fs.FileInfo
 	at      time.Time
-	movedAt time.Time // when the links were first seen to lead to path; zero without links
+	movedAt time.Time // when the links were first seen to lead to path; zero if there never were any
 }
 
 // root is an open folder. Its methods may wait for the disk.
@@ -64,7 +64,7 @@ func (d *disk) resolve(r *os.Root) (*resolved, error) {
 	next := &resolved{path, info, time.Now(), time.Time{}}
 	if last != nil && last.path == path {
 		next.movedAt = last.movedAt
-	} else if path != d.folder {
+	} else if last != nil || path != d.folder {
 		next.movedAt = next.at
 	}
 	d.resolved.Store(next)
