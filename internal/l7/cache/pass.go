@@ -61,7 +61,7 @@ func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 // for a while. res is the response to such a request. If res could have been stored, endRefusal ends that period early,
 // so that the next request fetches and stores the response.
 func (r *Reader) endRefusal(res *l7.Response) {
-	if !r.cache.policy.MayStore(res.Header) {
+	if r.isGuarded && !r.x.HasMissedFolder() || !r.cache.policy.MayStore(res.Header) { // a guarded key holds no file
 		return
 	}
 	now := r.thread.Loop.Time()

@@ -128,6 +128,9 @@ func (x *Exchange) PassToPool() {
 	}
 }
 
+// HasMissedFolder reports whether PassToPool was called.
+func (x *Exchange) HasMissedFolder() bool { return x.folder.missed }
+
 // ShareOwner returns the client whose shares the request uses. For a fetch, that is the client that caused it.
 func (x *Exchange) ShareOwner() fairshare.Client {
 	if x.kind == KindFetch {

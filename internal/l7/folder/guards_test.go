@@ -143,3 +143,17 @@ routes:
 		}
 	}
 }
+
+func TestAFileWithGuardedNamesBypassesTheCacheUntilItIsGone(t *testing.T) {
+	s := start(t, "mkdir www; touch www/c.js", `
+routes:
+  - { match: { path: '~[.]html$' }, redirect: { path: /blog } }
+  - { filters: [cache: { ttl: 1h }], files: { folder: DIR/www, try: ["{path}.html"] }, pool: app }`)
+	s.expect("GET /c.js", "", 200, "uncacheable_before")
+	s.expect("HEAD /c.js", "", 200, "uncacheable_before") // starts no fetch, so it sees what the GET has left
+	s.sh("rm www/c.js")
+	s.await("/c.js", "backend")
+	s.expect("GET /c.js", "", 200, "stored")
+	s.expect("POST /c.js", "", 200, "<backend>")
+	s.expect("GET /c.js", "", 200, "stored")
+}
