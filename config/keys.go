@@ -1015,8 +1015,7 @@ type StoreSettings struct {
 
 // CacheDisk is a file in which the HTTP cache stores responses.
 type CacheDisk struct {
-	// Absolute path of the file, which lbd creates. The systemd unit permits files below
-	// /var/cache/lbd; for others, add their directory to ReadWritePaths=.
+	// Absolute path of the file, which lbd creates.
 	// Required.
 	File string `key:"file"`
 	// Size of the file, which lbd reserves on the device when it starts. For every 2 million responses on disk, the

@@ -46,8 +46,7 @@ func (t Target) fixFor(err error) string {
 		return "add the user of the workers to the socket's group, as in `usermod -aG www-data lbd`, " +
 			"then run `lbctl upgrade`; a container needs --group-add"
 	case isSocket && errors.Is(err, syscall.ENOENT):
-		return "start the backend, or correct the path; the systemd unit hides /tmp from lbd, " +
-			"and a container needs the socket's folder as a volume"
+		return "start the backend, or correct the path; a container needs the socket's folder as a volume"
 	case errors.As(err, &response) && (response.status == 400 || response.status == 421 || response.status/100 == 3):
 		return "the backend may require its public name and HTTPS: set `host: NAME` and `headers: { x-forwarded-proto: " +
 			"https }` in the check, or check another path"
