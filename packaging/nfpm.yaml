@@ -29,7 +29,7 @@ contents:
   - { src: dist/stage/lbd-store, dst: /usr/sbin/lbd-store, file_info: { mode: 0755 } }
   - { src: dist/stage/lbctl, dst: /usr/bin/lbctl, file_info: { mode: 0755 } }
   - { dst: /etc/lbd, type: dir }
-  - { src: packaging/lbd.yaml, dst: /etc/lbd/lbd.yaml, type: config|noreplace, file_info: { mode: 0644 } }
+  - { src: packaging/lbd.yaml, dst: /etc/lbd/lbd.yaml, type: config|noreplace, file_info: { mode: 0640 } }
   - { src: packaging/lbd.logrotate, dst: /etc/logrotate.d/lbd, type: config|noreplace, file_info: { mode: 0644 } }
   - { src: packaging/lbd.service, dst: /usr/lib/systemd/system/lbd.service, file_info: { mode: 0644 } }
   - { src: packaging/lbd-agent.service, dst: /usr/lib/systemd/system/lbd-agent.service, file_info: { mode: 0644 } }

@@ -3,12 +3,14 @@
 package packaging_test
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -125,17 +127,24 @@ func TestSystemdMakesTheUsers(t *testing.T) {
 	}
 }
 
-func TestSystemdMakesTheDirectories(t *testing.T) {
+func TestSystemdMakesTheDirectoriesAndKeepsTheRightsToTheLogs(t *testing.T) {
 	tmpfiles := program(t, "systemd-tmpfiles", "systemd")
 	testenv.Need(t, testenv.OtherUsers)
 	root := t.TempDir()
+	logs := filepath.Join(root, "var/log/lbd")
+	if err := errors.Join(os.MkdirAll(logs, 0o755), os.Chmod(logs, 0o710), os.Chown(logs, 0, 4)); err != nil {
+		t.Fatal(err)
+	}
 	if out, err := exec.Command(tmpfiles, "--root="+root, "--create", absolute(t, "lbd.tmpfiles")).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	for dir, mode := range map[string]os.FileMode{"run/lbd": 0o755, "var/lib/lbd": 0o750, "var/log/lbd": 0o750} {
+	for dir, mode := range map[string]os.FileMode{"run/lbd": 0o755, "var/lib/lbd": 0o750, "var/log/lbd": 0o710} {
 		if info, err := os.Stat(filepath.Join(root, dir)); err != nil || info.Mode().Perm() != mode {
 			t.Errorf("%s: %v, %v; want %v", dir, info, err, mode)
 		}
+	}
+	if info, err := os.Stat(logs); err != nil || info.Sys().(*syscall.Stat_t).Gid != 4 {
+		t.Errorf("the logs have lost their group: %+v, %v", info, err)
 	}
 }
 

@@ -69,6 +69,8 @@ func (p *checkedHost) readConfig(file string, asked bool) Finding {
 	switch {
 	case errors.Is(err, os.ErrNotExist) && !asked:
 		return warn("config", file+" does not exist", "lbctl doctor -c FILE")
+	case errors.Is(err, os.ErrPermission) && !asked:
+		return warn("config", err.Error(), "run it as root")
 	case err != nil:
 		return bad("config", err.Error(), "lbctl doctor -c FILE")
 	}
