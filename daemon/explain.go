@@ -26,7 +26,7 @@ func newExplain() *cobra.Command {
 		if err := json.NewDecoder(c.InOrStdin()).Decode(&q); err != nil {
 			return codedError{exitUsage, fmt.Errorf("read the request of lbctl explain -c: %w", err)}
 		}
-		cfg, err := parseFile(*file)
+		cfg, err := parseFile(*file, true)
 		if err != nil {
 			return err
 		}

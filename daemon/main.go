@@ -71,6 +71,9 @@ const fileAdvice = "The shared configuration in data_dir names a file that is mi
 	"and start lbd again. " +
 	"The newest file in data_dir/generations has that configuration."
 
+// variableAdvice tells the operator what to do if the shared configuration needs a variable that this node lacks.
+const variableAdvice = "Set the variable in the file that node.variables_file names, or in the environment, and start lbd again."
+
 // describeSharedConfigErrors returns the message for errors in the saved shared configuration.
 func describeSharedConfigErrors(es config.Errors) string {
 	text, advice := "lbd: "+strings.ReplaceAll(es.Public(), "; ", "\n")+"\n", fileAdvice
@@ -83,6 +86,9 @@ func describeSharedConfigErrors(es config.Errors) string {
 		default:
 			advice = documentAdvice
 		}
+	}
+	if config.LacksVariable(es) {
+		advice = variableAdvice
 	}
 	return text + advice
 }
@@ -132,7 +138,7 @@ func mayQuote(es config.Errors) bool {
 }
 
 // isPublic reports whether a configuration file is safe to quote in a log. The file must be readable by all users, and
-// must not refer to environment variables.
+// must not refer to variables.
 func isPublic(file string) bool {
 	info, err := os.Stat(file)
 	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o004 == 0 {

@@ -37,14 +37,16 @@ import (
 
 // loadState reads the configuration file and the state in data_dir. If another lbd uses the
 // same file, the error names that process, even if the file has become invalid since.
-func (p *program) loadState(file string) (*node.State, error) {
-	load := func() (*node.State, error) { return node.Load(p.originOf(file)) }
+func (p *program) loadState(file string, previous *handover) (*node.State, error) {
+	origin := p.originOf(file)
+	origin.FirstVariables = previous.restoredVariables()
+	load := func() (*node.State, error) { return node.Load(origin) }
 	state, err := load()
 	if !errors.Is(err, node.ErrLocked) {
 		return state, err
 	}
-	c, text, rejected := p.originOf(file).Parse()
-	runDir := p.originOf(file).RunDir(text)
+	c, text, rejected := origin.Parse()
+	runDir := origin.RunDir(text)
 	if rejected == nil {
 		runDir = c.Node.RunDir
 	} else if supervisor.LockedBy(runDir) == 0 {

@@ -178,7 +178,7 @@ func (p *program) start(file string, previous *handover, signals chan os.Signal)
 	if previous != nil {
 		binary = previous.Path
 	}
-	state, err := p.loadState(file)
+	state, err := p.loadState(file, previous)
 	if err != nil {
 		return err
 	}
@@ -187,6 +187,9 @@ func (p *program) start(file string, previous *handover, signals chan os.Signal)
 		return err
 	}
 	err = p.startWith(state, file, binary, previous, signals)
+	if errors.Is(err, node.ErrFetched) {
+		err = p.startWith(state, file, binary, previous, signals)
+	}
 	if failed, ok := errors.AsType[failedWithFile](err); ok {
 		if err := state.FallBack(failed.error); err != nil {
 			return err
@@ -224,7 +227,7 @@ func (p *program) startWith(state *node.State, file, binary string, previous *ha
 	}
 	if next == nil {
 		d.endSessions()
-		if d.triesAgain {
+		if d.triesAgain && !errors.Is(err, node.ErrFetched) {
 			d.log.Error("lbd cannot start with the file, and tries the configuration that ran last", "err", api.Public(err))
 			return failedWithFile{err}
 		}
@@ -268,7 +271,7 @@ func (d *daemon) serve() (next *successor, err error) {
 	}
 	next, signalled, err := d.await(ctx, ended)
 	d.stopPools()
-	d.triesAgain = d.mayFallBack(err)
+	d.triesAgain = d.mayFallBack(err) || errors.Is(err, node.ErrFetched)
 	if signalled {
 		if d.handover != nil {
 			// Remember that lbd was asked to exit. If the upgrade is not confirmed yet and the drain hangs, the

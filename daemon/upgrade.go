@@ -177,6 +177,9 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	if err := d.node.CheckDisk(); err != nil {
 		return err
 	}
+	if err := d.node.Config().CheckVariables(); err != nil {
+		return err
+	}
 	path := cmp.Or(binary, d.binary)
 	var reply preflightReply
 	program, err := privilege.OpenBinary(path)

@@ -87,6 +87,8 @@ type handover struct {
 	Reload   *pendingReload `json:"reload,omitempty"`   // nil in an upgrade
 	Sessions []bgp.Handover `json:"sessions,omitempty"` // BGP sessions that have not been resumed yet
 
+	Variables int `json:"variables,omitempty"` // a descriptor, or 0; see keepVariables
+
 	// EmptyCache is set if the successor starts workers that cannot read the old workers' cache.
 	EmptyCache bool `json:"empty_cache,omitempty"`
 
@@ -119,7 +121,7 @@ func inherited() (*handover, error) {
 
 func (h *handover) descriptors() []int {
 	var fds []int
-	for _, fd := range []int{h.Admin, h.HTTP, h.Deploy, h.Old, h.Guard, h.Program} {
+	for _, fd := range []int{h.Admin, h.HTTP, h.Deploy, h.Old, h.Guard, h.Program, h.Variables} {
 		if fd > 0 {
 			fds = append(fds, fd)
 		}
@@ -190,7 +192,7 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 			Version: handoverVersion, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir,
 			Admin: h.Admin, Socket: h.Socket, HTTP: h.HTTP, Address: h.Address, Old: h.Old, Guard: h.Guard, Watch: h.Watch,
 			Deploy: h.Deploy, Group: h.Group, Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions,
-			Extra: h.Extra, Reload: h.Reload,
+			Extra: h.Extra, Reload: h.Reload, Variables: h.Variables,
 		}
 		if h.terminating.Load() {
 			n.Signals = append(n.Signals, int(unix.SIGTERM))
@@ -384,6 +386,9 @@ func (d *daemon) handOver(to *successor) error {
 	// A successor sends no keep-alive until it serves. Extend systemd's timeout, so that the guard gets to act before
 	// the watchdog does.
 	_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", (guardTimeout + h.Extra + watchdogInterval()).Microseconds()))
+	if err := h.keepVariables(d.node.Config().Variables()); err != nil {
+		d.log.Warn("lbd cannot return to the old values of its variables if the new supervisor fails", "err", err)
+	}
 	if err := h.startGuard(); err != nil {
 		d.log.Warn("the upgrade runs without a guard process", "err", err)
 	}

@@ -37,7 +37,7 @@ func newValidate() *cobra.Command {
 			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(stock.Check(thisProgram.filters)))
 			return err
 		}
-		cfg, err := parseFile(*file)
+		cfg, err := parseFile(*file, *skipMissing)
 		if err != nil {
 			return err
 		}
@@ -72,9 +72,12 @@ func newValidate() *cobra.Command {
 	return c
 }
 
-// parseFile reads and parses a configuration file, together with the files that it includes.
-func parseFile(file string) (*config.Config, error) {
-	c, text, err := thisProgram.originOf(file).Parse()
+// parseFile reads and parses a configuration file, together with the files that it includes. If skipMissing is set,
+// node.variables_file need not exist.
+func parseFile(file string, skipMissing bool) (*config.Config, error) {
+	origin := thisProgram.originOf(file)
+	origin.SkipsMissing = skipMissing
+	c, text, err := origin.Parse()
 	if err != nil {
 		return nil, err
 	}
@@ -116,6 +119,9 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (files map[stri
 	}
 	maps.Copy(files, skipped)
 	err = c.CheckKeyFile(read, checkKeys)
+	if name := c.Node.VariablesFile; name != "" {
+		_, _ = read(name) // only to list it if it is missing; the parser has checked it
+	}
 	slices.Sort(missing)
 	return files, missing, err
 }

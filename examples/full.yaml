@@ -8,6 +8,7 @@ node: # Name, address and directories of this node
   weight: 8 # Share of the cluster's new connections that this node gets, relative to the other nodes
   data_dir: /var/lib/lbd # Directory for state that survives a reboot
   run_dir: /run/lbd # Directory for sockets and locks
+  variables_file: /etc/lbd/variables # Absolute path of a file that sets variables, with one `NAME=VALUE` on each line
 
 workers: # Worker processes, which serve the listeners
   processes: 2 # Number of worker processes

@@ -15,7 +15,7 @@ var fence = regexp.MustCompile("(?ms)^```([a-z]*)\n(.*?)^```")
 
 // variables has the environment of the guides.
 func variables(name string) (string, bool) {
-	value, is := map[string]string{"NODE_ADDRESS": "10.0.0.11"}[name]
+	value, is := map[string]string{"TOKEN": "secret"}[name]
 	return value, is
 }
 

@@ -42,6 +42,8 @@ const MaxSharedBytes = 64 << 20
 type NamedFiles struct {
 	Names     []string `json:"names"`     // directory names end with a slash
 	Directory string   `json:"directory"` // the directory that holds the node's configuration file
+	// VariablesFile is the node's node.variables_file, for a client on the same host.
+	VariablesFile string `json:"variables_file,omitempty"`
 	// Differing lists the files whose contents on the node's disk differ from the shared copies.
 	Differing []string `json:"differing,omitempty"`
 	// Shared is false while each node reads all files from its own disk.

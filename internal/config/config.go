@@ -110,6 +110,9 @@ type NodeSettings struct {
 	// Directory for sockets and locks. It must be empty after a reboot, as /run is. Default: /run/lbd for root, and
 	// $XDG_RUNTIME_DIR/lbd for other users.
 	RunDir string `yaml:"run_dir"`
+	// Absolute path of a file that sets variables, with one `NAME=VALUE` on each line. The values are literal, so quotes
+	// are part of them, and they override the environment. lbd reads the file whenever it parses the configuration.
+	VariablesFile string `yaml:"variables_file"`
 }
 
 // WorkerSettings sizes the worker processes.

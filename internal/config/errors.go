@@ -22,6 +22,8 @@ type Error struct {
 	// Fatal is used for notes, which are warnings about a valid configuration. It means that requests will fail. The
 	// Message of a fatal note never contains secrets.
 	Fatal bool `json:"fatal,omitempty"`
+	// Variable is the name of a variable that is not set or is empty, if that is the error. The name is no secret.
+	Variable string `json:"variable,omitempty"`
 	// Skipped is set for an error in a file that grants access. The file is in use all the same, without the bad part.
 	Skipped bool `json:"-"`
 

@@ -29,7 +29,7 @@ var rules = map[string]string{
 	CodeAlias:      "the alias has no anchor before it",
 	CodeName:       "this is not a valid name",
 	CodeSection:    "this setting belongs in the node's own file",
-	CodeVariable:   "an environment variable cannot be used",
+	CodeVariable:   "a variable cannot be used",
 	CodeInclude:    "the file cannot be included",
 
 	CodeRouteListener: "the route matches no listener that has routes",
@@ -84,6 +84,8 @@ func (e *Error) Public() string {
 	switch {
 	case e.Fatal:
 		return e.place() + e.Message
+	case e.Variable != "":
+		rule = "variable " + e.Variable + " has no value"
 	case e.Code == noteCode:
 		rule = "this is probably a mistake; `lbd validate` says why"
 	case !known:

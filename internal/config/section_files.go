@@ -188,7 +188,7 @@ func (v *validator) privateFolders() {
 // SecretFiles returns the absolute paths of the files and directories that hold keys, passwords or private data. The
 // files of the configuration are among them. No served folder may contain any of them.
 func (c *Config) SecretFiles() []string {
-	all := []string{c.Node.DataDir, c.Node.RunDir}
+	all := []string{c.Node.DataDir, c.Node.RunDir, c.Node.VariablesFile}
 	for _, name := range append([]string{c.file}, c.included...) {
 		if name != "" {
 			all = append(all, absoluteBeside("", name))

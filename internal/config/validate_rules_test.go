@@ -60,6 +60,9 @@ var elsewhere = []string{
 	"cannot include %s: %s",                                                  // TestErrorsNameTheIncludedFile
 	"all files together have more than %d routes",                            // the same
 	"backend %q has a host name, which a source cannot list",                 // TestAFileOfBackendsReadsAsAPoolDoes
+	// TestABadFileOfVariablesIsRejectedWithoutQuotingIt
+	"must be an absolute path without variables",
+	"this line does not set a variable",
 	// errors of a pool that discovers its backends from a file (discover/file_test.go)
 	"the file lists nothing",
 	"a key or value has more than %d bytes",               // TestAListOfBackendsHasShortWordsAndLittleDepth

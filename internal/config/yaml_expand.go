@@ -200,18 +200,26 @@ func (e *expander) variable(n ast.Node, text string) string {
 		return cmp.Or(value, preset) // as in a shell, an empty value also selects the default
 	}
 	if !ok {
-		hint := "set it in the environment of lbd, give it a default as in ${" + name[1] + ":-TEXT}, or write $" + text + " for this text"
+		hint := "set it in node.variables_file or the environment, give it a default as in ${" + name[1] + ":-TEXT}, " +
+			"or write $" + text + " for this text"
 		if name[1] == strings.ToLower(name[1]) { // a lower-case name is probably a variable from another proxy
 			hint = hintForValue("variable", text, hint)
 		}
-		e.report(n, hint, "variable %s is not set", name[1])
+		e.reportMissing(n, name[1], "not set", hint)
 		return text
 	}
 	if value == "" { // an empty secret would let everybody in
-		e.report(n, "give it a value, or write ${"+name[1]+":-} if it may be empty", "variable %s is empty", name[1])
+		e.reportMissing(n, name[1], "empty", "give it a value, or write ${"+name[1]+":-} if it may be empty")
 		return text
 	}
 	return value
+}
+
+func (e *expander) reportMissing(n ast.Node, name, state, hint string) {
+	if len(e.errs) < maxErrors {
+		e.report(n, hint, "variable %s is %s", name, state)
+		e.errs[len(e.errs)-1].Variable = name
+	}
 }
 
 func (e *expander) report(n ast.Node, hint, format string, args ...any) {

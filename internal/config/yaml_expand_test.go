@@ -27,7 +27,7 @@ func TestVariablesReplaceTextInValues(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"a: 1\nb: [x, \"${GONE}\"]", `f.yaml:2:8: LB1023 variable GONE is not set
    2 | b: [x, "${GONE}"]
-     |        ^^^^^^^^^ set it in the environment of lbd, give it a default as in ${GONE:-TEXT}, or write $${GONE} for this text`},
+     |        ^^^^^^^^^ set it in node.variables_file or the environment, give it a default as in ${GONE:-TEXT}, or write $${GONE} for this text`},
 		{"a: ${EMPTY}", "variable EMPTY is empty"},
 		{"a: ${host}", "write {host}; without this setting, the host stays as it is"},
 		{"a: ${1}", "f.yaml:1:4: LB1023 ${1} is not a variable such as ${NAME}\n   1 | a: ${1}\n     |    ^^^^ write $${1} for a group of the regex"},

@@ -243,7 +243,7 @@ func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, err
 		return api.ChangeResult{}, err
 	}
 	then, done, err := lc.preview(ctx, now, e)
-	same := then.source.same(now.source) && then.filesDigest == now.filesDigest
+	same := then.source.same(now.source) && then.filesDigest == now.filesDigest && maps.Equal(then.variables, now.variables)
 	switch {
 	case err != nil:
 		return done, err
@@ -364,7 +364,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	if err != nil {
 		return then, err
 	}
-	then.listed, err = then.source.parse(lc.origin.Filters, now.listed)
+	then.listed, err = then.source.load(lc.origin.Filters, now.listed)
 	if err != nil {
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}

@@ -39,6 +39,7 @@ type State struct {
 	reloadedBy string   // the user whose reload started this process, if any
 	forced     bool     // the reload that started this process used --force
 	rejected   error    // why the file was rejected; the node then runs State.current instead
+	lacking    error    // names the variables that the saved shared configuration lacks; see fetchCurrent
 	warnings   []string // problems found in data_dir
 	lockErr    error    // why data_dir could not be locked; nothing can be saved while this error is set
 }
@@ -56,13 +57,16 @@ func Load(o Origin) (_ *State, err error) {
 		return nil, err
 	}
 	s := &State{origin: o, source: o.sourceWith(nil)}
-	s.config, s.source.settings, s.rejected = o.Parse()
+	s.source.settings, s.rejected = o.readFor(datadir.OwnedFile)
+	if s.rejected == nil {
+		s.config, s.rejected = s.loadFirst(&s.source)
+	}
 	s.rejectBlank()
 	var dir string
 	if s.rejected == nil {
 		dir = s.config.Node.DataDir
 	} else {
-		dir = config.DataDirOf(s.source.expand(s.source.settings))
+		dir = config.DataDirOf(o.expand(s.source.settings))
 		// The file is invalid, and there is no saved generation to fall back on. Return before opening dir, which came
 		// from the invalid file and so may be the wrong directory.
 		if len(datadir.Dir{Path: dir}.List()) == 0 {
@@ -84,6 +88,15 @@ func Load(o Origin) (_ *State, err error) {
 	return s, nil
 }
 
+// loadFirst parses a candidate for the first configuration.
+func (s *State) loadFirst(first *source) (*config.Config, error) {
+	if s.origin.FirstVariables == nil {
+		return first.load(s.origin.Filters, nil)
+	}
+	first.variables = s.origin.FirstVariables
+	return first.parseLoaded(s.origin.Filters, nil)
+}
+
 // revert restores the previous generation if the time to confirm a change passed while no supervisor ran. If the
 // restore fails, the change stays unconfirmed, and the node tries again.
 func (s *State) revert(now time.Time) {
@@ -100,11 +113,12 @@ func (s *State) revert(now time.Time) {
 	if err != nil {
 		return
 	}
-	c, err := then.parse(s.origin.Filters, nil)
+	c, err := s.loadFirst(&then)
 	if err != nil {
 		return
 	}
 	s.source, s.config, s.reverted, s.trial = then, c, &back.Generation, nil
+	s.lacking = nil
 }
 
 // openDataDir opens data_dir. Missing permissions are reported but do not make the call fail, because a load balancer
@@ -177,7 +191,8 @@ func (s *State) choose() error {
 		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedShared)
 		s.rejectBlank()
 		if s.rejected == nil {
-			s.config, s.rejected = s.source.parse(s.origin.Filters, nil)
+			s.config, s.rejected = s.loadFirst(&s.source)
+			s.prepareFetch()
 		}
 	}
 	if s.isEdited() {
@@ -224,8 +239,8 @@ func (s *State) CanFallBack() bool { return s.isEdited() }
 // FallBack rejects the configuration file's present text with the given error. It selects the text that the file had in
 // the last generation instead.
 func (s *State) FallBack(why error) (err error) {
-	s.source.settings, s.rejected = []byte(s.current.Settings), why
-	s.config, err = s.source.parse(s.origin.Filters, nil)
+	s.source.settings, s.rejected, s.lacking = []byte(s.current.Settings), why, nil
+	s.config, err = s.loadFirst(&s.source)
 	if err != nil {
 		return errors.Join(why, fmt.Errorf("generation %s, which ran last, is also invalid: %w", s.current.Generation, err))
 	}

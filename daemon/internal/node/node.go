@@ -158,12 +158,12 @@ type Node struct {
 
 // Reload is the result of the last attempt to read the file.
 type Reload struct {
-	Time  time.Time
-	OK    bool
-	Text  string // the error message
-	fix   string // advice for the operator; empty if the error is in the file's text
-	harm  string // why a reload would have rejected the text with which lbd has started
-	isDue bool   // the file has been edited since
+	Time   time.Time
+	OK     bool
+	Text   string // the error message
+	fix    string // advice for the operator; empty if the error is in the file's text
+	harm   string // why a reload would have rejected the text with which lbd has started
+	edited string // the file that has been edited since, if any
 }
 
 // datapathState tracks whether the loop must call Datapath.Apply again.
@@ -283,7 +283,7 @@ func (n *Node) Serving() <-chan struct{} { return n.serving }
 func (n *Node) Stopped() <-chan struct{} { return n.stopped }
 
 // Run applies the loaded configuration, then serves requests until ctx ends. The workers keep serving after Run has
-// returned. Run returns an error only if the first configuration cannot be applied.
+// returned. Run returns an error only if the first configuration cannot be applied; see also ErrFetched.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.events.close()
 	defer n.group.Wait()
@@ -294,6 +294,9 @@ func (n *Node) Run(ctx context.Context) error {
 		n.opts.Calls.Handle(banTopic, n.replyBan)
 		n.opts.Calls.Handle(checkTopic, n.replyCheck)
 		n.opts.Calls.Handle(shiftTopic, n.replyShift)
+	}
+	if n.opts.State.lacking != nil {
+		return n.config.fetchCurrent(ctx)
 	}
 	n.catchUp(ctx)
 	n.opts.Supervisor.Hold(n.replica != nil && !n.hasAdopted())

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"os"
 	"path/filepath"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
@@ -19,6 +18,10 @@ type Origin struct {
 	// only a name, and is not read from disk. A compiled configuration can refer to Go functions in this build of the
 	// program. It cannot be replaced by an edit or a saved generation, which may have been written for another build.
 	Compiled []byte
+	// SkipsMissing lets Parse do without a node.variables_file that does not exist.
+	SkipsMissing bool
+	// FirstVariables, unless it is nil, replaces the content of node.variables_file for the first configuration.
+	FirstVariables config.Variables
 	// PoolsError, if set, returns why the program currently fails to supply its pools.
 	PoolsError func() error
 
@@ -45,7 +48,11 @@ func (o Origin) readFor(owner datadir.Owner) ([]byte, error) {
 	if err != nil || o.Compiled != nil {
 		return text, err
 	}
-	text, err = config.Include(o.File, text, os.LookupEnv)
+	variables, err := config.VariablesOf(o.File, text, o.SkipsMissing)
+	if err != nil {
+		return text, err
+	}
+	text, err = config.Include(o.File, text, variables.Lookup)
 	if owner == datadir.OwnedShared {
 		return text, nil
 	}
@@ -57,9 +64,14 @@ func (o Origin) sourceWith(text []byte) source {
 	return source{owner: datadir.OwnedFile, file: o.File, settings: text, compiled: o.Compiled != nil}
 }
 
-// ParseText checks the text of the file, or a part of it, with the variables of this process.
-func (o Origin) ParseText(text []byte) (*config.Config, error) {
-	return o.sourceWith(text).parse(o.Filters, nil)
+// ParseText checks the text of the file, or a part of it.
+func (o Origin) ParseText(text []byte) (_ *config.Config, err error) {
+	s := o.sourceWith(text)
+	s.variables, err = config.VariablesOf(o.File, text, o.SkipsMissing)
+	if err != nil {
+		return nil, err
+	}
+	return s.parseLoaded(o.Filters, nil)
 }
 
 // Parse reads and checks the text. Even after an error, it returns as much of the text as could be read.
@@ -71,8 +83,15 @@ func (o Origin) Parse() (c *config.Config, text []byte, err error) {
 	return c, text, err
 }
 
-// RunDir returns the node.run_dir of a text, with the variables of this process. The text may have errors.
-func (o Origin) RunDir(text []byte) string { return config.RunDirOf(o.sourceWith(text).expand(text)) }
+// RunDir returns the node.run_dir of a text. The text may have errors.
+func (o Origin) RunDir(text []byte) string { return config.RunDirOf(o.expand(text)) }
+
+// expand replaces as many variables as it can in a text that may have errors.
+func (o Origin) expand(text []byte) []byte {
+	s := o.sourceWith(text)
+	s.variables, _ = config.VariablesOf(o.File, text, true)
+	return s.expand(text)
+}
 
 // displayName returns the configuration's name as shown in the status and in events. For a compiled configuration it
 // omits the directory, so that operators do not look for a file there.

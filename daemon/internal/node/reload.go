@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
@@ -69,7 +68,7 @@ func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all
 	if !r.fileHasObjects && !r.fileProtects {
 		return nil, nil
 	}
-	inFile, err := config.Parse(r.settings, config.Options{File: r.file, Filters: filters, Lookup: os.LookupEnv, Previous: r.listed})
+	inFile, err := config.Parse(r.settings, config.Options{File: r.file, Filters: filters, Lookup: r.variables.Lookup, Previous: r.listed})
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +108,7 @@ func restartKeys(booted, c *config.Config) []string {
 // upgradeKeys returns the changed keys that only new processes can apply.
 func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
 	b, node := lc.booted, c.Node
-	node.Weight = b.Node.Weight // ignore node.weight, which can change without new processes
+	node.Weight, node.VariablesFile = b.Node.Weight, b.Node.VariablesFile // these can change without new processes
 	return append(changedKeys(
 		setting{"node", b.Node, node},
 		setting{"fastpath", b.Fastpath, c.Fastpath},
@@ -135,6 +134,22 @@ func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error 
 // SavedGeneration returns the generation to pass to State.Revoke in order to restore the running settings.
 func (lc *Lifecycle) SavedGeneration() Generation { return lc.current().generation }
 
+// Variables returns the values from node.variables_file that are in use, or nil without that setting.
+func (lc *Lifecycle) Variables() config.Variables { return lc.current().variables }
+
+// CheckVariables returns an error if the running shared configuration is invalid with the present content of
+// node.variables_file. An upgrade must not begin then, because the new supervisor could not start.
+func (lc *Lifecycle) CheckVariables() error {
+	now := lc.current()
+	if now.owner != datadir.OwnedShared || !now.variablesChanged() {
+		return nil
+	}
+	if _, err := now.parse(lc.origin.Filters, now.listed); err != nil {
+		return &Error{Kind: Rejected, Text: refusal(err, now.name()), Err: err}
+	}
+	return nil
+}
+
 // ReloadedBy records that this supervisor was started to complete a reload, and which user asked for that reload.
 func (s *State) ReloadedBy(user string, force bool) { s.reloadedBy, s.forced = user, force }
 
@@ -144,8 +159,8 @@ func (s *State) Revoke(back Generation, why error) error {
 	if err != nil {
 		return errors.Join(why, err)
 	}
-	s.source.settings, s.rejected = []byte(r.Settings), why
-	s.config, err = s.source.parse(s.origin.Filters, nil)
+	s.source.settings, s.rejected, s.lacking = []byte(r.Settings), why, nil
+	s.config, err = s.loadFirst(&s.source)
 	return err
 }
 
@@ -164,9 +179,10 @@ func (lc *Lifecycle) reloadProblems(now running, serving bool) []api.Problem {
 	case r.harm != "":
 		return []api.Problem{{Subject: "config", Text: "lbd has started with a change that a reload would reject: " + r.harm,
 			Do: "correct " + file + " unless that is intended; then run `lbctl config reload`"}}
-	case r.isDue:
-		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("%s has been edited, but generation %s is still in use", file, now.name()),
-			Do: "run `lbctl config reload`"}}
+	case r.edited != "":
+		return []api.Problem{{Subject: "config",
+			Text: fmt.Sprintf("%s has been edited, but generation %s is still in use", r.edited, now.name()),
+			Do:   "run `lbctl config reload`"}}
 	case !serving:
 		return nil
 	}
@@ -194,17 +210,34 @@ func (lc *Lifecycle) runEdits(ctx context.Context) {
 			return
 		}
 		began, s := time.Now(), lc.host.Snapshot()
-		now, isDue := s.running, false
-		if text, err := lc.origin.readFor(now.owner); err != nil || !now.runsFile(text) {
-			isDue, differed = differed == now.generation, now.generation
-		} else {
+		now := s.running
+		edited := lc.editedFile(now)
+		if edited == "" {
 			differed = Generation{}
+		} else if differed != now.generation {
+			edited, differed = "", now.generation
 		}
 		pause = max(editsEvery, checkShare*time.Since(began))
-		if isDue != s.Reload.isDue {
-			lc.host.doUnlessStopped(func() { lc.reload.isDue = isDue && lc.current().generation == now.generation })
+		if edited != s.Reload.edited {
+			lc.host.doUnlessStopped(func() {
+				lc.reload.edited = ""
+				if lc.current().generation == now.generation {
+					lc.reload.edited = edited
+				}
+			})
 		}
 	}
+}
+
+// editedFile returns the file of variables or the configuration file if it differs from what runs, and otherwise "".
+func (lc *Lifecycle) editedFile(now running) string {
+	if now.variablesChanged() {
+		return now.listed.Node.VariablesFile
+	}
+	if text, err := lc.origin.readFor(now.owner); err != nil || !now.runsFile(text) {
+		return now.file
+	}
+	return ""
 }
 
 // runsFile reports whether s has the parts of a file's text that apply to it.

@@ -75,7 +75,7 @@ func commandWith(command string, files map[string]api.File) string {
 // since the edit itself will report the error.
 func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
 	now := lc.current()
-	named := api.NamedFiles{Names: []string{}, Directory: filepath.Dir(now.file)}
+	named := api.NamedFiles{Names: []string{}, Directory: filepath.Dir(now.file), VariablesFile: now.listed.Node.VariablesFile}
 	if now.owner == datadir.OwnedFile && lc.isAlone() {
 		return named
 	}

@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
-	"os"
+	"maps"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
@@ -26,8 +26,8 @@ const sharedConfigName = "the shared configuration"
 // source is the text of a configuration. The settings always come from the configuration file. The objects (listeners,
 // routes, pools and services) come either from that file or from the shared configuration.
 //
-// The texts keep their variables, also when they are saved or shared. They are expanded with this process's environment
-// at each use, so an old text cannot bring an old secret back.
+// The texts keep their variables, also when they are saved or shared. Each parse expands them with the values of
+// that moment, so an old text cannot bring an old secret back.
 type source struct {
 	compiled bool // the text comes from Origin.Compiled, so it has no variables
 	owner    datadir.Owner
@@ -36,6 +36,8 @@ type source struct {
 	objects  []byte         // text of the shared configuration; nil if the file owns the objects
 	edited   string         // the name used for the shared configuration in error messages
 	revision state.Revision // the shared configuration's revision
+	// variables is the content of node.variables_file that source.load has read.
+	variables config.Variables
 	// released is the shared configuration's revision number at the time of `lbctl config release`. That command makes
 	// the node take its objects from its own configuration file again.
 	released uint64
@@ -96,17 +98,33 @@ func (s source) document() []byte {
 // expand replaces the variables in a text. It ignores errors, which parse reports.
 func (s source) expand(text []byte) []byte {
 	if !s.compiled {
-		text, _ = config.Expand(s.file, text, os.LookupEnv)
+		text, _ = config.Expand(s.file, text, s.variables.Lookup)
 	}
 	return text
 }
 
+// load reads the variables, and parses the text with them. The source keeps them, so that the workers get exactly the
+// values that were checked.
+func (s *source) load(filters map[string]func(config.Node) error, previous *config.Config) (_ *config.Config, err error) {
+	s.variables, err = config.VariablesOf(s.file, s.settings, false)
+	if err != nil {
+		return nil, err
+	}
+	return s.parseLoaded(filters, previous)
+}
+
+// parse is like load, but leaves the source unchanged.
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
+	return s.load(filters, previous)
+}
+
+// parseLoaded parses the text with the variables that the source already has.
+func (s source) parseLoaded(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
 	o := config.Options{
 		File: s.file, Objects: cmp.Or(s.edited, sharedConfigName), Filters: filters, Previous: previous, Notes: new(config.Errors),
 	}
 	if !s.compiled {
-		o.Lookup = os.LookupEnv
+		o.Lookup = s.variables.Lookup
 	}
 	if s.owner == datadir.OwnedShared {
 		return config.ParseWith(s.settings, s.objects, o)
@@ -114,7 +132,16 @@ func (s source) parse(filters map[string]func(config.Node) error, previous *conf
 	return config.Parse(s.settings, o)
 }
 
-// same reports whether s and o describe the same configuration.
+// variablesChanged reports whether node.variables_file has been edited, or has become unreadable, since r was parsed.
+func (r running) variablesChanged() bool {
+	if r.listed.Node.VariablesFile == "" {
+		return false
+	}
+	onDisk, err := config.ReadVariables(r.listed.Node.VariablesFile)
+	return err != nil || !maps.Equal(onDisk, r.variables)
+}
+
+// same reports whether s and o describe the same configuration, apart from the values of variables.
 func (s source) same(o source) bool {
 	return s.owner == o.owner && bytes.Equal(s.settings, o.settings) && bytes.Equal(s.objects, o.objects) &&
 		s.revision == o.revision && s.shared.ID() == o.shared.ID()

@@ -55,7 +55,8 @@ var permittedClients = []string{"Conditions.Client", "Access.Allow"}
 
 // ownFields replaces the declaration of a field, or adds fields to the end of a type.
 var ownFields = map[string]string{
-	"Config.Include": "",
+	"Config.Include":             "",
+	"NodeSettings.VariablesFile": "",
 	"WorkerSettings.Processes": "// Number of worker processes, from 1 to 64. Each has its own copy of the program's variables.\n" +
 		"// Default: daemon.Program.Processes.\nProcesses int `key:\"processes\"`\n",
 	"Check.Func": "// Func is your own check, in place of HTTP, TCP and the other kinds.\nFunc CheckFunc `key:\"func\"`\n",

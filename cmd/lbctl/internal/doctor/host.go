@@ -74,8 +74,12 @@ func (p *checkedHost) readConfig(file string, asked bool) Finding {
 	case err != nil:
 		return bad("config", err.Error(), "lbctl doctor -c FILE")
 	}
-	if text, err = config.Include(file, text, os.LookupEnv); err == nil {
-		p.config, err = config.Parse(text, config.Options{File: file, Lookup: os.LookupEnv})
+	variables, err := config.VariablesOf(file, text, false)
+	if err == nil {
+		text, err = config.Include(file, text, variables.Lookup)
+	}
+	if err == nil {
+		p.config, err = config.Parse(text, config.Options{File: file, Lookup: variables.Lookup})
 	}
 	if err != nil {
 		first, _, _ := strings.Cut(err.Error(), "\n")
