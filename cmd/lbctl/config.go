@@ -194,15 +194,6 @@ func (c *ctl) lagging(done api.ChangeResult) error {
 	return degraded{}
 }
 
-// readDocument reads a configuration file together with the files that it includes.
-func (c *ctl) readDocument(file string) ([]byte, error) {
-	text, err := c.read(file)
-	if err != nil {
-		return nil, err
-	}
-	return config.Include(file, text, os.LookupEnv)
-}
-
 func (c *ctl) read(file string) ([]byte, error) {
 	in := c.in
 	if file != "-" {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -55,13 +56,19 @@ new certificate together with its key. If the command fails, no file has changed
 // only if the configuration text names it. lbd also suggests a directory in which to look for files, but lbctl ignores
 // that if lbd runs on another host.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
-	d.Text, err = c.readDocument(file)
+	text, err := c.read(file)
 	if err != nil {
 		return d, err
 	}
 	d.Name = file
 	ctx, cancel := withTimeout(cmd)
 	defer cancel()
+	variables := sync.OnceValue(func() config.Variables { return c.variablesFor(ctx, file, text) })
+	lookup := func(name string) (string, bool) { return variables().Lookup(name) }
+	d.Text, err = config.Include(file, text, lookup)
+	if err != nil {
+		return d, err
+	}
 	named, err := c.client().NamedFiles(ctx, d.Text)
 	if err != nil {
 		return d, err
@@ -70,15 +77,18 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 		named.Directory = filepath.Dir(file)
 	}
 	written := sync.OnceValue(func() map[string]bool {
-		// Ignore errors, because some environment variables may be set only on the node.
-		expanded, _ := config.Expand(file, d.Text, os.LookupEnv)
+		// Ignore errors, because some variables may be set only on the node.
+		expanded, _ := config.Expand(file, d.Text, lookup)
 		return config.WrittenFiles(expanded)
 	})
 	r := fileReader{files: map[string]api.File{}}
 	for _, name := range named.Names {
 		if !written()[name] {
-			c.printError("lbctl: the node asks for %q, but %s does not refer to that file, so it is not sent; "+
-				"if the name comes from a variable, set the variable here too", name, file)
+			err := unresolvedFile(name, d, lookup)
+			if named.Shared { // the nodes would keep the old content, and with it any user that was removed
+				return d, err
+			}
+			c.printError("lbctl: %v", err)
 			continue
 		}
 		switch err := r.read(name, locate(name, filepath.Dir(file), named.Directory)); {
@@ -96,6 +106,31 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	}
 	d.Files = r.files
 	return d, nil
+}
+
+// variablesFor returns the variables in the file that a text names. A text without node settings gets those of the node,
+// if that runs on this host. If the file is out of reach, as in a pipeline, only the environment counts. lbctl needs the
+// values just for paths, and reports each path that it cannot resolve.
+func (c *ctl) variablesFor(ctx context.Context, file string, text []byte) config.Variables {
+	variables, _ := config.VariablesOf(file, text, true)
+	client := c.client() // sets c.remote
+	if variables != nil || c.remote != nil {
+		return variables
+	}
+	if named, err := client.NamedFiles(ctx, []byte("{}")); err == nil && named.VariablesFile != "" {
+		variables, _ = config.ReadVariables(named.VariablesFile)
+	}
+	return variables
+}
+
+// unresolvedFile returns the error for a file that the node needs, and that the draft does not name with the variables here.
+func unresolvedFile(name string, d api.Draft, lookup func(string) (string, bool)) error {
+	text := fmt.Sprintf("cannot send %q, because %s does not refer to that file here; "+
+		"give the variables in its path the values that they have on the node", name, d.Name)
+	if _, err := config.Expand(d.Name, d.Text, lookup); err != nil {
+		text += "\n  " + api.Public(err)
+	}
+	return errors.New(text)
 }
 
 // locate returns the local path for a file name. It looks for a relative name first in `applied`, the directory of the

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -53,5 +54,20 @@ routes:
 	d, err := c.readDraft(cmd, "site.yaml")
 	if got := slices.Sorted(maps.Keys(d.Files)); err != nil || !slices.Equal(got, names[:3]) {
 		t.Errorf("lbctl sends %v (%v), want %v", got, err, names[:3])
+	}
+}
+
+func TestASharedFileWhosePathCannotBeResolvedFailsTheCommand(t *testing.T) {
+	t.Chdir(t.TempDir())
+	stop, err := serve("lbd.sock", greedyNode{newFakeNode("file"), api.NamedFiles{Names: []string{"/secrets/users"}, Shared: true}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	text := strings.NewReader(`routes: [{ filters: [basic_auth: { file: "${LBD_TEST_UNSET}/users" }] }]`)
+	var errs strings.Builder
+	code := run(t.Context(), []string{"--addr", "lbd.sock", "config", "apply", "-f", "-"}, text, io.Discard, &errs)
+	if code != exitError || !strings.Contains(errs.String(), "variable LBD_TEST_UNSET") {
+		t.Errorf("lbctl exits with %d: %s", code, &errs)
 	}
 }
