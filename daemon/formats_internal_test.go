@@ -12,6 +12,7 @@ func InternalFormats() []golden.Format {
 		golden.JSON[handover]("handover.json"),
 		golden.JSON[preflightReply]("preflight.json"),
 		golden.JSON[[]bgp.Handover]("run-sessions.json"),
+		golden.JSON[attachment]("run-attachment.json"),
 		golden.Stable("commands.json", manual.Flags(newRoot())),
 		golden.Stable("names.json", map[string]any{
 			"handover version": handoverVersion, "handover variable": handoverEnv, "stored socket": storedName("bgp", "192.0.2.1"),

@@ -289,6 +289,9 @@ func (d *daemon) openDatapath() (*datapath, error) {
 		return nil, nil // a test must not change the network of its host
 	}
 	o := pathOptions(d.config)
+	if err := recordAttachment(o); err != nil {
+		d.log.Warn("`lbd detach` will need a valid configuration", "err", err)
+	}
 	o.Log, o.Note = d.log, func(e terms.Event) { d.node.Note(e) }
 	// In an upgrade, make Open fail if it cannot take over the running BPF programs. The previous binary is then
 	// restored, so those programs are not left without a supervisor.
