@@ -30,6 +30,7 @@ const (
 	exitConfig   = 3 // invalid configuration
 	exitConflict = 5 // another lbd is running
 	exitMissing  = 6 // missing privilege or kernel feature
+	exitLeft     = 7 // the node has left; the unit lists this code in RestartPreventExitStatus
 )
 
 // codedError is an error with an exit code.
@@ -49,7 +50,11 @@ func runMain(p Program) {
 	root := newRoot()
 	root.SetArgs(commandLine())
 	manual.Completion(root)
-	if c, err := root.ExecuteC(); err != nil {
+	c, err := root.ExecuteC()
+	if errors.Is(err, errLeft) {
+		os.Exit(exitLeft)
+	}
+	if err != nil {
 		text, code := describeError(err, c.Name())
 		if p.Config != nil {
 			text = render.WithGoNames(text)

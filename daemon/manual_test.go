@@ -17,6 +17,7 @@ func TestTheManualIsThatOfTheCommands(t *testing.T) {
 		{Head: "Exit status", Terms: [][2]string{
 			{"0", "success"}, {"1", "general error"}, {"2", "invalid command line"}, {"3", "invalid configuration"},
 			{"5", "conflict with another running lbd"}, {"6", "missing privilege or kernel feature"},
+			{"7", "under systemd, after lbctl node leave; the unit then does not restart lbd"},
 		}},
 		{Head: "Environment", Terms: [][2]string{
 			{"NOTIFY_SOCKET, WATCHDOG_USEC, LISTEN_FDS", "set by systemd for Type=notify, WatchdogSec= and FileDescriptorStoreMax="},

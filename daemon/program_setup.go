@@ -40,6 +40,8 @@ type program struct {
 	test         *testhook.Test // nil unless package daemontest runs the program
 	isOneProcess bool           // the worker is a goroutine of the supervisor
 	endsOnHangup bool           // SIGHUP means that the terminal has closed, and asks for no reload
+
+	storedSockets storedSockets // the sockets from systemd that no attempt to start has taken yet
 }
 
 // thisProgram is the program that Main runs. Only the commands use it. A daemon has its own reference, because a test

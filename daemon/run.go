@@ -113,6 +113,8 @@ type daemon struct {
 	triesAgain  bool // the start has failed, and another attempt follows
 	workersStay bool // workers and admin listeners stay open for the next supervisor
 
+	leaves atomic.Bool // an operator has run `lbctl node leave`
+
 	opened    chan struct{} // closed when all parts exist
 	stopPools func()        // ends Program.Pools
 
@@ -143,14 +145,18 @@ func run(file string) error {
 		// because it appends the channel's contents to the list.
 		previous.Signals = nil
 	}
+	thisProgram.storedSockets = findStoredSockets()
 	err = thisProgram.located(thisProgram.start(file, previous, signals))
+	if errors.Is(err, errLeft) {
+		return err
+	}
 	if !previous.revocable() && yieldToSupervisorOfUnit(err) {
 		return nil
 	}
 	if !mustExit && thisProgram.mayStartAgain(previous, err) {
 		return thisProgram.startAgain(previous, err, signals)
 	}
-	return previous.revert(err, signals)
+	return thisProgram.pauseAfterFailedStart(file, previous.revert(err, signals), signals)
 }
 
 // endsOn reports whether a signal asks the program to exit.
@@ -211,7 +217,7 @@ func (p *program) startWith(state *node.State, file, binary string, previous *ha
 	}
 	d := &daemon{
 		program: p, config: state.Config(), file: file, binary: binary, state: state,
-		handover: previous, successor: make(chan *successor, 1), signals: signals, storedSockets: findStoredSockets(),
+		handover: previous, successor: make(chan *successor, 1), signals: signals, storedSockets: p.storedSockets,
 		adminClosed: make(chan struct{}), handedOver: make(chan struct{}), opened: make(chan struct{}),
 	}
 	d.setLogLevel(d.config)
@@ -308,7 +314,7 @@ func (d *daemon) serve() (next *successor, err error) {
 		_ = d.replyFor(nil)
 	}
 	d.stopStep("release the resources", partsStopTimeout, d.close)
-	return nil, err
+	return nil, d.resultOfStop(err)
 }
 
 // awaitParts stops accepting commands, and waits for all parts to finish. Their context has already ended.

@@ -25,12 +25,27 @@ func (d *daemon) capturer() handler.Capturer {
 	return d.datapath.Datapath
 }
 
-// requestExit drains the node and ends lbd, like SIGTERM.
+// errLeft ends lbd with the exit code that keeps systemd from starting it again.
+var errLeft = errors.New("the node has left")
+
+// requestExit drains the node and ends lbd, like SIGTERM, except that systemd does not restart it.
 func (d *daemon) requestExit() {
+	d.leaves.Store(true)
 	select {
 	case d.signals <- unix.SIGTERM:
 	default: // the queue of signals is full
 	}
+}
+
+// resultOfStop returns errLeft in place of the stop's own result if systemd must not restart lbd.
+func (d *daemon) resultOfStop(err error) error {
+	if !d.leaves.Load() || os.Getenv("NOTIFY_SOCKET") == "" {
+		return err
+	}
+	if err != nil {
+		d.log.Error("stop", "err", err)
+	}
+	return errLeft
 }
 
 // stopTimeoutVariable names the environment variable that limits how long a stop takes, regardless of drain.timeout.

@@ -26,10 +26,10 @@ const (
 	restartTimeout = 60 * time.Second // for replacing the workers
 )
 
-// isSystemdRestart reports whether systemd stops lbd to start it again.
-func isSystemdRestart(ctx context.Context) bool {
+// systemdJob returns what systemd is doing with lbd's unit, such as "stop" or "restart", or "" if that is unknown.
+func systemdJob(ctx context.Context) string {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
-		return false // systemd did not start lbd
+		return "" // systemd did not start lbd
 	}
 	ctx, cancel := context.WithTimeout(ctx, jobTimeout)
 	defer cancel()
@@ -37,14 +37,14 @@ func isSystemdRestart(ctx context.Context) bool {
 	c.WaitDelay = time.Second
 	out, err := c.Output()
 	if err != nil {
-		return false
+		return ""
 	}
 	for line := range bytes.Lines(out) {
 		if words := strings.Fields(string(line)); len(words) > 2 && words[1] == ownUnit() {
-			return words[2] == "restart" // the columns are job, unit, type and state
+			return words[2] // the columns are job, unit, type and state
 		}
 	}
-	return false
+	return ""
 }
 
 // yieldToSupervisorOfUnit makes another process the unit's main process, if err says that it is the supervisor already
@@ -79,7 +79,7 @@ func ownUnit() string {
 // In that case prepareRestart also tells the next supervisor to replace the workers. Only that process gets the new
 // environment from systemd, so only it can read the configuration as the operator means it.
 func (d *daemon) prepareRestart(ctx context.Context) bool {
-	if !isSystemdRestart(ctx) {
+	if systemdJob(ctx) != "restart" {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, restartTimeout+2*d.supervisor.BuildTime())
@@ -93,7 +93,8 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 		d.log.Warn("restart: stopping the workers, because the next lbd cannot take them over", "err", err)
 		return false
 	}
-	if err == nil {
+	// The next supervisor may accept a file that the check has rejected, for example because it gets a new variable.
+	if exit, ok := errors.AsType[*exec.ExitError](err); err == nil || ok && exit.ExitCode() == exitConfig {
 		err = os.WriteFile(d.renewalFile(), nil, 0o600)
 	}
 	if err != nil {

@@ -32,6 +32,7 @@ contents:
   - { src: packaging/lbd.yaml, dst: /etc/lbd/lbd.yaml, type: config|noreplace, file_info: { mode: 0640 } }
   - { src: packaging/lbd.logrotate, dst: /etc/logrotate.d/lbd, type: config|noreplace, file_info: { mode: 0644 } }
   - { src: packaging/lbd.service, dst: /usr/lib/systemd/system/lbd.service, file_info: { mode: 0644 } }
+  - { src: packaging/lbd-stop.service, dst: /usr/lib/systemd/system/lbd-stop.service, file_info: { mode: 0644 } }
   - { src: packaging/lbd-agent.service, dst: /usr/lib/systemd/system/lbd-agent.service, file_info: { mode: 0644 } }
   - { src: packaging/lbd.sysusers, dst: /usr/lib/sysusers.d/lbd.conf, file_info: { mode: 0644 } }
   - { src: packaging/lbd.tmpfiles, dst: /usr/lib/tmpfiles.d/lbd.conf, file_info: { mode: 0644 } }

@@ -41,7 +41,7 @@ func read(t *testing.T, file string) string {
 func inRoot(t *testing.T) string {
 	t.Helper()
 	root := t.TempDir()
-	for path, mode := range map[string]os.FileMode{"usr/sbin/lbd": 0o755, "bin/kill": 0o755} {
+	for path, mode := range map[string]os.FileMode{"usr/sbin/lbd": 0o755, "usr/bin/systemctl": 0o755} {
 		path = filepath.Join(root, path)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
@@ -59,7 +59,7 @@ func inRoot(t *testing.T) string {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range []string{"lbd.service", "lbd-agent.service"} {
+	for _, name := range []string{"lbd.service", "lbd-agent.service", "lbd-stop.service"} {
 		if err := os.WriteFile(filepath.Join(units, name), []byte(read(t, name)), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -69,7 +69,8 @@ func inRoot(t *testing.T) string {
 
 func TestSystemdUnderstandsTheUnit(t *testing.T) {
 	analyze := program(t, "systemd-analyze", "systemd")
-	out, err := exec.Command(analyze, "--root="+inRoot(t), "--man=no", "verify", "lbd.service", "lbd-agent.service").CombinedOutput()
+	out, err := exec.Command(analyze, "--root="+inRoot(t), "--man=no", "verify", "lbd.service", "lbd-agent.service", "lbd-stop.service").
+		CombinedOutput()
 	if text := strings.TrimSpace(string(out)); err != nil || text != "" {
 		t.Errorf("%v\n%s", err, text)
 	}

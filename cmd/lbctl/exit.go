@@ -130,6 +130,8 @@ func (c *ctl) explainRejection(e *admin.Error) int {
 	return exitError
 }
 
+const seeJournal = "check its log with `journalctl -u lbd`"
+
 func (c *ctl) explainUnreachable(u *admin.Unreachable) int {
 	c.printError("lbctl: %v", u)
 	switch {
@@ -138,10 +140,11 @@ func (c *ctl) explainUnreachable(u *admin.Unreachable) int {
 		return exitMissing
 	case errors.Is(u, fs.ErrNotExist):
 		c.printError("  start lbd, or set the path of its admin.socket with --addr or LBCTL_ADDR")
+		c.printError("  if lbd does not start, %s", seeJournal)
 	case errors.Is(u, syscall.ECONNREFUSED):
-		c.printError("  the socket exists, but no process listens on it: start lbd")
+		c.printError("  the socket exists, but no process listens on it: start lbd, or %s", seeJournal)
 	case errors.Is(u, context.DeadlineExceeded), errors.Is(u, os.ErrDeadlineExceeded):
-		c.printError("  lbd does not respond; check its log")
+		c.printError("  lbd does not respond; %s", seeJournal)
 	}
 	return exitUnreachable
 }

@@ -227,6 +227,8 @@ func permitted(socket string) string {
 // withTimeout returns the context for a request of a command.
 func withTimeout(cmd *cobra.Command) (context.Context, context.CancelFunc) {
 	return whileAlive(cmd.Context(), func(ctx context.Context) error {
+		// systemd keeps the socket open even if no lbd can start, so say early where to look.
+		defer time.AfterFunc(probeEvery, func() { cmd.PrintErrln("lbctl: lbd does not respond yet; " + seeJournal) }).Stop()
 		_, err := (&ctl{address: cmd.Flag("addr").Value.String()}).client().Version(ctx)
 		return err
 	})
