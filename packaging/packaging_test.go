@@ -193,7 +193,7 @@ func TestTheScriptsAreShell(t *testing.T) {
 		}
 	}
 	testenv.NeedPrograms(t, "bash")
-	for _, file := range []string{"install-test", "dist-test", "image-test", "systemd-test"} {
+	for _, file := range []string{"install-test", "dist-test", "image-test", "systemd-test", "systemd-guides"} {
 		if out, err := exec.Command("bash", "-n", file).CombinedOutput(); err != nil {
 			t.Errorf("%s: %s", file, out)
 		}
