@@ -41,7 +41,7 @@ func read(t *testing.T, file string) string {
 func inRoot(t *testing.T) string {
 	t.Helper()
 	root := t.TempDir()
-	for path, mode := range map[string]os.FileMode{"usr/sbin/lbd": 0o755, "usr/bin/systemctl": 0o755} {
+	for path, mode := range map[string]os.FileMode{"usr/sbin/lbd": 0o755, "usr/bin/sh": 0o755} {
 		path = filepath.Join(root, path)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
