@@ -3,10 +3,12 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -147,6 +149,9 @@ func checkFlags(cmd *cobra.Command) (err error) {
 }
 
 // noun returns a command that groups subcommands. When run without a subcommand, it lists the available ones.
+// systemSocket is the admin socket of the packaged lbd.
+const systemSocket = "/run/lbd/lbd.sock"
+
 func noun(name, short string, verbs ...*cobra.Command) *cobra.Command {
 	n := &cobra.Command{Use: name, Short: short}
 	var names []string
@@ -183,16 +188,15 @@ func (c *ctl) socket() string {
 	if a := cmp.Or(c.address, os.Getenv("LBCTL_ADDR")); a != "" {
 		return strings.TrimPrefix(a, "unix://")
 	}
-	const system = "/run/lbd/lbd.sock"
 	cfg, err := config.Parse(nil, config.Options{})
 	if err != nil {
-		return permitted(system)
+		return permitted(systemSocket)
 	}
 	if _, err := os.Stat(cfg.Admin.Socket); err != nil {
-		if _, err := os.Stat(system); err == nil {
-			return permitted(system)
+		if _, err := os.Stat(systemSocket); err == nil {
+			return permitted(systemSocket)
 		}
-		if socket := c.programSocket(cfg.Node.RunDir, filepath.Dir(system)); socket != "" {
+		if socket := c.programSocket(cfg.Node.RunDir, filepath.Dir(systemSocket)); socket != "" {
 			return permitted(socket)
 		}
 	}
@@ -226,13 +230,40 @@ func permitted(socket string) string {
 
 // withTimeout returns the context for a request of a command.
 func withTimeout(cmd *cobra.Command) (context.Context, context.CancelFunc) {
-	return whileAlive(cmd.Context(), func(ctx context.Context) error {
-		// systemd keeps the socket open even if no lbd can start, so say early where to look.
-		defer time.AfterFunc(probeEvery, func() { cmd.PrintErrln("lbctl: lbd does not respond yet; " + seeJournal) }).Stop()
-		_, err := (&ctl{address: cmd.Flag("addr").Value.String()}).client().Version(ctx)
+	request, giveUp := context.WithCancelCause(cmd.Context())
+	ctx, cancel := whileAlive(request, func(ctx context.Context) error {
+		c := &ctl{address: cmd.Flag("addr").Value.String()}
+		ctx, answered := context.WithCancel(ctx)
+		defer answered()
+		if filepath.Dir(c.socket()) == filepath.Dir(systemSocket) {
+			go watchUnit(ctx, giveUp)
+		}
+		_, err := c.client().Version(ctx)
 		return err
 	})
+	return ctx, func() { cancel(); giveUp(nil) }
 }
+
+// watchUnit calls giveUp if lbd.service has no supervisor, and checks that every second until ctx ends. systemd keeps the
+// admin socket open even if it cannot execute lbd, so the connection itself does not fail.
+func watchUnit(ctx context.Context, giveUp context.CancelCauseFunc) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(time.Second):
+		}
+		state, err := exec.CommandContext(ctx, "systemctl", "show", "--property=SubState", "--value", "lbd.service").Output()
+		if err != nil {
+			return // this host may have no systemd
+		}
+		if strings.HasPrefix(string(state), "auto-restart") {
+			giveUp(errNoSupervisor)
+		}
+	}
+}
+
+var errNoSupervisor = errors.New("lbd is not running, and systemd keeps trying to start it; " + seeJournal)
 
 // whileAlive returns a context that is cancelled when lbd stops answering probes. A fixed timeout would not do, because
 // applying a large configuration on a busy host can take arbitrarily long. The wait still ends, because lbd has its own
