@@ -148,10 +148,10 @@ func checkFlags(cmd *cobra.Command) (err error) {
 	return err
 }
 
-// noun returns a command that groups subcommands. When run without a subcommand, it lists the available ones.
 // systemSocket is the admin socket of the packaged lbd.
 const systemSocket = "/run/lbd/lbd.sock"
 
+// noun returns a command that groups subcommands. When run without a subcommand, it lists the available ones.
 func noun(name, short string, verbs ...*cobra.Command) *cobra.Command {
 	n := &cobra.Command{Use: name, Short: short}
 	var names []string
