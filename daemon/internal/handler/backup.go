@@ -65,7 +65,11 @@ func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (
 	}
 }
 
-func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
+func (c adminHandler) Backup(ctx context.Context) (admin.Backup, error) {
+	// A starting node has not loaded its keys and other files yet.
+	if err := c.parts.Node.AwaitServing(ctx); err != nil {
+		return admin.Backup{}, apiError(err)
+	}
 	if err := c.parts.Node.Config().CheckBackup(); err != nil {
 		return admin.Backup{}, apiError(err)
 	}
