@@ -168,6 +168,10 @@ func (s *State) Revoke(back Generation, why error) error {
 func (lc *Lifecycle) reloadProblems(now running, serving bool) []api.Problem {
 	file := now.file
 	switch r := lc.reload; {
+	case lc.state.lacking != nil:
+		return []api.Problem{{Subject: "config",
+			Text: "lbd cannot start until it has fetched a newer configuration: " + api.Public(lc.state.lacking),
+			Do:   "restore the store's quorum, or set the variable and restart lbd"}}
 	case !r.OK && r.fix != "":
 		return []api.Problem{{
 			Subject: "config", Text: "the last reload failed: " + firstLine(r.Text), Do: r.fix + "; then run `lbctl config reload`",
