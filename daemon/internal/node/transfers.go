@@ -122,15 +122,21 @@ func (v *poolView) hasSamePool(other *poolView, name string) bool {
 	return p != nil && p == other.pools[name] && p.Fallback == ""
 }
 
-// members returns the backends of some pools and of their fallbacks, except those that get no traffic on purpose.
+// members returns the backends of some pools, except those that get no traffic on purpose. It adds those of a fallback
+// only if the traffic would reach it, which it does not while the pool has a backend that has never been probed.
 func (v *poolView) members(names []string) (all []member) {
 	for _, name := range names {
 		// This loop ends, because the parser rejects cycles of fallback pools.
 		for p := v.pools[name]; p != nil; p = v.pools[p.Fallback] {
+			keepsTraffic := false
 			for _, b := range p.Backends {
 				if facts := v.state.Backend(b.ID(p.Name), b.Weight, b.Backup); !facts.Verdict().IsExcluded() {
 					all = append(all, member{b, p, facts})
+					keepsTraffic = keepsTraffic || facts.Verdict() == state.Usable && facts.Recheck != state.BeforeUse
 				}
+			}
+			if keepsTraffic {
+				break
 			}
 		}
 	}
