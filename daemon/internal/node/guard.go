@@ -192,7 +192,7 @@ func (n *Node) transfersOf(s shift) (*poolView, []transfer) {
 
 // applyShift calls apply when a shift is safe on this node and on all peers that answer, or at once if it is forced. It
 // applies one shift at a time. If two drains were checked concurrently, they could empty a pool, because each would
-// assume that the other's backend stays usable.
+// assume that the other's backend stays usable. The same goes for a drain and an edit that removes a backend.
 func (n *Node) applyShift(ctx context.Context, s shift, force bool, apply func() error) error {
 	return n.guarded(ctx, probeTime, func(g *guard) error {
 		if !force && !s.isUndrain() {
@@ -202,6 +202,10 @@ func (n *Node) applyShift(ctx context.Context, s shift, force bool, apply func()
 			if err := g.awaitPeers(ctx, s); err != nil {
 				return err
 			}
+			if err := n.config.changes.acquire(ctx); err != nil {
+				return err
+			}
+			defer n.config.changes.release()
 		}
 		if err := n.overrideChanges.acquire(ctx); err != nil {
 			return err

@@ -1,0 +1,50 @@
+package node
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// startGuardLab starts a node whose only pool has the given keys. Call it in a synctest bubble.
+func startGuardLab(t *testing.T, pool string) *lab {
+	dir := t.TempDir()
+	l := &lab{t: t, dir: dir, file: filepath.Join(dir, "lbd.yaml"), diary: &diary{}}
+	l.finder = &fakeDiscovery{diary: l.diary}
+	l.writePool(pool)
+	l.start("start-alone")
+	synctest.Wait()
+	return l
+}
+
+func (l *lab) writePool(keys string) {
+	l.command("file", nil, fmt.Sprintf(`
+node: { name: edge-1, data_dir: DIR/data }
+listeners: { web: { bind: ":80" } }
+routes: [{ pool: app }]
+pools: { app: { %s } }
+`, keys))
+}
+
+func TestADrainCannotRelyOnABackendThatAReloadIsRemoving(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := startGuardLab(t, `backends: ["10.0.0.1:80", "10.0.0.2:80"]`)
+		defer l.halt()
+		built, drained := make(chan struct{}), make(chan string, 1)
+		l.workers.set(func() { l.workers.block = built })
+		l.writePool(`backends: ["10.0.0.1:80"]`)
+		go l.command("reload", nil, "")
+		synctest.Wait()
+		go func() { drained <- l.override([]string{"drain", "app/10.0.0.1:80"}, api.ChangeOptions{}) }()
+		synctest.Wait()
+		close(built)
+		if got := <-drained; !strings.Contains(got, "last usable backend") {
+			t.Errorf("the drain returned %q", got)
+		}
+		synctest.Wait()
+	})
+}
