@@ -4,12 +4,14 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 )
 
@@ -96,4 +98,39 @@ func TestARefusingBackendStandsBackOnlyWhileASupervisorRuns(t *testing.T) {
 	})
 	s.killSupervisors()
 	s.until("the workers use it again", reachesNew)
+}
+
+func TestARemovedBackendCanBeDrainedByItsHostName(t *testing.T) {
+	t.Parallel()
+	arrived := make(chan bool, 1)
+	app := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.RawQuery == "hold" {
+			arrived <- true
+			<-r.Context().Done()
+		}
+	}))
+	t.Cleanup(app.Close)
+	defer app.CloseClientConnections()
+	s := newSite(t)
+	id := terms.BackendID{Pool: "app", Address: strings.Replace(app.Listener.Addr().String(), "127.0.0.1", "localhost", 1)}
+	s.replaceInFile("drain: { timeout: 5s }", "drain: { timeout: 10m }")
+	s.replaceInFile(fmt.Sprintf("%q, %q", s.pool[0], s.pool[1]), fmt.Sprintf("%q", id.Address))
+	s.start()
+	s.until("the name is resolved", func() bool { return text(http.DefaultClient, s.url()) == "" })
+	go text(http.DefaultClient, s.url()+"?hold")
+	<-arrived
+	s.replaceInFile(id.Address, s.pool[0])
+	client := admin.Dial(s.socket())
+	if _, err := client.Reload(t.Context(), api.ChangeOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	for _, o := range []api.BackendOverride{{ID: id, Drain: new(true)}, {ID: id, Disable: new(true)}} {
+		if err := client.SetBackendOverride(t.Context(), o, api.ChangeOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		s.until("the request lasts until the backend is disabled", func() bool {
+			all, err := client.BackendDrain(t.Context(), id.String())
+			return err == nil && (all[0].State == api.DrainBusy) == (o.Disable == nil)
+		})
+	}
 }

@@ -17,7 +17,8 @@ import (
 
 // overridesInForce returns the overrides of backends by address. Called by the loop in Node.Run.
 func (n *Node) overridesInForce() map[terms.BackendID]state.Admin {
-	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
+	all := byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
+	return resolveOverrides(all, n.removals.recent.named(all, n.running.config))
 }
 
 func (n *Node) overridesIn(c *config.Config) map[terms.BackendID]state.Admin {
@@ -30,21 +31,28 @@ func byAddress(saved map[terms.BackendID]state.Admin, configs ...*config.Config)
 	if len(saved) == 0 {
 		return saved
 	}
-	all := maps.Clone(saved)
+	names := map[terms.BackendID]terms.BackendID{}
 	for _, c := range configs {
 		for id, name := range namedBackends(c) {
-			byName, ok := saved[name]
-			if !ok {
-				continue
+			if _, ok := saved[name]; ok {
+				names[id] = name
 			}
-			a := saved[id]
-			if byName.Drain && !a.Drain {
-				a.Drain, a.Since = true, byName.Since
-			}
-			a.Disable, a.Weight = a.Disable || byName.Disable, cmp.Or(a.Weight, byName.Weight)
-			all[id] = a
-			delete(all, name)
 		}
+	}
+	return resolveOverrides(saved, names)
+}
+
+// resolveOverrides returns a copy of saved in which the override of each host name in names has moved to its addresses.
+func resolveOverrides(saved map[terms.BackendID]state.Admin, names map[terms.BackendID]terms.BackendID) map[terms.BackendID]state.Admin {
+	all := maps.Clone(saved)
+	for id, name := range names {
+		a, byName := saved[id], saved[name]
+		if byName.Drain && !a.Drain {
+			a.Drain, a.Since = true, byName.Since
+		}
+		a.Disable, a.Weight = a.Disable || byName.Disable, cmp.Or(a.Weight, byName.Weight)
+		all[id] = a
+		delete(all, name)
 	}
 	return all
 }

@@ -183,7 +183,9 @@ func (n *Node) countDrained(ctx context.Context) (none override.Counts, _ error)
 			aborted[b.ID] += b.Aborted
 		}
 	}
-	for id, name := range namedBackends(now.Config) {
+	names := namedBackends(now.Config)
+	maps.Copy(names, n.removals.recent.named(n.backends.State().Backends, now.Config))
+	for id, name := range names {
 		if active, isBusy := busy[id]; isBusy {
 			busy[name] += active
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -28,9 +29,16 @@ func (n *Node) followRemovals() {
 			continue
 		}
 		stays := backendIDs(c.Pool(p.Name))
-		for id := range backendIDs(p) {
-			if !stays[id] {
+		byName := map[string][]terms.BackendID{}
+		for _, b := range p.Backends {
+			if id := b.ID(p.Name); !stays[id] {
 				n.removals.recent.add(id)
+				byName[b.Name] = append(byName[b.Name], id)
+			}
+		}
+		for _, name := range p.Names {
+			if id := (terms.BackendID{Pool: p.Name, Address: name}); !listsName(c, id) {
+				n.removals.recent.add(id, byName[name]...)
 			}
 		}
 	}
@@ -130,22 +138,45 @@ func (n *Node) emptiesRemoved(o api.BackendOverride) bool {
 // methods may be called concurrently.
 type recentBackends struct {
 	mu           sync.Mutex
-	newer, older map[terms.BackendID]bool
+	newer, older map[terms.BackendID][]terms.BackendID // for a host name, the value has its last addresses
 }
 
-func (r *recentBackends) add(id terms.BackendID) {
+func (r *recentBackends) add(id terms.BackendID, addresses ...terms.BackendID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.newer == nil || len(r.newer) >= config.MaxBackends {
-		r.newer, r.older = map[terms.BackendID]bool{}, r.newer
+		r.newer, r.older = map[terms.BackendID][]terms.BackendID{}, r.newer
 	}
-	r.newer[id] = true
+	r.newer[id] = addresses
 }
 
 func (r *recentBackends) has(id terms.BackendID) bool {
+	_, ok := r.find(id)
+	return ok
+}
+
+func (r *recentBackends) find(id terms.BackendID) (addresses []terms.BackendID, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.newer[id] || r.older[id]
+	addresses, ok = r.newer[id]
+	if !ok {
+		addresses, ok = r.older[id]
+	}
+	return addresses, ok
+}
+
+// named is like namedBackends, for the removed host names that have an override. It omits what has returned to c.
+func (r *recentBackends) named(overrides map[terms.BackendID]state.Admin, c *config.Config) map[terms.BackendID]terms.BackendID {
+	names := map[terms.BackendID]terms.BackendID{}
+	for name := range overrides {
+		addresses, _ := r.find(name)
+		for _, id := range addresses {
+			if !listsName(c, name) && !configures(c, id) {
+				names[id] = name
+			}
+		}
+	}
+	return names
 }
 
 func (r *recentBackends) isEmpty() bool {
