@@ -174,3 +174,18 @@ func (x *Exchange) leaveMovedQueue(now *View) bool {
 	}
 	return true
 }
+
+// MovedPool returns the pool to which v sends the TCP clients of a listener from an earlier view, if that pool is all
+// that has changed about the listener. Otherwise, or if server names select the pool, it returns nil.
+func (v *View) MovedPool(before *Listener) *Pool {
+	l := v.Listeners[before.Config.Name]
+	if l == nil || l.Config.Pool == before.Config.Pool || len(l.Config.ServerNames)+len(l.Config.Passthrough) > 0 {
+		return nil
+	}
+	moved := *before.Config
+	moved.Pool = l.Config.Pool
+	if !config.Equal(&moved, l.Config) || !l.Secure.AdmitsSame(before.Secure) || !haveSameFilters(l.ownRoute(), before.ownRoute()) {
+		return nil
+	}
+	return l.Pool
+}

@@ -139,3 +139,25 @@ func TestARequestThatWaitedForAFailedFetchFollowsItsRoute(t *testing.T) {
 	close(release)
 	client.response().want(t, "200", "green")
 }
+
+func TestAQueuedTCPClientFollowsItsListenerUnlessItWouldSkipAGuard(t *testing.T) {
+	t.Parallel()
+	greets := func(name string) string {
+		return startOrigin(t, func(c *peer) { c.send(name + "\n"); c.readAll() }).addr
+	}
+	b := blueGreen{greets("blue"), greets("green")}
+	const limit = "connections: { per_backend: 1, wait: 5m },"
+	for _, guard := range []string{"", "filters: [access: { allow: [10.0.0.0/8] }],"} {
+		l := startLab(t, labOptions{stock: true}, b.document("protocol: tcp, pool: blue,", "", limit))
+		l.dial().line()
+		client := l.dial()
+		l.await(func() bool { return l.queued() == 1 })
+		l.reload(b.document("protocol: tcp, pool: green, "+guard, "", limit))
+		l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "blue", Address: b.blue}: {Drain: true}}})
+		if guard != "" {
+			client.wantClosed(t)
+		} else if got := client.line(); got != "green" {
+			t.Errorf("got %q", got)
+		}
+	}
+}

@@ -33,6 +33,8 @@ type tcpDial struct {
 	tried   engine.Tried
 	counted quota.Use // the permit that counts this connection among the node's connections to the backend
 
+	listener *engine.Listener // the version of the client's listener that selected the pool; may be nil
+
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
 	// timer runs while the client is queued, and again while the proxy connects to the backend and negotiates TLS.
 	timer     loop.Timer
@@ -261,9 +263,15 @@ func (d *tcpDial) releaseBackend() {
 }
 
 // updatePool makes d use the latest version of its pool, or that pool's fallback. If a reload has removed the pool, d
-// keeps the old version.
+// keeps the old version, unless it can follow its listener to another pool.
 func (d *tcpDial) updatePool() {
-	if now := d.thread.Engine.View.Load(); now != d.view && now.ByName[d.pool.Name] != nil {
+	now := d.thread.Engine.View.Load()
+	if now != d.view && d.listener != nil {
+		if to := now.MovedPool(d.listener); to != nil {
+			d.view, d.pool, d.listener = now, to, now.Listeners[d.listener.Config.Name]
+		}
+	}
+	if now != d.view && now.ByName[d.pool.Name] != nil {
 		d.view, d.pool = now, now.ByName[d.pool.Name]
 	}
 	d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)

@@ -98,6 +98,7 @@ func (t *Thread) serveDecrypted(secure *tlsconn.Conn, c *Client, received []byte
 func (t *Thread) newTCPProxy(c *Client, v *engine.View, pool *engine.Pool, idleTimeout time.Duration) *tcpProxy {
 	p := &tcpProxy{thread: t, client: c, startedAt: t.Loop.Now(), idleTimeout: idleTimeout}
 	p.upstream.init(t.Thread, v, pool, c.peer(), p)
+	p.upstream.listener = v.Listeners[c.Listener]
 	p.clientEnd = tcpEnd{proxy: p, peer: &p.backendEnd}
 	p.backendEnd = tcpEnd{proxy: p, peer: &p.clientEnd}
 	p.clientEnd.transport, p.backendEnd.transport = &p.clientEnd.conn, &p.backendEnd.conn
