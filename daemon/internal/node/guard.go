@@ -146,6 +146,7 @@ func (g *guard) probeSuccessors(ctx context.Context, t transfer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if err != nil {
+		err = errors.New(g.view.config.ConcealText(err.Error())) // it may quote the check's path or host
 		for id, m := range byID {
 			g.results[id] = probeResult{m, err}
 		}
@@ -272,7 +273,7 @@ func (n *Node) replyShift(request []byte) ([]byte, error) {
 	if err := json.Unmarshal(request, &s); err != nil {
 		return nil, err
 	}
-	_, all := n.transfersOf(s)
+	view, all := n.transfersOf(s)
 	for _, t := range all {
 		if len(t.successors) == 0 {
 			return json.Marshal(api.CheckProgress{State: api.CheckUnused, Detail: s.harm(t)})
@@ -284,7 +285,7 @@ func (n *Node) replyShift(request []byte) ([]byte, error) {
 			n.opts.Monitor.RequirePass(m.id(), state.AfterRefusal) // the mildest cause, which only brings the probes forward
 		}
 		id := t.successors[0].id()
-		t.failure = errors.New(id.String() + ": " + lastFailure(n.Reports(), id))
+		t.failure = errors.New(view.config.ConcealText(id.String() + ": " + lastFailure(n.Reports(), id)))
 		return json.Marshal(api.CheckProgress{State: api.CheckWaiting, Detail: s.harm(t)})
 	}
 	return json.Marshal(api.CheckProgress{State: api.CheckPassed})

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // startGuardLab starts a node whose only pool has the given keys. Call it in a synctest bubble.
@@ -46,5 +47,18 @@ func TestADrainCannotRelyOnABackendThatAReloadIsRemoving(t *testing.T) {
 			t.Errorf("the drain returned %q", got)
 		}
 		synctest.Wait()
+	})
+}
+
+func TestARejectionConcealsVariablesInTheErrorOfAProbe(t *testing.T) {
+	t.Setenv("NEXT", "10.20.30.40:80")
+	synctest.Test(t, func(t *testing.T) {
+		l := startGuardLab(t, `check: { tcp: true }, backends: ["10.0.0.1:80"]`)
+		defer l.halt()
+		l.monitor.set(backendID("app/10.20.30.40:80"), terms.Down)
+		l.writePool(`check: { tcp: true }, backends: ["${NEXT}"]`)
+		if got := l.command("reload", nil, ""); !strings.Contains(got, "${NEXT}: connection refused") {
+			t.Errorf("the reload returned %q", got)
+		}
 	})
 }
