@@ -233,10 +233,10 @@ func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, err
 	if err := lc.host.AwaitServing(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
-	if err := lc.changes.acquire(ctx); err != nil {
+	if err := lc.beginEdit(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
-	defer lc.changes.release()
+	defer lc.endEdit()
 	defer lc.followRunning()
 	now := lc.current()
 	if err := checkMatch(e.ChangeOptions, now.name()); err != nil {
@@ -279,6 +279,24 @@ func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, err
 		lc.rejected(e, err)
 	}
 	return done, err
+}
+
+// beginEdit waits for the other changes, and for a drain that is being applied. After a nil error the caller must call
+// endEdit.
+func (lc *Lifecycle) beginEdit(ctx context.Context) error {
+	if err := lc.changes.acquire(ctx); err != nil {
+		return err
+	}
+	err := lc.edits.acquire(ctx)
+	if err != nil {
+		lc.changes.release()
+	}
+	return err
+}
+
+func (lc *Lifecycle) endEdit() {
+	lc.edits.release()
+	lc.changes.release()
 }
 
 // followRunning limits discovery to the running configuration's sources, and so stops any sources that a rejected edit

@@ -190,10 +190,10 @@ func (lc *Lifecycle) tickDiscovery() {
 func (lc *Lifecycle) applyDiscovered() error {
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
-	if err := lc.changes.acquire(ctx); err != nil {
+	if err := lc.beginEdit(ctx); err != nil {
 		return err
 	}
-	defer lc.changes.release()
+	defer lc.endEdit()
 	now := lc.current()
 	then := now
 	lc.merge(&then)

@@ -203,10 +203,10 @@ func (n *Node) applyShift(ctx context.Context, s shift, force bool, apply func()
 			if err := g.awaitPeers(ctx, s); err != nil {
 				return err
 			}
-			if err := n.config.changes.acquire(ctx); err != nil {
+			if err := n.config.edits.acquire(ctx); err != nil {
 				return err
 			}
-			defer n.config.changes.release()
+			defer n.config.edits.release()
 		}
 		if err := n.overrideChanges.acquire(ctx); err != nil {
 			return err

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -59,6 +60,22 @@ func TestARejectionConcealsVariablesInTheErrorOfAProbe(t *testing.T) {
 		l.writePool(`check: { tcp: true }, backends: ["${NEXT}"]`)
 		if got := l.command("reload", nil, ""); !strings.Contains(got, "${NEXT}: connection refused") {
 			t.Errorf("the reload returned %q", got)
+		}
+	})
+}
+
+func TestADrainDoesNotWaitForAnUpgrade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := startGuardLab(t, `backends: ["10.0.0.1:80", "10.0.0.2:80"]`)
+		defer l.halt()
+		err := l.node.changeWorkers(t.Context(), api.ChangeOptions{}, func(ctx context.Context) error {
+			ctx, cancel := context.WithTimeout(ctx, probeTime)
+			defer cancel()
+			id := terms.BackendID{Pool: "app", Address: "10.0.0.1:80"}
+			return l.node.SetBackendOverride(ctx, api.BackendOverride{ID: id, Drain: new(true)}, api.ChangeOptions{})
+		})
+		if err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -46,6 +46,7 @@ type Lifecycle struct {
 	replica *sharedconfig.Replica // nil on a standalone node
 	// changes allows only one change to the configuration or the workers at a time.
 	changes     semaphore
+	edits       semaphore // held after `changes` by those changes that can remove a backend; see applyShift
 	group       sync.WaitGroup
 	dryRuns     dryRuns
 	fileReloads fileReloads
@@ -101,7 +102,7 @@ type workerFacts interface {
 func newLifecycle(h host, o Options) *Lifecycle {
 	lc := &Lifecycle{
 		host: h, origin: o.State.origin, state: o.State, booted: o.State.config, dataDir: o.State.dir,
-		log: o.Log, now: o.Now, changes: newSemaphore(),
+		log: o.Log, now: o.Now, changes: newSemaphore(), edits: newSemaphore(),
 		workers: o.Supervisor, finder: o.Discovery, issuer: o.Certificates, calls: o.Calls, store: o.Store,
 		filesChanged: make(chan struct{}, 1),
 	}

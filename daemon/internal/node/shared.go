@@ -72,10 +72,10 @@ func onWitness(k Kind) error {
 // attempt applies an edit to the newest revision, has the workers build the result, and commits the result. An edit
 // with --confirm is not committed yet. Such an edit takes the store's lock, and runs only on this node.
 func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (api.ChangeResult, error) {
-	if err := lc.changes.acquire(ctx); err != nil {
+	if err := lc.beginEdit(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
-	defer lc.changes.release()
+	defer lc.endEdit()
 	defer lc.followRunning()
 	now := lc.current()
 	if now.revision.Compare(a.Head.Revision) > 0 {
