@@ -91,8 +91,8 @@ type Engine struct {
 	endpoints    map[endpointKey]*Endpoint
 	peerBackends []*Backend
 	// A backend that is removed from the configuration keeps its entry in Loads while it still serves requests.
-	// lingering holds the names of the pools that have such a backend.
-	lingering map[string]bool
+	// removed lists those entries.
+	removed map[terms.BackendID]*load
 	// listedEndpoints is the number of leading entries in EndpointList that come from the configuration. The rest
 	// belong to backends that filters picked by address; see upstream_unlisted.go.
 	listedEndpoints int
@@ -178,6 +178,7 @@ func (en *Engine) Commit(s *Snapshot) {
 	en.retireLoads(unchanged)
 	en.markDrained(unchanged)
 	en.replaceView(true)
+	en.forgetEmptyLoads()
 
 	en.Spool.SetQuota(int64(s.Config.Limits.Buffer) / int64(max(1, s.Config.Workers.Processes)))
 	rate := int64(s.Config.Limits.BodyRate)
@@ -226,32 +227,39 @@ func (en *Engine) retireEndpoints() {
 	en.EndpointList.Store(new(append(list, unlisted...)))
 }
 
-// retireLoads removes the counters of backends and pools that no longer exist.
+// retireLoads lists the backends that no longer exist in en.removed, and removes the counters of such pools.
 func (en *Engine) retireLoads(unchanged map[string]bool) {
 	backends := map[terms.BackendID]bool{}
 	for _, pool := range en.Snapshot.Pools {
-		if unchanged[pool.Name] && !en.lingering[pool.Name] {
+		if unchanged[pool.Name] {
 			continue
 		}
 		for _, b := range pool.Members {
 			backends[b.ID()] = true
 		}
 	}
-	lingering := map[string]bool{}
+	removed := map[terms.BackendID]*load{}
 	for id, l := range en.Loads {
-		switch {
-		case unchanged[id.Pool] && !en.lingering[id.Pool], backends[id]:
-		case l.Active.Load() > 0:
-			lingering[id.Pool] = true
-		default:
-			delete(en.Loads, id)
+		if (!unchanged[id.Pool] || en.removed[id] != nil) && !backends[id] {
+			removed[id] = l
 		}
 	}
-	en.lingering = lingering
+	en.removed = removed
 	for name, p := range en.pools {
 		if en.Snapshot.ByName[name] == nil {
 			p.retired.Store(true)
 			delete(en.pools, name)
+		}
+	}
+}
+
+// forgetEmptyLoads deletes the counters of the removed backends that have no requests. They must be marked as drained
+// by now, so that they stay empty.
+func (en *Engine) forgetEmptyLoads() {
+	for id, l := range en.removed {
+		if l.Active.Load() == 0 {
+			delete(en.Loads, id)
+			delete(en.removed, id)
 		}
 	}
 }

@@ -17,13 +17,13 @@ import (
 //
 // A request increments load.Active before it reads the flag. So if a request races with a drain, either the request
 // sees the flag or the drain sees the request. Once SetState has returned and load.Active is 0, the backend gets no
-// further requests.
+// further requests. A removed backend has the flag too, because a request may still know its deleted pool.
 
-// markDrained updates the drained flag of every backend, skipping the pools listed in `except`. Call it before storing
+// markDrained updates the drained flag of every configured backend, except in the given pools. Call it before storing
 // the new view. Otherwise that view could select a restored backend whose flag is still set. The caller holds mu.
 func (en *Engine) markDrained(except map[string]bool) {
 	for id, l := range en.Loads {
-		if !except[id.Pool] {
+		if !except[id.Pool] && en.removed[id] == nil {
 			l.drained.Store(en.isDrained(id))
 		}
 	}

@@ -41,11 +41,14 @@ func (en *Engine) storeAndFence(v *View) {
 	before, fenced, busy := en.fenced, en.fencedIn(v), false
 	en.fenced, v.fenced = fenced, fenced
 	for id := range before {
-		if l := en.Loads[id]; l != nil {
+		if l := en.Loads[id]; l != nil && en.removed[id] == nil {
 			l.drained.Store(en.isDrained(id))
 		}
 	}
 	en.View.Store(v)
+	for _, l := range en.removed {
+		l.drained.Store(true)
+	}
 	for id := range fenced {
 		l := en.Loads[id]
 		l.drained.Store(true)

@@ -106,20 +106,9 @@ func (x *Exchange) foundNoListener(e *l7.Error) bool {
 // hasLostPool reports whether a reload has removed p while the request was delayed or queued, and the request could
 // not follow its route. Whatever now listens at the addresses of p's backends must not get the request.
 //
-// Other waits do not count. A request that was only in a blocking filter or still uploading is in progress, and a reload
-// must not fail it.
+// After other waits, the request may still use the backends that remain, as in a pool that has changed its protocol.
 func (x *Exchange) hasLostPool(p *Pool) bool {
-	if !x.admission.forRestart && !x.wasDelayed {
-		return false
-	}
-	v := x.Thread.Engine.View.Load()
-	return v.replacement(p) == nil && (x.admission.forRestart || !slices.ContainsFunc(v.Pools, p.hasBackendsOf))
-}
-
-// hasBackendsOf reports whether two pools reach the same backends by the same protocol, as after a renaming.
-func (p *Pool) hasBackendsOf(other *Pool) bool {
-	return p.Config.Protocol == other.Config.Protocol &&
-		slices.EqualFunc(p.Members, other.Members, func(a, b *Backend) bool { return a.Address == b.Address })
+	return (x.admission.forRestart || x.wasDelayed) && x.Thread.Engine.View.Load().replacement(p) == nil
 }
 
 // surviveOutage sends a request whose pool has no backend to the fallback, or lets it wait. It returns false if the request
@@ -174,7 +163,8 @@ func (x *Exchange) hold(p *Pool, longest time.Duration, cause waitCause) {
 
 // outageLeft notes that p has no backend, and returns how much longer the request may wait for one.
 func (x *Exchange) outageLeft(p *Pool) time.Duration {
-	if v, current := x.backendsOf(p); v.PoolViews[current.Index].isWithheld {
+	v := x.Thread.Engine.View.Load()
+	if current := v.replacement(p); current == nil || v.PoolViews[current.Index].isWithheld {
 		return 0
 	}
 	return min(p.outage.begin(x.Thread.Loop.Time(), p.Config.Connections.Wait), x.waitLeft(p))

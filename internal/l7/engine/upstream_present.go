@@ -15,7 +15,7 @@ import (
 // has reached no backend follows its route to another pool.
 
 // backendsOf returns the current view, and that view's version of p. If a reload has removed p, it returns the last
-// version that the request knows.
+// version that the request knows, whose backends count as drained.
 func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
 	now := x.Thread.Engine.View.Load()
 	if next := now.replacement(p); next != nil {
@@ -33,13 +33,26 @@ func (x *Exchange) lastKnown(p *Pool) (*View, *Pool) {
 	return x.View, p
 }
 
-// replacement returns v's pool with the same name as p, or nil if there is none or its protocol differs.
+// replacement returns v's pool with the same name and protocol as p, or the pool to which p was renamed, or nil.
 func (v *View) replacement(p *Pool) *Pool {
 	if v.containsPool(p) {
 		return p
 	}
 	if next := v.ByName[p.Name]; next != nil && next.Config.Protocol == p.Config.Protocol {
 		return next
+	}
+	return v.Renamed(p)
+}
+
+// Renamed returns the pool of v that reaches the same backends in the same way as the deleted pool p, or nil.
+func (v *View) Renamed(p *Pool) *Pool {
+	if v.ByName[p.Name] != nil || len(p.Members) == 0 {
+		return nil
+	}
+	for _, next := range v.Pools {
+		if slices.EqualFunc(p.Members, next.Members, func(a, b *Backend) bool { return a.Endpoint.Key == b.Endpoint.Key }) {
+			return next
+		}
 	}
 	return nil
 }
@@ -57,6 +70,9 @@ func (x *Exchange) UpdatePool() (hasMoved bool) {
 	first := now.replacement(cmp.Or(h.fellBackFrom, x.Pool()))
 	if first == nil {
 		return false
+	}
+	if x.routedTo == cmp.Or(h.fellBackFrom, x.Pool()) {
+		x.routedTo = first // it may have a new name
 	}
 	x.SetPool(cmp.Or(now.replacement(x.Pool()), first))
 	x.poolsFrom = now

@@ -331,7 +331,7 @@ func (en *Engine) reselectQueued(v *View, isNewSnapshot bool) {
 // hasRemoved reports whether b is no longer a member of its pool, or the whole pool is gone.
 func (v *View) hasRemoved(b *Backend) bool {
 	next := v.replacement(b.Pool)
-	if next == nil {
+	if next == nil || next.Name != b.Pool.Name {
 		return b.Pool.retired.Load()
 	}
 	return next != b.Pool && next.memberAt(b.Address) == nil && b.Pool.memberAt(b.Address) != nil

@@ -161,3 +161,73 @@ func TestAQueuedTCPClientFollowsItsListenerUnlessItWouldSkipAGuard(t *testing.T)
 		}
 	}
 }
+
+func TestTheBackendOfADeletedPoolGetsNothingNewUntilItReturns(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	for _, isBusy := range []bool{false, true} {
+		first := b.document("", "{ pool: blue }", "buffer: true, connections: { wait: 5m },")
+		l := startLab(t, labOptions{stock: true}, first)
+		if isBusy {
+			l.openTunnel()
+		}
+		client := l.beginUpload()
+		l.reload(b.withoutBlue("{ filters: [request_id], pool: green }"))
+		l.proxy.SetState(state.State{})
+		client.send("ab").response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
+		l.reload(first)
+		l.beginUpload().send("ab").response().want(t, "200", "blue")
+	}
+}
+
+func TestARequestObeysTheDrainsOfItsRenamedPool(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	l := startLab(t, labOptions{stock: true}, b.document("", "{ pool: blue }", "buffer: true,"))
+	early, late := l.beginUpload(), l.beginUpload()
+	l.reload(strings.ReplaceAll(b.document("", "{ filters: [request_id], pool: blue }", ""), "blue", "navy"))
+	early.send("ab").response().want(t, "200", "blue")
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "navy", Address: b.blue}: {Drain: true}}})
+	late.send("ab").response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
+}
+
+func (b blueGreen) withoutBlue(routes string) string {
+	return fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [%s]
+pools: { green: { backends: [%q] } }
+`, routes, b.green)
+}
+
+func TestAQueuedFetchLetsClientsMove(t *testing.T) {
+	t.Parallel()
+	const limit, moved = "connections: { requests: 1, wait: 5m },", "{ filters: [cache], pool: green }"
+	for _, name := range []string{"full and deleted", "full and drained", "dead and deleted", "dead and drained"} {
+		t.Run(name, func(t *testing.T) {
+			b, isFull := startBlueGreen(t), strings.HasPrefix(name, "full")
+			app := startRestartable(t)
+			if !isFull {
+				b.blue = app.addr
+			}
+			l := startLab(t, labOptions{stock: true}, b.document("", "{ filters: [cache], pool: blue }", limit))
+			if isFull {
+				l.openTunnel()
+			} else {
+				l.dial().send(postOrder).response().want(t, "200", "order")
+				app.server.Close()
+				l.letTimeFlow() // the fetch polls for a backend
+			}
+			first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+			second := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+			awaitQueued(l, 1)
+			if strings.HasSuffix(name, "deleted") {
+				l.reload(b.withoutBlue(moved))
+			} else {
+				l.reload(b.document("", moved, limit))
+				l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "blue", Address: b.blue}: {Drain: true}}})
+			}
+			first.response().want(t, "200", "green")
+			second.response().want(t, "200", "green")
+		})
+	}
+}

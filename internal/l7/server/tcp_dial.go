@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -271,8 +272,10 @@ func (d *tcpDial) updatePool() {
 			d.view, d.pool, d.listener = now, to, now.Listeners[d.listener.Config.Name]
 		}
 	}
-	if now != d.view && now.ByName[d.pool.Name] != nil {
-		d.view, d.pool = now, now.ByName[d.pool.Name]
+	if now != d.view {
+		if next := cmp.Or(now.ByName[d.pool.Name], now.Renamed(d.pool)); next != nil {
+			d.view, d.pool = now, next
+		}
 	}
 	d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
 }
