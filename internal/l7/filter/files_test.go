@@ -70,8 +70,10 @@ pools: { app: { tls: { ca: pool-ca, cert: pool-cert, key: pool-key }, backends: 
 		"Respond.File": "page.txt", "errorPageSettings.File": "sorry.txt",
 		"ClientTLS.CA": "pool-ca", "ClientTLS.Cert": "pool-cert", "ClientTLS.Key": "pool-key",
 	}
-	// The parts that use these files read them by themselves. They admit no clients, and lbd saves no copy.
-	unsaved := regexp.MustCompile(`^(ACMEBinding|BGPPeer|CacheDisk|ClusterSettings|DNSUpdate|Discovery|StoreSettings)\.`)
+	// The parts that use these files read them by themselves, and lbd saves no copy. Of these, only the variables can admit
+	// clients. They count as a part of the text, so they change with a reload.
+	unsaved := regexp.MustCompile(`^(ACMEBinding|BGPPeer|CacheDisk|ClusterSettings|DNSUpdate|Discovery|StoreSettings)\.|` +
+		`^NodeSettings\.VariablesFile$`)
 	descriptions, _ := os.ReadFile("../../config/descriptions.json")
 	keys := regexp.MustCompile(`"\w+\.(\w+\.\w*File": "[A-Z]|\w+\.\w+": "(?:PEM f|F)ile with)`).FindAllStringSubmatch(string(descriptions), -1)
 	for _, found := range keys {
