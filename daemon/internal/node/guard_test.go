@@ -39,7 +39,7 @@ func TestADrainCannotRelyOnABackendThatAReloadIsRemoving(t *testing.T) {
 		built, drained := make(chan struct{}), make(chan string, 1)
 		l.workers.set(func() { l.workers.block = built })
 		l.writePool(`backends: ["10.0.0.1:80"]`)
-		go l.command("reload", nil, "")
+		go l.node.Config().Reload(t.Context(), api.ChangeOptions{})
 		synctest.Wait()
 		go func() { drained <- l.override([]string{"drain", "app/10.0.0.1:80"}, api.ChangeOptions{}) }()
 		synctest.Wait()
