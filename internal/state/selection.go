@@ -238,6 +238,15 @@ func (s *State) Backend(id terms.BackendID, weight int, backup bool) Backend {
 	}
 }
 
+// BackendsOf returns a pool's backends, in their configured order and in the form that Select takes.
+func (s *State) BackendsOf(p *config.Pool) []Backend {
+	all := make([]Backend, len(p.Backends))
+	for i, b := range p.Backends {
+		all[i] = s.Backend(b.ID(p.Name), b.Weight, b.Backup)
+	}
+	return all
+}
+
 // HasPassed reports whether the backend has passed its check, and has not gone down since or been told to pass it again.
 // It may be busy.
 func (b Backend) HasPassed() bool {

@@ -91,10 +91,7 @@ func (n *Node) checkProgress(id terms.BackendID) api.CheckProgress {
 	if p == nil {
 		return out
 	}
-	facts := make([]state.Backend, len(p.Backends))
-	for i, b := range p.Backends {
-		facts[i] = s.State.Backend(b.ID(p.Name), b.Weight, b.Backup)
-	}
+	facts := s.State.BackendsOf(p)
 	verdicts, reports := state.Select(state.PolicyOf(p), facts).Verdicts, sync.OnceValue(n.Reports)
 	for i, b := range p.Backends {
 		hasPassed := p.Check == nil || facts[i].HasPassed()

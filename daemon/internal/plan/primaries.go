@@ -37,7 +37,7 @@ func NextPrimaries(f Observed, peers []Primaries) Primaries {
 		if !p.KeepsPrimary() {
 			continue
 		}
-		if primary := nextPrimary(p, factsOf(p, s), f.Primaries[p.Name], peers); primary.Address != "" {
+		if primary := nextPrimary(p, s.BackendsOf(p), f.Primaries[p.Name], peers); primary.Address != "" {
 			next[p.Name] = primary
 		}
 	}

@@ -52,8 +52,8 @@ func addLeavingBackends(all []steering.SteeredService, leaving map[string][]stee
 // backends take new flows.
 func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
-	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p,
-		&state.State{Health: health, Up: f.Up, Rechecks: f.Rechecks, Admin: overrides})
+	observed := state.State{Health: health, Up: f.Up, Rechecks: f.Rechecks, Admin: overrides}
+	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, observed.BackendsOf(p)
 	selection := state.Select(policy, facts)
 	var main, backup []steering.SteeredBackend
 	for i, b := range p.Backends {

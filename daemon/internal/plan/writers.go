@@ -32,7 +32,7 @@ func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	if primary, has := s.Primaries[p.Name]; has {
 		return []string{primary}
 	}
-	selection := state.Select(state.Policy{}, factsOf(p, s))
+	selection := state.Select(state.Policy{}, s.BackendsOf(p))
 	for _, i := range selection.Healthy {
 		id := p.Backends[i].ID(p.Name)
 		addresses = append(addresses, id.Address)
@@ -48,22 +48,13 @@ func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	return addresses
 }
 
-// factsOf returns a pool's backends in the form that state.Select takes.
-func factsOf(p *config.Pool, s *state.State) []state.Backend {
-	facts := make([]state.Backend, len(p.Backends))
-	for i, b := range p.Backends {
-		facts[i] = s.Backend(b.ID(p.Name), b.Weight, b.Backup)
-	}
-	return facts
-}
-
 // awaitsChecks reports whether some pool would reject clients only because its backends have no check result yet.
 func awaitsChecks(c *config.Config, s *state.State) bool {
 	return slices.ContainsFunc(c.Pools, func(p *config.Pool) bool {
 		if !p.AwaitsCheck() {
 			return false
 		}
-		selection := state.Select(state.PolicyOf(p), factsOf(p, s))
+		selection := state.Select(state.PolicyOf(p), s.BackendsOf(p))
 		return len(selection.Selected) == 0 && slices.Contains(selection.Verdicts, state.Unchecked)
 	})
 }
