@@ -57,7 +57,7 @@ func (n *Node) firstState(c *config.Config) state.State {
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
 		Canaries: n.canaries.State().Shares, SessionBackends: map[terms.BackendID]bool{},
 	}
-	f.Overrides.Backends = byAddress(n.backends.State().Backends, c)
+	f.Overrides.Backends = n.overridesIn(c)
 	for id, a := range f.Overrides.Backends {
 		f.SessionBackends[id] = a.Drain && max(0, n.opts.Now().Sub(a.Since)) < sessionTime(c, id)
 	}
