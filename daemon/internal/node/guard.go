@@ -212,8 +212,10 @@ func (n *Node) applyShift(ctx context.Context, s shift, force bool, apply func()
 			return err
 		}
 		defer n.overrideChanges.release()
-		if err := n.checkShift(g, s); err != nil && !force {
-			return err
+		if !force {
+			if err := n.checkShift(g, s); err != nil {
+				return err
+			}
 		}
 		return apply()
 	})
