@@ -89,6 +89,11 @@ func (m *Monitor) probeSoon(t *target) {
 	if len(t.results) > 0 && at.Sub(t.results[0].Time) < minInterval {
 		at = t.results[0].Time.Add(minInterval)
 	}
+	m.probeBy(t, at)
+}
+
+// probeBy moves a target's next probe to the given time, unless it is due sooner or in progress. The caller holds mu.
+func (m *Monitor) probeBy(t *target, at time.Time) {
 	if t.scheduled && t.nextProbe.After(at) {
 		t.nextProbe = at
 		m.reschedule()

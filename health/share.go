@@ -332,8 +332,5 @@ func (m *Monitor) Suspect(id terms.BackendID) {
 // hasten probes a target at once, and then a few times at the short interval.
 func (m *Monitor) hasten(t *target) {
 	t.fastProbes = max(t.Check.Fall, t.Check.Rise)
-	if now := time.Now(); t.scheduled && t.nextProbe.After(now) {
-		t.nextProbe = now
-		m.reschedule()
-	}
+	m.probeBy(t, time.Now())
 }
