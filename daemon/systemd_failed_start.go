@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -55,15 +54,12 @@ func (p *program) pauseAfterFailedStart(file string, cause error, signals <-chan
 // rejectCommands responds to each request on the stored admin socket with the cause of the failed start. systemd keeps
 // that socket open, so its clients would otherwise wait in vain.
 func (s storedSockets) rejectCommands(cause error) *http.Server {
-	const status = http.StatusServiceUnavailable
-	problem := admin.Error{
-		Type: "about:blank", Title: http.StatusText(status), Status: status, Code: admin.CodeRestart,
+	problem := &admin.Error{
+		Status: http.StatusServiceUnavailable, Code: admin.CodeRestart,
 		Detail: "lbd cannot start: " + api.Public(cause), Hint: "see `journalctl -u " + ownUnit() + "`; systemd keeps trying",
 	}
 	server := &http.Server{ReadTimeout: failedStartPause, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/problem+json")
-		w.WriteHeader(status)
-		_ = json.NewEncoder(w).Encode(problem) // the client may have left
+		admin.WriteError(w, problem)
 	})}
 	for name, fd := range s {
 		if !strings.HasPrefix(name, storedName("admin", "")) {

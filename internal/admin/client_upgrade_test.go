@@ -17,7 +17,7 @@ func TestACommandIsRepeatedOnlyIfLbdSaysThatThisIsSafe(t *testing.T) {
 		var requests atomic.Int32
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			if requests.Add(1) == 1 {
-				writeError(w, &Error{Status: http.StatusServiceUnavailable, Code: code})
+				WriteError(w, &Error{Status: http.StatusServiceUnavailable, Code: code})
 			}
 		}))
 		c := DialWith("lbd", func(context.Context) (net.Conn, error) { return net.Dial("tcp", server.Listener.Addr().String()) })

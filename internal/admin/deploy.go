@@ -40,7 +40,7 @@ func ListenDeploy(path, group string) (net.Listener, error) {
 func ServeDeploy(ctx context.Context, l net.Listener, readOnly Control, o Options) error {
 	mux := newAPI(deployer{readOnly}, o, everyUser).mux(func(e endpoint) bool { return e.access == everyUser || e.path == overridePath })
 	for _, others := range []string{"/", "GET /v1/"} {
-		mux.HandleFunc(others, func(w http.ResponseWriter, r *http.Request) { writeError(w, notForDeploy(r.Method+" "+r.URL.Path)) })
+		mux.HandleFunc(others, func(w http.ResponseWriter, r *http.Request) { WriteError(w, notForDeploy(r.Method+" "+r.URL.Path)) })
 	}
 	return serve(ctx, l, &http.Server{Handler: mux}, o.Log)
 }

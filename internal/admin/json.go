@@ -60,8 +60,9 @@ func problemOf(err error) *Error {
 	return &out
 }
 
-// writeError responds with problem+json.
-func writeError(w http.ResponseWriter, err error) {
+// WriteError responds with problem+json (RFC 9457). An *Error gives its own status. The end of a context results in 503,
+// and any other error in 500.
+func WriteError(w http.ResponseWriter, err error) {
 	out := problemOf(err)
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(out.Status)

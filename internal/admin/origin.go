@@ -21,11 +21,11 @@ func rejectOtherSites(bind net.Addr, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case local && !isLocalName(r.Host):
-			writeError(w, &Error{Status: http.StatusMisdirectedRequest, Code: CodeRequest,
+			WriteError(w, &Error{Status: http.StatusMisdirectedRequest, Code: CodeRequest,
 				Detail: "this address accepts only requests for localhost and IP addresses, not for other host names",
 				Hint:   "use http://" + bind.String() + "/; a proxy in front of lbd must set the Host header to this address"})
 		case fromOtherOrigin(r):
-			writeError(w, &Error{Status: http.StatusForbidden, Code: CodeRequest, Detail: "requests from other web sites are not allowed"})
+			WriteError(w, &Error{Status: http.StatusForbidden, Code: CodeRequest, Detail: "requests from other web sites are not allowed"})
 		default:
 			next.ServeHTTP(w, r)
 		}

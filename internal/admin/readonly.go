@@ -42,11 +42,11 @@ func (a *endpointServer) pages() http.Handler {
 // notFoundReadOnly responds to unknown requests at a read-only address.
 func notFoundReadOnly(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
-		writeError(w, &Error{Status: http.StatusMethodNotAllowed, Code: CodeReadOnly,
+		WriteError(w, &Error{Status: http.StatusMethodNotAllowed, Code: CodeReadOnly,
 			Detail: "this address is read-only; use the unix socket for changes"})
 		return
 	}
-	writeError(w, &Error{Status: http.StatusNotFound, Code: CodeNotFound,
+	WriteError(w, &Error{Status: http.StatusNotFound, Code: CodeNotFound,
 		Detail: "there is no " + r.URL.Path,
 		Hint:   "this address has the dashboard at /, and /metrics, /healthz and /readyz; use the admin socket for the configuration"})
 }

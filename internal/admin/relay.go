@@ -127,7 +127,7 @@ func (a *endpointServer) execute(ctx context.Context, relayed relayedRequest) re
 	r, err := http.NewRequestWithContext(context.WithValue(ctx, peerKey{}, client{name: relayed.By}),
 		relayed.Method, relayed.URI, bytes.NewReader(relayed.Body))
 	if err != nil {
-		writeError(&w, badRequest("%v", err))
+		WriteError(&w, badRequest("%v", err))
 		return w
 	}
 	if relayed.Match != "" {
@@ -139,7 +139,7 @@ func (a *endpointServer) execute(ctx context.Context, relayed relayedRequest) re
 			return w
 		}
 	}
-	writeError(&w, &Error{
+	WriteError(&w, &Error{
 		Status: http.StatusNotFound, Code: CodeNotFound, Detail: "other nodes cannot request " + r.Method + " " + r.URL.Path,
 	})
 	return w

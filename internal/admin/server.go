@@ -121,7 +121,7 @@ func Handler(c Control, o Options) http.Handler {
 	a := newAPI(c, o, modifies)
 	mux := a.mux(func(endpoint) bool { return true })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		writeError(w, &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: "there is no " + r.Method + " " + r.URL.Path})
+		WriteError(w, &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: "there is no " + r.Method + " " + r.URL.Path})
 	})
 	return mux
 }
@@ -172,7 +172,7 @@ func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 			a.record(c, err)
 		}
 		if err != nil {
-			writeError(w, err)
+			WriteError(w, err)
 		}
 	}
 }
