@@ -17,9 +17,6 @@ import (
 // Patience is how long a file system may take to resolve a path before it counts as hanging.
 const Patience = 3 * time.Second
 
-// maxHanging bounds the threads that repeated calls of New leave waiting for a file system.
-const maxHanging = 8
-
 // ErrHangs means that a file system has not responded in time.
 var ErrHangs = errors.New("its file system does not respond")
 
@@ -27,43 +24,32 @@ var ofHost = []string{"/proc", "/sys", "/dev", "/etc/shadow", "/etc/ssl/private"
 
 // Set is an immutable set of secret files and directories.
 type Set struct {
+	// Hanging is a secret whose file system did not respond, or "". If there is one, the set may lack the targets of links.
+	Hanging string
+
 	secret map[string]bool
 	holds  map[string]string // maps each directory that contains a secret to one such secret
 }
 
 // New returns the set of these absolute paths, the targets of their links, and the host's own secrets. It stops
-// following links after twice the Patience, so that one hanging mount leaves time for the others.
+// following links at the first path that hangs.
 func New(paths []string) *Set {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*Patience)
-	defer cancel()
 	s := &Set{secret: map[string]bool{}, holds: map[string]string{}}
-	names, hanging := slices.Concat(ofHost, paths), 0
-	for i, name := range names {
-		target, err := Visit(ctx, name) // a secret need not exist yet
+	for _, name := range slices.Concat(ofHost, paths) {
 		s.add(name)
-		s.add(target)
-		if !errors.Is(err, ErrHangs) || ctx.Err() != nil {
+		if s.Hanging != "" {
 			continue
 		}
-		// Its neighbours probably hang too, so they go last.
-		slices.SortStableFunc(names[i+1:], func(a, b string) int { return sharedLength(a, name) - sharedLength(b, name) })
-		hanging++
-		if hanging == maxHanging {
-			cancel()
+		target, err := Visit(context.Background(), name) // a secret need not exist yet
+		s.add(target)
+		if errors.Is(err, ErrHangs) {
+			s.Hanging = name
 		}
 	}
 	if program, err := os.Executable(); err == nil { // a configuration may be compiled into it
 		s.add(program)
 	}
 	return s
-}
-
-// sharedLength returns the length of the longest common prefix.
-func sharedLength(a, b string) (n int) {
-	for n < min(len(a), len(b)) && a[n] == b[n] {
-		n++
-	}
-	return n
 }
 
 func (s *Set) add(name string) {

@@ -1,7 +1,6 @@
 package secretpath
 
 import (
-	"fmt"
 	"os"
 	"testing"
 )
@@ -20,24 +19,21 @@ func TestResolveFollowsALinkWhoseTargetIsMissing(t *testing.T) {
 	}
 }
 
-func TestAHangingMountIsLeftForLastAndThenGivenUp(t *testing.T) {
+func TestASetNamesTheSecretThatHangsAndVisitsNoMore(t *testing.T) {
 	dir := Resolve(t.TempDir())
 	plant := func(name string, v *visit) string {
 		visits.Store(dir+name, v)
 		t.Cleanup(func() { visits.Delete(dir + name) })
 		return dir + name
 	}
-	var names []string
-	for i := range 2 * maxHanging {
-		names = append(names, plant(fmt.Sprintf("/nfs/%d/key", i), &visit{}))
-	}
 	done := make(chan struct{})
 	close(done)
-	s := New(append(names,
-		plant("/nfs/0/last", &visit{done: done, target: "/unvisited/key"}),
-		plant("/current/users", &visit{done: done, target: "/release/users"})))
-	if s.ExposedBy("/release") == "" {
-		t.Error("the link on a healthy disk was not followed")
+	s := New([]string{plant("/nfs/a/key", &visit{}), plant("/nfs/b/key", &visit{done: done, target: "/unvisited/key"})})
+	if s.Hanging != dir+"/nfs/a/key" {
+		t.Errorf("Hanging is %q", s.Hanging)
+	}
+	if s.ExposedBy(dir+"/nfs/b") == "" {
+		t.Error("a secret is missing even by its own name")
 	}
 	if s.ExposedBy("/unvisited") != "" {
 		t.Error("every path on the hanging mount got a thread")

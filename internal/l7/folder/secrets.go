@@ -28,16 +28,21 @@ type round struct{ done, doneOrLate <-chan struct{} }
 type secrets struct {
 	find func() *secretpath.Set
 
-	mu            sync.Mutex // guards the fields below
-	first, latest *secretpath.Set
-	followedAt    time.Time
+	mu            sync.Mutex      // guards the fields below
+	first, latest *secretpath.Set // from rounds in which nothing hung
+	latestAt      time.Time
+	followedAt    time.Time // the start of the last round, whatever its result
+	hanging       string    // the secret at which the last round gave up, or ""
 	pause         time.Duration
 	running       *round // may be nil
 }
 
 // check fails if a directory holds a secret. The directory's links have led to target since movedAt.
 func (s *secrets) check(dir, target string, movedAt time.Time) error {
-	first, latest := s.follow(movedAt)
+	first, latest, err := s.follow(movedAt)
+	if err != nil {
+		return err
+	}
 	secret := cmp.Or(latest.ExposedBy(target), first.ExposedBy(target))
 	if dir != target {
 		secret = cmp.Or(secret, latest.ExposedBy(dir))
@@ -48,17 +53,21 @@ func (s *secrets) check(dir, target string, movedAt time.Time) error {
 	return nil
 }
 
-// follow returns where the secrets were at first, and at some time after the given one.
-func (s *secrets) follow(after time.Time) (first, latest *secretpath.Set) {
+// follow returns where the secrets were at first, and at some time after the given one. It fails if a mount that holds
+// one of them has hung ever since, because a folder could then contain a secret unnoticed.
+func (s *secrets) follow(after time.Time) (first, latest *secretpath.Set, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.latest == nil || s.followedAt.Before(after) {
+	for s.latest == nil && s.hanging == "" || s.followedAt.Before(after) {
 		s.await(s.join().done)
 	}
 	if time.Since(s.followedAt) > s.pause {
 		s.await(s.join().doneOrLate)
 	}
-	return s.first, s.latest
+	if s.latest == nil || s.latestAt.Before(after) {
+		return nil, nil, fmt.Errorf("cannot tell whether the folder would expose %s: %w; check that mount", s.hanging, secretpath.ErrHangs)
+	}
+	return s.first, s.latest, nil
 }
 
 // await releases s.mu until the channel is closed.
@@ -76,11 +85,14 @@ func (s *secrets) join() *round {
 	wait, endWait := context.WithTimeout(context.Background(), followWait)
 	began, done := time.Now(), make(chan struct{})
 	s.running = &round{done, wait.Done()}
-	go func() { // secretpath.New bounds its time
+	go func() { // secretpath.New gives up at a mount that hangs
 		found := s.find()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.first, s.latest, s.followedAt, s.running = cmp.Or(s.first, found), found, began, nil
+		s.followedAt, s.hanging, s.running = began, found.Hanging, nil
+		if found.Hanging == "" {
+			s.first, s.latest, s.latestAt = cmp.Or(s.first, found), found, began
+		}
 		s.pause = min(max(followEvery, followGap*time.Since(began)), maxFollowPause)
 		endWait()
 		close(done)

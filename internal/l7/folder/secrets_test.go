@@ -1,6 +1,7 @@
 package folder
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,7 +16,7 @@ func TestOnlyAFolderThatHasMovedWaitsForSlowSecrets(t *testing.T) {
 		s.follow(time.Time{}) // starts a round, which hangs
 		afterMove := new(secretpath.Set)
 		go func() {
-			if _, got := s.follow(time.Now()); got != afterMove {
+			if _, got, _ := s.follow(time.Now()); got != afterMove {
 				t.Error("a folder was checked against a round that began before it moved")
 			}
 		}()
@@ -23,5 +24,26 @@ func TestOnlyAFolderThatHasMovedWaitsForSlowSecrets(t *testing.T) {
 		s.follow(time.Time{})
 		results <- new(secretpath.Set)
 		results <- afterMove
+	})
+}
+
+func TestAFolderThatMovesWhileASecretHangsIsNotServed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hanging, start := "", time.Now()
+		s := &secrets{find: func() *secretpath.Set { return &secretpath.Set{Hanging: hanging} }}
+		expect := func(what string, movedAt time.Time, want error) {
+			t.Helper()
+			if err := s.check("/srv/current", "/srv/release", movedAt); !errors.Is(err, want) {
+				t.Errorf("%s: got %v, want %v", what, err, want)
+			}
+			time.Sleep(maxFollowPause)
+		}
+		expect("at first", start, nil)
+		hanging = "/nfs/users"
+		swap := time.Now()
+		expect("a folder that has moved", swap, secretpath.ErrHangs)
+		expect("a folder that has not", start, nil)
+		hanging = ""
+		expect("when the mount is back", swap, nil)
 	})
 }
