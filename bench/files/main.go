@@ -1,5 +1,6 @@
 // Command files measures the CPU time for the files of an ordinary site beside nginx, and how much downloads of a large
 // script delay other requests. Clients accept the codings of a browser and send a cookie, and the access log is on.
+// With -against, an older build takes the place of nginx.
 package main
 
 import (
@@ -38,6 +39,9 @@ type row struct {
 
 const manyFiles, proxied = "100 000 different files", "a proxied request, beside the older build"
 
+// noSlower is the target beside an older build.
+const noSlower = 1.02
+
 var rows = []row{
 	{"icon, 2 KiB", 0.8, costOf("/static/icon.png", "-m4")},
 	{"unchanged (304)", 0.8, costOf("/static/icon.png", "-m4", "-H", "if-modified-since: "+modified)},
@@ -50,7 +54,7 @@ var rows = []row{
 	{"bundle; only nginx uses the .gz", 0.8, costOf("/static/bundle.js", "-m1")},
 	{manyFiles, 1.2, costOfMany},
 	{"p99 of the icon beside 16 bundles", 1.5, latencyBesideDownloads},
-	{proxied, 1.02, costOf("/", "-m4")},
+	{proxied, noSlower, costOf("/", "-m4")},
 }
 
 func run() error {
@@ -59,13 +63,16 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	table := driver.NewTable("µs per response", "lbd", "nginx", "ratio", "target")
+	pair, peer := [2]*proxy{s.lbd, s.nginx}, "nginx"
+	if s.older != nil {
+		pair[1], peer = s.older, "older build"
+	}
+	table := driver.NewTable("µs per response", "lbd", peer, "ratio", "target")
 	for _, r := range rows {
-		pair := [2]*proxy{s.lbd, s.nginx}
-		if r.name == proxied {
-			pair[1] = s.older
+		if s.older != nil {
+			r.target = noSlower
 		}
-		if !only(r.name) || pair[1] == nil {
+		if !only(r.name) || r.name == proxied && s.older == nil {
 			continue
 		}
 		var results [2][]float64

@@ -51,9 +51,10 @@ func startSite() (s *site, err error) {
 		err = errors.Join(err, failed)
 		return &proxy{r, "https://" + addr}
 	}
-	s.lbd, s.nginx = start(rig.LBDAt(builds.LBD, lbdConfig), "{ folder: "+s.dir+", precompressed: true }"), start(peer, "")
+	precompressed := "{ folder: " + s.dir + ", precompressed: true }"
+	s.lbd, s.nginx = start(rig.LBDAt(builds.LBD, lbdConfig), precompressed), start(peer, "")
 	if builds.Against != "" {
-		s.older = start(rig.LBDAt(builds.Against, lbdConfig), s.dir)
+		s.older = start(rig.LBDAt(builds.Against, lbdConfig), precompressed)
 	}
 	return s, err
 }

@@ -7,7 +7,6 @@ package main
 
 import (
 	"errors"
-	"flag"
 	"sync"
 	"time"
 
@@ -16,7 +15,7 @@ import (
 )
 
 var (
-	binary = flag.String("lbd", "bin/lbd", "the lbd binary")
+	builds = driver.BuildFlags()
 	only   = driver.OnlyFlag()
 )
 
@@ -48,11 +47,11 @@ type subject struct {
 	backend string
 }
 
-func lbd(s scenario, keys string) subject {
+func lbd(binary string, s scenario, keys string) subject {
 	if s.isGRPC {
 		keys += " protocol: grpc,"
 	}
-	return subject{rig.LBDAt(*binary, `node: { name: incident, data_dir: {dir}/data, run_dir: {dir}/run }
+	return subject{rig.LBDAt(binary, `node: { name: incident, data_dir: {dir}/data, run_dir: {dir}/run }
 fastpath: { mode: off }
 admin: { http: "" }
 log: { access: off, level: error }
@@ -92,30 +91,38 @@ func run() error {
 		return err
 	}
 	table := driver.NewTable("p99 in ms; failed", "lbd", "lbd, round robin without ejection", "one ideal queue",
-		"nginx, tuned", "HAProxy, tuned")
+		"nginx, tuned", "HAProxy, tuned", "older build")
 	for i, s := range scenarios {
-		subjects := []subject{lbd(s, ""), lbd(s, "balance: round_robin, outlier: off,")}
+		subjects := []subject{lbd(builds.LBD, s, ""), lbd(builds.LBD, s, "balance: round_robin, outlier: off,")}
 		if i == 0 {
 			subjects = append(append(subjects, subject{}), tuned...)
 		}
+		judged := len(subjects)
+		if builds.Against != "" {
+			subjects = append(subjects, lbd(builds.Against, s, ""))
+		}
 		for _, f := range faults {
-			cells := [6]string{s.name + ", " + string(f)}
+			cells := [7]string{s.name + ", " + string(f)}
 			if !only(cells[0]) {
 				continue
 			}
 			results, errs := make([]result, len(subjects)), make([]error, len(subjects))
 			var all sync.WaitGroup
 			for k := range subjects {
+				column := k + 1
+				if k == judged {
+					column = len(cells) - 1
+				}
 				all.Go(func() {
 					results[k], errs[k] = measure(s, f, subjects[k])
-					cells[k+1] = results[k].String()
+					cells[column] = results[k].String()
 				})
 			}
 			all.Wait()
 			if errors.Join(errs...) != nil {
 				return errors.Join(errs...)
 			}
-			table.Row(holds(f, results), cells[:]...)
+			table.Row(holds(f, results[:judged]), cells[:]...)
 		}
 	}
 	return driver.Verdict(table)

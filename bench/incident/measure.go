@@ -78,7 +78,7 @@ func measure(s scenario, f fault, who subject) (result, error) {
 	r := s.send(addrs, &began)
 	for _, node := range nodes {
 		if who.proxy.Name == "lbd" {
-			page, err := rig.NewNode(*binary, node.Dir).Metrics()
+			page, err := rig.NewNode(builds.LBD, node.Dir).Metrics()
 			if err != nil {
 				return r, err
 			}
