@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -155,12 +156,12 @@ func (z *compressor) hasType(contentType string) bool {
 	media, _, _ := strings.Cut(contentType, ";")
 	media = strings.TrimSpace(media)
 	// An event stream holds its compressor for hours: 1 000 of them took 146 MiB.
-	if events := "text/event-stream"; strings.EqualFold(media, events) {
+	if events := "text/event-stream"; httpfield.EqualFold(media, events) {
 		return slices.Contains(z.types, events)
 	}
 	for _, t := range z.types {
-		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && strings.EqualFold(media[:len(all)], all) ||
-			strings.EqualFold(media, t) {
+		if all, ok := strings.CutSuffix(t, "*"); ok && len(media) > len(all) && httpfield.EqualFold(media[:len(all)], all) ||
+			httpfield.EqualFold(media, t) {
 			return true
 		}
 	}
