@@ -35,13 +35,15 @@ func Select(p Policy, backends []Backend) Selection {
 	hasChecked := p.HasCheck && slices.ContainsFunc(backends, func(b Backend) bool {
 		return b.Health == terms.Up && b.Recheck != BeforeUse && b.Verdict() == Usable || b.Verdict() == Busy
 	})
+	// A server that listens before it is ready looks busy too. It must not share the traffic of one that is really busy.
+	isOverloaded := slices.ContainsFunc(backends, func(b Backend) bool { return b.Verdict() == Busy && b.Recheck != BeforeUse })
 	for i, b := range backends {
 		v := b.Verdict()
 		yields := hasChecked && !p.AwaitsCheck && b.Health == terms.Unknown
 		if !v.IsExcluded() && (yields || p.awaits(b)) && !p.OneAtATime {
 			v = Unchecked
 		}
-		if p.HasCheck && b.Recheck == BeforeUse && (v == Usable || v == Ejected) {
+		if p.HasCheck && b.Recheck == BeforeUse && (v == Usable || v == Ejected || v == Busy && isOverloaded) {
 			v, entering = Unchecked, append(entering, i)
 		}
 		s.Verdicts[i] = v

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 func TestBusyAndUncheckedBackendsServeOnlyIfNoneIsUp(t *testing.T) {
@@ -69,6 +71,18 @@ func TestBusyAndUncheckedBackendsServeOnlyIfNoneIsUp(t *testing.T) {
 		}
 		if s := Select(test.policy, backends); !slices.Equal(s.Selected, test.want) || s.Availability() != test.rank {
 			t.Errorf("%+v: selected %v with the rank %d", test, s.Selected, s.Availability())
+		}
+	}
+}
+
+func TestASilentNewBackendYieldsToABusyOneThatHasPassed(t *testing.T) {
+	old, fresh := Backend{Weight: 1, Health: terms.Busy}, Backend{Weight: 1, Health: terms.Busy, Recheck: BeforeUse}
+	for _, p := range []Policy{{HasCheck: true}, {HasCheck: true, Panic: 0.5}} {
+		if got := Select(p, []Backend{fresh, old}).Selected; !slices.Equal(got, []int{1}) {
+			t.Errorf("%+v: selected %v, want only the old backend", p, got)
+		}
+		if got := Select(p, []Backend{fresh, fresh}).Selected; len(got) != 2 {
+			t.Errorf("%+v: a node that starts in an overload selected %v, want both", p, got)
 		}
 	}
 }
