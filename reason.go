@@ -45,7 +45,7 @@ const (
 	MemoryLimit     Reason = "memory_limit"     // 503: limits.memory is reached; 408: kernel TCP memory is short and the client is not reading
 	NoDescriptors   Reason = "no_descriptors"   // 503: no file descriptor is left for a connection to a backend
 	FilterPanic     Reason = "filter_panic"     // 500: a filter panicked
-	FilterError     Reason = "filter_error"     // 500: a filter returned an error
+	FilterError     Reason = "filter_error"     // 500: a filter returned an error; 504: its Blocking phase timed out
 	FilterAnswer    Reason = "filter_answer"    // a filter generated the response
 	StreamBudget    Reason = "stream_budget"    // HTTP/2: too many resets, control frames or empty frames
 	NotCached       Reason = "not_cached"       // 504: the client wants a stored response only, and none is usable

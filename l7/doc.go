@@ -27,11 +27,19 @@
 //
 // # Rules
 //
-//   - Phases run on an event loop and must not block, unless the filter sets Blocking.
+// A filter gets copies that belong to one request: the [Session], heads, trailers, errors and bodies. It may keep, edit
+// and replace them. It may also give the same [Response], [Header] or [Error] to every client, because the proxy never
+// writes to a value that a filter supplies. These rules remain:
+//
+//   - Phases run on an event loop and must not block, unless the filter sets Blocking. Connect, Inline and RetryStatus
+//     must not block even then.
 //   - One Filter serves many requests at once, on several threads. Guard its variables with a mutex, and keep
 //     per-request state in a [Local].
-//   - Strings stay valid, but a [Session], its Header slices and body chunks are reused. Copy them before passing them
-//     to a goroutine.
+//   - A panic in a goroutine that you start ends the worker. Such a goroutine also races with the request's later phases
+//     if it uses the Session, so pass it the values that it needs.
+//   - Copy a chunk of a body if you need it after the call, because the same request's next chunk overwrites it.
+//   - Do not change bytes that you have returned, or have set as a Body. The proxy may still be sending them.
+//   - Do not change a [Route], [Pool], [Backend] or certificate chain that you got from the proxy. Requests share them.
 //   - Filters run in an unprivileged worker process. It can open files and start programs only if daemon.Program
 //     declares them in Read, Write or Exec.
 //   - If a filter passes the user's name in a header, list that header in Identity, so that no client can forge it.

@@ -1,6 +1,7 @@
 package l7
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -23,6 +24,8 @@ func (s Source) String() string {
 
 // Error says why a client did not get a complete response from a backend. A filter can return an Error from a phase to
 // choose the status and reason. Any other error from a filter becomes a 500.
+//
+// Each phase gets its own copy of an Error, so compare it with errors.Is rather than with ==.
 type Error struct {
 	// Status is the response status; 0 means 500. If the response has already begun, Status is ignored and the response
 	// is aborted.
@@ -39,6 +42,8 @@ type Error struct {
 
 	// Failure says how an attempt failed. The proxy sets this field.
 	Failure Failure
+
+	original *Error // the error from which the proxy has copied this one, or nil
 }
 
 // Failure says how an attempt failed, which decides whether a retry is safe.
@@ -63,3 +68,15 @@ func (e *Error) Error() string {
 }
 
 func (e *Error) Unwrap() error { return e.Err }
+
+// Is reports whether e is the proxy's copy of target.
+func (e *Error) Is(target error) bool { return e.original != nil && target == error(e.original) }
+
+func (e *Error) clone() *Error {
+	if e == nil {
+		return nil
+	}
+	own := *e
+	own.Header, own.original = e.Header.Clone(), cmp.Or(e.original, e)
+	return &own
+}

@@ -11,8 +11,7 @@ import (
 // It returns nil if the connection does not use TLS. A filter placed after `cache` also sees requests that the cache
 // itself makes. TLS returns nil for these too.
 //
-// Each call allocates, so prefer the fields of Request where they suffice. The result stays valid after the request; do
-// not change its certificates.
+// The result stays valid after the request; do not change its certificates.
 //
 // Over TCP, TLSUnique and ExportKeyingMaterial work only if workers.record_layer is false. Otherwise TLSUnique is
 // empty, and ExportKeyingMaterial returns an error.

@@ -22,12 +22,15 @@ type Filter struct {
 
 	// Blocking allows the filter's phases to block. Each phase then runs on a goroutine while the request waits.
 	//
-	// A worker limits how many such phases run at once. Up to 256, it admits any client. From there up to 512, it
-	// admits only clients that have few phases in progress. A request that is not admitted gets a 503.
+	// If a phase has not returned 1 s after timeout.request, or at timeout.total, the request ends with a 504, and the
+	// phase's edits are discarded. The filters before this one see that response in a new Session, whose Locals are zero.
+	// The Log phases wait for the goroutine, and get the original Session. A Log phase itself has no timeout.
 	Blocking bool
 
-	// MaxBlocking limits how many of this filter's phases can block at once. It replaces the limit of 256 that Blocking
-	// filters otherwise share. Each route that uses the filter is counted separately.
+	// MaxBlocking limits how many of this filter's phases can block at once in a worker; 0 means 256. Up to the limit,
+	// any client is admitted. From there up to twice the limit, only clients with few phases in progress are. A request
+	// that is not admitted gets a 503. Each route that uses the filter is counted separately. A phase counts until it
+	// returns, even after a timeout or a reload.
 	//
 	// Raise the limit if the filter makes requests wait, for example until a backend has started. Each waiting request
 	// costs a goroutine. Wait in the Request phase, which runs only once, rather than in Pick.
@@ -119,8 +122,8 @@ type Filter struct {
 	Request func(*Session) (*Response, error)
 
 	// RequestBody receives the body in chunks. For each chunk, it returns the bytes that the backend gets instead. The
-	// bool marks the last chunk, which may be empty. The argument is valid only during the call; the result must stay
-	// unchanged until the next call.
+	// bool marks the last chunk, which may be empty. The phase may edit the chunk and append to it, but the request's
+	// next chunk overwrites it. The result must stay unchanged until the next call.
 	RequestBody func(*Session, []byte, bool) ([]byte, error)
 
 	// Pick selects the backend of an attempt: one of Session.Backends, or any other address, such as
@@ -156,7 +159,7 @@ type Filter struct {
 	// retry.budget is used up, or when the request body is too long to resend. The proxy can resend 64 KiB, or ReadBody
 	// bytes if that is more.
 	//
-	// RetryStatus runs on the loop, even in a Blocking filter, and must not keep the response.
+	// RetryStatus runs on the loop, even in a Blocking filter.
 	RetryStatus func(*Session, *Response) bool
 
 	// Response runs once, when the response head has been received or generated, and can edit the head. Response also

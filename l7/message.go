@@ -43,7 +43,7 @@ func (h Header) Values(name string) iter.Seq[string] {
 	}
 }
 
-// Clone returns a copy that shares no memory with h. The copy stays valid after the request.
+// Clone returns a copy that shares no memory with h.
 func (h Header) Clone() Header {
 	out := make(Header, len(h))
 	for i, f := range h {
@@ -105,8 +105,7 @@ func (v Version) String() string {
 	return "HTTP/?"
 }
 
-// Request is the head of a request. The proxy reuses the Request and its Header after the Log phases, so use
-// Header.Clone for a goroutine that runs longer. Individual strings stay valid.
+// Request is the head of a request.
 type Request struct {
 	Method  string
 	Scheme  string // "https" if the connection uses TLS, else "http"
@@ -165,10 +164,9 @@ func (r *Request) Query() string {
 	return query
 }
 
-// Response is the head of a response. A filter that responds itself also sets the body. Like a Request, a backend's
-// response is reused after the Log phases.
+// Response is the head of a response. A filter that responds itself also sets the body.
 type Response struct {
-	Status  int     // in a response that a filter returns, 0 means 200
+	Status  int     // a filter can set 200 to 599; 0 means 200
 	Version Version // set only in a backend's response
 	Header  Header  // end-to-end fields, as in Request
 	// Length is the length of a backend's body in bytes, or -1 if it is not known in advance.

@@ -17,9 +17,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
-// Session is the state of one request, as the request's filters see it. Only the running phase may use a Session. The
-// Session, its Request, its Response and their Header slices are reused after the Log phases. The strings in these
-// structures stay valid, as in any Go program.
+// Session is the state of one request, as the request's filters see it. Each request has its own Session, heads
+// and bodies, so a value that you keep never shows another request. The proxy updates the Session before each phase, and
+// applies the phase's edits when it returns. Use a Session only in a phase, or after the Log phases.
 type Session struct {
 	Request  *Request  // from the client
 	Response *Response // nil until the response's head was received or generated
@@ -57,7 +57,7 @@ type sessionProxy interface {
 }
 
 // Context returns the context for a phase of a Blocking filter. The context ends when the client closes the connection,
-// or after timeout.request. In a filter that is not Blocking, the context never ends.
+// after timeout.request, or at timeout.total. In a filter that is not Blocking, the context never ends.
 func (s *Session) Context() context.Context {
 	if s.proxy == nil {
 		return context.Background()
@@ -181,8 +181,8 @@ func (s *Session) LogField(name, text string) {
 }
 
 // Body returns the beginning of the request body as the client sent it, up to the filter's ReadBody bytes, and whether
-// that is the whole body. Call it in the Request phase. The bytes are valid until the phase returns, and must not be
-// changed, because the backend still gets them.
+// that is the whole body. Call it in the Request phase. The bytes are a copy, which the filter may keep. Changing
+// them does not change what the backend gets; see Request.Body.
 //
 // The backend also gets the rest of an incomplete body, which the filter has not seen. So a filter that protects a
 // backend must either set MaxBody, or return an error if complete is false.
@@ -214,7 +214,12 @@ func (s *Session) KeepPrivate() {
 
 type localEntry struct {
 	key   any // the *Local
-	value interface{ Reset() }
+	value anyLocalValue
+}
+
+type anyLocalValue interface {
+	Reset()
+	Clone() anyLocalValue
 }
 
 // Local stores one value per request for a filter. The zero value is ready for use. Declare a Local where the filter is
@@ -225,8 +230,9 @@ type localValue[T any] struct{ v T }
 
 func (l *localValue[T]) Reset() { var zero T; l.v = zero }
 
-// Of returns a pointer to the value for s's request. The value is zero at first. The pointer is valid until the Log
-// phases have ended.
+func (l *localValue[T]) Clone() anyLocalValue { return new(*l) }
+
+// Of returns a pointer to the value for s's request. The value is zero at first. No other request ever uses it.
 func (l *Local[T]) Of(s *Session) *T {
 	for i := range s.locals {
 		if s.locals[i].key == any(l) {
@@ -261,6 +267,12 @@ func init() {
 		}
 		s.trusted = trusted
 	}
+	private.CopyLocals = func(to, from *Session) {
+		for _, l := range from.locals {
+			to.locals = append(to.locals, localEntry{l.key, l.value.Clone()})
+		}
+	}
+	private.CopyError = (*Error).clone
 	private.StockSession = func(s *Session) *any { return &s.stock }
 	private.FilterExtras = func(f *Filter) *any { return &f.extras }
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 	"github.com/cirque-lb/lb/internal/l7/peers"
 	"github.com/cirque-lb/lb/l7"
@@ -21,6 +22,8 @@ type Cache struct {
 	Threads []*thread
 	Memory  sharedMemory
 	index   atomic.Pointer[index]
+
+	purgesForNodes fairshare.Counter // counts the running purges that other nodes have asked for
 }
 
 // New adds a cache to an engine that is not running yet. shared comes from OpenMemory and disks from OpenDisks. If

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
@@ -178,7 +179,7 @@ var errNames = errors.New("the invalidation from another node is not a list of n
 
 // invalidateForNode executes the invalidations of another node.
 func (ca *Cache) invalidateForNode(x *engine.Exchange, text string) {
-	reply := func(_ *l7.Response, err error) {
+	reply := func(err error) {
 		if err != nil {
 			x.Fail(&l7.Error{Status: 500, Reason: lb.InternalError, Err: err})
 			return
@@ -187,12 +188,12 @@ func (ca *Cache) invalidateForNode(x *engine.Exchange, text string) {
 	}
 	store, err := ca.Memory.Existing()
 	if store == nil || err != nil {
-		reply(nil, err)
+		reply(err)
 		return
 	}
 	if text == allNames {
-		x.Offload(func() (*l7.Response, error) {
-			return nil, ca.Memory.purge(x.Session.Context(), cachestore.Purge{Scope: cachestore.ScopeAll}, false)
+		x.Offload(&ca.purgesForNodes, engine.MaxBlocking, func(ctx context.Context) error {
+			return ca.Memory.purge(ctx, cachestore.Purge{Scope: cachestore.ScopeAll}, false)
 		}, reply)
 		return
 	}
@@ -204,5 +205,5 @@ func (ca *Cache) invalidateForNode(x *engine.Exchange, text string) {
 	for name := range slices.Chunk(raw, 8) {
 		store.Invalidate(cachestore.Name(binary.BigEndian.Uint64(name)))
 	}
-	reply(nil, nil)
+	reply(nil)
 }

@@ -100,12 +100,12 @@ func (r *Reader) Reset() {
 		b.sent.hash.Reset()
 	}
 	serial, scheduled, key, text, fields, header := r.serial, r.scheduled, r.key[:0], r.text[:0], r.fields[:0], r.response.Header[:0]
-	copied, separator, pieces, hash := b.copied[:0], b.text[:0], b.held.pieces[:0], b.sent.hash
+	separator, pieces, hash := b.text[:0], b.held.pieces[:0], b.sent.hash
 	query := r.queryText[:0]
 	*r = Reader{}
 	r.queryText = query
 	r.serial, r.scheduled, r.key, r.text, r.fields, r.response.Header = serial+1, scheduled, key, text, fields, header
-	b.copied, b.text, b.held.pieces, b.sent.hash = copied, separator, pieces, hash
+	b.text, b.held.pieces, b.sent.hash = separator, pieces, hash
 }
 
 // Request is the cache filter's Request phase. It returns true if the cache handles the request, and false if the

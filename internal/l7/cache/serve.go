@@ -29,7 +29,6 @@ type cacheBody struct {
 	next     int    // index of the next range of a multipart response
 	boundary string // empty unless the response is multipart
 	text     []byte // the multipart header that precedes a part
-	copied   []byte // a copy for filters, which may change bytes in place
 	waits    bool   // waiting for a fetch to make progress
 
 	// See hold.go.
@@ -316,10 +315,6 @@ func (r *Reader) sendPart(part cachestore.Slice, whole bool) {
 	b.offset += int64(len(p))
 	b.held.sent(b.offset)
 	last := b.offset == b.end && b.boundary == ""
-	if x.FiltersResponseBody() {
-		b.copied = append(b.copied[:0], p...)
-		p = b.copied
-	}
 	if last {
 		r.releaseAll()
 	}

@@ -75,10 +75,10 @@ type Engine struct {
 	Refusals       Refusals
 	Handshakes     *tlsconn.Gates
 	Certificates   certs.Store
-	Blocking       fairshare.Counter // counts the filter phases that are running off the event loops
-	Delayed        fairshare.Counter // counts the requests that are waiting because of Session.Delay
-	Handlers       fairshare.Counter // counts the calls of handlers that have not returned
-	HasRunHandlers atomic.Bool
+	blocking       *sync.Map            // maps a blockingKey to a weak pointer to its counter
+	Delayed        fairshare.Counter    // counts the requests that are waiting because of Session.Delay
+	Handlers       fairshare.Counter    // counts the calls of handlers that have not returned
+	MakesGarbage   atomic.Bool          // a program's handler or filter has run
 	Access         *telemetry.AccessLog // nil if the access log is off
 	unlisted       unlistedTable
 	breakdowns     telemetry.Breakdowns
@@ -120,6 +120,7 @@ func New(o Options) (*Engine, error) {
 	p := &Engine{
 		options: o, Log: o.Log, Spool: spool.NewFile(o.Spool),
 		endpoints: map[endpointKey]*Endpoint{}, Loads: map[terms.BackendID]*load{}, pools: map[string]*poolState{},
+		blocking:    new(sync.Map),
 		filterTimes: map[string]*telemetry.PhaseTimes{},
 		slowStarts:  slowStarts{}, Handshakes: tlsconn.NewGates(o.Threads), attempts: make(attemptBatches, o.Threads),
 	}
@@ -397,4 +398,11 @@ func (en *Engine) NewPacer() *loop.Pacer {
 		loops = append(loops, t.Loop)
 	}
 	return loop.NewPacer(loops)
+}
+
+// noteGarbage sets MakesGarbage. It reads first, so that the threads do not contend for the cache line.
+func (en *Engine) noteGarbage() {
+	if !en.MakesGarbage.Load() {
+		en.MakesGarbage.Store(true)
+	}
 }

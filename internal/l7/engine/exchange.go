@@ -246,9 +246,11 @@ type Exchange struct {
 	challenged       bool           // the response is a 401 that only asks for credentials
 	atSharedLimit    bool           // the last limit that delayed or rejected the request is shared with other clients
 
-	suspension suspension    // active while a phase runs off the loop
-	delay      time.Duration // the delay requested by Session.Delay, until BeginDelay starts it
-	wasDelayed bool          // the request has waited for such a delay or in a queue, or is the fetch for a request that has
+	boundary   *boundary       // nil until a phase of a program's filter runs
+	overdue    *overdueRequest // nil unless a Blocking phase has timed out
+	suspension suspension      // active while a phase runs off the loop
+	delay      time.Duration   // the delay requested by Session.Delay, until BeginDelay starts it
+	wasDelayed bool            // the request has waited for such a delay or in a queue, or is the fetch for a request that has
 
 	// For the log line.
 	client    netip.Addr // the client address before any filter ran
@@ -360,7 +362,7 @@ func (x *Exchange) useChain(c *Chain) {
 // Rejected requests are counted and logged like any other.
 func (x *Exchange) Reject(req *l7.Request, e *l7.Error) {
 	x.rejectedByServer = true
-	if x.Request() == nil {
+	if x.Session.Request == nil {
 		x.receiveRejected(req)
 		x.failUnrouted(e)
 		return
@@ -539,7 +541,7 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 	if !end {
 		x.RestartTimer()
 	}
-	x.filterResponseBody(p, end)
+	x.responseBodyPhases(0, p, end)
 }
 
 // UpstreamTrailers receives the trailers, which end the body. h and its strings must stay valid until the exchange is
@@ -598,7 +600,7 @@ func (x *Exchange) upstreamWritable() {
 
 // Finish ends the exchange. e is non-nil if the client did not get a complete response from a backend or a filter.
 // Finish aborts any attempt that is still running and starts the Log phases. If the exchange is suspended, all this is
-// deferred until the suspension ends, because a goroutine or a subrequest still points to the exchange.
+// deferred until the suspension ends, because a blockedPhase or a subrequest still points to the exchange.
 func (x *Exchange) Finish(e *l7.Error) {
 	if x.suspension.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
 		return
@@ -633,5 +635,5 @@ func (x *Exchange) Release() {
 
 // ForceClose ends an exchange whose client connection is closed by force.
 func (x *Exchange) ForceClose() {
-	x.Finish(&l7.Error{Status: 503, Reason: x.Thread.CloseReason(x.Request().Client.Addr())})
+	x.Finish(&l7.Error{Status: 503, Reason: x.Thread.CloseReason(x.Session.Request.Client.Addr())})
 }

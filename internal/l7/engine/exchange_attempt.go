@@ -113,7 +113,7 @@ func (x *Exchange) attempt() {
 	x.setBackend(nil)
 	x.pickedByBalancer, x.pickedByFilter, x.load = false, false, attemptLoad{}
 	x.UpdatePool()
-	if v, p := x.lastKnown(x.Pool()); p.Config.Fallback != "" && !x.hasEjectedSession() {
+	if v, p := x.knownPools().lastKnown(x.Pool()); p.Config.Fallback != "" && !x.hasEjectedSession() {
 		if to := v.FallBack(x.Thread, p, &x.history.tried); to != p {
 			x.fallBackTo(to)
 		}
@@ -122,7 +122,7 @@ func (x *Exchange) attempt() {
 }
 
 func (x *Exchange) needsFallback() bool {
-	v, p := x.lastKnown(x.Pool())
+	v, p := x.knownPools().lastKnown(x.Pool())
 	return v.serving(p) != p
 }
 
@@ -400,33 +400,24 @@ func (x *Exchange) sendUpstream(p []byte) {
 // filterRequestBody runs the RequestBody phases on a piece of the body and passes the result to forwardRequestBody. The
 // arguments `end` and `trailers` are passed on unchanged.
 func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
-	var e *l7.Error
 	switch {
 	case x.HasUnsentBody(): // the response is already generated, so discard the piece without filtering or mirroring it
-		return
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
-		e = errorBodyTooLarge()
+		x.abortAttempt()
+		x.Fail(errorBodyTooLarge())
 	case x.body.isCollecting():
 		x.holdBody(p, end, trailers)
-		return
-	case x.chain.blockingIn && x.filtersRequestBody():
-		x.offloadRequestBody(p, end, trailers)
-		return
-	case len(x.chain.requestBody) > 0:
-		p, e = x.requestBodyPhases(p, end)
+	default:
+		x.requestBodyPhases(0, p, end, trailers)
 	}
-	x.forwardRequestBody(p, end, trailers, e)
 }
 
 // forwardRequestBody sends a filtered piece of the body to the backend. It buffers the piece while there is no
-// connection, or while a retry may need the piece. e is the error that a filter returned, if any.
-func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e *l7.Error) {
-	if e == nil && x.requestHeadSent && !x.length.admits(int64(len(p)), end) {
-		e = errorOfFilter(errWrongLength)
-	}
-	if e != nil {
+// connection, or while a retry may need the piece.
+func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header) {
+	if x.requestHeadSent && !x.length.admits(int64(len(p)), end) {
 		x.abortAttempt()
-		x.Fail(e)
+		x.Fail(errorOfFilter(errWrongLength))
 		return
 	}
 	x.RequestComplete, x.trailers = end, trailers

@@ -6,7 +6,6 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/grpc"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/l7"
@@ -18,10 +17,6 @@ import (
 // heldBody holds body bytes exactly as the client sent them. They stay unfiltered until all Request phases have run,
 // because any of those phases may call SkipBody. A nil *heldBody means that no filter has waited for the body.
 type heldBody struct {
-	// owner is the client to which this memory is charged. The session has the same information, but a filter may be
-	// using the session on another goroutine when memory usage is added up. Hence this copy.
-	owner fairshare.Client
-
 	data     []byte // borrowed from the loop's buffer pool
 	trailers l7.Header
 	end      bool
@@ -97,7 +92,7 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		return false
 	}
 	if x.body == nil {
-		x.body = &heldBody{owner: x.usageClient()}
+		x.body = new(heldBody)
 		x.askForBody()
 	}
 	x.step, x.turnaround = k, x.currentFilter
@@ -161,8 +156,13 @@ func (x *Exchange) replayLimit() int { return max(ReplayLimit, x.body.Released()
 
 // Body implements Session.Body.
 func (x *filterView) Body() ([]byte, bool) {
+	return (*Exchange)(x).heldPrefix(&x.chain.Filters[x.currentFilter])
+}
+
+// heldPrefix returns the part of the body that f has asked for, and whether that is the whole body.
+func (x *Exchange) heldPrefix(f *Filter) ([]byte, bool) {
 	if !x.body.isCollecting() {
-		return nil, x.BytesIn == 0 && x.RequestComplete // in this order, because the loop may be dropping a buffered body
+		return nil, x.BytesIn == 0 && x.RequestComplete
 	}
-	return x.body.prefix(x.chain.Filters[x.currentFilter].ReadBody)
+	return x.body.prefix(f.ReadBody)
 }

@@ -257,7 +257,7 @@ func (x *Exchange) sendBacklog() {
 		x.abort(failure)
 	case isEmpty && failure == nil && b.ended:
 		x.dropBacklog()
-		x.forwardResponseBody(nil, true, nil)
+		x.forwardResponseBody(nil, true)
 	case x.Upstream == nil:
 	case b.spool.IsFull():
 		if why := b.spool.Refusal(); why != nil && !b.reported {

@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"strings"
-
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -32,28 +30,27 @@ func (x *Exchange) pickEarly(k int) {
 		x.afterRequestPhase(x.currentFilter, nil, &l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
 	}
-	var b *l7.Backend
-	pick := func() (_ *l7.Response, err error) { b, err = x.callPick(f); return nil, err }
-	then := func(_ *l7.Response, err error) {
-		x.Session.Attempt = 0
-		x.early.ran++
-		if err != nil {
-			x.afterRequestPhase(x.currentFilter, nil, x.filterError(i, err))
-			return
-		}
-		if b != nil {
-			own := *b
-			own.Address, own.Socket, own.ServerName = strings.Clone(b.Address), strings.Clone(b.Socket), strings.Clone(b.ServerName)
-			x.early.backend = &own
-		}
-		x.requestPhases(k)
-	}
 	x.Session.Attempt = 1
+	c := phaseCall{phase: phasePick, index: i}
 	if f.Blocking {
-		x.offloadFilter(f, pick, then)
-	} else {
-		then(pick())
+		x.callBlocking(f, c, func(c *phaseCall) { x.afterEarlyPick(k, c) })
+		return
 	}
+	x.call(&c)
+	x.afterEarlyPick(k, &c)
+}
+
+func (x *Exchange) afterEarlyPick(k int, c *phaseCall) {
+	x.Session.Attempt = 0
+	x.early.ran++
+	if c.err != nil {
+		x.afterRequestPhase(x.currentFilter, nil, x.filterError(c.index, c.err))
+		return
+	}
+	if c.backend != nil {
+		x.early.backend = new(*c.backend)
+	}
+	x.requestPhases(k)
 }
 
 // pick selects the backend of an attempt. It runs no Pick phase twice for the first one.

@@ -83,7 +83,7 @@ func (x *Exchange) tryFolder() bool {
 	}
 	x.awaitFolder(d)
 	if len(x.chain.upstream) == 0 {
-		x.startDownload(d)
+		d.Start(x.Session.Request)
 		return true
 	}
 	x.BuildUpstreamRequest()
@@ -102,15 +102,6 @@ func (x *Exchange) awaitFolder(d Download) {
 		x.pauseBothSides()
 	}
 	x.setTimer(waitFolder, x.Timeout.Request)
-}
-
-// startDownload gives d the client's request. d keeps it, so d gets a copy if a Blocking phase may run before its end.
-func (x *Exchange) startDownload(d Download) {
-	req := x.Request()
-	if x.chain.blockingIn {
-		req = copyRequest(req)
-	}
-	d.Start(req)
 }
 
 func (x *Exchange) leaveFolder() {
@@ -135,9 +126,6 @@ func (x *Exchange) HasMissedFolder() bool { return x.folder.missed }
 func (x *Exchange) ShareOwner() fairshare.Client {
 	if x.kind == KindFetch {
 		return fairshare.Client{Network: fairshare.Network(x.causedBy)}
-	}
-	if c := x.suspension.before; c != nil {
-		return c.owner
 	}
 	return stock.Of(&x.Session).ShareOwner()
 }
@@ -194,7 +182,7 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 	if x.requestPaused && !x.suspension.active {
 		x.resumeRequestBody() // many clients read only after they have sent everything
 	}
-	x.startDownload(d)
+	d.Start(x.Session.Request)
 	return true
 }
 
@@ -204,7 +192,7 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 // It does not try to recognise the routes that are meant to keep a client out, because any route can be. Only a route
 // that sends the same file ends the search in the client's favour, so a neutral route cannot hide a guard behind it.
 func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
-	req, serving := x.Request(), x.Route.rule
+	req, serving := x.Session.Request, x.Route.rule
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
 	switch {
 	case x.kind != KindClient:

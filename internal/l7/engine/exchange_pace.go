@@ -68,7 +68,7 @@ func (x *Exchange) abandon() {
 	switch {
 	case x.wait == waitPace:
 		x.suspension.active = false
-	case x.Pacer != nil && x.response() == nil:
+	case x.Pacer != nil && x.Session.Response == nil:
 		x.Pacer.charge(x.Thread.Loop.Now())
 	}
 }

@@ -8,16 +8,15 @@ import (
 	"reflect"
 	"runtime/debug"
 	"slices"
-	"time"
 
 	"github.com/cirque-lb/lb"
-	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
 )
 
 // Each function in this file runs one phase for all filters. Two indices recur. i is a filter's index in chain.Filters.
 // k is an index into the shorter list of filters that implement the phase, and says where to start. It is 0 at first.
 // After a Blocking filter has run on a goroutine, the function is called again with the next filter's k.
+// The closures that do so capture a copy, next, because capturing k would allocate it even if no filter blocks.
 
 // requestPhases runs the Request phases, from the route's first filter to the last, and then calls dispatch.
 func (x *Exchange) requestPhases(k int) {
@@ -50,11 +49,21 @@ func (x *Exchange) requestPhases(k int) {
 		if f.Request == nil {
 			continue
 		}
-		if f.Blocking && !x.callInline(f) {
-			x.offloadRequest(i, k)
+		c := phaseCall{phase: phaseRequest, index: i}
+		if f.Blocking && !x.callInline(i) {
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if f.SelectsPool && x.followsNewPool(c.err) {
+					c.err = nil
+				}
+				if x.afterRequestPhase(i, c.answer, c.err) {
+					x.requestPhases(next)
+				}
+			})
 			return
 		}
-		if res, err := x.callRequest(f); !x.afterRequestPhase(i, res, err) {
+		x.call(&c)
+		if !x.afterRequestPhase(i, c.answer, c.err) {
 			return
 		}
 	}
@@ -77,9 +86,6 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	case res != nil:
 		x.turnaround = i
 		x.Respond(res)
-	case x.Session.Response != nil || x.Session.Backend != nil:
-		x.Session.Response, x.Session.Backend = nil, nil
-		return x.afterRequestPhase(i, nil, errSetsResult)
 	case x.delay > 0 && x.chain.Filters[i].Subrequest == nil:
 		x.step, x.turnaround = slices.Index(x.chain.request, i), i
 		x.BeginDelay()
@@ -89,19 +95,24 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	return false
 }
 
-var errSetsResult = errors.New("it has set Session.Response or Session.Backend; return the response, or select the backend in Pick")
-
 // pickPhases runs the Pick phases until a filter selects a backend. If no filter does, the pool's balancer selects the
 // backend.
 func (x *Exchange) pickPhases(k int) {
 	for ; k < len(x.chain.pick); k++ {
 		i := x.chain.pick[k]
 		f := &x.chain.Filters[i]
+		c := phaseCall{phase: phasePick, index: i}
 		if f.Blocking {
-			x.offloadPick(i, k)
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if x.afterPickPhase(i, c.backend, c.err) {
+					x.pickPhases(next)
+				}
+			})
 			return
 		}
-		if b, err := x.callPick(f); !x.afterPickPhase(i, b, err) {
+		x.call(&c)
+		if !x.afterPickPhase(i, c.backend, c.err) {
 			return
 		}
 	}
@@ -153,7 +164,7 @@ func (x *Exchange) followPick(b *l7.Backend) {
 
 // presentMember returns the current version of a backend that a filter has selected, or nil if it has left its pool.
 func (x *Exchange) presentMember(b *l7.Backend) *Backend {
-	if _, p := x.backendsNamed(b.PoolName); p != nil {
+	if _, p := x.knownPools().backendsNamed(b.PoolName); p != nil {
 		return p.memberAt(b.Address)
 	}
 	return nil
@@ -177,11 +188,18 @@ func (x *Exchange) upstreamPhases(k int) {
 	for ; k < len(x.chain.upstream); k++ {
 		i := x.chain.upstream[k]
 		f := &x.chain.Filters[i]
+		c := phaseCall{phase: phaseUpstream, index: i, request: &x.UpstreamRequest}
 		if f.Blocking {
-			x.offloadUpstream(i, k)
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if x.afterUpstreamPhase(i, c.err) {
+					x.upstreamPhases(next)
+				}
+			})
 			return
 		}
-		if !x.afterUpstreamPhase(i, x.callUpstream(f)) {
+		x.call(&c)
+		if !x.afterUpstreamPhase(i, c.err) {
 			return
 		}
 	}
@@ -202,17 +220,33 @@ func (x *Exchange) afterUpstreamPhase(i int, err error) bool {
 // gets the error e.
 func (x *Exchange) retryPhases(k int, e *l7.Error) {
 	for ; k < len(x.chain.retry); k++ {
-		f := &x.chain.Filters[x.chain.retry[k]]
+		i := x.chain.retry[k]
+		f := &x.chain.Filters[i]
+		c := phaseCall{phase: phaseRetry, index: i, failure: e}
 		if f.Blocking {
-			x.offloadRetry(f, k, e)
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if x.afterRetryPhase(c) {
+					x.retryPhases(next, c.failure)
+				}
+			})
 			return
 		}
-		if !x.callRetry(f, e) {
-			x.Fail(e)
+		x.call(&c)
+		if !x.afterRetryPhase(&c) {
 			return
 		}
+		e = c.failure
 	}
 	x.retry(e)
+}
+
+// afterRetryPhase reports whether the filter allows the retry.
+func (x *Exchange) afterRetryPhase(c *phaseCall) bool {
+	if !c.agrees {
+		x.Fail(c.failure)
+	}
+	return c.agrees
 }
 
 // responsePhases runs the Response phases, from the last filter to the first, and then calls sendResponseHead. It skips
@@ -236,11 +270,18 @@ func (x *Exchange) responsePhases(k int) {
 			}
 			continue
 		}
+		c := phaseCall{phase: phaseResponse, index: i, response: x.Session.Response}
 		if f.Blocking {
-			x.offloadResponse(i, k)
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if x.afterResponsePhase(i, c.err) {
+					x.responsePhases(next)
+				}
+			})
 			return
 		}
-		if !x.afterResponsePhase(i, x.callResponse(f)) {
+		x.call(&c)
+		if !x.afterResponsePhase(i, c.err) {
 			return
 		}
 	}
@@ -262,37 +303,69 @@ func (x *Exchange) afterResponsePhase(i int, err error) bool {
 	return false
 }
 
-// requestBodyPhases passes a piece of the body through the filters, first to last, and returns the result. end is set
-// for the last piece.
-func (x *Exchange) requestBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
-	for _, i := range x.chain.requestBody {
-		if i >= x.turnaround {
-			break
-		}
-		if x.skipRequestBody>>i&1 != 0 {
+// requestBodyPhases passes a piece of the request's body through the filters, first to last, and then calls
+// forwardRequestBody. end is set for the last piece.
+func (x *Exchange) requestBodyPhases(k int, p []byte, end bool, trailers l7.Header) {
+	for ; k < len(x.chain.requestBody); k++ {
+		i := x.chain.requestBody[k]
+		if i >= x.turnaround || x.skipRequestBody>>i&1 != 0 {
 			continue
 		}
-		var err error
-		if p, err = x.callBody(i, telemetry.PhaseRequestBody, x.chain.Filters[i].RequestBody, p, end); err != nil {
-			return nil, x.filterError(i, err)
+		f := &x.chain.Filters[i]
+		c := phaseCall{phase: phaseRequestBody, index: i, piece: p, end: end}
+		if f.Blocking {
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if x.afterBodyPhase(c) {
+					x.requestBodyPhases(next, c.piece, end, trailers)
+				}
+			})
+			return
 		}
+		x.call(&c)
+		if !x.afterBodyPhase(&c) {
+			return
+		}
+		p = c.piece
 	}
-	return p, nil
+	x.forwardRequestBody(p, end, trailers)
 }
 
-// responseBodyPhases passes a piece of the response's body through the filters, last to
-// first.
-func (x *Exchange) responseBodyPhases(p []byte, end bool) ([]byte, *l7.Error) {
-	for _, i := range x.chain.responseBody {
+// responseBodyPhases passes a piece of the response's body through the filters, last to first, and then calls
+// forwardResponseBody. end is set for the last piece.
+func (x *Exchange) responseBodyPhases(k int, p []byte, end bool) {
+	for ; k < len(x.chain.responseBody); k++ {
+		i := x.chain.responseBody[k]
 		if i >= x.turnaround || x.skipResponseBody>>i&1 != 0 {
 			continue
 		}
-		var err error
-		if p, err = x.callBody(i, telemetry.PhaseResponseBody, x.chain.Filters[i].ResponseBody, p, end); err != nil {
-			return nil, x.filterError(i, err)
+		f := &x.chain.Filters[i]
+		c := phaseCall{phase: phaseResponseBody, index: i, piece: p, end: end}
+		if f.Blocking {
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if x.afterBodyPhase(c) {
+					x.responseBodyPhases(next, c.piece, end)
+				}
+			})
+			return
 		}
+		x.call(&c)
+		if !x.afterBodyPhase(&c) {
+			return
+		}
+		p = c.piece
 	}
-	return p, nil
+	x.forwardResponseBody(p, end)
+}
+
+// afterBodyPhase reports whether to continue with the next filter.
+func (x *Exchange) afterBodyPhase(c *phaseCall) bool {
+	if c.err != nil {
+		x.abortAttempt()
+		x.Fail(x.filterError(c.index, c.err))
+	}
+	return c.err == nil
 }
 
 // FiltersResponseBody reports whether a filter may change the response's body.
@@ -325,24 +398,32 @@ func (x *Exchange) failPhases(k int) {
 			continue
 		}
 		f := &x.chain.Filters[i]
+		c := phaseCall{phase: phaseFail, index: i, failure: x.Failure}
 		if f.Blocking {
-			x.offloadFail(i, k)
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				if x.afterFailPhase(c) {
+					x.failPhases(next)
+				}
+			})
 			return
 		}
-		if !x.afterFailPhase(i, x.callFail(f, x.Failure)) {
+		x.call(&c)
+		if !x.afterFailPhase(&c) {
 			return
 		}
 	}
 	x.respondWithError()
 }
 
-// afterFailPhase reports whether to continue with the next filter, which is the case if filter i returned no response.
-func (x *Exchange) afterFailPhase(i int, res *l7.Response) bool {
-	if res == nil {
+// afterFailPhase reports whether to continue with the next filter, which is the case if this one returned no response.
+func (x *Exchange) afterFailPhase(c *phaseCall) bool {
+	x.Failure = c.failure
+	if c.answer == nil {
 		return true
 	}
-	x.turnaround = i
-	x.Respond(res)
+	x.turnaround = c.index
+	x.Respond(c.answer)
 	return false
 }
 
@@ -354,144 +435,68 @@ func (x *Exchange) logPhases(k int) {
 			continue
 		}
 		f := &x.chain.Filters[i]
+		c := phaseCall{phase: phaseLog, index: i, failure: x.Failure}
+		if x.postponeLog(f, &c) {
+			continue
+		}
 		if f.Blocking {
-			x.offloadLog(f, k)
+			next := k + 1
+			x.callBlocking(f, c, func(c *phaseCall) {
+				x.Failure = c.failure
+				x.logPhases(next)
+			})
 			return
 		}
-		x.callLog(f)
+		x.call(&c)
+		x.Failure = c.failure
 	}
 	x.Release()
 }
 
-// The functions below call one phase of one filter. They turn a panic into an error that
-// names filter and phase.
-
-func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
-	defer x.recoverPanic(f, "Request", &err)
-	defer x.checkRequestPath(x.Session.Request.Target, &err)
-	if x.timesPhases {
-		defer x.recordPhase(f.times, telemetry.PhaseRequest, x.Thread.Loop.Clock())
-	}
-	return f.Request(&x.Session)
-}
-
-// callInline asks a Blocking filter whether it can handle this particular request without blocking. If so, its Request
-// phase can run directly on the event loop.
-func (x *Exchange) callInline(f *Filter) (inline bool) {
-	if f.Inline == nil {
+// callInline asks the Blocking filter i whether it can handle this particular request without blocking. If so, its
+// Request phase can run directly on the event loop.
+func (x *Exchange) callInline(i int) bool {
+	if x.chain.Filters[i].Inline == nil {
 		return false
 	}
-	var err error
-	defer x.recoverPanic(f, "Inline", &err)
-	return f.Inline(&x.Session)
+	c := phaseCall{phase: phaseInline, index: i}
+	x.call(&c)
+	return c.agrees
 }
 
-func (x *Exchange) callPick(f *Filter) (b *l7.Backend, err error) {
-	defer x.recoverPanic(f, "Pick", &err)
-	defer x.checkRequestPath(x.Session.Request.Target, &err)
-	if x.timesPhases {
-		defer x.recordPhase(f.times, telemetry.PhasePick, x.Thread.Loop.Clock())
-	}
-	return f.Pick(&x.Session)
+// callRetryStatus reports whether filter i wants another attempt in place of res.
+func (x *Exchange) callRetryStatus(i int, res *l7.Response) bool {
+	c := phaseCall{phase: phaseRetryStatus, index: i, response: res}
+	x.call(&c)
+	return c.agrees
 }
 
-func (x *Exchange) callUpstream(f *Filter) (err error) {
-	defer x.recoverPanic(f, "Upstream", &err)
-	defer checkPath(&x.UpstreamRequest, x.UpstreamRequest.Target, &err)
-	defer x.checkRequestPath(x.Session.Request.Target, &err)
-	if x.timesPhases {
-		defer x.recordPhase(f.times, telemetry.PhaseUpstream, x.Thread.Loop.Clock())
-	}
-	return f.Upstream(&x.Session, &x.UpstreamRequest)
-}
-
-func (x *Exchange) callRetry(f *Filter, e *l7.Error) (allowed bool) {
-	var err error
-	defer x.recoverPanic(f, "Retry", &err) // a panic prevents the retry
-	if x.timesPhases {
-		defer x.recordPhase(f.times, telemetry.PhaseRetry, x.Thread.Loop.Clock())
-	}
-	target := x.Session.Request.Target
-	allowed = f.Retry(&x.Session, e)
-	x.checkRequestPath(target, &err)
-	return allowed && err == nil
-}
-
-func (x *Exchange) callRetryStatus(f *Filter, res *l7.Response) (again bool) {
-	var err error
-	defer x.recoverPanic(f, "RetryStatus", &err) // after a panic, the response is not retried
-	target := x.Session.Request.Target
-	again = f.RetryStatus(&x.Session, res)
-	x.checkRequestPath(target, &err)
-	return again && err == nil
-}
-
-func (x *Exchange) callResponse(f *Filter) (err error) {
-	defer x.recoverPanic(f, "Response", &err)
-	if x.timesPhases {
-		defer x.recordPhase(f.times, telemetry.PhaseResponse, x.Thread.Loop.Clock())
-	}
-	return f.Response(&x.Session, x.Session.Response)
-}
-
-func (x *Exchange) callBody(
-	i int, which telemetry.Phase, body func(*l7.Session, []byte, bool) ([]byte, error), p []byte, end bool,
-) (out []byte, err error) {
-	f, name := &x.chain.Filters[i], "RequestBody"
-	if which == telemetry.PhaseResponseBody {
-		name = "ResponseBody"
-	}
-	defer x.recoverPanic(f, name, &err)
-	defer x.checkRequestPath(x.Session.Request.Target, &err)
-	if x.timesPhases {
-		defer x.recordPhase(f.times, which, x.Thread.Loop.Clock())
-	}
-	return body(&x.Session, p, end)
-}
-
-func (x *Exchange) callFail(f *Filter, e *l7.Error) (res *l7.Response) {
-	var err error
-	defer x.recoverPanic(f, "Fail", &err)
-	if x.timesPhases {
-		defer x.recordPhase(f.times, telemetry.PhaseFail, x.Thread.Loop.Clock())
-	}
-	return f.Fail(&x.Session, e)
-}
-
-func (x *Exchange) callLog(f *Filter) {
-	var err error
-	defer x.recoverPanic(f, "Log", &err)
-	if x.timesPhases {
-		defer x.recordPhase(f.times, telemetry.PhaseLog, x.Thread.Loop.Clock())
-	}
-	f.Log(&x.Session, x.logError())
-}
-
-// logError returns the failure for the Log phases. A nil *Error becomes a nil error.
-func (x *Exchange) logError() error {
-	if x.Failure == nil {
-		return nil
-	}
-	return x.Failure
-}
-
-// recoverPanic must be deferred around every phase. It logs a panic in f and stores the panic in err. It also sets err
-// if the phase left a result that would make the engine panic later, such as an unknown pool.
+// recoverPanic must be deferred around every phase in stock.Extras. It logs a panic in f and stores the panic in err. It
+// also sets err if the phase has selected an unknown pool.
 func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
-	if r := recover(); r != nil {
-		e := x.Thread.ReportPanic(f.Name, phase, r)
-		e.Status, *err = 500, e
-	} else if *err != nil {
-		*err = UsableError(*err)
-	}
-	if (x.Session.Pool != nil || x.lastPool != nil) && x.Pool() == nil {
-		x.restorePool(f, err)
-	}
+	*err = x.Thread.phaseError(f, phase, recover(), *err)
+	x.checkPool(f, err)
 }
 
-// restorePool fails a phase that selected a nonexistent pool. It also restores the previous pool, because the rest of
+// phaseError returns the error of a phase, given the result of recover and the error that the phase has returned.
+func (t *Thread) phaseError(f *Filter, phase string, recovered any, err error) error {
+	switch {
+	case recovered != nil:
+		e := t.ReportPanic(f.Name, phase, recovered)
+		e.Status = 500
+		return e
+	case err != nil:
+		return UsableError(err)
+	}
+	return nil
+}
+
+// checkPool fails a phase that selected a nonexistent pool. It also restores the previous pool, because the rest of
 // the engine relies on the pool being valid.
-func (x *Exchange) restorePool(f *Filter, err *error) {
+func (x *Exchange) checkPool(f *Filter, err *error) {
+	if x.Session.Pool == nil && x.lastPool == nil || x.Pool() != nil {
+		return
+	}
 	if *err == nil {
 		name := cmp.Or(x.Session.Pool, new(l7.Pool)).Name
 		*err = &l7.Error{Status: 503, Reason: lb.NoHealthyBackend, Err: unknownPoolError{f.Name, name}}
@@ -557,10 +562,9 @@ func (t *Thread) ReportPanic(filter, phase string, value any) *l7.Error {
 func (x *Exchange) filterError(i int, err error) *l7.Error {
 	var e *l7.Error
 	if errors.As(err, &e) {
-		if e.Status == 0 || e.Reason == "" || len(e.Header) > 0 {
+		if e.Status == 0 || e.Reason == "" {
 			e = new(*e)
 			e.Status, e.Reason = cmp.Or(e.Status, 500), cmp.Or(e.Reason, lb.FilterAnswer)
-			e.Header = e.Header.Clone() // the error of a cache's fetch outlives the fetch's memory
 		}
 		return e
 	}
@@ -568,9 +572,4 @@ func (x *Exchange) filterError(i int, err error) *l7.Error {
 		err = fmt.Errorf("%w (a worker may only use the paths in daemon.Program's Read, Write and Exec)", err)
 	}
 	return &l7.Error{Status: 500, Reason: lb.FilterError, Err: fmt.Errorf("filter %s: %w", x.chain.Filters[i].Name, err)}
-}
-
-// recordPhase counts a sampled call to a phase, given the loop time at which it began. Call it with defer.
-func (x *Exchange) recordPhase(times *telemetry.PhaseTimes, p telemetry.Phase, began time.Duration) {
-	times.Record(p, x.Thread.Loop.Clock()-began)
 }

@@ -73,18 +73,18 @@ func (x *Exchange) CheckedResponse(res *l7.Response) []byte {
 
 // sendGeneratedBody sends body and trailers of a generated response.
 func (x *Exchange) sendGeneratedBody(res *l7.Response) {
-	trailers := slices.Clone(res.Trailer) // a Blocking phase may still have res when they are sent
+	trailers := res.Trailer
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
 		x.awaitClient()
 		x.sendInPieces(res.Body)
 		return
 	}
 	if len(trailers) == 0 {
-		x.filterResponseBody(res.Body, true)
+		x.responseBodyPhases(0, res.Body, true)
 		return
 	}
 	if serial := x.Serial; len(res.Body) > 0 {
-		x.filterResponseBody(res.Body, false)
+		x.responseBodyPhases(0, res.Body, false)
 		if x.Serial != serial || x.Finished {
 			return // a filter failed
 		}
@@ -118,7 +118,7 @@ func (x *Exchange) sendInPieces(body []byte) {
 	const piece = HighWater / 2
 	x.unsentBody = nil
 	for serial := x.Serial; len(body) > piece; {
-		x.filterResponseBody(body[:piece], false)
+		x.responseBodyPhases(0, body[:piece], false)
 		if x.Serial != serial || x.Finished {
 			return // a filter failed
 		}
@@ -128,24 +128,11 @@ func (x *Exchange) sendInPieces(body []byte) {
 			return
 		}
 	}
-	x.filterResponseBody(body, true)
+	x.responseBodyPhases(0, body, true)
 }
 
 // HasUnsentBody reports whether the rest of a generated or buffered response waits for the client to read.
 func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil || x.backlog.ended }
-
-// filterResponseBody runs the ResponseBody phases on a piece of the body and passes the result to forwardResponseBody.
-func (x *Exchange) filterResponseBody(p []byte, end bool) {
-	if x.chain.blockingOut && x.FiltersResponseBody() {
-		x.offloadResponseBody(p, end)
-		return
-	}
-	var e *l7.Error
-	if len(x.chain.responseBody) > 0 {
-		p, e = x.responseBodyPhases(p, end)
-	}
-	x.forwardResponseBody(p, end, e)
-}
 
 // sendResponseTrailers ends the body with trailers. Filters can change them in the last
 // ResponseBody phase.
@@ -154,16 +141,11 @@ func (x *Exchange) sendResponseTrailers(h l7.Header) {
 		h = httpfield.WithoutDigests(h)
 	}
 	x.Session.Trailer = h
-	x.filterResponseBody(nil, true)
+	x.responseBodyPhases(0, nil, true)
 }
 
-// forwardResponseBody sends a filtered piece of the body to the client. e is the error that a filter returned, if any.
-func (x *Exchange) forwardResponseBody(p []byte, end bool, e *l7.Error) {
-	if e != nil {
-		x.abortAttempt()
-		x.abort(e)
-		return
-	}
+// forwardResponseBody sends a filtered piece of the body to the client.
+func (x *Exchange) forwardResponseBody(p []byte, end bool) {
 	if x.backlog.spool != nil {
 		x.addToBacklog(p, end)
 		return

@@ -87,7 +87,7 @@ func (h *attemptHistory) retried(e *l7.Error, reused bool) {
 // isIdempotent reports whether the request may be processed twice: its method is in
 // retry.methods.
 func (x *Exchange) isIdempotent() bool {
-	return slices.Contains(x.Route.retry.methods, x.Request().Method)
+	return slices.Contains(x.Route.retry.methods, x.Session.Request.Method)
 }
 
 // needsReplayBuffer reports whether the request body must be kept for a possible retry. Even a POST may need this,
@@ -233,7 +233,7 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	}
 	listed := (x.Route.Config.Retry.Status.Contains(res.Status) || res.Status >= 500 && x.expectsFailure()) &&
 		x.hasUntriedBackend() && x.isIdempotent()
-	if !listed && !slices.ContainsFunc(x.chain.retryStatus, func(i int) bool { return x.callRetryStatus(&x.chain.Filters[i], res) }) {
+	if !listed && !slices.ContainsFunc(x.chain.retryStatus, func(i int) bool { return x.callRetryStatus(i, res) }) {
 		return false
 	}
 	e := &l7.Error{Status: res.Status, Source: l7.FromUpstream, Reason: lb.UpstreamStatus, Sent: true, Failure: l7.FailedStatus}
@@ -263,7 +263,7 @@ func (x *Exchange) expectsFailure() bool {
 // even in cases that the route's retry settings do not list. That would be unsafe for a write, even an idempotent one:
 // an abandoned PUT can still complete later, and overwrite the client's next PUT.
 func (x *Exchange) onlyReads() bool {
-	method := x.Request().Method
+	method := x.Session.Request.Method
 	return (method == "GET" || method == "HEAD") && x.isIdempotent()
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// filterView is an Exchange as seen by filters through its Session. Its methods are documented on l7.Session.
+// filterView is an Exchange as seen by stock filters through its Session. Its methods are documented on l7.Session.
 type filterView Exchange
 
 func (x *Exchange) setRoute(r *Route) {
@@ -46,14 +46,6 @@ func (x *Exchange) Pool() *Pool {
 	return cmp.Or(x.View.poolOf(x.Session.Pool), x.poolsFrom.poolOf(x.Session.Pool))
 }
 
-// backendsNamed is like backendsOf, for a pool that a filter names. It returns nil if the request knows no such pool.
-func (x *Exchange) backendsNamed(name string) (*View, *Pool) {
-	if p := cmp.Or(x.poolsFrom.ByName[name], x.View.ByName[name]); p != nil {
-		return x.backendsOf(p)
-	}
-	return nil, nil
-}
-
 // poolOf returns this snapshot's pool with the same name as p, or nil if there is none. p is a pool that a filter
 // selected.
 func (s *Snapshot) poolOf(p *l7.Pool) *Pool {
@@ -63,12 +55,7 @@ func (s *Snapshot) poolOf(p *l7.Pool) *Pool {
 	return s.ByName[p.Name]
 }
 
-func (x *filterView) Context() context.Context {
-	if x.suspension.ctx == nil {
-		return context.Background()
-	}
-	return x.suspension.ctx
-}
+func (x *filterView) Context() context.Context { return context.Background() }
 
 func (x *filterView) ClientNetwork(a netip.Addr) netip.Addr { return x.View.ClientNetwork(a) }
 
@@ -91,15 +78,7 @@ func (x *filterView) DiscardBody() {
 func (x *filterView) FromBackend() bool { return !x.generated }
 
 func (x *filterView) PoolNamed(name string) *l7.Pool {
-	if mayWaitForPool := x.suspension.ctx != nil && x.Session.Attempt == 0; mayWaitForPool {
-		if p := x.Thread.Engine.View.Load().ByName[name]; p != nil {
-			return &p.Pool
-		}
-	}
-	if _, p := (*Exchange)(x).backendsNamed(name); p != nil {
-		return &p.Pool
-	}
-	return &l7.Pool{Name: name}
+	return (*Exchange)(x).knownPools().poolNamed(name)
 }
 
 func (x *filterView) ConfigOf(pool *l7.Pool) *config.Pool {
@@ -122,8 +101,6 @@ func (x *filterView) TLS() *tls.ConnectionState {
 	return nil
 }
 
-// Result implements Session.Result. It may run off the loop, so it must not use the thread's shared telemetry.Record or
-// the loop's cached time.
 func (x *filterView) Result() l7.Result {
 	if !x.Finished {
 		return l7.Result{}
@@ -143,20 +120,7 @@ func (x *filterView) SetTimeout(d time.Duration) {
 func (x *filterView) SetHashKey(key string) { x.ownHash = balance.Hash(key) }
 
 func (x *filterView) Backends(pool *l7.Pool, yield func(*l7.Backend, int) bool) {
-	if pool == nil {
-		return
-	}
-	v, p := (*Exchange)(x).backendsNamed(pool.Name)
-	if p == nil {
-		return
-	}
-	now := x.Thread.Loop.Clock()
-	for _, b := range v.PoolViews[p.Index].Backends {
-		failed := b.Endpoint.Reachability.avoidedUntil.Load() > int64(now) || x.history.tried.has(b)
-		if !failed && !b.Load.drained.Load() && !yield(&b.Backend, int(b.Load.Active.Load())) {
-			return
-		}
-	}
+	(*Exchange)(x).knownPools().eachUsable(pool, x.history.tried, yield)
 }
 
 func (x *filterView) KeepPrivate() { x.private = true }

@@ -150,7 +150,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 	}
 	late := x.pastDeadline()
 	if x.suspension.active && (late || x.wait != waitConnection && x.wait != waitQueue) {
-		// Postpone the timeout until the running phase has returned. The phase's context has a timeout of its own.
+		// Postpone the timeout until the running phase has returned. The phase has a timeout of its own.
 		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x)
 		return
 	}
@@ -201,14 +201,19 @@ func (x *Exchange) deadlineExceeded() {
 	if d < x.Timeout.Total && x.Session.Request.Header.Has("grpc-timeout") {
 		e.Err = errClientDeadline
 	}
-	if d < shortDeadline && d < x.Timeout.Total {
+	x.chargeShortDeadline()
+	x.abortAttempt()
+	x.Fail(e)
+}
+
+// chargeShortDeadline applies the rule of shortDeadline.
+func (x *Exchange) chargeShortDeadline() {
+	if d := x.Deadline - x.StartedAt; x.pastDeadline() && d < shortDeadline && d < x.Timeout.Total {
 		x.abandon()
 		if d < h2.Hasty {
 			x.Downstream.CountAsReset()
 		}
 	}
-	x.abortAttempt()
-	x.Fail(e)
 }
 
 // If a client sets a deadline shorter than shortDeadline and it expires, the request counts as cancelled by the client.
@@ -271,7 +276,7 @@ const eventStream = "text/event-stream"
 // because AI model servers also stream JSON and plain text. The rule is stricter for a cache fetch, which other
 // requests may be waiting for: there, only an event stream counts.
 func (x *Exchange) isStream() bool {
-	res := x.response()
+	res := x.Session.Response
 	if res == nil || res.Length >= 0 {
 		return false
 	}

@@ -17,7 +17,7 @@ type Filter struct {
 	stock.Filter
 	settings string // the name and settings as written in the configuration
 	times    *telemetry.PhaseTimes
-	blocking *fairshare.Counter // counts this filter's phases that run off the loop; nil unless it sets MaxBlocking
+	blocking *fairshare.Counter // counts this filter's phases that run off the loop; nil unless it is Blocking
 	Stage    Stage              // nil for most filters
 	// Background is set only if the filter has a Run function. All copies of this struct share the pointer,
 	// so it serves as the filter's identity.

@@ -90,7 +90,7 @@ var errInterim = errors.New("too many interim responses")
 func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 	limits := &b.Pool.Config.Connections
 	c := &ClientH1{
-		Thread: t, Endpoint: b.Endpoint, Limits: limits, exchange: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Request()),
+		Thread: t, Endpoint: b.Endpoint, Limits: limits, exchange: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Session.Request),
 	}
 	c.MaxAge, c.scope.serverName = withJitter(limits.MaxAge), strings.Clone(c.scope.serverName)
 	if b.Multiplexes() {

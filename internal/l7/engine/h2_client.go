@@ -79,11 +79,11 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 	find := t.connectionH2
 	// A request with a long head normally gets a dedicated connection. Messages to other nodes are exempt: nodes accept
 	// long heads, so the extra handshake would be wasted.
-	if x.history.isolated || !b.Endpoint.mayShareH2(x.Request().Header) ||
-		httpmsg.HeadWeight(x.Request()) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
+	if x.history.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
+		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}
-	c, err := find(b.Endpoint, &b.Pool.Config.Connections, b.Endpoint.serverNameOf(x.Request()))
+	c, err := find(b.Endpoint, &b.Pool.Config.Connections, b.Endpoint.serverNameOf(x.Session.Request))
 	if err != nil {
 		return nil, false, err
 	}

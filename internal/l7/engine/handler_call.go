@@ -71,9 +71,7 @@ func (x *Exchange) admitHandler() bool {
 		x.failAttempt(&l7.Error{Status: 503, Reason: lb.Overload, Err: errManyHandlers})
 		return false
 	}
-	if !en.HasRunHandlers.Load() {
-		en.HasRunHandlers.Store(true)
-	}
+	en.noteGarbage()
 	return true
 }
 

@@ -83,6 +83,7 @@ func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 		case answered:
 			filters[i] = Filter{Filter: stock.Unpack(l7.Filter{Name: f.Name, Blocking: f.Blocking, Log: f.Log}), times: f.times}
 			filters[i].Movable, filters[i].LogOnlyReleases = f.Movable, f.LogOnlyReleases
+			filters[i].Borrows, filters[i].blocking = f.Borrows, f.blocking
 		default:
 			f.RequestBody, f.Stage = nil, nil
 			filters[i] = f

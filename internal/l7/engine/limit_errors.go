@@ -25,7 +25,7 @@ var limitErrors = map[lb.Reason]error{
 
 var (
 	errClientDeadline = errors.New("lbd stopped waiting at the client's own deadline (grpc-timeout)")
-	errManyBlocking   = errors.New("lbd is at its fixed limit of blocking filter phases")
+	errManyBlocking   = errors.New("lbd is at its limit of blocking filter phases")
 )
 
 // explained returns err, or else the text for the reason, if there is one.

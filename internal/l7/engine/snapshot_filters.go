@@ -8,7 +8,6 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/clientip"
-	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/netlist"
@@ -165,15 +164,16 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	if err != nil {
 		return Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
 	}
-	if !stock.Unpack(made).Borrows {
-		made = stock.WithOwnStrings(stock.WithCheckedEdits(made))
-	}
 	f := Filter{Filter: stock.Unpack(made), settings: key.text}
 	if f.Name == "" {
 		f.Name = spec.Name
 	}
-	if f.MaxBlocking > 0 {
-		f.blocking = new(fairshare.Counter)
+	if f.Blocking {
+		counted := blockingKey{name: spec.Name}
+		if !f.Borrows {
+			counted.match = key.match
+		}
+		f.blocking = b.Engine.blockingCounter(counted)
 	}
 	if f.Share != nil {
 		var secret func() *[32]byte

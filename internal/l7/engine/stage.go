@@ -110,8 +110,10 @@ func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 		if i >= before {
 			break
 		}
-		if err := x.callUpstream(&x.chain.Filters[i]); err != nil {
-			return x.filterError(i, err)
+		c := phaseCall{phase: phaseUpstream, index: i, request: &x.UpstreamRequest}
+		x.call(&c)
+		if c.err != nil {
+			return x.filterError(i, c.err)
 		}
 	}
 	if x.UpstreamRequest.Body != nil {

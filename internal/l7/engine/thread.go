@@ -35,6 +35,7 @@ type Thread struct {
 	SparesH2       h2.Spares
 	queuePositions freelist.List[connpool.QueueEntry, *connpool.QueueEntry]
 	Active         []*Exchange                            // exchanges in progress
+	overdue        map[*overdueRequest]struct{}           // requests with a phase that has timed out and still runs
 	Copies         fairshare.Counter                      // counts the mirrored requests in progress
 	Dials          map[Dial]struct{}                      // proxied TCP connections
 	prewarming     []*ClientH1                            // prewarmed connections that are being opened
@@ -159,9 +160,9 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	}
 	// A request with NTLM or Negotiate credentials needs a new connection, because the backend may close a reused one
 	// halfway through the authentication.
-	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Request().Header)
+	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header)
 	for !newConnection {
-		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Request()))
+		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Session.Request))
 		if c == nil {
 			break
 		}

@@ -114,7 +114,7 @@ func (x *Exchange) boundBackend() *Backend {
 // returns that connection, or nil if there is no usable one.
 func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 	c := x.boundTo(b.Pool)
-	if c == nil || c.Endpoint != b.Endpoint || c.scope.serverName != b.Endpoint.serverNameOf(x.Request()) {
+	if c == nil || c.Endpoint != b.Endpoint || c.scope.serverName != b.Endpoint.serverNameOf(x.Session.Request) {
 		return nil
 	}
 	if !c.surelyOpen(x.Thread.Loop.Now()) || c.Endpoint.isStale(c.OpenedAt) || c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {

@@ -28,7 +28,7 @@ func (c *ClientH1) noteLongLived() {
 	if c.longLived || c.State != clientTunnel && (c.State != clientBody || !x.isStream()) {
 		return
 	}
-	if addr := x.Request().Client.Addr(); x.Request().Version >= l7.HTTP20 && addr.IsValid() {
+	if addr := x.Session.Request.Client.Addr(); x.Session.Request.Version >= l7.HTTP20 && addr.IsValid() {
 		counts := c.Thread.Engine.ClientCounts
 		var ok bool
 		c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(x.View.ClientNetwork(addr)), x.View.ClientLimit(addr))

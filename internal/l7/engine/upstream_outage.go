@@ -115,7 +115,7 @@ func (x *Exchange) hasLostPool(p *Pool) bool {
 // must fail instead.
 func (x *Exchange) surviveOutage() bool {
 	x.UpdatePool()
-	v, p := x.lastKnown(x.Pool())
+	v, p := x.knownPools().lastKnown(x.Pool())
 	t := x.Thread
 	x.returnPermit()
 	left := x.outageLeft(p)

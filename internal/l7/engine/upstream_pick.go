@@ -156,7 +156,7 @@ type picker interface {
 }
 
 // IsConnection reports whether the request asks for a tunnel.
-func (x *Exchange) IsConnection() bool { return x.Request().Upgrade != "" }
+func (x *Exchange) IsConnection() bool { return x.Session.Request.Upgrade != "" }
 
 // NeedsAnother implements picker.
 func (x *Exchange) NeedsAnother() bool { return x.history.blamesBackend }

@@ -16,21 +16,65 @@ import (
 
 // backendsOf returns the current view, and that view's version of p. If a reload has removed p, it returns the last
 // version that the request knows, whose backends count as drained.
-func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
-	now := x.Thread.Engine.View.Load()
+func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) { return x.knownPools().backendsOf(p) }
+
+// knownPools finds the pools that a request can use. Views never change, so any goroutine may call its methods.
+type knownPools struct {
+	thread        *Thread
+	first, latest *View // Exchange.View and Exchange.poolsFrom
+}
+
+func (x *Exchange) knownPools() knownPools { return knownPools{x.Thread, x.View, x.poolsFrom} }
+
+func (k knownPools) backendsOf(p *Pool) (*View, *Pool) {
+	now := k.thread.Engine.View.Load()
 	if next := now.replacement(p); next != nil {
 		return now, next
 	}
-	return x.lastKnown(p)
+	return k.lastKnown(p)
 }
 
 // lastKnown is like backendsOf, but ignores the changes since the last UpdatePool. Only the pools of the resulting view
 // may become the request's pool, or else the request would have no view for that pool after its removal.
-func (x *Exchange) lastKnown(p *Pool) (*View, *Pool) {
-	if next := x.poolsFrom.replacement(p); next != nil {
-		return x.poolsFrom, next
+func (k knownPools) lastKnown(p *Pool) (*View, *Pool) {
+	if next := k.latest.replacement(p); next != nil {
+		return k.latest, next
 	}
-	return x.View, p
+	return k.first, p
+}
+
+// backendsNamed is like backendsOf, for a pool that a filter names. It returns nil if the request knows no such pool.
+func (k knownPools) backendsNamed(name string) (*View, *Pool) {
+	if p := cmp.Or(k.latest.ByName[name], k.first.ByName[name]); p != nil {
+		return k.backendsOf(p)
+	}
+	return nil, nil
+}
+
+// poolNamed implements Session.PoolNamed.
+func (k knownPools) poolNamed(name string) *l7.Pool {
+	if _, p := k.backendsNamed(name); p != nil {
+		return &p.Pool
+	}
+	return &l7.Pool{Name: name}
+}
+
+// eachUsable implements Session.Backends.
+func (k knownPools) eachUsable(pool *l7.Pool, tried Tried, yield func(*l7.Backend, int) bool) {
+	if pool == nil {
+		return
+	}
+	v, p := k.backendsNamed(pool.Name)
+	if p == nil {
+		return
+	}
+	now := k.thread.Loop.Clock()
+	for _, b := range v.PoolViews[p.Index].Backends {
+		failed := b.Endpoint.Reachability.avoidedUntil.Load() > int64(now) || tried.has(b)
+		if !failed && !b.Load.drained.Load() && !yield(&b.Backend, int(b.Load.Active.Load())) {
+			return
+		}
+	}
 }
 
 // replacement returns v's pool with the same name and protocol as p, or the pool to which p was renamed, or nil.

@@ -179,7 +179,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	if p := x.Pool(); p == nil || p.Config.Sticky == nil || x.kind == KindFetch || x.history.sessionResponded {
 		return
 	}
-	isPage := x.kind != KindPeer && httpmsg.IsPage(x.Request(), res)
+	isPage := x.kind != KindPeer && httpmsg.IsPage(x.Session.Request, res)
 	if !isPage && httpmsg.IsShareable(res.Header) {
 		return
 	}

@@ -87,16 +87,16 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 		return
 	}
 	var found []netip.Addr
-	lookUp := func() (_ *l7.Response, err error) {
-		ctx, cancel := context.WithTimeout(x.Session.Context(), pool.Config.Connections.ConnectTimeout)
+	lookUp := func(ctx context.Context) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, pool.Config.Connections.ConnectTimeout)
 		defer cancel()
 		found, err = net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		if err == nil && key.publicOnly {
 			found, err = keepPublic(found)
 		}
-		return nil, err
+		return err
 	}
-	x.offloadWithin(&x.Thread.Engine.unlisted.lookups, maxLookups, lookUp, func(_ *l7.Response, err error) {
+	x.Offload(&x.Thread.Engine.unlisted.lookups, maxLookups, lookUp, func(err error) {
 		var previous *Endpoint
 		if known != nil {
 			previous = known.backend.Load().Endpoint

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -137,7 +138,7 @@ func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter ti
 }
 
 // usageNetwork returns the request's client network, or an invalid address if a usage scan must omit the request. A
-// suspended exchange is omitted because another goroutine may be using its session.
+// suspended exchange is omitted because it cannot be preempted.
 func (x *Exchange) usageNetwork() netip.Addr {
 	if x.Finished || x.suspension.active || x.kind == KindPeer {
 		return netip.Addr{}
@@ -161,7 +162,7 @@ func (x *Exchange) estimateMemory() int64 {
 	if x.body != nil {
 		n = RequestBytes + x.body.memory() + x.unsentBytes()
 	}
-	n += x.upload.spool.Memory() + x.backlog.spool.Memory()
+	n += x.upload.spool.Memory() + x.backlog.spool.Memory() + x.boundary.memory()
 	if x.handler != nil {
 		n += handlerBytes
 	}
@@ -189,6 +190,9 @@ func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 			bytes[client] += x.estimateMemory()
 		}
 	}
+	for o := range t.overdue {
+		o.addMemory(bytes)
+	}
 }
 
 func (x *Exchange) servesOneClient() bool { return x.internal == nil || x.kind == KindPoolCall }
@@ -196,13 +200,10 @@ func (x *Exchange) servesOneClient() bool { return x.internal == nil || x.kind =
 // usageClient returns the client to which a request's memory is attributed. The client's network is invalid if a usage
 // scan omits the request.
 func (x *Exchange) usageClient() fairshare.Client {
-	if x.body != nil {
-		return x.body.owner
+	if x.kind == KindPeer {
+		return fairshare.Client{}
 	}
-	if network := x.usageNetwork(); network.IsValid() {
-		return fairshare.Client{Network: network, Connection: x.Session.Request.Client}
-	}
-	return fairshare.Client{}
+	return stock.Of(&x.Session).ShareOwner()
 }
 
 // PreemptRequests aborts requests from the given clients to free memory. It affects only requests that are waiting for

@@ -143,6 +143,9 @@ func (v *tokenVerifier) verifyInline(s *l7.Session) bool {
 	case errors.Is(t.err, errSlowKey):
 		t.arrival = arrived
 	}
+	if t.arrival != nil {
+		t.text = strings.Clone(t.text) // the goroutine may outlive the request
+	}
 	return t.arrival == nil
 }
 

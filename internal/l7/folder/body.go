@@ -43,11 +43,7 @@ func (d *download) nextPiece() []byte {
 		n = min(n, maxPiece, max(minPiece, int64(d.x.Downstream.Room())&^(minPiece-1)))
 	}
 	if d.source == nil {
-		piece := d.body[p.Offset:][:n:n]
-		if d.x.FiltersResponseBody() { // filters may change bytes in place
-			return append(d.thread.scratch()[:0], piece...)
-		}
-		return piece
+		return d.body[p.Offset:][:n:n]
 	}
 	// The end of a range always goes through source.read, which notices if the file has changed.
 	if d.isLocal && n < p.Length {

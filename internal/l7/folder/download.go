@@ -171,7 +171,7 @@ func (d *download) found() {
 
 // upgradesAtPool reports whether the pool gets the request even if the file exists. The folder still checks that the
 // file is not denied, because a backend may ignore Upgrade and send it.
-func (d *download) upgradesAtPool() bool { return d.hasPool && d.x.Request().Upgrade != "" }
+func (d *download) upgradesAtPool() bool { return d.hasPool && d.x.Session.Request.Upgrade != "" }
 
 // passesGuards returns false if it has rejected the request, or has handed it to further guards.
 func (d *download) passesGuards(c candidate) bool {
@@ -181,7 +181,7 @@ func (d *download) passesGuards(c candidate) bool {
 		x.UpstreamFailed(&l7.Error{Status: 403, Reason: lb.AccessDenied, Err: engine.ErrNeedsClient})
 		return false
 	}
-	for other := range d.otherPaths(l7.CanonicalPath(x.Request().Target), c) {
+	for other := range d.otherPaths(l7.CanonicalPath(x.Session.Request.Target), c) {
 		missing, err := x.GuardsOf(other)
 		if err == nil && missing == nil {
 			continue
@@ -209,7 +209,7 @@ func (d *download) lookupFailed(err error) {
 		d.respondWith(404)
 	case errors.Is(err, errNeedsSlash):
 		// The URL is relative, so it stays correct behind any other proxy, and cannot name another host.
-		req := d.x.Request()
+		req := d.x.Session.Request
 		d.response.Header.Add("Location", "./"+path.Base(req.Path())+"/"+req.Target[len(req.Path()):])
 		d.respondWith(301)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, errLink), errors.Is(err, syscall.ELOOP):

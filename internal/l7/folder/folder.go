@@ -176,7 +176,7 @@ func (st *stage) HasGuardedNames(x *engine.Exchange) bool {
 }
 
 func (st *stage) Withheld(x *engine.Exchange) (lines []string) {
-	if !onlyReads(x.Request()) {
+	if !onlyReads(x.Session.Request) {
 		return nil
 	}
 	for path := range st.possiblePaths(x) {
@@ -196,7 +196,7 @@ func (st *stage) Withheld(x *engine.Exchange) (lines []string) {
 // possiblePaths yields the other paths of all files that a request might get. It does not read the disk.
 func (st *stage) possiblePaths(x *engine.Exchange) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		own := l7.CanonicalPath(x.Request().Target)
+		own := l7.CanonicalPath(x.Session.Request.Target)
 		isRewritten := x.MayRewritePath() // then any path may name a directory
 		for i := range st.tries {
 			t := &st.tries[i]

@@ -148,7 +148,7 @@ func (d *download) begin(status int) {
 	if status == 304 {
 		res.Length = -1
 	}
-	if res.Length <= 0 || d.x.Request().Method == "HEAD" {
+	if res.Length <= 0 || d.x.Session.Request.Method == "HEAD" {
 		d.Abort()
 		d.x.UpstreamHead(res, true)
 		return

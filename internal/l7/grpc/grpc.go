@@ -71,7 +71,7 @@ func Response(req *l7.Request, status int, message string, h l7.Header) *l7.Resp
 // doc/http-grpc-status-mapping.md. A timeout is DEADLINE_EXCEEDED instead of
 // UNAVAILABLE.
 func Status(e *l7.Error) int {
-	if e.Reason == lb.UpstreamTimeout || e.Status == 408 {
+	if e.Reason == lb.UpstreamTimeout || e.Status == 408 || e.Status == 504 && e.Reason == lb.FilterError {
 		return 4 // DEADLINE_EXCEEDED
 	}
 	switch e.Status {

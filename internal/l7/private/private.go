@@ -7,5 +7,7 @@ var (
 	AttachSession any // func(s *l7.Session, proxy any, trusted *clientip.Proxies)
 	ResetSession  any // func(*l7.Session)
 	StockSession  any // func(*l7.Session) *any
+	CopyLocals    any // func(to, from *l7.Session)
+	CopyError     any // func(*l7.Error) *l7.Error
 	FilterExtras  any // func(*l7.Filter) *any
 )

@@ -139,8 +139,7 @@ func (r *backgroundRunner) replaced() map[*l7.Filter]int {
 
 // inUse returns the filters that the thread's requests are using, leaving out those without a Run function.
 func inUse(t *engine.Thread) (all []*l7.Filter) {
-	for _, x := range t.Active {
-		filters := x.Filters()
+	for filters := range t.FiltersInUse() {
 		for i := range filters {
 			if f := filters[i].Background; f != nil && !slices.Contains(all, f) {
 				all = append(all, f)

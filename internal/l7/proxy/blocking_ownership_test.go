@@ -237,8 +237,8 @@ var eventsDuringAPhase = []struct {
 	{"the proxy drains", func(b *blockedRequest) { b.drainUntil(b.clock.Now().Add(time.Hour)) }},
 }
 
-// A Blocking phase owns the session, while the request's attempt goes on in the loop. The race detector finds any use
-// of the session there. Without it, the test shows that every request still ends, and gives back what it holds.
+// A Blocking phase owns its session, while the request's attempt goes on in the loop. The race detector finds any use
+// of that session there. Without it, the test shows that every request still ends, and gives back what it holds.
 func TestTheLoopLeavesTheSessionToABlockingPhase(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -285,7 +285,7 @@ func (b *blockedRequest) survive(done <-chan struct{}, event func(*blockedReques
 	close(b.released)
 	b.proceed()
 	b.upload.Close()
-	b.advanceUntil(100*time.Millisecond, func() bool { return b.requests() == 0 })
+	b.advanceUntil(100*time.Millisecond, func() bool { return b.requests() == 0 && b.blockingPhases() == 0 })
 	b.leave()
 	<-done
 	if logged, active, queued := b.logged.Load(), b.active(), b.queued(); logged != 1 || active != 0 || queued != 0 {

@@ -201,7 +201,7 @@ func TestARefreshInTheBackgroundAppliesToOneVersion(t *testing.T) {
 		return nil
 	}}
 	start := func() *lab {
-		return cached(t, labOptions{cache: memory, filters: map[string]l7.Filter{"late": late}}, []string{"late", "cache"}, o.addr)
+		return cached(t, labOptions{cache: memory, filters: map[string]l7.Filter{"late": stock.Borrowing(late)}}, []string{"late", "cache"}, o.addr)
 	}
 	first, second := start(), start()
 	first.dial().get("/").want(t, "200", "old")

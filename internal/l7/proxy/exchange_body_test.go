@@ -211,7 +211,7 @@ func TestRetriesAndMirrorsSendABodyThatAFilterHasRead(t *testing.T) {
 		},
 	}
 	document := routed("retry: { status: 503 }, filters: [f: {}]", startBackend(t, failsOnce), startBackend(t, failsOnce))
-	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, document+"  shadow: { backends: [\""+shadow+"\"] }\n").dial()
+	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": stock.Borrowing(f)}}, document+"  shadow: { backends: [\""+shadow+"\"] }\n").dial()
 	for _, n := range []int{10 * engine.ReplayLimit, 3} {
 		c.send(fmt.Sprintf("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", n, strings.Repeat("x", n)))
 		c.response().want(t, "200", fmt.Sprint(n))

@@ -39,7 +39,10 @@ func mirrorConfig(app, shadow string) string {
 }
 
 var mirrorFilters = map[string]l7.Filter{
-	"mirror": {Request: func(s *l7.Session) (*l7.Response, error) { stock.Of(s).Mirror(s.PoolNamed("shadow")); return nil, nil }},
+	"mirror": stock.Borrowing(l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
+		stock.Of(s).Mirror(s.PoolNamed("shadow"))
+		return nil, nil
+	}}),
 	"edit": {
 		Upstream:    func(_ *l7.Session, r *l7.Request) error { r.Target += "?edited"; return nil },
 		RequestBody: func(s *l7.Session, p []byte, _ bool) ([]byte, error) { return []byte(strings.ToUpper(string(p))), nil },

@@ -11,7 +11,6 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
-	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -106,7 +105,7 @@ func TestEventsAreDeferredDuringABlockingPhase(t *testing.T) {
 
 // The total timeout may pass while a phase blocks and the connection to the backend is
 // being opened.
-func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
+func TestATotalTimeoutDoesNotWaitForABlockingPhase(t *testing.T) {
 	blocked, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) { c.readAll() }) // shakes no hands
 	f := l7.Filter{Blocking: true, RequestBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) {
@@ -120,14 +119,9 @@ func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
 	<-blocked
 	l.outlast(time.Second)
-	if c.hasInput() {
-		t.Error("answered before the phase was over")
-	}
+	c.response().want(t, "504", "504 Gateway Timeout: filter_error\n")
 	release <- true
-	l.advanceUntil(loop.Tick, c.hasInput)
-	c.response().want(t, "504", "504 Gateway Timeout: upstream_timeout\n")
-	for l.proxy.engine.Blocking.Load() > 0 {
-	}
+	l.await(func() bool { return l.blockingPhases() == 0 })
 }
 
 // The client may read the buffered part of a body while a phase blocks on the next piece.
@@ -172,7 +166,7 @@ func TestLogPhasesRunAboveTheLimitOfBlockingPhases(t *testing.T) {
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": {Blocking: true, Log: func(*l7.Session, error) { logged <- true }}}},
 		routeWithFilters([]string{"f"}, o.addr))
 	for range 2 * engine.MaxBlocking {
-		l.proxy.engine.Blocking.Add(fairshare.Client{})
+		l.proxy.engine.View.Load().Routes[0].Chain.Filters[0].BlockingPhases().Add(fairshare.Client{})
 	}
 	l.dial().get("/").want(t, "200", "ok")
 	select {

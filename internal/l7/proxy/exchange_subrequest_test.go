@@ -45,7 +45,7 @@ func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
 			})
 		return &l7.Response{Status: 200, Body: []byte("at once")}, nil
 	}}
-	l := startLab(t, labOptions{filters: map[string]l7.Filter{"fetch": fetch}},
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"fetch": stock.Borrowing(fetch)}},
 		routeWithFilters([]string{"fetch"}, closedPort(t))+fmt.Sprintf("  source: { backends: [%q] }\n", source.addr))
 	c := l.dial()
 	c.get("/late").want(t, "200", "at once")

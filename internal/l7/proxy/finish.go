@@ -46,8 +46,7 @@ func (p *Proxy) awaitLogs(deadline time.Time) {
 
 // unlogged returns the names of the filters whose Log phase has not ended for one of the thread's requests.
 func unlogged(t *engine.Thread) (names []string) {
-	for _, x := range t.Active {
-		filters := x.Filters()
+	for filters := range t.FiltersInUse() {
 		for i := range filters {
 			if f := &filters[i]; f.Log != nil && !f.LogOnlyReleases {
 				names = append(names, f.Name)

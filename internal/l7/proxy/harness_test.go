@@ -401,5 +401,5 @@ func (l *lab) setTimeouts(to server.ClientTimeouts) {
 	runOnLoop(l, func() { l.proxy.server.SetTimeouts(to) })
 }
 
-// exchangeOf returns the exchange that contains a session as its first field.
+// exchangeOf returns the exchange that contains a stock filter's session as its first field.
 func exchangeOf(s *l7.Session) *engine.Exchange { return (*engine.Exchange)(unsafe.Pointer(s)) }

@@ -279,9 +279,7 @@ func TestBlockingPhasesLeaveNoStateAfterAbortedRequests(t *testing.T) {
 				if got := tr.awaitLog(l); got != "Log Log" {
 					t.Errorf("got %s", got)
 				}
-				if n := l.proxy.engine.Blocking.Load(); n != 0 {
-					t.Errorf("%d phases still block", n)
-				}
+				l.await(func() bool { return l.blockingPhases() == 0 })
 			})
 		}
 	}

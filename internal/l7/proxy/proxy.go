@@ -282,5 +282,5 @@ func (p *Proxy) Served(id terms.BackendID, within time.Duration) bool {
 // configuration.
 func (p *Proxy) MemoryLimit() int64 { return p.engine.Memory.Limit.Load() }
 
-// Allocates reports whether requests produce garbage. They do in quic-go and in net/http, unlike in the rest of the proxy.
-func (p *Proxy) Allocates() bool { return p.server.ServesHTTP3() || p.engine.HasRunHandlers.Load() }
+// Allocates reports whether requests produce garbage. They do only in quic-go, in net/http and for a program's filters.
+func (p *Proxy) Allocates() bool { return p.server.ServesHTTP3() || p.engine.MakesGarbage.Load() }

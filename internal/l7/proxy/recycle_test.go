@@ -65,10 +65,10 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 		"the proxy ends it":           func(x *engine.Exchange) { x.Finish(engine.ErrorFull()) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			arrived, entered, proceed := make(chan string, 1), make(chan *engine.Exchange), make(chan struct{})
+			arrived, entered, proceed := make(chan string, 1), make(chan bool), make(chan struct{})
 			o := startOrigin(t, func(c *peer) { arrived <- c.request(); c.readAll() })
 			slow := l7.Filter{Blocking: true, RequestBody: func(s *l7.Session, p []byte, _ bool) ([]byte, error) {
-				entered <- exchangeOf(s)
+				entered <- true
 				<-proceed
 				return p, nil
 			}}
@@ -84,8 +84,9 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 			l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 			<-arrived
 			c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx")
-			x := <-entered
+			<-entered
 			runOnLoop(l, func() {
+				x := l.proxy.engine.Threads[0].Active[1]
 				serial := x.Serial
 				disturb(x)
 				if x.Serial != serial {

@@ -162,7 +162,7 @@ func TestTheSignedInConnectionOfAMirrorCloses(t *testing.T) {
 		Name: "f", Request: func(s *l7.Session) (*l7.Response, error) { stock.Of(s).Mirror(s.PoolNamed("copy")); return nil, nil },
 	}
 	document := routeWithFilters([]string{"f"}, startWindows(t, new(atomic.Int64))) + namedPool("copy", copies.addr)
-	startLab(t, labOptions{filters: map[string]l7.Filter{"f": mirror}}, document).dial().getAs("negotiate ticket").want(t, "200", "mail")
+	startLab(t, labOptions{filters: map[string]l7.Filter{"f": stock.Borrowing(mirror)}}, document).dial().getAs("negotiate ticket").want(t, "200", "mail")
 	if rest := <-ended; rest != "" {
 		t.Errorf("the connection stays open: %q", rest)
 	}

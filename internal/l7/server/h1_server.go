@@ -319,7 +319,7 @@ func (s *ServerH1) reject(e *l7.Error) {
 		req.exchange.Reject(r, e)
 		return
 	}
-	s.thread.recordMalformed(req.exchange.Request(), req.head, e)
+	s.thread.recordMalformed(req.exchange.Session.Request, req.head, e)
 	req.exchange.Reject(nil, e)
 }
 

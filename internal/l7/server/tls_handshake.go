@@ -130,7 +130,6 @@ func (s *HandshakeConn) index() *int32 { return &s.listIndex }
 func (s *HandshakeConn) clientInfo() *Client { return s.client }
 
 // The methods below implement l7.Session.TLS. They build the state on each call, so that idle connections keep no copy.
-// A Blocking filter may call them off the loop, because the fields that they read do not change during an exchange.
 
 func (s *ServerH1) TLS() *tls.ConnectionState  { return stateOf(s.Transport) }
 func (st *StreamH2) TLS() *tls.ConnectionState { return stateOf(st.Conn.transport) }

@@ -15,8 +15,12 @@ import (
 
 // Extras holds the additional phases and declarations that only a stock filter can have.
 type Extras struct {
-	// Borrows spares the filter the wrappers WithOwnStrings and WithCheckedEdits. In return, it must clone any string
-	// that it keeps, and must never return the same Response twice.
+	// Borrows lets the filter work on the engine's own memory, without the copies that a program's filter gets. In
+	// return, it must clone any string that it keeps, must not change a body in place, and must never return the same
+	// Response twice.
+	//
+	// A phase that runs off the loop still gets copies, and cannot reach the proxy through Of. Its Locals are shallow
+	// copies, which are discarded afterwards. So Inline must not leave a borrowed string in a Local for such a phase.
 	Borrows bool
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass through it. The proxy
 	// then does not check these messages' headers again.

@@ -17,6 +17,8 @@ import (
 var (
 	attachSession = private.AttachSession.(func(*l7.Session, any, *clientip.Proxies))
 	resetSession  = private.ResetSession.(func(*l7.Session))
+	copyLocals    = private.CopyLocals.(func(to, from *l7.Session))
+	copyError     = private.CopyError.(func(*l7.Error) *l7.Error)
 	stockSession  = private.StockSession.(func(*l7.Session) *any)
 )
 
@@ -29,7 +31,6 @@ type Session struct {
 	text    []byte // holds the results of Expand
 	encoded []byte // holds certificates for Expand
 	match   pathMatch
-	copies  []string // blocks of strings that keep() has copied; see WithOwnStrings
 }
 
 // Route adds the configuration to an l7.Route.
@@ -70,17 +71,27 @@ func Attach(s *l7.Session, p Proxy, trusted *clientip.Proxies) {
 	Of(s).proxy = p
 }
 
+// AttachCopy is like Attach, for a session that must not reach the proxy. methods has only those that l7.Session needs.
+func AttachCopy(s *l7.Session, methods any, trusted *clientip.Proxies) {
+	attachSession(s, methods, trusted)
+}
+
+// CopyLocals gives a new session a shallow copy of each Local in another session.
+func CopyLocals(to, from *l7.Session) { copyLocals(to, from) }
+
+// CopyError returns a copy of e with its own Header, or nil if e is nil. For errors.Is, the copy still matches e.
+func CopyError(e *l7.Error) *l7.Error { return copyError(e) }
+
 // Reset prepares a session for another request, and keeps the session's buffers unless they are large.
 func Reset(s *l7.Session) {
 	const maxKept = 4 << 10
 	rest := Of(s)
-	text, encoded, copies := rest.text, rest.encoded, rest.copies
+	text, encoded := rest.text, rest.encoded
 	if cap(text) > maxKept {
 		text, encoded = nil, nil
 	}
 	poison.Bytes(text)
-	clear(copies)
-	*rest = Session{Session: s, text: text[:0], encoded: encoded[:0], copies: copies[:0]}
+	*rest = Session{Session: s, text: text[:0], encoded: encoded[:0]}
 	resetSession(s)
 }
 

@@ -1,4 +1,4 @@
-package stock
+package engine
 
 import (
 	"fmt"
@@ -21,8 +21,10 @@ func TestAReplacedBodyKeepsTheFieldsThatItsFilterHasSet(t *testing.T) {
 		res.Header.Add("ETag", "old")
 		res.Header.Add("Content-Encoding", strings.Clone("gzip"))
 		res.Header.Add("Content-Type", "multipart/byteranges; boundary=a")
-		f := WithCheckedEdits(l7.Filter{Response: func(_ *l7.Session, r *l7.Response) error { edit(r); return nil }})
-		err := f.Response(nil, res)
+		own := *res
+		own.Header = cloneFields(res.Header)
+		edit(&own)
+		err := takeEditedResponse(res, own, false)
 		got := fmt.Sprint(res.Status)
 		for _, field := range res.Header {
 			got += " " + field.Name + "=" + field.Value

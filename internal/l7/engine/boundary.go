@@ -1,0 +1,195 @@
+package engine
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// boundary holds all that a program's filters see of one request. The engine reuses its memory for other clients, and
+// a program may keep, edit or share whatever it gets. So the two have no writable memory in common: copyIn fills the
+// boundary before a phase, and copyBack takes the edits afterwards.
+//
+// A boundary is never reused, and has no pointer to the Exchange. A value that a program keeps for too long therefore
+// shows only its own request, and the request can end while a phase is still running.
+type boundary struct {
+	session l7.Session
+	methods sessionMethods
+
+	request, upstream headCopy[l7.Request]
+	response          headCopy[l7.Response]
+	responseBody      []byte // the copy of Response.Body
+	// Each of these buffers is reused for all pieces of its body.
+	requestPiece, responsePiece []byte
+	heldBytes                   int // total size of the copies for Session.Body, which the filters may have kept
+}
+
+// headCopy is the head that the last phase got. The next phase gets the same one, unless the engine has changed the
+// original, or the program has put an array of its own into it, which the next filter must not write to.
+type headCopy[T any] struct {
+	head   *T
+	fields *l7.Field // the array that the boundary has allocated for the header
+	bytes  int
+}
+
+// programBoundary returns the boundary that the program's filters share for this request.
+func (x *Exchange) programBoundary() *boundary {
+	if x.boundary == nil {
+		x.boundary = x.newBoundary()
+		x.Thread.Engine.noteGarbage()
+	}
+	return x.boundary
+}
+
+func (x *Exchange) newBoundary() *boundary {
+	b := &boundary{methods: sessionMethods{tls: x.Session.TLS()}}
+	stock.AttachCopy(&b.session, &b.methods, x.View.trusted)
+	return b
+}
+
+// copyIn makes b.session a copy of s, and returns a call like c whose arguments are copies too.
+func (b *boundary) copyIn(s *l7.Session, facts sessionFacts, c *phaseCall) phaseCall {
+	own := phaseCall{phase: c.phase, end: c.end, failure: stock.CopyError(c.failure)}
+	b.methods.begin(facts)
+	update(&b.session.Request, copyRequest(&b.request, s.Request))
+	update(&b.session.Response, b.copyResponse(s.Response))
+	update(&b.session.Route, s.Route)
+	update(&b.session.Pool, s.Pool)
+	update(&b.session.Backend, s.Backend)
+	update(&b.session.Attempt, s.Attempt)
+	update(&b.session.Start, s.Start)
+	if b.session.Trailer != nil || len(s.Trailer) > 0 {
+		b.session.Trailer, _ = copyFields(s.Trailer)
+	}
+	switch c.phase {
+	case phaseUpstream:
+		own.request = copyRequest(&b.upstream, c.request)
+	case phaseRetryStatus:
+		own.response = b.copyResponse(c.response)
+	case phaseResponse:
+		own.response = b.session.Response
+		copy(c.response.Header, own.response.Header) // describeReplaced recognises these strings by their addresses
+	case phaseRequestBody:
+		b.requestPiece = append(b.requestPiece[:0], c.piece...)
+		own.piece = b.requestPiece
+	case phaseResponseBody:
+		b.responsePiece = append(b.responsePiece[:0], c.piece...)
+		own.piece = b.responsePiece
+	}
+	return own
+}
+
+// update writes only a value that has changed, so that it does not race with a program's goroutine that reads the others.
+func update[T comparable](place *T, value T) {
+	if *place != value {
+		*place = value
+	}
+}
+
+func copyRequest(last *headCopy[l7.Request], r *l7.Request) *l7.Request {
+	if own := last.head; own != nil && arrayOf(own.Header) == last.fields && isSameRequest(own, r) {
+		return own
+	}
+	own := new(*r)
+	own.Header, last.bytes = copyFields(r.Header, &own.Method, &own.Host, &own.Target, &own.Upgrade)
+	own.Body = bytes.Clone(r.Body)
+	last.head, last.fields, last.bytes = own, arrayOf(own.Header), last.bytes+len(own.Body)
+	return own
+}
+
+// isSameRequest reports whether a and b are equal, and have no Body.
+func isSameRequest(a, b *l7.Request) bool {
+	return a.Method == b.Method && a.Scheme == b.Scheme && a.Host == b.Host && a.Target == b.Target && a.Version == b.Version &&
+		a.Length == b.Length && a.Body == nil && b.Body == nil && a.Upgrade == b.Upgrade && slices.Equal(a.Header, b.Header) &&
+		a.Client == b.Client && a.Local == b.Local && a.Listener == b.Listener && a.ServerName == b.ServerName &&
+		a.Certificate == b.Certificate && a.HasCertificate == b.HasCertificate && a.TLSVersion == b.TLSVersion &&
+		slices.Equal(a.Chain, b.Chain)
+}
+
+func (b *boundary) copyResponse(r *l7.Response) *l7.Response {
+	if r == nil {
+		return nil
+	}
+	if !isSameSlice(r.Body, b.responseBody) {
+		b.responseBody = slices.Clip(bytes.Clone(r.Body))
+	}
+	last := &b.response
+	if own := last.head; own != nil && arrayOf(own.Header) == last.fields && isSameSlice(own.Body, b.responseBody) && isSameHead(own, r) {
+		return own
+	}
+	own := new(*r)
+	own.Header, last.bytes = copyFields(r.Header, &own.Upgrade)
+	own.Trailer, _ = copyFields(r.Trailer)
+	own.Body = b.responseBody
+	last.head, last.fields = own, arrayOf(own.Header)
+	return own
+}
+
+// isSameHead reports whether a and b are equal apart from their bodies, and have no Trailer.
+func isSameHead(a, b *l7.Response) bool {
+	return a.Status == b.Status && a.Version == b.Version && a.Length == b.Length && a.Upgrade == b.Upgrade &&
+		a.Trailer == nil && b.Trailer == nil && slices.Equal(a.Header, b.Header)
+}
+
+// isSameSlice compares the memory that a and b refer to, not its content.
+func isSameSlice(a, b []byte) bool {
+	return len(a) == len(b) && arrayOf(a) == arrayOf(b) && (a == nil) == (b == nil)
+}
+
+func arrayOf[T any](s []T) *T {
+	if cap(s) == 0 {
+		return nil
+	}
+	return &s[:1][0]
+}
+
+const (
+	// maxBlock bounds the memory that one short string keeps alive, in bytes. Strings are copied into shared blocks.
+	// Without this bound, a short string that a filter keeps as a map key could pin a whole 64 KiB head.
+	maxBlock    = 1 << 10
+	spareFields = 2  // a filter can add this many fields without another allocation
+	fieldBytes  = 32 // the size of an l7.Field
+)
+
+// copyFields returns a deep copy of h, and replaces the other strings by copies. size is the memory of all these, in bytes.
+func copyFields(h l7.Header, others ...*string) (own l7.Header, size int) {
+	for _, text := range others {
+		size += len(*text)
+	}
+	for i := range h {
+		size += len(h[i].Name) + len(h[i].Value)
+	}
+	var block strings.Builder
+	left := size
+	clone := func(text string) string {
+		if len(text) > block.Cap()-block.Len() {
+			block.Reset()
+			block.Grow(max(len(text), min(left, maxBlock)))
+		}
+		left -= len(text)
+		block.WriteString(text)
+		return block.String()[block.Len()-len(text):]
+	}
+	for _, text := range others {
+		*text = clone(*text)
+	}
+	if len(h) > 0 {
+		own = make(l7.Header, len(h), len(h)+spareFields)
+	}
+	for i, f := range h {
+		own[i] = l7.Field{Name: clone(f.Name), Value: clone(f.Value)}
+	}
+	return own, size + cap(own)*fieldBytes
+}
+
+// memory returns the bytes that the copies occupy. b may be nil, and a phase may be running.
+func (b *boundary) memory() int {
+	if b == nil {
+		return 0
+	}
+	heads := b.request.bytes + b.upstream.bytes + b.response.bytes
+	return heads + len(b.responseBody) + cap(b.requestPiece) + cap(b.responsePiece) + b.heldBytes
+}

@@ -1,0 +1,122 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/l7"
+)
+
+func postAs(user string) string {
+	return fmt.Sprintf("POST /%s HTTP/1.1\r\nHost: a\r\nX-User: %[1]s\r\nContent-Length: %d\r\n\r\n%[1]s", user, len(user))
+}
+
+func TestAValueThatAFilterKeepsShowsOnlyItsOwnRequest(t *testing.T) {
+	t.Parallel()
+	for _, blocking := range []bool{false, true} {
+		var user l7.Local[string]
+		kept := make(chan func() any, 100)
+		keep := func(s *l7.Session, read func() any) {
+			if *user.Of(s) == "alice" {
+				kept <- read
+			}
+		}
+		f := inPhase("Request", func(s *l7.Session) {
+			local, h := user.Of(s), s.Request.Header
+			*local = h.Get("x-user")
+			body, _ := s.Body()
+			keep(s, func() any { return *local })
+			keep(s, func() any { return h })
+			keep(s, func() any { return body })
+			keep(s, func() any { useWholeSession(s); return s.Request.Target })
+		})
+		f.Upstream = func(s *l7.Session, r *l7.Request) error { keep(s, func() any { return r.Header }); return nil }
+		f.ResponseBody = func(s *l7.Session, p []byte, _ bool) ([]byte, error) {
+			if len(p) > 0 {
+				keep(s, func() any { return p[:cap(p)] })
+			}
+			return p, nil
+		}
+		f.Blocking, f.ReadBody = blocking, 100
+		l := startLab(t, withF(f), routed("filters: [f]", startBackend(t, echoWholeBody)))
+		c := l.dial()
+		c.send(postAs("alice")).response().want(t, "200", "alice")
+		for range 20 { // in tests, the free lists delay the reuse of memory
+			c.send(postAs("bobby")).response().want(t, "200", "bobby")
+		}
+		l.waiting(0)
+		for i := range 6 {
+			if got := fmt.Sprintf("%q", (<-kept)()); !strings.Contains(got, "alice") || strings.Contains(got, "bobby") {
+				t.Errorf("Blocking is %v, and value %d has become %s", blocking, i, got)
+			}
+		}
+	}
+}
+
+func TestOtherFiltersCannotChangeWhatAFilterSupplies(t *testing.T) {
+	t.Parallel()
+	newPage := func() *l7.Response {
+		return &l7.Response{Status: 403, Header: l7.Header{{Name: "X-User", Value: "none"}}, Body: []byte("for nobody")}
+	}
+	page := newPage()
+	denied := &l7.Error{Status: 403, Reason: lb.AccessDenied, Header: page.Header}
+	edits := inPhase("Response", func(s *l7.Session) {
+		s.Response.Header.Set("X-User", "alice")
+		copy(s.Response.Body, "FOR")
+	})
+	edits.ResponseBody = func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { return append(p[:0], "alice"...), nil }
+	edits.Fail = func(_ *l7.Session, err error) *l7.Response {
+		if e, _ := errors.AsType[*l7.Error](err); errors.Is(err, denied) {
+			e.Status, e.Header[0].Value = 401, "alice"
+		}
+		return nil
+	}
+	backend := startOrigin(t, respondWith(ok)).addr
+	for i, c := range []struct {
+		f      l7.Filter
+		status string
+	}{
+		{l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return page, nil }}, "403"},
+		{l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return nil, denied }}, "401"},
+		{l7.Filter{ResponseBody: func(*l7.Session, []byte, bool) ([]byte, error) { return page.Body, nil }}, "200"},
+		{inPhase("Response", func(s *l7.Session) { s.Response = page }), "403"},
+		{inPhase("Response", func(s *l7.Session) { *s.Response = *page }), "403"},
+	} {
+		for _, c.f.Blocking = range []bool{false, true} {
+			l := startLab(t, labOptions{filters: map[string]l7.Filter{"edits": edits, "f": c.f}}, routed("filters: [edits, f]", backend))
+			l.dial().get("/").want(t, c.status, "alice")
+			l.waiting(0)
+			if !reflect.DeepEqual(page, newPage()) || denied.Status != 403 {
+				t.Fatalf("filter %d: its values have become %+v and %+v", i, *page, *denied)
+			}
+		}
+	}
+}
+
+func TestAnImpossibleHeadFailsOnlyItsRequest(t *testing.T) {
+	t.Parallel()
+	backend := startOrigin(t, respondWith(ok)).addr
+	for _, f := range []l7.Filter{
+		inPhase("Request", func(s *l7.Session) { s.Request = nil }),
+		inPhase("Response", func(s *l7.Session) { s.Response = nil }),
+		inPhase("Response", func(s *l7.Session) { s.Response.Status = -1 }),
+		inPhase("Response", func(s *l7.Session) { s.Response.Status = 101 }),
+		{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 1000}, nil }},
+		{Request: func(*l7.Session) (*l7.Response, error) { return nil, &l7.Error{Status: 100} }},
+		{
+			Pick: func(*l7.Session) (*l7.Backend, error) { return nil, &l7.Error{Status: 403} },
+			Fail: func(*l7.Session, error) *l7.Response { return &l7.Response{Status: 7} },
+		},
+	} {
+		for _, f.Blocking = range []bool{false, true} {
+			c := startLab(t, withF(f), routed("filters: [f]", backend)).dial()
+			for range 2 {
+				c.get("/").want(t, "500", "500 Internal Server Error: filter_error\n")
+			}
+		}
+	}
+}
