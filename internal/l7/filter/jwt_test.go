@@ -25,6 +25,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -143,7 +144,7 @@ func (k *keyServer) start(t *testing.T, more string) *proxytest.Proxy {
 		}
 		start := time.Now()
 		v.keys.now = func() time.Time { return start.Add(time.Duration(k.skipped.Load())) }
-		return v.filter(), nil
+		return stock.Borrowing(v.filter()), nil
 	})
 	return proxytest.Start(t, filters, fmt.Sprintf(`
 routes:
