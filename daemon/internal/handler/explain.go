@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -406,7 +407,7 @@ func mismatch(what string, r *l7.Request) string {
 	case "sni":
 		return "the TLS server name is " + cmp.Or(r.ServerName, "absent")
 	case "path":
-		return "the path is " + l7.CanonicalPath(r.Target)
+		return "the path is " + urlpath.Canonical(r.Target)
 	case "method":
 		return "the method is " + r.Method
 	case "client":

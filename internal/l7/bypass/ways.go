@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -27,7 +28,7 @@ func (s *search) similarPaths(g *guard) {
 		if !strings.HasPrefix(name, "/") || slash && g.isNotFound() {
 			continue
 		}
-		quoted := regexp.QuoteMeta(l7.CanonicalPath(name))
+		quoted := regexp.QuoteMeta(urlpath.Canonical(name))
 		similar, closed, open := []string{name + ".json", name + "2"}, quoted, quoted+"(/|$)"
 		if slash {
 			similar, closed, open = []string{name}, open, quoted+"/"
@@ -345,7 +346,7 @@ func (s *search) upstream(o outcome) (_ request, ok bool) {
 			return request{}, false
 		}
 	}
-	o.host, o.path = sent.Host, sent.Path()
+	o.host, o.path = sent.Host, urlpath.Raw(sent.Target)
 	return o.request, true
 }
 

@@ -76,7 +76,7 @@ func (r *Reader) invalidateOwnURLs() {
 // A health endpoint may respond with 204 to any method, and any client could then name any folder.
 func (r *Reader) invalidateFolders(status int) {
 	req := r.x.Session.Request
-	source, destination := httpcache.ChangesFolders(req.Method, req.Path(), status)
+	source, destination := httpcache.ChangesFolders(req.Method, urlpath.Raw(req.Target), status)
 	var urls [][]byte
 	if destination && r.hasPassedAuthentication() {
 		urls = r.destinations()

@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -202,7 +203,7 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 	}
 	asked, skipped := req.Target, x.skipped
 	defer func() { req.Target, x.skipped = asked, skipped }()
-	direct := path + asked[len(req.Path()):]
+	direct := path + asked[len(urlpath.Raw(req.Target)):]
 	filtersAt := func(target string, c *Chain) []Filter {
 		req.Target = target
 		applied, unclear := x.selectFilters(c)
@@ -315,7 +316,7 @@ func (x *Exchange) RunGuards(guards []Filter, path string) bool {
 	x.leaveFolder()
 	req, next := x.Session.Request, len(x.chain.request)
 	x.folder.target = req.Target
-	req.Target = path + req.Target[len(req.Path()):]
+	req.Target = path + req.Target[len(urlpath.Raw(req.Target)):]
 	x.useChain(new(NewChain(slices.Concat(x.chain.Filters, guards))))
 	x.requestPhases(next)
 	return true

@@ -21,7 +21,7 @@ func checkPath(r *l7.Request, targetBefore string, err *error) {
 		return
 	}
 	before, _, _ := strings.Cut(targetBefore, "?")
-	switch path := r.Path(); {
+	switch path := urlpath.Raw(r.Target); {
 	case path == before || urlpath.IsResolved(path):
 	case !httpmsg.ValidRequestLine(r):
 		*err = errorOfFilter(httpmsg.ErrRequestLine)

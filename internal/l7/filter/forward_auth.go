@@ -229,7 +229,7 @@ func (g *gateway) subrequest(s *l7.Session) (*stock.Subrequest, error) {
 // nextReading returns the subrequest for the first interpretation of the path that the gateway has not allowed yet.
 func (g *gateway) nextReading(s *l7.Session, q *authState) (*stock.Subrequest, error) {
 	r := *s.Request
-	uri := q.paths[q.allowed] + r.Target[len(r.Path()):]
+	uri := q.paths[q.allowed] + r.Target[len(urlpath.Raw(r.Target)):]
 	s.Request.Target = uri // so that {path} and {url} expand to this interpretation
 	asked, own, err := g.expand(s)
 	s.Request.Target = r.Target

@@ -118,7 +118,7 @@ type rewritten struct {
 func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 	u := w.requests.Of(s)
 	*u = rewritten{
-		scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: r.Path(),
+		scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: urlpath.Raw(r.Target),
 	}
 	if w.settings.Host != "" {
 		r.Host, err = stock.Of(s).Expand(w.host)
@@ -225,9 +225,9 @@ func replacePrefix(path, prefix, to string) string {
 }
 
 // replaceRegex replaces each match of re in a path. It tries two spellings of the path, and uses the first that
-// matches. The first (urlpath.Normal) leaves reserved characters escaped. The second (l7.CanonicalPath) decodes them too.
+// matches. The first (urlpath.Normal) leaves reserved characters escaped. The second (urlpath.Canonical) decodes them too.
 func replaceRegex(path string, re *regexp.Regexp, to string) string {
-	for _, spelling := range [2]string{urlpath.Normal(path), l7.CanonicalPath(path)} {
+	for _, spelling := range [2]string{urlpath.Normal(path), urlpath.Canonical(path)} {
 		if re.MatchString(spelling) { // test first, because replacing allocates even without a match
 			return re.ReplaceAllString(spelling, to)
 		}

@@ -78,7 +78,7 @@ func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bo
 	case q.pattern == nil:
 		return "", nil, isBelow(path, q.prefix)
 	}
-	for _, spelling := range [2]string{urlpath.Normal(path), l7.CanonicalPath(path)} {
+	for _, spelling := range [2]string{urlpath.Normal(path), urlpath.Canonical(path)} {
 		groups = q.pattern.FindStringSubmatchIndex(spelling)
 		if groups != nil {
 			return spelling, groups, true

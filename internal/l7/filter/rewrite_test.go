@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -88,7 +89,7 @@ func TestRewriteReturnsValidTargets(t *testing.T) {
 		query := rapid.StringMatching(`(\?[a/?%2]{0,5})?`).Draw(t, "query")
 		r := &l7.Request{Target: "/" + rapid.StringMatching(`[ab/%2.;]{0,12}`).Draw(t, "path") + query}
 		filters[rapid.IntRange(0, len(filters)-1).Draw(t, "filter")].Upstream(&l7.Session{Request: r}, r)
-		if got := r.Target; got == "" || got[0] != '/' || r.Target[len(r.Path()):] != query {
+		if got := r.Target; got == "" || got[0] != '/' || r.Target[len(urlpath.Raw(r.Target)):] != query {
 			t.Fatalf("got %q, the query was %q", got, query)
 		}
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -181,7 +182,7 @@ func (d *download) passesGuards(c candidate) bool {
 		x.UpstreamFailed(&l7.Error{Status: 403, Reason: lb.AccessDenied, Err: engine.ErrNeedsClient})
 		return false
 	}
-	for other := range d.otherPaths(l7.CanonicalPath(x.Session.Request.Target), c) {
+	for other := range d.otherPaths(urlpath.Canonical(x.Session.Request.Target), c) {
 		missing, err := x.GuardsOf(other)
 		if err == nil && missing == nil {
 			continue
@@ -209,8 +210,9 @@ func (d *download) lookupFailed(err error) {
 		d.respondWith(404)
 	case errors.Is(err, errNeedsSlash):
 		// The URL is relative, so it stays correct behind any other proxy, and cannot name another host.
-		req := d.x.Session.Request
-		d.response.Header.Add("Location", "./"+path.Base(req.Path())+"/"+req.Target[len(req.Path()):])
+		target := d.x.Session.Request.Target
+		asked := urlpath.Raw(target)
+		d.response.Header.Add("Location", "./"+path.Base(asked)+"/"+target[len(asked):])
 		d.respondWith(301)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, errLink), errors.Is(err, syscall.ELOOP):
 		d.disk.log(err)

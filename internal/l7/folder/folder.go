@@ -28,6 +28,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/internal/secretpath"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -196,7 +197,7 @@ func (st *stage) Withheld(x *engine.Exchange) (lines []string) {
 // possiblePaths yields the other paths of all files that a request might get. It does not read the disk.
 func (st *stage) possiblePaths(x *engine.Exchange) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		own := l7.CanonicalPath(x.Session.Request.Target)
+		own := urlpath.Canonical(x.Session.Request.Target)
 		isRewritten := x.MayRewritePath() // then any path may name a directory
 		for i := range st.tries {
 			t := &st.tries[i]

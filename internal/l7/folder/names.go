@@ -46,7 +46,7 @@ func (t *try) apply(rest string) string {
 	if !t.hasPath {
 		rest = ""
 	}
-	return l7.CanonicalPath("/" + t.before + rest + t.after)
+	return urlpath.Canonical("/" + t.before + rest + t.after)
 }
 
 // candidate is a name under which the requested file may exist.
@@ -110,14 +110,14 @@ func below(canonical string, prefixes []string) string {
 }
 
 func (st *stage) FileAt(target string) (named, first string) {
-	rest := below(l7.CanonicalPath(target), st.prefixes)
+	rest := below(urlpath.Canonical(target), st.prefixes)
 	at := func(escaped string) string { return path.Join(st.Folder.Folder, candidateAt(escaped).name) }
 	return at(rest), at(st.tries[0].apply(rest))
 }
 
 // appendCandidates lists the names for a request. All come from the canonical path, which has also selected the route.
 func (st *stage) appendCandidates(all []candidate, req *l7.Request) []candidate {
-	rest := below(l7.CanonicalPath(req.Target), st.prefixes)
+	rest := below(urlpath.Canonical(req.Target), st.prefixes)
 	if st.hasPool {
 		all = appendHiddenReading(all, rest)
 	}

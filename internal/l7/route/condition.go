@@ -116,7 +116,7 @@ func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return r
 	}
-	r.path = l7.CanonicalPath(path)
+	r.path = urlpath.Canonical(path)
 	if normalize {
 		path = urlpath.Normal(path)
 	}

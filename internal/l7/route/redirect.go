@@ -26,7 +26,7 @@ func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err er
 	}
 	switch query := s.Request.Query(); {
 	case target == "" && to.Query == "drop":
-		target = s.Request.Path()
+		target = urlpath.Raw(s.Request.Target)
 	case target == "":
 		target = s.Request.Target
 	case to.Query != "keep" || query == "":
@@ -62,7 +62,7 @@ func (r *Rule) RedirectOf(s *l7.Session) (host, target string, err error) {
 // For example, a redirect to https loops behind a proxy that terminates TLS.
 func (r *Rule) redirectsToItself(k *lookup) bool {
 	to, s := r.Config.Redirect, k.session
-	if to == nil || to.MergeSlashes && strings.Contains(s.Request.Path(), "//") {
+	if to == nil || to.MergeSlashes && strings.Contains(urlpath.Raw(s.Request.Target), "//") {
 		return false
 	}
 	scheme := s.Scheme()
@@ -81,5 +81,5 @@ func (r *Rule) redirectsToItself(k *lookup) bool {
 	}
 	target, _, _ = strings.Cut(target, "#") // clients do not send the fragment
 	_, query, _ := strings.Cut(target, "?")
-	return (to.Path == "" || l7.CanonicalPath(target) == k.path) && query == s.Request.Query()
+	return (to.Path == "" || urlpath.Canonical(target) == k.path) && query == s.Request.Query()
 }

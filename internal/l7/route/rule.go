@@ -160,7 +160,7 @@ func newPaths(texts []string, position int) (paths []pathMatch, err error) {
 			}
 		} else {
 			text, p.exact = strings.CutPrefix(text, "=")
-			p.path = l7.CanonicalPath(text)
+			p.path = urlpath.Canonical(text)
 			if !p.exact && (p.path == "" || p.path == "/") {
 				return nil, nil
 			}
@@ -261,7 +261,7 @@ func (m *matcher) matchMethod(method string) bool {
 // Mismatch returns the name of the route's first condition that a request does not meet, or "".
 func (r *Rule) Mismatch(s *l7.Session, host h1.Authority) string {
 	m, req := &r.match, s.Request
-	k := &lookup{session: s, host: host.Name, port: host.Port, path: l7.CanonicalPath(req.Target)}
+	k := &lookup{session: s, host: host.Name, port: host.Port, path: urlpath.Canonical(req.Target)}
 	switch {
 	case !m.matchHost(k.host):
 		return "host"

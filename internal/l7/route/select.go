@@ -83,7 +83,7 @@ func (x *Table) selectFrom(from int, s *l7.Session, host h1.Authority, normalize
 	k := lookup{session: s, host: host.Name, port: host.Port, path: path, from: from}
 	unambiguous = unambiguous || !strings.HasPrefix(path, "/") // OPTIONS *
 	if !unambiguous {
-		k.path = l7.CanonicalPath(path)
+		k.path = urlpath.Canonical(path)
 	}
 	route := x.firstRule(&k)
 	*named = k.namedHost
@@ -114,7 +114,7 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	if unambiguous {
 		return route, nil
 	}
-	path := k.session.Request.Path()
+	path := urlpath.Raw(k.session.Request.Target)
 	if normalize {
 		path = urlpath.Normal(path)
 	}
@@ -260,7 +260,7 @@ func (r *Rule) shortensURL(s *l7.Session, f *config.Folder) bool {
 	if err != nil || host != "" && !strings.EqualFold(host, s.Request.Host) {
 		return false
 	}
-	dropped, isShorter := strings.CutPrefix(s.Request.Path(), strings.TrimSuffix(l7.CanonicalPath(target), "/"))
+	dropped, isShorter := strings.CutPrefix(urlpath.Raw(s.Request.Target), strings.TrimSuffix(urlpath.Canonical(target), "/"))
 	isExtension := strings.HasPrefix(dropped, ".") && !strings.Contains(dropped, "/")
 	return isShorter && (isExtension || dropped == "/"+f.Index || dropped == "/"+f.Fallback)
 }

@@ -141,14 +141,14 @@ func TestAllSpellingsOfAPathHaveTheSameRoute(t *testing.T) {
 		l := drawListener(t)
 		target := drawSpelling(t, drawPath(t))
 		host := rapid.SampledFrom([]string{"a.example", "A.Example", "a.example.", "a.example:80", "A.EXAMPLE.:8080"}).Draw(t, "host")
-		want, _ := l.selectRoute(sessionOf("GET", "a.example", l7.CanonicalPath(target)))
+		want, _ := l.selectRoute(sessionOf("GET", "a.example", urlpath.Canonical(target)))
 		got, err := l.selectRoute(sessionOf("GET", host, target))
 		if err != nil {
 			return // the request is rejected
 		}
 		stricter := got != nil && want != nil && has(got, "basic_auth") && len(want.appliedFilters) == 0
 		if got != want && !stricter {
-			t.Fatalf("%s%s has route %+v, %s has %+v", host, target, got, l7.CanonicalPath(target), want)
+			t.Fatalf("%s%s has route %+v, %s has %+v", host, target, got, urlpath.Canonical(target), want)
 		}
 		chosen++
 	})

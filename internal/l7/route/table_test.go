@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -51,7 +52,7 @@ func matching(c config.Conditions) config.Match { return config.Match{Conditions
 
 func lookupOf(method, host, target string, fields ...l7.Field) *lookup {
 	r := &l7.Request{Method: method, Host: host, Target: target, Header: fields}
-	return &lookup{session: &l7.Session{Request: r}, host: host, path: r.Path()}
+	return &lookup{session: &l7.Session{Request: r}, host: host, path: urlpath.Raw(r.Target)}
 }
 
 var (

@@ -176,10 +176,10 @@ func (s *Session) fact(kind placeholder.Kind) string {
 }
 
 func (s *Session) pathFor(into placeholder.Destination) string {
-	path := s.Request.Path()
+	path := urlpath.Raw(s.Request.Target)
 	switch {
 	case into == placeholder.Key:
-		return l7.CanonicalPath(path)
+		return urlpath.Canonical(path)
 	case into.IsPath():
 		path, _ = urlpath.Resolve(path) // finish() rejects any remaining dot segments later
 	}
@@ -241,7 +241,7 @@ func (s *Session) group(name string, into placeholder.Destination) (string, erro
 	if s.Route == nil {
 		return "", nil
 	}
-	spellings := [2]string{urlpath.Normal(s.Request.Path()), l7.CanonicalPath(s.Request.Target)}
+	spellings := [2]string{urlpath.Normal(urlpath.Raw(s.Request.Target)), urlpath.Canonical(s.Request.Target)}
 	if into == placeholder.Key {
 		spellings[0] = spellings[1]
 	}

@@ -20,6 +20,12 @@ func Normal(target string) string {
 	return normal + target[len(path):]
 }
 
+// Raw returns a target's path as it is spelled, without the query.
+func Raw(target string) string {
+	path, _, _ := strings.Cut(target, "?")
+	return path
+}
+
 // Canonical returns a target's path in the form in which routes compare it. The path is normalized as by Normal,
 // and all visible characters except "%", "/" and "?" are unescaped. Most paths are already canonical and need no
 // allocation.
