@@ -6,10 +6,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Routes compare canonical paths, so a client cannot avoid a route by another spelling.
-func ExampleCanonicalPath() {
+// A filter sees the same path as the routes do.
+func ExampleRequest_Path() {
 	for _, target := range []string{"/api/x?q=1", "/%61pi//x", "/y/../api/x", "/api%2Fx"} {
-		fmt.Println(l7.CanonicalPath(target))
+		r := l7.Request{Target: target}
+		fmt.Println(r.Path())
 	}
 	// Output:
 	// /api/x

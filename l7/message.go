@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
 // Field is a header field. Name is spelled as the peer sent it, so compare it case-insensitively.
@@ -109,8 +110,8 @@ func (v Version) String() string {
 type Request struct {
 	Method  string
 	Scheme  string // "https" if the connection uses TLS, else "http"
-	Host    string // from the Host field or :authority, with the port if the client sent one; not in Header
-	Target  string // path and query exactly as sent, or "*"
+	Host    string // the Host field or :authority as sent, which is not in Header; a guard should use Session.Hostname
+	Target  string // path and query as sent, or "*"; but see Path for dot segments
 	Version Version
 	Header  Header // end-to-end fields: without Host, Content-Length and hop-by-hop fields
 	// Length is the body length in bytes, or -1 if it is not known in advance. A filter that rewrites the body can
@@ -124,7 +125,7 @@ type Request struct {
 	// or "".
 	Upgrade string
 
-	Client   netip.AddrPort // the peer's address, or the source address from the PROXY header
+	Client   netip.AddrPort // the peer's address, or the source address from the PROXY header; see also Session.Client
 	Local    netip.AddrPort // address to which the client connected
 	Listener string         // the listener's name
 
@@ -152,13 +153,20 @@ func (r *Request) HostOrLocal() string {
 	return netip.AddrPortFrom(r.Local.Addr().Unmap().WithZone(""), r.Local.Port()).String()
 }
 
-// Path returns the target without its query.
-func (r *Request) Path() string {
-	path, _, _ := strings.Cut(r.Target, "?")
-	return path
-}
+// Path returns the target's path in the form in which routes compare it, so /public/../%61dmin is /admin. It resolves
+// dot segments, replaces "//" with "/", and unescapes all visible ASCII characters except "%", "/", "?" and "#"
+// (RFC 3986, section 6.2.2). To sign or rewrite a request, use Target, which is what the backend gets.
+//
+// Before a program's filter runs, the proxy also resolves dot segments and a leading "//" in Target. It responds with a
+// 400 if only some backends would see a dot segment, as in /public/..%2Fadmin. So no request can leave a folder that a
+// filter permits.
+//
+// A list of denied paths is weaker, because some backends read /admin;x/a or /admin%2Fa as /admin/a. Name such paths in
+// a route or in the filter's "when" condition, where the proxy checks each of these interpretations.
+func (r *Request) Path() string { return urlpath.Canonical(r.Target) }
 
-// Query returns the part of the target after the first question mark, or "".
+// Query returns the part of the target after the first question mark, or "". It is not decoded. A guard should
+// parse it with url.ParseQuery, reject the request if that fails, and check every value of a repeated parameter.
 func (r *Request) Query() string {
 	_, query, _ := strings.Cut(r.Target, "?")
 	return query

@@ -20,6 +20,9 @@ import (
 
 // requestPhases runs the Request phases, from the route's first filter to the last, and then calls dispatch.
 func (x *Exchange) requestPhases(k int) {
+	if x.chain.resolvesPath && k == 0 && !x.resolvePath() {
+		return
+	}
 	for ; k < len(x.chain.request); k++ {
 		i := x.chain.request[k]
 		f := &x.chain.Filters[i]

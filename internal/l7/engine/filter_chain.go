@@ -42,6 +42,7 @@ type Chain struct {
 	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
+	resolvesPath            bool // see Exchange.resolvePath
 
 	// guarded lists, in lower case, the header fields that may come either from a filter or from the client, such as
 	// Authorization. They are taken from the filters' Identity settings. See the guards type.
@@ -65,6 +66,7 @@ func NewChain(filters []Filter) Chain {
 			c.changesOut = c.changesOut || f.Response != nil || f.ResponseBody != nil || f.RetryStatus != nil
 		}
 		c.checksAuthorization = c.checksAuthorization || f.ChecksAuthorization
+		c.resolvesPath = c.resolvesPath || f.mayDecideByPath()
 		for _, name := range f.Identity {
 			if httpfield.BelongsToClient(name) {
 				c.guarded = append(c.guarded, strings.ToLower(name))
