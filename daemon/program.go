@@ -82,7 +82,8 @@ type Program struct {
 	Start func(context.Context) error
 	// Run does background work in each worker, after Start. Requests do not wait for it. The context ends when the
 	// worker begins to drain, in an upgrade or at the program's end. That is the time to close your own listeners, and
-	// to tell long-lived clients to reconnect. Run then has drain.timeout to return.
+	// to tell long-lived clients to reconnect. Run then has drain.timeout to return. Work that requests depend on, such
+	// as refreshing a list, belongs in l7.Filter.Run, which continues during the drain.
 	//
 	// After an error or a panic, Run is called again after 1 s, and the delay doubles each time up to 1 min.
 	Run func(context.Context) error

@@ -92,10 +92,12 @@ type Filter struct {
 	// the configuration, and never during validation. Requests do not wait for Run. Run continues across reloads that
 	// keep the filter; see Builder.
 	//
-	// The context ends when the worker begins to drain, as for daemon.Program.Run. It also ends once a reload has
-	// replaced the filter and the filter's last request has ended. If Run returns an error or panics, the proxy logs the
-	// failure and calls Run again after 1 s, doubling the delay each time up to 1 min. Panics in goroutines that Run
-	// starts are not recovered.
+	// The context lasts as long as the filter's requests. If a reload replaces the filter, it ends after the filter's
+	// last request. In an upgrade or at the program's end, it ends after the worker's last request, and Run has the rest
+	// of drain.timeout to return, but at least 1 s. To learn when the drain begins, use daemon.Program.Run.
+	//
+	// If Run returns an error or panics, the proxy logs the failure and calls Run again after 1 s, doubling the delay
+	// each time up to 1 min. Panics in goroutines that Run starts are not recovered.
 	Run func(context.Context) error
 
 	// Connect accepts or rejects each new connection to a listener that has the filter. Connect does not run for a

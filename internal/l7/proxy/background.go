@@ -12,7 +12,8 @@ import (
 )
 
 // This file runs the filters' Run functions. A Run function starts when its configuration is
-// committed. It is stopped once the filter has been replaced and its last request has ended, or when the drain begins.
+// committed. It is stopped once the filter has been replaced and its last request has ended, or after the worker's last
+// request. Only the program's own Run is stopped when the drain begins.
 // All methods may be called concurrently. Start at backgroundRunner.Commit.
 
 const (
@@ -29,10 +30,11 @@ type backgroundRunner struct {
 	tasks     sync.WaitGroup
 	program   *l7.Filter // holds Options.Run, and belongs to every configuration
 
-	mu      sync.Mutex // guards the fields below
-	running map[*l7.Filter]*task
-	commits int
-	stopped bool
+	mu       sync.Mutex // guards the fields below
+	running  map[*l7.Filter]*task
+	commits  int
+	draining bool
+	stopped  bool
 }
 
 type task struct {
@@ -57,7 +59,7 @@ func (r *backgroundRunner) Commit(s *engine.Snapshot) {
 	}
 	r.commits++
 	for _, f := range append(slices.Clip(s.Background), r.program) {
-		if f.Run == nil { // the program has none
+		if f == r.program && (f.Run == nil || r.draining) {
 			continue
 		}
 		if r.running[f] == nil {
@@ -130,7 +132,7 @@ func (r *backgroundRunner) replaced() map[*l7.Filter]int {
 	defer r.mu.Unlock()
 	all := map[*l7.Filter]int{}
 	for f, t := range r.running {
-		if t.commit != r.commits {
+		if t.commit != r.commits && f != r.program {
 			all[f] = t.commit
 		}
 	}
@@ -161,8 +163,18 @@ func (r *backgroundRunner) end(replaced map[*l7.Filter]int, used []*l7.Filter) {
 	}
 }
 
-// Cancel ends the contexts of all Run functions. Later commits start none.
-func (r *backgroundRunner) Cancel() {
+// Drain ends the context of the program's Run. The filters keep running, because their requests may last for hours.
+func (r *backgroundRunner) Drain() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.draining = true
+	if t := r.running[r.program]; t != nil {
+		t.cancel()
+	}
+}
+
+// cancel ends the contexts of all Run functions. Later commits start none.
+func (r *backgroundRunner) cancel() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stopped = true
@@ -175,7 +187,7 @@ func (r *backgroundRunner) Cancel() {
 func (r *backgroundRunner) Stop() { r.stopBy(time.Now().Add(stopTimeout)) }
 
 func (r *backgroundRunner) stopBy(deadline time.Time) {
-	r.Cancel()
+	r.cancel()
 	r.mu.Lock()
 	hasWaited := len(r.running) == 0
 	clear(r.running)

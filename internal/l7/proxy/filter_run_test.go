@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -67,6 +68,25 @@ func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
 	}
 	l.proxy.Flush()
 	l.await(func() bool { return kept.ended.Load() == 1 })
+}
+
+func TestAFiltersRunLastsThroughTheDrain(t *testing.T) {
+	t.Parallel()
+	started := make(chan context.Context, 1)
+	f := l7.Filter{Run: func(ctx context.Context) error { started <- ctx; <-ctx.Done(); return nil }}
+	l := startLab(t, withF(f), routed("filters: [f]", startOrigin(t, respondWith(strings.TrimSuffix(ok, "k"))).addr))
+	ctx := <-started
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	c.head()
+	l.proxy.Drain(time.Now().Add(time.Hour), time.Now().Add(time.Hour))
+	if ctx.Err() != nil {
+		t.Error("Run ended during a request of its filter")
+	}
+	c.Close()
+	l.proxy.Finish(time.Now(), patience)
+	if ctx.Err() == nil {
+		t.Error("Run continues after the drain")
+	}
 }
 
 func TestRunStartsAgainAfterAPanicOrAnError(t *testing.T) {

@@ -15,9 +15,9 @@ const logPollInterval = 10 * time.Millisecond
 // functions until the drain has lasted for the timeout. Options.Stop then gets the same time again, so that a slow
 // client cannot use up the time for saving the program's state.
 func (p *Proxy) Finish(drainBegan time.Time, timeout time.Duration) {
-	deadline := time.Now().Add(max(time.Until(drainBegan.Add(timeout)), stopTimeout))
-	p.awaitLogs(deadline)
-	p.filters.stopBy(deadline)
+	deadline := func() time.Time { return time.Now().Add(max(time.Until(drainBegan.Add(timeout)), stopTimeout)) }
+	p.awaitLogs(deadline())
+	p.filters.stopBy(deadline())
 	if p.stopProgram == nil || p.engine.View.Load() == nil {
 		return
 	}

@@ -190,11 +190,11 @@ func (p *Proxy) followPeers() {
 // Drain stops accepting connections and asks clients to close theirs. It takes two times. The first is a soft deadline,
 // by which idle connections and short requests should have finished. The second is a hard limit, at which all remaining
 // connections are closed. Calling Drain again can only make the hard limit earlier. Use Proxy.Done to wait until no
-// connection is left. Drain also ends the contexts of the Run functions.
+// connection is left. Drain also ends the context of Options.Run.
 func (p *Proxy) Drain(deadline, end time.Time) {
 	p.limiter.Drain()
 	p.server.Drain(deadline, end)
-	p.filters.Cancel()
+	p.filters.Drain()
 }
 
 // HandoverProgress counts what has happened to the client connections since the drain began. It may wait briefly for
