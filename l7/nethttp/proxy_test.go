@@ -311,3 +311,40 @@ func TestATransportNamesWhatIsWrongWithARequest(t *testing.T) {
 		}
 	}
 }
+
+func TestAHandlersRequestsPreferUntriedBackendsUnlessTheyHaveAKey(t *testing.T) {
+	var all []string
+	for i := range 4 {
+		all = append(all, serve(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Backend", fmt.Sprint(i)) }))
+	}
+	// The handler asks twice as often as there are backends, and counts the different ones in the first half.
+	count := func(w http.ResponseWriter, r *http.Request) {
+		seen := map[string]bool{}
+		for i := range 2 * len(all) {
+			question, _ := http.NewRequestWithContext(r.Context(), "GET", "http://app/", nil)
+			res, err := nethttp.Transport("app").RoundTrip(question)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			res.Body.Close()
+			if i < len(all) {
+				seen[res.Header.Get("X-Backend")] = true
+			}
+		}
+		w.Header().Set("X-Count", fmt.Sprint(len(seen)))
+	}
+	for balance, want := range map[string]string{"random": "4", "least_request": "4", "ewma": "4", "maglev": "1"} {
+		p := startWithPool(t, backends(all...)+", balance: "+balance, "", http.HandlerFunc(count))
+		for range 5 {
+			res, err := http.Get(p.URL)
+			if err != nil {
+				t.Fatal(err)
+			}
+			res.Body.Close()
+			if got := res.Header.Get("X-Count"); got != want {
+				t.Errorf("%s: the requests reached %s backends, want %s", balance, got, want)
+			}
+		}
+	}
+}

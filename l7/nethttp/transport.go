@@ -25,6 +25,9 @@ import (
 // outlasts the handler. The request gets the timeouts and retries of that handler's route, and counts in the shares of
 // its client. No filter runs for it. The client's line in the access log names the pool and backend that were used last.
 //
+// Requests for the same client request prefer healthy backends that it has not tried yet; the proxy remembers the last
+// 32. So a handler can fail over by sending its request again. A hash key or a sticky session still keeps its backend.
+//
 // The pool decides on the address and on TLS, so the URL's scheme is not used, and its host only supplies the Host
 // field. For example, a redirect to another host that an http.Client follows goes to the same pool. The transport adds
 // no Accept-Encoding, User-Agent or forwarding fields.

@@ -41,10 +41,30 @@ type caller struct {
 	waiting int // requests that have no response head yet
 	paused  int // requests whose backend has yet to read what the handler has written
 
+	tried Tried // the last maxRemembered backends that a balancer has picked for these requests
+
 	// These describe the latest request.
 	pool    *Pool
 	attempt AttemptSummary
 	failure *l7.Error
+}
+
+// maxRemembered bounds caller.tried, because a handler may send any number of requests.
+const maxRemembered = 32
+
+// remember makes the handler's later requests prefer other backends than b.
+func (c *caller) remember(b *Backend) {
+	if !c.tried.has(b) {
+		c.tried = append(c.tried[max(0, len(c.tried)+1-maxRemembered):], b)
+	}
+}
+
+// callerOf returns nil unless the client is a handler's request to a pool.
+func callerOf(client picker) *caller {
+	if x, ok := client.(*Exchange); ok && x.kind == KindPoolCall {
+		return &x.internal.(*poolCall).from.caller
+	}
+	return nil
 }
 
 // Send implements bridge.Pools.

@@ -56,6 +56,9 @@ func (x *Exchange) pickUndrained() *Backend {
 		b, choice := v.Pick(x.Thread, p, x, &x.history.tried)
 		if b == nil || !b.Load.drained.Load() {
 			x.load.isFree, x.load.isTrial = choice.IsFree, choice.IsTrial
+			if from := callerOf(x); from != nil && b != nil {
+				from.remember(b)
+			}
 			return b
 		}
 	}

@@ -45,6 +45,9 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *Tried) (*Backend, 
 	if c.ignoresHealth {
 		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name, "reason", string(lb.PoolPanic))
 	}
+	if from := callerOf(client); from != nil && !hasKey && !p.Config.OneAtATime() {
+		o.Excluded = c.excludeIfPossible(o.Excluded, from.tried)
+	}
 	i := c.Balancer.Pick(o)
 	isExhausted := i < 0
 	if isExhausted {
@@ -85,6 +88,21 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *Tried) (*Backend, 
 	}
 	*tried = append(*tried, b)
 	return b, Choice{IsFree: !hasKey, IsTrial: isTrial}
+}
+
+// excludeIfPossible adds the backends of a handler's earlier requests to the excluded positions, if that leaves a sound
+// backend with room. Those requests may well have succeeded, so they are no reason to wait or to use a worse backend.
+func (c *poolView) excludeIfPossible(excluded []int, earlier Tried) []int {
+	if len(earlier) == 0 {
+		return excluded
+	}
+	all := append(earlier.positionsIn(c.Backends), excluded...)
+	for i, b := range c.Backends {
+		if !slices.Contains(all, i) && b.isSound() && b.acceptsAtOnce() {
+			return all
+		}
+	}
+	return excluded
 }
 
 // Candidates returns the number of backends that Pick can return.
