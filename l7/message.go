@@ -127,7 +127,7 @@ type Request struct {
 
 	Client   netip.AddrPort // the peer's address, or the source address from the PROXY header; see also Session.Client
 	Local    netip.AddrPort // address to which the client connected
-	Listener string         // the listener's name
+	Listener string         // the listener's name, which a filter cannot change
 
 	// ServerName is the host name that the client sent in the TLS handshake (SNI). Certificate is the subject of the
 	// client's verified certificate. Each is "" if the client sent none.

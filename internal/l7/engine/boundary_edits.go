@@ -19,6 +19,7 @@ var (
 	errNilHead        = errors.New("it has set Session.Request or Session.Response to nil")
 	errSetsResult     = errors.New("it has set Session.Response or Session.Backend; return the response, or select the backend in Pick")
 	errScheme         = errors.New("changing Request.Scheme has no effect; set Backend.ServerName or the pool's tls")
+	errListener       = errors.New("it has changed Request.Listener; select a pool with Session.Pool instead")
 	errRequestBody    = errors.New("only an Upstream phase can set Request.Body")
 	errResponseLength = errors.New("changing Response.Length does not change the body; set Response.Body, or add a ResponseBody phase")
 )
@@ -46,6 +47,8 @@ func (x *Exchange) takeSession(own *l7.Session, f *Filter, p phase) error {
 		return errNilHead
 	case own.Request.Body != nil && s.Request.Body == nil:
 		return errRequestBody
+	case own.Request.Listener != "" && own.Request.Listener != s.Request.Listener:
+		return errListener
 	}
 	takeRequest(s.Request, own.Request)
 	s.Pool, s.Trailer = own.Pool, cloneFields(own.Trailer)
@@ -102,9 +105,13 @@ func takeError(own error) error {
 	return stock.CopyError(e)
 }
 
+// takeRequest keeps the facts about the connection that a filter has left out of a new Request. The engine needs them to
+// find the listener's settings, and to charge the client.
 func takeRequest(to, own *l7.Request) {
 	h := append(to.Header[:0], own.Header...)
+	listener, client, version := to.Listener, cmp.Or(own.Client, to.Client), cmp.Or(own.Version, to.Version)
 	*to = *own
+	to.Listener, to.Client, to.Version = listener, client, version
 	to.Header, to.Body = h, slices.Clip(own.Body)
 	if host, isSet := h.Lookup("host"); isSet { // make Header.Set("Host", ...) work, although the host is not a field
 		to.Host = host

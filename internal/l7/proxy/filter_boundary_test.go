@@ -102,6 +102,7 @@ func TestAnImpossibleHeadFailsOnlyItsRequest(t *testing.T) {
 	backend := startOrigin(t, respondWith(ok)).addr
 	for _, f := range []l7.Filter{
 		inPhase("Request", func(s *l7.Session) { s.Request = nil }),
+		inPhase("Request", func(s *l7.Session) { s.Request.Listener = "other" }),
 		inPhase("Response", func(s *l7.Session) { s.Response = nil }),
 		inPhase("Response", func(s *l7.Session) { s.Response.Status = -1 }),
 		inPhase("Response", func(s *l7.Session) { s.Response.Status = 101 }),
@@ -119,4 +120,15 @@ func TestAnImpossibleHeadFailsOnlyItsRequest(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestANewRequestKeepsItsListenerAndClient(t *testing.T) {
+	t.Parallel()
+	f := inPhase("Request", func(s *l7.Session) { s.Request = &l7.Request{Method: "GET", Host: "a", Target: "/new"} })
+	f.Response = func(s *l7.Session, r *l7.Response) error {
+		r.Body = fmt.Appendln(nil, s.Request.Listener, s.Client(), s.Request.Version, s.Request.Target)
+		return nil
+	}
+	backend := startOrigin(t, respondWith("HTTP/1.1 103 Early Hints\r\n\r\n"+ok)).addr // the listener decides about hints
+	startLab(t, withF(f), routed("filters: [f]", backend)).dial().get("/").want(t, "200", "web 127.0.0.1 HTTP/1.1 /new\n")
 }
