@@ -535,7 +535,7 @@ func (x *Exchange) followsNewPool(err error) bool {
 
 // UsableError replaces a filter's error if that error is, or wraps, a nil pointer. Calling the methods of such an error
 // would panic in the event loop. For example, "return nil, check(s)" yields such an error if check returns a nil
-// *l7.Error.
+// *l7.Error. It also replaces an error that wraps itself, for which errors.Is would never return.
 func UsableError(err error) (usable error) {
 	defer func() {
 		if recover() != nil {
@@ -545,12 +545,32 @@ func UsableError(err error) (usable error) {
 	if v := reflect.ValueOf(err); v.Kind() == reflect.Pointer && v.IsNil() {
 		return errNilPointer
 	}
+	if wrapsDeeperThan(err, maxErrorDepth) {
+		return errWrapsItself
+	}
 	// Walk the chain of wrapped errors, so that a nil pointer in it panics here, where the panic is recovered.
 	_ = errors.Is(err, errNilPointer)
 	return err
 }
 
-var errNilPointer = errors.New("its error is a nil pointer, which Go does not count as nil; declare the result as error")
+var (
+	errNilPointer  = errors.New("its error is a nil pointer, which Go does not count as nil; declare the result as error")
+	errWrapsItself = errors.New("its error wraps itself; to add context to Error.Err, wrap that field instead of the whole Error")
+)
+
+// maxErrorDepth is the number of nested errors above which UsableError assumes a cycle.
+const maxErrorDepth = 1000
+
+func wrapsDeeperThan(err error, depth int) bool {
+	isTooDeep := func(inner error) bool { return depth == 0 || wrapsDeeperThan(inner, depth-1) }
+	switch e := err.(type) {
+	case interface{ Unwrap() error }:
+		return isTooDeep(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		return slices.ContainsFunc(e.Unwrap(), isTooDeep)
+	}
+	return false
+}
 
 // ReportPanic counts and logs a filter's panic, and returns the panic as an error without a status. Call ReportPanic,
 // on any goroutine, from the deferred function that called recover.

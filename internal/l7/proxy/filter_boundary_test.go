@@ -132,3 +132,22 @@ func TestANewRequestKeepsItsListenerAndClient(t *testing.T) {
 	backend := startOrigin(t, respondWith("HTTP/1.1 103 Early Hints\r\n\r\n"+ok)).addr // the listener decides about hints
 	startLab(t, withF(f), routed("filters: [f]", backend)).dial().get("/").want(t, "200", "web 127.0.0.1 HTTP/1.1 /new\n")
 }
+
+func TestAnErrorThatWrapsItselfFailsOnlyItsRequest(t *testing.T) {
+	t.Parallel()
+	for _, wrap := range []func(error) error{
+		func(err error) error { return fmt.Errorf("tenant a: %w", err) },
+		func(err error) error { return errors.Join(errors.New("tenant a"), err) },
+	} {
+		logged := make(chan string, 1)
+		f := l7.Filter{
+			Pick: func(*l7.Session) (*l7.Backend, error) { return nil, &l7.Error{Status: 403, Reason: lb.AccessDenied} },
+			Fail: func(_ *l7.Session, err error) *l7.Response { err.(*l7.Error).Err = wrap(err); return nil },
+			Log:  func(_ *l7.Session, err error) { logged <- err.Error() },
+		}
+		startLab(t, withF(f), routed("filters: [f]", closedPort(t))).dial().get("/").want(t, "403", "403 Forbidden: access_denied\n")
+		if got := <-logged; !strings.Contains(got, "wraps itself") {
+			t.Errorf("the Log phase saw %q", got)
+		}
+	}
+}
