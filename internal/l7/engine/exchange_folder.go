@@ -285,7 +285,7 @@ func (r *Route) fileFor(req *l7.Request, filters []Filter) (named, first string)
 		// The trial must leave no state in the client's session. Custom filters may have other effects, so none runs.
 		trial, sent := &l7.Session{Request: req}, &l7.Request{Host: req.Host, Target: target}
 		stock.Of(trial).Route = &r.Route
-		if f.Name != "rewrite" || f.Upstream(trial, sent) != nil {
+		if !f.Borrows || f.Name != "rewrite" || f.Upstream(trial, sent) != nil {
 			return "", ""
 		}
 		target = sent.Target

@@ -3,6 +3,7 @@ package proxy
 import (
 	"errors"
 	"fmt"
+	"os"
 	"reflect"
 	"strings"
 	"testing"
@@ -149,5 +150,22 @@ func TestAnErrorThatWrapsItselfFailsOnlyItsRequest(t *testing.T) {
 		if got := <-logged; !strings.Contains(got, "wraps itself") {
 			t.Errorf("the Log phase saw %q", got)
 		}
+	}
+}
+
+func TestAFolderDoesNotTakeAProgramsFilterForTheStockRewrite(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/index.html", []byte("page"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, phase := range []string{"Upstream", "Response"} {
+		f := inPhase(phase, func(*l7.Session) { t.Error("the filter ran for a request of another route") })
+		f.Name, f.RewritesPath = "rewrite", true
+		l := startLab(t, withF(f), fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ match: { path: =/index.html }, filters: [f], files: %s }, { files: %[1]s }]
+`, dir))
+		l.dial().get("/").want(t, "403", "403 Forbidden: access_denied\n")
 	}
 }
