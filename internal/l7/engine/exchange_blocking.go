@@ -11,6 +11,7 @@ import (
 	"weak"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/stock"
@@ -141,6 +142,24 @@ func (p *blockedPhase) timeoutError() *l7.Error {
 type blockingKey struct {
 	match string // see filterKey; empty for a stock filter, which has one count for all routes
 	name  string
+	nth   int // tells a route's filters of one name apart, such as two that the same function has built
+}
+
+// addBlockingCounters sets the counter of each Blocking filter of one route or listener.
+func (en *Engine) addBlockingCounters(specs []config.FilterSpec, filters []Filter, match string) {
+	seen := map[string]int{}
+	for i := range filters {
+		f := &filters[i]
+		if !f.Blocking {
+			continue
+		}
+		key := blockingKey{name: specs[i].Name}
+		if !f.Borrows {
+			key.match, key.nth = match, seen[key.name]
+			seen[key.name]++
+		}
+		f.blocking = en.blockingCounter(key)
+	}
 }
 
 // blockingCounter returns the counter for a key. It exists as long as any filter refers to it.

@@ -94,6 +94,7 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 		}
 		filters[i].marks = spec.Marks(filters[i].Sets, &b.config.Trusted)
 	}
+	b.Engine.addBlockingCounters(r.Config.Filters, filters, match)
 	if err = b.addStages(r.Config, filters); err != nil {
 		return err
 	}
@@ -167,13 +168,6 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	f := Filter{Filter: stock.Unpack(made), settings: key.text}
 	if f.Name == "" {
 		f.Name = spec.Name
-	}
-	if f.Blocking {
-		counted := blockingKey{name: spec.Name}
-		if !f.Borrows {
-			counted.match = key.match
-		}
-		f.blocking = b.Engine.blockingCounter(counted)
 	}
 	if f.Share != nil {
 		var secret func() *[32]byte

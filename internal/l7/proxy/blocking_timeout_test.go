@@ -152,3 +152,21 @@ func TestGoexitInABlockingPhaseFailsItsRequest(t *testing.T) {
 	f.Blocking = true
 	startLab(t, withF(f), routed("filters: [f]", closedPort(t))).dial().get("/").want(t, "500", "500 Internal Server Error: filter_error\n")
 }
+
+func TestFiltersOfOneNameHaveTheirOwnMaxBlocking(t *testing.T) {
+	t.Parallel()
+	entered, released := make(chan bool), make(chan struct{})
+	defer close(released)
+	f := inPhase("Request", func(s *l7.Session) {
+		if s.Request.Path() == "/slow" {
+			entered <- true
+			<-released
+		}
+	})
+	f.Blocking, f.MaxBlocking = true, 1
+	const filters = "filters: [{ f: { db: a }, when: { path: /slow } }, { f: { db: b }, when: { path: /quick } }]"
+	l := startLab(t, withF(f), routed(filters, startOrigin(t, respondWith(ok)).addr))
+	l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-entered
+	l.dial().get("/quick").want(t, "200", "ok")
+}
