@@ -270,9 +270,7 @@ func (x *Exchange) enqueue(b *Backend) {
 		return
 	}
 	x.setTimer(waitQueue, left)
-	// A phase that runs off the loop may read Session.Backend. In that case the queue must not switch to another
-	// backend.
-	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree && !x.chain.blockingIn)
+	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree)
 	x.beginReadAhead()
 }
 
@@ -283,7 +281,7 @@ func (x *Exchange) TryBackend(b *Backend) bool {
 
 // CanRiskTrial implements waiter.
 func (x *Exchange) CanRiskTrial() bool {
-	return !x.suspension.active && x.RequestComplete && x.Session.Attempt == 1 && x.attemptsLeft() && x.onlyReads()
+	return x.RequestComplete && x.Session.Attempt == 1 && x.attemptsLeft() && x.onlyReads()
 }
 
 // Reselect implements waiter.

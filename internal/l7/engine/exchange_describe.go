@@ -18,15 +18,13 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	if x.Route != nil {
 		r.Route = x.Route.Name
 	}
-	if x.suspension.active && x.wait != waitDelay && x.wait != waitPace {
-		// Leave out the request's details, because a filter may be using the session on another goroutine.
-		return r, "filter"
-	}
 	keep := func(text string) string { return strings.Clone(text[:min(len(text), maxDescribed)]) }
 	req := x.Session.Request
 	path, _, _ := strings.Cut(req.Target, "?")
 	r.Method, r.Host, r.Path = keep(req.Method), keep(req.Host), keep(path)
 	switch {
+	case x.suspension.active && x.wait != waitDelay && x.wait != waitPace:
+		return r, "filter"
 	case x.tunnel:
 		return r, "upgraded"
 	case x.responsePaused:

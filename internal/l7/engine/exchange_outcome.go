@@ -141,9 +141,7 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	if o.IsBound {
 		x.Backend.Pool.boundMonitor.SampleLatency(&x.Backend.Load.boundStats, x.Thread.Loop.Now(), &o)
 	}
-	// Record the client's network, but not while the exchange is suspended, because another goroutine may then be using
-	// the session.
-	if (result >= balance.Failed || s.IsObserved()) && !x.suspension.active {
+	if result >= balance.Failed || s.IsObserved() {
 		o.Client = stock.Of(&x.Session).ShareOwner().Network
 	}
 	if a.wantsTunnel && !o.IsBound {
@@ -319,7 +317,7 @@ func (t *Thread) sweepAttempts() {
 // so avoid these system calls.
 func (x *Exchange) watchConnection() {
 	c, isH1 := x.Upstream.(*ClientH1)
-	if !isH1 || !x.requestHeadSent || x.suspension.active || x.Thread.Loop.Now()-x.attemptedAt < SweepEvery {
+	if !isH1 || !x.requestHeadSent || x.Thread.Loop.Now()-x.attemptedAt < SweepEvery {
 		return
 	}
 	if !x.load.keepsAlive {

@@ -39,10 +39,10 @@ type Chain struct {
 	Response, responseBody, fail   []int // last to first
 	log                            []int
 
-	blockingIn, blockingOut bool // a RequestBody or ResponseBody phase blocks
-	changesIn, changesOut   bool // a phase may change the head of the request or response
-	checksAuthorization     bool // see l7.Filter
-	resolvesPath            bool // see Exchange.resolvePath
+	blockingOut           bool // a ResponseBody phase blocks
+	changesIn, changesOut bool // a phase may change the head of the request or response
+	checksAuthorization   bool // see l7.Filter
+	resolvesPath          bool // see Exchange.resolvePath
 
 	// guarded lists, in lower case, the header fields that may come either from a filter or from the client, such as
 	// Authorization. They are taken from the filters' Identity settings. See the guards type.
@@ -75,7 +75,6 @@ func NewChain(filters []Filter) Chain {
 		if c.handler == nil {
 			c.handler = f.Handler
 		}
-		c.blockingIn = c.blockingIn || f.Blocking && f.RequestBody != nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
 		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.MaxBody > 0 || f.ReadBody > 0)
 		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)

@@ -12,8 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// WriteTimeout returns how long the client or the backend may leave output unread. It does not use the session, which a
-// filter may be changing on another goroutine.
+// WriteTimeout returns how long the client or the backend may leave output unread.
 func (x *Exchange) WriteTimeout() loop.Timeout {
 	idle, tunnel := loop.DefaultWriteTimeout, loop.Timeout{Key: "timeout.tunnel", After: x.Timeout.Tunnel}
 	if !x.Timeout.DefaultIdle && x.Timeout.Idle > 0 {

@@ -170,3 +170,17 @@ func TestFiltersOfOneNameHaveTheirOwnMaxBlocking(t *testing.T) {
 	<-entered
 	l.dial().get("/quick").want(t, "200", "ok")
 }
+
+func TestAListingNamesTheRequestWhosePhaseHangs(t *testing.T) {
+	t.Parallel()
+	held := holdPhase("Request")
+	defer close(held.released)
+	l := startLab(t, withF(held.filter()), routed("filters: [f]", closedPort(t)))
+	l.dial().send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-held.entered
+	runOnLoop(l, func() {
+		if r, state := l.proxy.engine.Threads[0].Active[0].Describe(); r.Path != "/slow" || state != "filter" {
+			t.Errorf("the listing has %+v in the state %q", r, state)
+		}
+	})
+}
