@@ -14,6 +14,7 @@ import (
 type Field = struct{ Name, Value string }
 
 // Header holds the fields of a message in order. Its methods compare names case-insensitively.
+// After a phase, the proxy drops fields with invalid names, and replaces control characters in values by spaces.
 type Header []Field
 
 // Get returns the value of the first field with this name, or "".

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"unsafe"
 
+	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
@@ -51,7 +52,7 @@ func (x *Exchange) takeSession(own *l7.Session, f *Filter, p phase) error {
 		return errListener
 	}
 	takeRequest(s.Request, own.Request)
-	s.Pool, s.Trailer = own.Pool, cloneFields(own.Trailer)
+	s.Pool, s.Trailer = own.Pool, takeFields(nil, own.Trailer)
 	switch {
 	case p == phaseRequest && (own.Response != nil || own.Backend != nil):
 		return errSetsResult
@@ -76,7 +77,7 @@ func (c *phaseCall) takeArguments(own *phaseCall) error {
 		if err := checkStatus(own.failure.Status, c.failure.Status); err != nil {
 			return err
 		}
-		c.failure = stock.CopyError(own.failure) // other requests may share the original
+		c.failure = takeFailure(own.failure) // other requests may share the original
 		c.failure.Err = UsableError(c.failure.Err)
 	}
 	return nil
@@ -102,13 +103,19 @@ func takeError(own error) error {
 	if err := checkStatus(e.Status, 0); err != nil {
 		return err
 	}
-	return stock.CopyError(e)
+	return takeFailure(e)
+}
+
+func takeFailure(own *l7.Error) *l7.Error {
+	e := stock.CopyError(own)
+	e.Header = takeFields(e.Header[:0], own.Header)
+	return e
 }
 
 // takeRequest keeps the facts about the connection that a filter has left out of a new Request. The engine needs them to
 // find the listener's settings, and to charge the client.
 func takeRequest(to, own *l7.Request) {
-	h := append(to.Header[:0], own.Header...)
+	h := takeFields(to.Header, own.Header)
 	listener, client, version := to.Listener, cmp.Or(own.Client, to.Client), cmp.Or(own.Version, to.Version)
 	*to = *own
 	to.Listener, to.Client, to.Version = listener, client, version
@@ -124,7 +131,7 @@ func takeResponse(to *l7.Response, own l7.Response) error {
 	if err := checkStatus(own.Status, to.Status); err != nil {
 		return err
 	}
-	own.Header, own.Trailer, own.Body = append(to.Header[:0], own.Header...), cloneFields(own.Trailer), slices.Clip(own.Body)
+	own.Header, own.Trailer, own.Body = takeFields(to.Header, own.Header), takeFields(nil, own.Trailer), slices.Clip(own.Body)
 	*to = own
 	return nil
 }
@@ -151,8 +158,21 @@ func checkStatus(status, before int) error {
 	return nil
 }
 
-// cloneFields copies the array of h, but not its strings. It returns nil if h is empty.
-func cloneFields(h l7.Header) l7.Header { return append(l7.Header(nil), h...) }
+// takeFields overwrites the engine's fields, which may be nil, with a filter's. It cleans those that differ, because they
+// may hold a client's decoded input, and only the encoder for HTTP/1 checks them.
+func takeFields(old, own l7.Header) l7.Header {
+	h := slices.Grow(old[:0], len(own))
+	for i, f := range own {
+		ok := i < len(old) && f == old[i]
+		if !ok {
+			f, ok = h2.CleanField(f)
+		}
+		if ok {
+			h = append(h, f)
+		}
+	}
+	return h
+}
 
 // describeReplaced removes those of the old fields that describe the body which a filter has replaced. It compares the
 // addresses of values, because the filter may have set the same value again, such as gzip.

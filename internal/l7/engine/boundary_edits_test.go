@@ -22,7 +22,7 @@ func TestAReplacedBodyKeepsTheFieldsThatItsFilterHasSet(t *testing.T) {
 		res.Header.Add("Content-Encoding", strings.Clone("gzip"))
 		res.Header.Add("Content-Type", "multipart/byteranges; boundary=a")
 		own := *res
-		own.Header = cloneFields(res.Header)
+		own.Header = takeFields(nil, res.Header)
 		edit(&own)
 		err := takeEditedResponse(res, own, false)
 		got := fmt.Sprint(res.Status)

@@ -295,6 +295,22 @@ func validToken(s string) bool {
 	return s != ""
 }
 
+// CleanField makes a field safe to encode, because a peer may close the whole connection over one malformed field. It
+// replaces control characters in the value by spaces (RFC 9110, section 5.5), and trims it. ok is false if the name is not
+// a token.
+func CleanField(f Field) (_ Field, ok bool) {
+	if !validValue(f.Value) {
+		value := []byte(f.Value)
+		for i, c := range value {
+			if classes[c]&isValue == 0 {
+				value[i] = ' '
+			}
+		}
+		f.Value = strings.Trim(string(value), " \t")
+	}
+	return f, validToken(f.Name)
+}
+
 // validValue reports whether s is a valid field value. It must not begin or end with a space or tab. It must not
 // contain control characters other than HTAB. Section 8.2.1 forbids only NUL, CR and LF, but RFC 9110 (section 5.5)
 // forbids the others too.

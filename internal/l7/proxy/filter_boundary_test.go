@@ -3,6 +3,7 @@ package proxy
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"reflect"
 	"strings"
@@ -168,4 +169,20 @@ routes: [{ match: { path: =/index.html }, filters: [f], files: %s }, { files: %[
 `, dir))
 		l.dial().get("/").want(t, "403", "403 Forbidden: access_denied\n")
 	}
+}
+
+func TestAFiltersMalformedFieldsDoNotReachAnHTTP2Backend(t *testing.T) {
+	t.Parallel()
+	f := inPhase("Request", func(s *l7.Session) {
+		s.Request.Header.Add("", "a")
+		s.Request.Header.Add(":path", "/b")
+		s.Request.Header.Add("X-User", "alice\r\nsmith\n")
+	})
+	backend := startDualBackend(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto, r.Header["X-User"]) })
+	l := startLab(t, withF(f), fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ filters: [f], pool: app }]
+pools: { app: { backends: [%q], protocol: http2 } }
+`, backend.Listener.Addr()))
+	l.dial().get("/").want(t, "200", "HTTP/2.0[alice  smith]")
 }
