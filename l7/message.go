@@ -109,7 +109,7 @@ func (v Version) String() string {
 
 // Request is the head of a request.
 type Request struct {
-	Method  string
+	Method  string // changing it to or from HEAD in Session.Request gives a 500, because that decides whether a body follows
 	Scheme  string // "https" if the connection uses TLS, else "http"
 	Host    string // the Host field or :authority as sent, which is not in Header; a guard should use Session.Hostname
 	Target  string // path and query as sent, or "*"; but see Path for dot segments

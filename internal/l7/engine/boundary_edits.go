@@ -21,6 +21,7 @@ var (
 	errSetsResult     = errors.New("it has set Session.Response or Session.Backend; return the response, or select the backend in Pick")
 	errScheme         = errors.New("changing Request.Scheme has no effect; set Backend.ServerName or the pool's tls")
 	errListener       = errors.New("it has changed Request.Listener; select a pool with Session.Pool instead")
+	errHeadMethod     = errors.New("it has changed the client's method to or from HEAD, so the client would misread the response")
 	errRequestBody    = errors.New("only an Upstream phase can set Request.Body")
 	errResponseLength = errors.New("changing Response.Length does not change the body; set Response.Body, or add a ResponseBody phase")
 )
@@ -50,6 +51,8 @@ func (x *Exchange) takeSession(own *l7.Session, f *Filter, p phase) error {
 		return errRequestBody
 	case own.Request.Listener != "" && own.Request.Listener != s.Request.Listener:
 		return errListener
+	case (own.Request.Method == "HEAD") != (s.Request.Method == "HEAD"):
+		return errHeadMethod
 	}
 	takeRequest(s.Request, own.Request)
 	s.Pool, s.Trailer = own.Pool, takeFields(nil, own.Trailer)

@@ -186,3 +186,15 @@ pools: { app: { backends: [%q], protocol: http2 } }
 `, backend.Listener.Addr()))
 	l.dial().get("/").want(t, "200", "HTTP/2.0[alice  smith]")
 }
+
+// Another proxy may send the requests of several clients on one connection, and would give a stray body to the next one.
+func TestAFilterCannotChangeWhetherTheClientExpectsABody(t *testing.T) {
+	t.Parallel()
+	f := inPhase("Request", func(s *l7.Session) { s.Request.Method = s.Request.Query() })
+	l := startLab(t, withF(f), routed("filters: [f]", startBackend(t, echoRequestURI)))
+	for request, end := range map[string]string{"HEAD /?GET": "\r\n\r\n", "GET /?HEAD": "filter_error\n", "GET /?DELETE": "/?DELETE"} {
+		if got := l.dial().send(request + " HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").readAll(); !strings.HasSuffix(got, end) {
+			t.Errorf("%s got %q", request, got)
+		}
+	}
+}
