@@ -162,8 +162,8 @@ func (r *Request) HostOrLocal() string {
 // 400 if only some backends would see a dot segment, as in /public/..%2Fadmin. So no request can leave a folder that a
 // filter permits.
 //
-// A list of denied paths is weaker, because some backends read /admin;x/a or /admin%2Fa as /admin/a. Name such paths in
-// a route or in the filter's "when" condition, where the proxy checks each of these interpretations.
+// A list of denied paths or of permitted suffixes is weaker, because some backends read /admin%2Fa or /admin/a;.css as
+// /admin/a. Name such paths in a route or in the filter's "when" condition, where the proxy checks each interpretation.
 func (r *Request) Path() string { return urlpath.Canonical(r.Target) }
 
 // Query returns the part of the target after the first question mark, or "". It is not decoded. A guard should
