@@ -54,6 +54,9 @@ func (x *Exchange) newBoundary() *boundary {
 func (b *boundary) copyIn(s *l7.Session, facts sessionFacts, c *phaseCall) phaseCall {
 	own := phaseCall{phase: c.phase, end: c.end, failure: stock.CopyError(c.failure)}
 	b.methods.begin(facts)
+	if c.phase == phaseResponse { // the last filter may have kept its copy for other clients, so this one must not edit it
+		b.response.head, b.responseBody = nil, nil
+	}
 	update(&b.session.Request, copyRequest(&b.request, s.Request))
 	update(&b.session.Response, b.copyResponse(s.Response))
 	update(&b.session.Route, s.Route)

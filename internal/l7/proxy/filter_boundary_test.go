@@ -7,6 +7,7 @@ import (
 	"os"
 	"reflect"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cirque-lb/lb"
@@ -196,5 +197,25 @@ func TestAFilterCannotChangeWhetherTheClientExpectsABody(t *testing.T) {
 		if got := l.dial().send(request + " HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").readAll(); !strings.HasSuffix(got, end) {
 			t.Errorf("%s got %q", request, got)
 		}
+	}
+}
+
+func TestAResponseThatAFilterKeepsLacksTheEditsOfLaterFilters(t *testing.T) {
+	t.Parallel()
+	var kept atomic.Pointer[l7.Response]
+	remembers := inPhase("Response", func(s *l7.Session) { kept.Store(s.Response) })
+	remembers.Request = func(*l7.Session) (*l7.Response, error) { return kept.Load(), nil }
+	greets := inPhase("Response", func(s *l7.Session) {
+		s.Response.Header.Add("Set-Cookie", s.Request.Query())
+		copy(s.Response.Body, s.Request.Query())
+	})
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"greets": greets, "remembers": remembers}}, `
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ filters: [greets, remembers], respond: { body: "_____" } }]
+`)
+	l.dial().get("/?alice").want(t, "200", "alice")
+	got := l.dial().send("GET /?bob HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").readAll()
+	if strings.Contains(got, "alice") || !strings.HasSuffix(got, "bob__") {
+		t.Errorf("the second client got %q", got)
 	}
 }
