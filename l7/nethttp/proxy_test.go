@@ -117,6 +117,7 @@ type question struct{ method, target, body, field, value string }
 // ask returns everything that a client learns.
 func (q question) ask(address string) (seen string) {
 	ctx := httptrace.WithClientTrace(context.Background(), &httptrace.ClientTrace{Got1xxResponse: func(code int, h textproto.MIMEHeader) error {
+		h.Del("Date")
 		seen += fmt.Sprintln(code, h)
 		return nil
 	}})
