@@ -30,7 +30,7 @@ var (
 	rounds    = driver.RoundFlags(7, 2*time.Second)
 	only      = driver.OnlyFlag()
 	addresses = flag.Int("addresses", 1_000_000, "distinct backends for the row on memory")
-	imitation = flag.String("imitation", "", "an older ./subject to compare with, which builds a new nethttp.Middleware for each use")
+	older     = flag.String("older", "", "./subject, built with an older version of this module, to compare the filters with")
 	load      = rig.Generator{Core: loadCore}
 )
 
@@ -62,8 +62,10 @@ func run() error {
 	page, stock, own := strings.Repeat("x", 1024), builds.LBD, site.Dir+"/subject"
 	b := &bench{site: site, origin: "127.0.0.1:1"}
 	defer b.stop()
-	b.err = exec.Command("go", "build", "-o", own, "./bench/programs/subject").Run()
-	origin := b.start("origin", rig.Nginx("4096", "server { listen {port} backlog=4096; return 200 "+page+"; }").Pinned(loadCore))
+	b.err = errors.Join(exec.Command("go", "build", "-o", own, "./bench/programs/subject").Run(),
+		os.WriteFile(site.Dir+"/large", make([]byte, 1<<20), 0o644))
+	origin := b.start("origin", rig.Nginx("4096", "server { listen {port} backlog=4096; location / { return 200 "+page+"; } "+
+		"location /large { sendfile on; root "+site.Dir+"; } }").Pinned(loadCore))
 	b.origin = strings.TrimSuffix(strings.TrimPrefix(origin.url, "http://"), "/")
 	b.table = driver.NewTable("1 KiB over HTTP/1", "µs of CPU per request", "beside", "its µs", "ratio")
 
@@ -72,13 +74,9 @@ func run() error {
 	}
 	plain := b.lbd("stock lbd", stock, "pool: app")
 	if only("stock lbd") && builds.Against != "" {
-		older := b.lbd("the older build", builds.Against, "pool: app")
-		older.target = 1.02
-		b.compare(nil, plain, older)
+		b.compare(nil, plain, b.olderBuild(builds.Against, "pool: app", 1.02))
 	}
-	if name := "a filter that sets a header"; only(name) {
-		b.compare(nil, b.lbd(name, own, "filters: [phase], pool: app"), plain)
-	}
+	b.compareFilters(own, plain)
 	b.compareHandlers(own, plain)
 	tables := []*driver.Table{b.table}
 	if only("memory") {
@@ -121,28 +119,47 @@ func (b *bench) lbdWith(name, binary, objects string) subject {
 	return b.start(name, rig.LBDAt(binary, rig.LBD(objects).Config).Pinned(proxyCore))
 }
 
+func (b *bench) olderBuild(binary, route string, target float64) subject {
+	s := b.lbd("the older build", binary, route)
+	s.target = target
+	return s
+}
+
+// compareFilters measures what the copies cost that a program's filters get.
+func (b *bench) compareFilters(binary string, stock subject) {
+	for _, row := range []struct {
+		name, route, path string
+		target            float64 // beside the older build
+	}{
+		{"a filter that sets a header", "filters: [phase], pool: app", "", 1.1},
+		{"a body phase over 1 MiB", "filters: [body], pool: app", "large", 1.4},
+	} {
+		if !only(row.name) {
+			continue
+		}
+		all := []subject{b.lbd(row.name, binary, row.route), stock}
+		if *older != "" {
+			all = append(all, b.olderBuild(*older, row.route, row.target))
+		}
+		for i := range all {
+			all[i].url += row.path
+		}
+		b.compare(nil, all...)
+	}
+}
+
 // compareHandlers measures net/http code in lbd beside the same code on net/http alone.
 func (b *bench) compareHandlers(binary string, stock subject) {
-	for _, row := range []struct {
-		name, route, alone, olderRoute string
-		target                         float64
-	}{
-		{"net/http: a handler in place of the backend", "filters: [handler]", "127.0.0.1:{port}", "filters: [handler]", 0.8},
-		{"net/http: five middlewares before a pool", "filters: [five]", "127.0.0.1:{port} {origin}",
-			"filters: [middleware, middleware, middleware, middleware, middleware], pool: app", 0.35},
+	for _, row := range []struct{ name, route, alone string }{
+		{"net/http: a handler in place of the backend", "filters: [handler]", "127.0.0.1:{port}"},
+		{"net/http: five middlewares before a pool", "filters: [five]", "127.0.0.1:{port} {origin}"},
 	} {
 		if !only(row.name) {
 			continue
 		}
 		alone := rig.Proxy{Name: "subject", Config: row.alone,
 			Command: func(_, file string) *exec.Cmd { return exec.Command(binary, "net/http", file) }}
-		all := []subject{b.lbd(row.name, binary, row.route), b.start("net/http alone", alone.Pinned(proxyCore)), stock}
-		if *imitation != "" {
-			older := b.lbd("the build with nethttp.Middleware", *imitation, row.olderRoute)
-			older.target = row.target
-			all = append(all, older)
-		}
-		b.compare(nil, all...)
+		b.compare(nil, b.lbd(row.name, binary, row.route), b.start("net/http alone", alone.Pinned(proxyCore)), stock)
 	}
 }
 

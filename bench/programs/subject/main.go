@@ -30,6 +30,7 @@ func main() {
 			r.Header.Set("X-Frame-Options", "DENY")
 			return nil
 		}},
+		"body":    {ResponseBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { return p, nil }},
 		"five":    nethttp.Handler(fiveMiddlewares(nethttp.Proxy("app"))),
 		"handler": nethttp.Handler(handler),
 		// Each request goes to a new loopback address, at the port in its query.
