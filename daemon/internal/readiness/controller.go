@@ -26,6 +26,9 @@ const (
 	// A peer that reports a new fault is waiting for this node to confirm the fault, so the next few measurements
 	// follow sooner.
 	quickEvery, quickMeasurements = 60 * time.Millisecond, 4
+	// overdueEvery applies while a neighbour's reply is overdue. Each measurement sends an ARP request, and some switches
+	// shut a port that sends more than 15 per second, including those of the announcer.
+	overdueEvery = 125 * time.Millisecond
 )
 
 var reportTopic = gossip.Topic[report]{Spec: gossip.Readiness}
@@ -134,6 +137,7 @@ type Controller struct {
 	tracker    *tracker
 	measurer   measurer
 	scorer     scorer
+	poolProbes poolProbes
 	reports    gossip.Cache[report]
 	marked     Check  // the value of tracker.suspicion that was last saved in Options.Marker
 	publishErr string // the last error from publishing, so that it is logged only once
@@ -172,6 +176,7 @@ func (c *Controller) Run(ctx context.Context) error {
 	c.mark(c.State().Withdrawn)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	defer c.poolProbes.running.Wait()
 	for quick := 0; ; {
 		measure := false
 		select {
@@ -188,7 +193,9 @@ func (c *Controller) Run(ctx context.Context) error {
 		case fresh && quick == 0:
 			quick = quickMeasurements
 			timer.Reset(0)
-		case measure && (quick > 0 || c.measurer.repeatSoon):
+		case measure && c.measurer.repeatSoon:
+			timer.Reset(overdueEvery)
+		case measure && quick > 0:
 			timer.Reset(quickEvery)
 		case measure:
 			timer.Reset(measureEvery)
@@ -206,6 +213,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 		c.measurer.measure(view, in.peers, time.Now())
 	}
 	in.results, in.probeTargets = c.measurer.results, c.measurer.probeTargets
+	in.probeFaults = c.poolProbes.faults(ctx, view, time.Now())
 	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
 	c.faults.Store(new(c.scorer.score(own, in, time.Now())))

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/steering"
@@ -18,11 +19,21 @@ type Faults struct {
 	Link  bool // a link or a gateway has failed
 }
 
-// scorer computes Faults.
+// scorer computes Faults from what a node can measure without clients. Only the holder of a VIP has clients, so their
+// failures during a backend's restart would make any idle rival seem healthier.
+//
+// Failed handshakes at listeners do not depend on backends, and nothing else reveals a closed port. They only break a tie.
 type scorer struct {
-	// failed holds when each check of client traffic last failed. A node that has yielded its VIPs gets no traffic, and
+	// failed holds when the handshakes of each listener last failed. A node that has yielded its VIPs gets no traffic, and
 	// would soon seem healthy. So while it has rivals, only a success ends such a fault.
 	failed map[Check]time.Time
+}
+
+// These weights share the lowest byte of Faults.Score, so any other fault outweighs them.
+const wantsNoTraffic, closedListener = 1, 2
+
+func (c Check) isListener() bool {
+	return strings.HasPrefix(string(c), string(handshakeCheck)) && c.path() == throughSockets
 }
 
 func (s *scorer) score(own report, in input, now time.Time) (f Faults) {
@@ -34,13 +45,16 @@ func (s *scorer) score(own report, in input, now time.Time) (f Faults) {
 	for c := range own.Faults {
 		if !c.needsTraffic() {
 			counts[c.severity()]++
-		} else if s.failed[c].IsZero() && len(s.failed) < maxFaults {
+		} else if c.isListener() && s.failed[c].IsZero() && len(s.failed) < maxFaults {
 			s.failed[c] = now
 		}
 	}
-	counts[lostPool] += len(s.failed)
-	if own.Standby || own.Withdrawn { // the node wants no traffic, which weighs less than any fault
-		counts[healthy]++
+	counts[lostPool] += in.probeFaults
+	if len(s.failed) > 0 {
+		counts[healthy] += closedListener
+	}
+	if own.Standby || own.Withdrawn {
+		counts[healthy] += wantsNoTraffic
 	}
 	for severity, count := range counts {
 		f.Score |= uint64(min(count, math.MaxUint8)) << (8 * severity)

@@ -1,9 +1,12 @@
 package readiness
 
 import (
+	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -54,4 +57,42 @@ func TestADeadRivalIsBypassedUntilItsRowsHaveMoved(t *testing.T) {
 	if _, s, _ := tracker.step(in, now.Add(2*steering.TransitionFor)); s.LocalOnly {
 		t.Error("the node keeps all connections, although its rival has no rows")
 	}
+}
+
+func TestFailuresOfClientsNeverOutweighAMeasuredFault(t *testing.T) {
+	score := func(faults map[Check]string) uint64 {
+		return new(scorer).score(report{Faults: faults}, input{rivals: []string{"b"}}, time.Unix(1, 0)).Score
+	}
+	if got := score(map[Check]string{connectCheck + "app": "", handshakeCheck + "vip" + natSuffix: ""}); got != 0 {
+		t.Errorf("failures that a backend can cause give the score %x", got)
+	}
+	if score(map[Check]string{handshakeCheck + "a": "", handshakeCheck + "b": ""}) >= score(map[Check]string{poolCheck + "app": ""}) {
+		t.Error("a SYN flood gives the VIP to a node without backends")
+	}
+}
+
+func TestPoolsWithoutACheckAreProbedOnlyWhileTheNodeHasRivals(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	open, closed := &config.Backend{Address: l.Addr().String()}, &config.Backend{Address: "127.0.0.1:1"}
+	unreachable := &config.Backend{Address: "224.0.0.1:1"} // TCP cannot connect to a multicast group
+	c := &config.Config{Pools: []*config.Pool{
+		{Backends: []*config.Backend{closed, open}}, {Backends: []*config.Backend{closed}}, {Backends: []*config.Backend{unreachable}},
+		{Backends: []*config.Backend{closed}, Check: &config.Check{}},
+	}}
+	// The clock of the bubble stands still during network I/O, so no second round begins.
+	synctest.Test(t, func(t *testing.T) {
+		for want, rivals := range map[int][]string{0: nil, probeRefused + probeLost: {"b"}} {
+			var p poolProbes
+			v := View{Config: c, Rivals: rivals}
+			p.faults(t.Context(), v, time.Now())
+			p.running.Wait()
+			if got := p.faults(t.Context(), v, time.Now()); got != want {
+				t.Errorf("with the rivals %v, the node has %d faults, want %d", rivals, got, want)
+			}
+		}
+	})
 }

@@ -67,6 +67,7 @@ type input struct {
 	results      map[Check]result
 	rivals       []string // see View.Rivals
 	crashes      int      // see View.Crashes
+	probeFaults  int      // see poolProbes.faults
 }
 
 // peer is another member.
