@@ -20,6 +20,13 @@ type Claim struct {
 	VIP   netip.Addr `json:"vip"`
 	State ClaimState `json:"state"`
 	MAC   string     `json:"mac,omitempty"` // address of a host outside the cluster that replies for the VIP
+	Rival Rival      `json:"rival,omitzero"`
+}
+
+// Rival is a node that holds a VIP in place of the assigned node, with which it cannot gossip.
+type Rival struct {
+	Node   string `json:"node"`
+	Reason string `json:"reason"` // why it keeps the VIP, as the rest of a sentence: "is fitter to serve"
 }
 
 // ClaimState is the state of a Claim.
@@ -31,6 +38,7 @@ const (
 	ClaimReplying ClaimState = "replying" // the node replies for the VIP
 	ClaimYielding ClaimState = "yielding" // the node still replies, while another node takes over
 	ClaimConflict ClaimState = "conflict" // a host outside the cluster has the address
+	ClaimAbsent   ClaimState = "absent"   // only in Reach: no node has a claim
 )
 
 // ClaimReport describes the claims of this node.
@@ -48,4 +56,7 @@ type Reach struct {
 	Nodes   []string   `json:"nodes"`             // the nodes that answer ARP or neighbour discovery for the VIP
 	Foreign string     `json:"foreign,omitempty"` // MAC address of a host outside the cluster that has the address
 	Routed  bool       `json:"routed,omitempty"`  // this node announces a route for the VIP to its routers
+	// Claim says how far the claim has come while Nodes is empty. It is set only with announce.l2.
+	Claim ClaimState `json:"claim,omitempty"`
+	Rival Rival      `json:"rival,omitzero"`
 }

@@ -20,6 +20,9 @@ const (
 	addAddresses = "ip address add 10.88.0.NUMBER/24 dev eth0; ip address add fd88::NUMBER/64 dev eth0 nodad; "
 )
 
+// In a full partition, each side must assume that the other is dead. Both keep announcing the VIP, and both can serve it.
+const fullPartition = "partition of all frames"
+
 var faults = []fault{
 	{"lost address", onNode("ip address flush dev eth0 scope global"), onNode(addAddresses + addRoutes)},
 	{"lost route", onNode("ip route del default; ip -6 route del default"), onNode(addRoutes)},
@@ -27,7 +30,7 @@ var faults = []fault{
 	firewall("firewall drops the listener", "tcp dport 80 drop"),
 	switchDrops("partition of IP", "iifname NODE ip daddr { 10.88.0.1-10.88.0.3, 224.0.0.18 } drop; "+
 		"oifname NODE ip saddr 10.88.0.1-10.88.0.3 drop; iifname NODE ip6 daddr ff02::12 drop; oifname NODE ip6 daddr ff02::12 drop"),
-	switchDrops("partition of all frames", `iifname NODE oifname "edge-*" drop; iifname "edge-*" oifname NODE drop`),
+	switchDrops(fullPartition, `iifname NODE oifname "edge-*" drop; iifname "edge-*" oifname NODE drop`),
 	switchDrops("cannot receive", "oifname NODE drop"),
 	switchDrops("cannot send", "iifname NODE drop"),
 	{"loss of power",

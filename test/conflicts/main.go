@@ -152,10 +152,15 @@ func (s *site) try(ctx context.Context, c scenario, node int) error {
 	averages, _ := os.ReadFile("/proc/loadavg") // only printed
 	load, _, _ := strings.Cut(string(averages), " ")
 	fmt.Printf("| %s | %d | %.1f s | %d | %d of %d | %s |\n", c, earlyMoves, failing.Seconds(), lateMoves, len(late.Lost), late.Attempts, load)
+	var repeats int32
+	if c.name == fullPartition {
+		// The earlier holder repeats its announcement at most twice in a minute, and each repeat moves the VIP there and back.
+		repeats = 4 * int32(1+*observed/time.Minute)
+	}
 	switch {
 	case *keepalived:
 		return nil
-	case earlyMoves > maxMoves, lateMoves > 0:
+	case earlyMoves > maxMoves+repeats, lateMoves > repeats:
 		return fmt.Errorf("the VIP moved %d times, and then %d times", earlyMoves, lateMoves)
 	case 100*len(late.Lost) >= late.Attempts:
 		return fmt.Errorf("%d of %d connections failed", len(late.Lost), late.Attempts)

@@ -3,6 +3,7 @@ package l2
 import (
 	"cmp"
 	"maps"
+	"net"
 	"net/netip"
 	"slices"
 	"time"
@@ -25,10 +26,10 @@ const (
 	defendEvery = 10 * time.Second
 	forgetAfter = 2 * time.Minute // a conflict ends once the foreign host has been silent for this long
 
-	// objectWithin is how long a node waits for a sign of life before it takes a VIP from a dead peer. It delays every
+	// objectWithin is how long a node waits for a hello before it takes a VIP from a dead peer. It delays every
 	// failover, so it is short. If the answer comes later, the VIP moves here and back.
 	objectWithin = 50 * time.Millisecond
-	watchEvery   = time.Second // the pause between probes for a VIP that a rival holds, or may hold
+	watchEvery   = time.Second // the pause between probes for a VIP that a rival holds, if its hellos do not say so
 	// preemptAfter gives this node time to notice a fault that it shares with a rival.
 	preemptAfter = 2 * time.Second
 	// correctAfter is the delay of an announcement that corrects the caches of hosts. It outlasts the first
@@ -43,8 +44,11 @@ const conflictEvent = "vip.conflict"
 // be lost, or the VIP's previous owner may still be replying to lookups.
 //
 // The first two pauses outlast a previous owner that has died, whose BPF programs keep replying briefly
-// (LOOPS_FAILED_AFTER in bpf/resolve.h). The last pause outlasts a previous owner that is still alive.
-var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
+// (LOOPS_FAILED_AFTER in bpf/resolve.h). The third outlasts a previous owner that is still alive. The rest double,
+// for a router that has missed them all. Then announceEvery applies.
+var pauses = []time.Duration{
+	500 * time.Millisecond, 500 * time.Millisecond, yieldFor, 4 * time.Second, 8 * time.Second, 16 * time.Second, 32 * time.Second,
+}
 
 // claims decides for which VIPs this node probes, replies and sends announcements. The type uses no clock and no I/O.
 type claims struct {
@@ -53,6 +57,8 @@ type claims struct {
 	events     []terms.Event // not reported yet
 	unlinked   bool          // no interface has a link, so probes prove nothing
 	rivals     rivals
+	pace       pace
+	hasLink    func(vip netip.Addr) bool // reports whether an interface in the VIP's network is up
 }
 
 type claim struct {
@@ -61,28 +67,36 @@ type claim struct {
 	sent      int       // probes or announcements in this state
 	announced time.Time // the last announcement
 	owed      bool      // hosts may have another node's MAC address, so the next announcement must not be skipped
-	hurries   bool      // the next probe waits only for objectWithin
+	urgent    bool      // the next frame does not wait in the queue
+	asReply   bool      // the form of the next announcement; the two forms alternate
 
-	holder    string    // the peer that last answered for the VIP, or announced it
-	held      time.Time // when it did so
-	defers    bool      // the node keeps probing, because the holder is a rival
+	holder    string // the peer that last answered for the VIP, announced it, or listed it in a hello
+	holderMAC string
+	held      time.Time // when the holder last answered or announced
+	defers    bool      // the node leaves the VIP to the holder, which is a rival
 	preemptAt time.Time // when a deferring node takes the VIP, if it stays healthier than the holder
-	watchAt   time.Time // when a replying node next probes for a rival that holds the VIP too
 
 	foreign  string    // MAC address of a foreign host that replies
 	heard    time.Time // when the foreign host last replied
 	reported bool
 }
 
-// output is a frame to send about a VIP: a probe or an announcement.
+// output is a frame to send: a hello, or else a probe or an announcement for a VIP.
 type output struct {
-	vip   netip.Addr
-	probe bool
+	hello   *hello
+	vip     netip.Addr
+	probe   bool
+	to      net.HardwareAddr // the recipient of a hello or of a unicast probe
+	toRival bool             // the probe comes from the node's own address
+	asReply bool             // see announcement
 }
+
+func (o output) announces() bool { return o.hello == nil && !o.probe }
 
 // newClaims starts with the VIPs in o.Held, for which an earlier process was already replying.
 func newClaims(o Options, now time.Time) *claims {
-	c := &claims{byVIP: map[netip.Addr]*claim{}, rivals: rivals{self: o.Node, rank: o.Rank, byName: map[string]rival{}}}
+	c := &claims{byVIP: map[netip.Addr]*claim{}, hasLink: func(netip.Addr) bool { return true }}
+	c.rivals = rivals{self: o.Node, rank: o.Rank, byName: map[string]rival{}, watches: map[string]watch{}}
 	for _, vip := range o.Held {
 		// Do not announce the VIP right away. claims.assign does that when the cluster's assignment arrives.
 		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)}
@@ -96,20 +110,27 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 	isSplit := c.rivals.isSplit(now)
 	again := a.Epoch != c.assignment.Epoch && !isSplit
 	c.assignment = a
+	var fresh []*claim
 	for _, vip := range a.VIPs {
 		one := c.byVIP[vip]
 		switch {
 		case one == nil && slices.Contains(a.Inherited, vip):
-			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now, sent: probes}
+			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now, sent: probes, urgent: true}
 			if isSplit {
-				c.byVIP[vip].sent, c.byVIP[vip].hurries = probes-1, true
+				c.byVIP[vip].dueAt = now.Add(objectWithin)
 			}
 		case one == nil:
 			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now}
+			fresh = append(fresh, c.byVIP[vip])
 		case one.state == steering.ClaimYielding || one.state == steering.ClaimReplying && again:
-			one.owed = one.owed || one.state == steering.ClaimYielding
+			if one.state == steering.ClaimYielding {
+				one.owed, one.urgent = true, true
+			}
 			one.state, one.dueAt, one.sent = steering.ClaimReplying, now, 0
 		}
+	}
+	for _, one := range fresh {
+		one.urgent = len(fresh) > maxPacedStart
 	}
 	for vip, one := range c.byVIP {
 		if a.Peers[one.foreign] != "" { // the host turned out to be a node whose gossip record arrived late
@@ -133,7 +154,7 @@ func (c *claims) stand(s Standing, now time.Time) {
 	for name, contact := range s.Peers {
 		wasDead := before.Peers[name] == Dead
 		recovered = recovered || wasDead && contact != Dead
-		if contact == Dead && !wasDead {
+		if contact > before.Peers[name] {
 			c.rivals.dueAt = now
 		}
 	}
@@ -144,8 +165,8 @@ func (c *claims) stand(s Standing, now time.Time) {
 
 // greet returns the hellos that are due. After a restart, a node lacks the MAC addresses of its dead peers. So while it
 // misses a peer, it also greets the unknown hosts that use its VIPs.
-func (c *claims) greet(now time.Time) []greeting {
-	if now.Before(c.rivals.dueAt) {
+func (c *claims) greet(now time.Time) (due []output) {
+	if now.Before(c.greetAt()) {
 		return nil
 	}
 	macs, missed := map[string]string{}, c.rivals.missedPeer(now)
@@ -155,7 +176,30 @@ func (c *claims) greet(now time.Time) []greeting {
 		}
 	}
 	maps.Copy(macs, c.assignment.Peers)
-	return c.rivals.step(macs, now)
+	for _, to := range c.rivals.nextRound(macs, now) {
+		if !c.pace.paced.hasRoom(maxPaced, now) {
+			c.rivals.dueAt = now
+			break
+		}
+		c.pace.count(false, now)
+		due = append(due, c.rivals.greet(to, c.holdings(to.name, now), now))
+	}
+	return due
+}
+
+func (c *claims) greetAt() time.Time { return later(c.rivals.dueAt, c.pace.paced.roomAt(maxPaced)) }
+
+// holdings returns hello.holds for a recipient. It includes the VIPs that this node leaves to the recipient without knowing
+// its faults. So a recipient that is broken, but whose hellos are dropped, still gives them up.
+func (c *claims) holdings(recipient string, now time.Time) (keys []uint32) {
+	isUnheard := !c.rivals.byName[recipient].isCurrent(now)
+	for vip, one := range c.byVIP {
+		if (one.state == steering.ClaimReplying || one.defers && one.holder == recipient && isUnheard) && c.hasLink(vip) {
+			keys = append(keys, keyOf(vip))
+		}
+	}
+	slices.Sort(keys)
+	return keys[:min(len(keys), maxHolds)]
 }
 
 // hearHello handles a hello from the host with this MAC address.
@@ -186,6 +230,7 @@ func (c *claims) relink(linked bool, now time.Time) {
 	for _, one := range c.byVIP {
 		if one.state != steering.ClaimYielding {
 			one.dueAt, one.sent, one.owed = now, 0, true
+			one.urgent = one.urgent || one.state == steering.ClaimReplying
 		}
 	}
 }
@@ -196,22 +241,31 @@ func (c *claims) hear(m message, now time.Time) {
 	peer := cmp.Or(c.assignment.Peers[mac], c.rivals.nameOf(mac))
 	switch {
 	case one == nil || one.state == steering.ClaimYielding:
+	case one.state == steering.ClaimReplying && m.answers:
+		// That proves no second holder, but the switch may still have the previous one in its cache.
+		one.correct(now.Add(correctAfter))
 	case peer != "":
-		one.holder, one.held = peer, now
+		one.holder, one.holderMAC, one.held = peer, mac, now
 		one.correct(now.Add(correctAfter)) // if this node loses, contest cancels the announcement
+		one.urgent = one.urgent || one.state == steering.ClaimReplying
 	case one.state == steering.ClaimReplying:
+		if !one.reported {
+			one.correct(now) // a routine announcement does not count as a defence
+		}
 		one.foreign, one.heard, one.owed = mac, now, true
 		one.dueAt = earlier(one.dueAt, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
+	case one.foreign == mac && one.sent > probes:
+		// The host has ignored the unicast probes, so this answer comes from the cache of a switch (RFC 9161).
 	default:
 		// An unknown host is using the VIP. It could be another node of the cluster, because just after a start, this
-		// node does not know their MAC addresses. So report a conflict only if the host also answers a later probe.
+		// node does not know their MAC addresses. So report a conflict only if the host also answers a unicast probe.
 		if again := one.foreign == mac && now.Sub(one.heard) >= retryAfter; again {
 			c.reportConflict(m.vip, one, "has the address, so this node does not reply for it")
 		} else if one.foreign == mac && !one.reported {
 			return
 		}
-		one.foreign, one.heard, one.defers = mac, now, false
+		one.foreign, one.heard, one.defers, one.urgent = mac, now, false, false
 		one.state, one.dueAt, one.sent = steering.ClaimConflict, now.Add(retryAfter), 0
 	}
 }
@@ -225,25 +279,34 @@ func (c *claims) reportConflict(vip netip.Addr, one *claim, does string) {
 
 // step returns the frames that are due, and the time of the next step.
 func (c *claims) step(now time.Time) (due []output, next time.Time) {
-	next = now.Add(announceEvery)
+	c.rivals.expire(now)
+	var waiting []netip.Addr
 	for _, vip := range slices.SortedFunc(maps.Keys(c.byVIP), netip.Addr.Compare) {
 		one := c.byVIP[vip]
 		c.contest(vip, one, now)
-		// Announcements can be lost, so a node that would have to yield looks for a second holder.
-		if one.state == steering.ClaimReplying && !now.Before(one.watchAt) && c.rivals.losesToAny(vip, now) {
-			due, one.watchAt = append(due, output{vip, true}), now.Add(watchEvery)
+		if !now.Before(one.dueAt) && c.advance(vip, one, now) {
+			waiting = append(waiting, vip)
 		}
-		if !now.Before(one.dueAt) {
-			due = append(due, c.advance(vip, one, now)...)
+	}
+	due = c.send(waiting, now)
+	next = c.greetAt()
+	for _, one := range c.byVIP {
+		if one.dueAt.After(now) {
+			next = earlier(next, one.dueAt)
+		} else {
+			next = earlier(next, earlier(c.pace.all.roomAt(maxQueued), now.Add(probeEvery))) // a watch may end meanwhile
 		}
-		next = earlier(next, one.dueAt)
 	}
 	return due, next
 }
 
 // contest applies the rules of rivals.go to a VIP that a peer holds too.
 func (c *claims) contest(vip netip.Addr, one *claim, now time.Time) {
-	isHeld := now.Sub(one.held) < helloEvery
+	isHeld, probeAt := now.Sub(one.held) < helloEvery, now.Add(watchEvery)
+	if v, found := c.rivals.holderOf(vip, now); found {
+		one.holder, one.holderMAC = v.from, v.mac
+		isHeld, probeAt = true, v.heard.Add(holdFor)
+	}
 	isRival := c.rivals.has(one.holder) || one.defers && c.rivals.hasLost(one.holder)
 	if !one.defers || !c.rivals.isHealthierThan(one.holder, now) {
 		one.preemptAt = now.Add(preemptAfter)
@@ -252,60 +315,87 @@ func (c *claims) contest(vip netip.Addr, one *claim, now time.Time) {
 	case one.state == steering.ClaimYielding:
 	case one.state == steering.ClaimReplying:
 		if isHeld && c.rivals.losesTo(one.holder, vip, now) {
-			one.deferUntil(now)
+			c.deferUntil(one, now.Add(probeEvery))
 			c.rivals.yields, c.rivals.dueAt = c.rivals.yields+1, now
 			c.events = append(c.events, terms.Event{Kind: "vip.released", Subject: vip.String(),
 				Detail: one.holder + " holds it too, and has fewer faults or a higher rank; the two nodes cannot gossip"})
 		}
-	case one.defers && !isRival, !now.Before(one.preemptAt):
-		one.dueAt, one.sent, one.defers = now, probes, false
+	case one.defers && !isRival, !now.Before(one.preemptAt), one.defers && !isHeld && c.rivals.watches[one.holder].isSilent(now):
+		one.dueAt, one.sent = now, probes
 	case isHeld && isRival:
-		one.deferUntil(now.Add(watchEvery))
+		c.deferUntil(one, probeAt)
 	}
 }
 
-// deferUntil leaves the VIP to its holder, and sets the time of the next probe.
-func (one *claim) deferUntil(at time.Time) {
-	*one = claim{state: steering.ClaimProbing, dueAt: at, defers: true, holder: one.holder, preemptAt: one.preemptAt}
+// deferUntil leaves the VIP to its holder, which has just shown that it lives, and sets the time of the next probe.
+func (c *claims) deferUntil(one *claim, at time.Time) {
+	*one = claim{
+		state: steering.ClaimProbing, dueAt: at, defers: true, holder: one.holder, holderMAC: one.holderMAC, preemptAt: one.preemptAt,
+	}
+	c.rivals.watches[one.holder] = watch{doubtAt: at}
 }
 
-// advance takes the next step of a claim.
-func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
+// advance changes the state of a claim that is due, and reports whether it has a frame to send.
+func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) (sends bool) {
 	switch {
 	case one.state == steering.ClaimYielding:
 		delete(c.byVIP, vip)
 		c.events = append(c.events,
 			terms.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
-		return nil
+		return false
 	case c.unlinked:
 		one.dueAt = now.Add(announceEvery) // wait; claims.relink reschedules the claim when a link comes back
-		return nil
+		return false
 	case one.state != steering.ClaimReplying && one.sent < probes:
-		one.sent, one.dueAt = one.sent+1, now.Add(probeEvery)
-		if one.hurries {
-			one.dueAt, one.hurries = now.Add(objectWithin), false
-		}
-		return []output{{vip, true}}
+	case one.state == steering.ClaimConflict && one.sent == probes:
+	// The foreign host is gone. One more probe, a broadcast, finds out whether another one has taken its place.
 	case one.state != steering.ClaimReplying:
-		*one = claim{state: steering.ClaimReplying, owed: true}
+		if one.defers {
+			c.rivals.dueAt = now
+		}
+		*one = claim{state: steering.ClaimReplying, owed: true, urgent: one.urgent || one.defers || one.state == steering.ClaimConflict}
 		c.events = append(c.events,
 			terms.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
+	case !one.owed && c.rivals.standing.Unlinked && c.rivals.missesPeer(now):
+		// This node may receive nothing, and would then draw the VIP away from a healthy peer.
+		one.pause(now)
+		return false
 	case one.foreign != "" && now.Sub(one.heard) >= forgetAfter:
-		one.foreign, one.reported = "", false
+		one.reported = false
+		if !c.rivals.missesPeer(now) { // otherwise the host may be that peer, and depend on the hellos
+			one.foreign = ""
+		}
 	}
-	pause := announceEvery
+	return true
+}
+
+// nextFrame returns the probe or announcement of a claim, and schedules the next one. A known host is probed by unicast,
+// because a switch may answer a broadcast in the name of a host that is gone.
+func (c *claims) nextFrame(vip netip.Addr, one *claim, now time.Time) output {
+	if one.state == steering.ClaimReplying {
+		o := output{vip: vip, asReply: one.asReply}
+		one.announced, one.asReply, one.owed, one.urgent = now, !one.asReply, false, false
+		one.pause(now)
+		return o
+	}
+	o := output{vip: vip, probe: true, toRival: one.defers}
+	if one.defers {
+		o.to = parseMAC(one.holderMAC)
+		c.rivals.watches[one.holder] = c.rivals.watches[one.holder].afterProbe(now)
+	} else if one.sent < probes {
+		o.to = parseMAC(one.foreign)
+	}
+	one.sent, one.dueAt = one.sent+1, now.Add(probeEvery)
+	return o
+}
+
+// pause schedules the next announcement.
+func (one *claim) pause(now time.Time) {
+	one.dueAt = now.Add(announceEvery)
 	if one.sent < len(pauses) {
-		pause = pauses[one.sent]
+		one.dueAt = now.Add(pauses[one.sent])
 	}
-	// A missing peer may hold the VIP unheard. Each routine announcement would then move the VIP, perhaps to a node that
-	// receives nothing. A probe is safe, and finds a second holder even if neither knows the other's MAC address.
-	isDispensable := one.sent > len(pauses) || c.rivals.standing.Unlinked
-	onlyProbes := !one.owed && isDispensable && c.rivals.missesPeer(now)
-	one.sent, one.dueAt, one.owed = one.sent+1, now.Add(pause), false
-	if !onlyProbes {
-		one.announced = now
-	}
-	return []output{{vip, onlyProbes}}
+	one.sent++
 }
 
 func (c *claims) repliesFor(vip netip.Addr) bool {
@@ -325,7 +415,7 @@ func (c *claims) replying() (vips []netip.Addr) {
 }
 
 // list returns the claims for the status, sorted by VIP.
-func (c *claims) list() []steering.Claim {
+func (c *claims) list(now time.Time) []steering.Claim {
 	var all []steering.Claim
 	for vip, one := range c.byVIP {
 		l := steering.Claim{VIP: vip, State: one.state}
@@ -333,6 +423,9 @@ func (c *claims) list() []steering.Claim {
 			l.MAC = one.foreign
 		} else if one.state == steering.ClaimConflict {
 			l.State = steering.ClaimProbing
+		}
+		if one.defers {
+			l.Rival = steering.Rival{Node: one.holder, Reason: c.rivals.whyHolds(one.holder, now)}
 		}
 		all = append(all, l)
 	}

@@ -16,6 +16,8 @@ var (
 	vip     = netip.MustParseAddr("192.0.2.10")
 	foreign = net.HardwareAddr{2, 0, 0, 0, 0, 0x99}
 	peer    = net.HardwareAddr{2, 0, 0, 0, 0, 2}
+
+	ownAddress = netip.MustParseAddr("192.0.2.1")
 )
 
 // A trial runs claims against a clock, and records what they send.
@@ -23,6 +25,14 @@ type trial struct {
 	*claims
 	now time.Time
 	log []string // "450ms announce"
+
+	frames   []sentFrame
+	isCached bool // the host is gone, but the switch answers broadcasts in its name
+}
+
+type sentFrame struct {
+	output
+	at time.Time
 }
 
 func newTrial(held ...netip.Addr) *trial {
@@ -39,10 +49,12 @@ func (r *trial) assigned(epoch uint64, vips ...netip.Addr) {
 func (r *trial) run(d time.Duration, host net.HardwareAddr) {
 	for end := r.now.Add(d); ; {
 		due, next := r.step(r.now)
+		if slices.ContainsFunc(due, output.announces) {
+			r.log = append(r.log, fmt.Sprint(r.now.Sub(time.Unix(0, 0)), " announce"))
+		}
 		for _, o := range due {
-			if !o.probe {
-				r.log = append(r.log, fmt.Sprint(r.now.Sub(time.Unix(0, 0)), " announce"))
-			} else if host != nil {
+			r.frames = append(r.frames, sentFrame{o, r.now})
+			if o.probe && host != nil && (o.to == nil || !r.isCached && slices.Equal(o.to, host)) {
 				r.hear(message{vip: o.vip, mac: host}, r.now)
 			}
 		}
@@ -77,16 +89,17 @@ func TestAVIPIsClaimedAfterProbesWithoutAReply(t *testing.T) {
 		t.Error("the node replies before its probes are over")
 	}
 	r.run(time.Minute, nil)
-	r.expect(t, "450ms announce", "450ms vip.claimed", "950ms announce", "1.45s announce", "3.45s announce")
-	r.run(10*time.Second, nil)
-	r.expect(t, "1m3.45s announce")
+	r.expect(t, "450ms announce", "450ms vip.claimed", "950ms announce", "1.45s announce", "3.45s announce",
+		"7.45s announce", "15.45s announce", "31.45s announce")
+	r.run(70*time.Second, nil)
+	r.expect(t, "1m3.45s announce", "2m3.45s announce")
 }
 
 func TestANodeRepliesWhileAnotherOneTakesOver(t *testing.T) {
 	r := newTrial(vip) // since an earlier process
 	r.assigned(1, vip)
 	r.run(10*time.Second, nil)
-	r.expect(t, "0s announce", "500ms announce", "1s announce", "3s announce")
+	r.expect(t, "0s announce", "500ms announce", "1s announce", "3s announce", "7s announce")
 	r.assigned(2)
 	r.run(time.Second, nil)
 	if !slices.Equal(r.replying(), []netip.Addr{vip}) {
@@ -94,8 +107,8 @@ func TestANodeRepliesWhileAnotherOneTakesOver(t *testing.T) {
 	}
 	r.run(5*time.Second, nil)
 	r.expect(t, "12s vip.released")
-	if r.replying() != nil || r.list() != nil {
-		t.Errorf("the node still has %v", r.list())
+	if r.replying() != nil || r.list(r.now) != nil {
+		t.Errorf("the node still has %v", r.list(r.now))
 	}
 }
 
@@ -116,17 +129,17 @@ func TestTheAddressOfAForeignHostIsNotClaimed(t *testing.T) {
 	r := newTrial()
 	r.assigned(1, vip)
 	r.run(time.Second, foreign)
-	if l := r.list(); len(l) != 1 || l[0].State != steering.ClaimProbing || l[0].MAC != "" {
+	if l := r.list(r.now); len(l) != 1 || l[0].State != steering.ClaimProbing || l[0].MAC != "" {
 		t.Errorf("one reply may come from a node whose MAC address is not known yet, but the node reports %v", l)
 	}
 	r.run(20*time.Second, foreign)
 	r.expect(t, "2s vip.conflict")
-	if l := r.list(); len(l) != 1 || l[0].State != steering.ClaimConflict || l[0].MAC != foreign.String() || r.replying() != nil {
+	if l := r.list(r.now); len(l) != 1 || l[0].State != steering.ClaimConflict || l[0].MAC != foreign.String() || r.replying() != nil {
 		t.Errorf("the node reports %v and replies for %v", l, r.replying())
 	}
 	r.run(5*time.Second, nil) // keepalived was stopped
-	r.expect(t, "22.45s announce", "22.45s vip.claimed", "22.95s announce", "23.45s announce", "25.45s announce")
-	if l := r.list(); l[0].MAC != "" {
+	r.expect(t, "22.6s announce", "22.6s vip.claimed", "23.1s announce", "23.6s announce", "25.6s announce")
+	if l := r.list(r.now); l[0].MAC != "" {
 		t.Errorf("the conflict is over, but the node reports %v", l)
 	}
 }
@@ -155,11 +168,11 @@ func TestAClaimedVIPIsDefendedAtALimitedRate(t *testing.T) {
 		r.run(200*time.Millisecond, nil)
 	}
 	r.expect(t, "20s announce", "20s vip.conflict", "30s announce")
-	if l := r.list(); l[0].State != steering.ClaimReplying || l[0].MAC != foreign.String() {
+	if l := r.list(r.now); l[0].State != steering.ClaimReplying || l[0].MAC != foreign.String() {
 		t.Errorf("the node reports %v", l)
 	}
 	r.run(5*time.Minute, nil)
-	if l := r.list(); l[0].MAC != "" {
+	if l := r.list(r.now); l[0].MAC != "" {
 		t.Errorf("the other host was silent for 5 minutes, but the node reports %v", l)
 	}
 }
@@ -172,10 +185,10 @@ func TestProbesAndAnnouncementsWaitForALink(t *testing.T) {
 	r.expect(t)
 	r.relink(true, r.now)
 	r.run(10*time.Second, nil)
-	r.expect(t, "10.45s announce", "10.45s vip.claimed", "10.95s announce", "11.45s announce", "13.45s announce")
+	r.expect(t, "10.45s announce", "10.45s vip.claimed", "10.95s announce", "11.45s announce", "13.45s announce", "17.45s announce")
 	r.relink(true, r.now) // with another MAC address
 	r.run(10*time.Second, nil)
-	r.expect(t, "20s announce", "20.5s announce", "21s announce", "23s announce")
+	r.expect(t, "20s announce", "20.5s announce", "21s announce", "23s announce", "27s announce")
 }
 
 func TestAnAnnouncerWithoutALinkClaimsNothing(t *testing.T) {
@@ -193,7 +206,7 @@ func TestAConflictEndsWhenTheHostTurnsOutToBeANode(t *testing.T) {
 	r.run(time.Second, nil)
 	r.hear(message{vip: vip, mac: peer}, r.now)
 	r.assigned(2, vip)
-	if l := r.list(); l[0].State != steering.ClaimReplying || l[0].MAC != "" {
+	if l := r.list(r.now); l[0].State != steering.ClaimReplying || l[0].MAC != "" {
 		t.Errorf("the node reports %v", l)
 	}
 }
@@ -206,9 +219,54 @@ func TestHellosDrawAnnouncementsAtALimitedRate(t *testing.T) {
 	r.run(20*time.Second, nil)
 	r.log = nil
 	for i := range uint8(15) {
-		r.hearHello(hello{from: "edge-2", yields: i + 1}, peer.String(), r.now)
+		r.hearHello(hello{from: "edge-2", asks: true, yields: i + 1}, peer.String(), r.now)
 		r.run(100*time.Millisecond, nil)
 	}
 	r.run(10*time.Second, nil)
 	r.expect(t, "20s announce", "21s announce", "22s announce")
+}
+
+func TestAnAnswerFromTheCacheOfASwitchProvesNoForeignHost(t *testing.T) {
+	r := newTrial()
+	r.isCached = true
+	r.assigned(1, vip)
+	r.run(3*time.Second, foreign)
+	r.expect(t, "2.6s announce", "2.6s vip.claimed")
+}
+
+func TestAnAddressThatMovesBetweenForeignHostsIsNotClaimed(t *testing.T) {
+	r := newTrial()
+	r.assigned(1, vip)
+	r.run(5*time.Second, foreign)
+	r.run(time.Minute, net.HardwareAddr{2, 0, 0, 0, 0, 0x98})
+	r.expect(t, "2s vip.conflict")
+}
+
+func TestAFailoverIsAnnouncedAtOnceAndRepeatedAtALimitedRate(t *testing.T) {
+	r, vips := newTrial(), []netip.Addr{vip}
+	for i := range 39 {
+		vips = append(vips, vips[i].Next())
+	}
+	r.stand(Standing{Peers: map[string]Contact{"edge-2": Dead}}, r.now)
+	r.assign(steering.Assignment{VIPs: vips, Inherited: vips, Peers: map[string]string{peer.String(): "edge-2"}}, r.now)
+	r.run(objectWithin, nil)
+	if len(r.frames) != 1+len(vips) || r.frames[0].hello == nil {
+		t.Fatalf("the first %d frames are not a hello and an announcement for each VIP", len(r.frames))
+	}
+	r.frames = nil
+	r.run(10*time.Second, nil)
+	hellos, repeated := 0, map[netip.Addr]bool{}
+	for i, f := range r.frames {
+		if i >= 10 && f.at.Sub(r.frames[i-10].at) < time.Second {
+			t.Fatalf("frame %d is the eleventh within a second", i)
+		}
+		if f.hello != nil {
+			hellos++
+		} else if f.asReply {
+			repeated[f.vip] = true
+		}
+	}
+	if hellos != 20 || len(repeated) != len(vips) {
+		t.Errorf("in 10 s, the node sent %d hellos and repeated %d VIPs", hellos, len(repeated))
+	}
 }

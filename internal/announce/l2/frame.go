@@ -12,9 +12,11 @@ import (
 // Protocol constants for ARP (RFC 826) and neighbour discovery (RFC 4861).
 const (
 	arpSize, arpRequest, arpReply = 28, 1, 2
-	// A hello is an ARP probe for 0.0.0.0, because a switch may drop an unusual operation. As ARP, it needs no IP
-	// address and passes the host's IP firewall. Flags, yields, faults and the length of the name follow, then the name.
-	helloSize             = 11
+	// A hello is a unicast ARP announcement of the sender's own address, or of 0.0.0.0 if it has none. A switch may drop
+	// anything more unusual. As ARP, it passes the host's IP firewall. After the ARP message come helloMagic, flags (1 byte),
+	// yields (1), faults (8), the number of VIPs (2), the length of the name (1), the name, and the keys of the VIPs (4 each).
+	helloMagic            = "lbd1"
+	helloSize             = 13 // from the flags to the length of the name
 	helloAsks, helloHears = 1, 2
 
 	solicitation, advertisement     = 135, 136
@@ -32,12 +34,36 @@ var (
 
 // message is a received ARP or neighbour discovery message about an address.
 type message struct {
-	vip    netip.Addr
-	asks   bool       // the message is a lookup of the address
-	sender netip.Addr // who is asking; unspecified for a host that has no address yet
-	mac    net.HardwareAddr
-	hello  *hello           // if set, the message is about no address
-	to     net.HardwareAddr // the recipient of a hello
+	vip     netip.Addr
+	asks    bool       // the message is a lookup of the address
+	answers bool       // the message is an ARP reply to a lookup, which may come from the cache of a switch
+	sender  netip.Addr // who is asking; unspecified for a host that has no address yet
+	mac     net.HardwareAddr
+	hello   *hello           // if set, the message is about no address
+	to      net.HardwareAddr // the recipient of a hello
+}
+
+// frame encodes o for an interface. source is its own IPv4 address, or 0.0.0.0.
+func (o output) frame(mac net.HardwareAddr, source netip.Addr) []byte {
+	switch {
+	case o.hello != nil:
+		return helloFrame(mac, source, o.to, *o.hello)
+	case !o.probe:
+		return announcement(mac, o.vip, o.asReply)
+	case o.toRival && o.vip.Is4():
+		return arp(arpRequest, mac, source, o.to, noMAC, o.vip)
+	}
+	f := probe(mac, o.vip)
+	copy(f, o.to) // an IPv6 multicast packet may travel in a unicast frame (RFC 6085)
+	return f
+}
+
+// parseMAC returns nil unless s is an Ethernet address.
+func parseMAC(s string) net.HardwareAddr {
+	if mac, err := net.ParseMAC(s); err == nil && len(mac) == linkSize {
+		return mac
+	}
+	return nil
 }
 
 // probe returns a frame that looks up an address without giving a sender address (RFC 5227, section 2.1.1, and RFC
@@ -50,13 +76,16 @@ func probe(mac net.HardwareAddr, vip netip.Addr) []byte {
 	return neighbourFrame(solicitation, 0, mac, groupMAC(group), netip.IPv6Unspecified(), group, vip, 0)
 }
 
-// announcements returns frames that update the caches of all hosts. Both a request and a reply are needed for ARP,
-// because some hosts accept only requests and others only replies (RFC 5227, section 3).
-func announcements(mac net.HardwareAddr, vip netip.Addr) [][]byte {
-	if vip.Is4() {
-		return [][]byte{arp(arpRequest, mac, vip, broadcast, noMAC, vip), arp(arpReply, mac, vip, broadcast, mac, vip)}
+// announcement returns a frame that updates the caches of all hosts. For ARP it has two forms, because some hosts accept
+// only requests and others only replies (RFC 5227, section 3).
+func announcement(mac net.HardwareAddr, vip netip.Addr, asReply bool) []byte {
+	switch {
+	case !vip.Is4():
+		return neighbourFrame(advertisement, override, mac, groupMAC(allNodes), vip, allNodes, vip, targetOption)
+	case asReply:
+		return arp(arpReply, mac, vip, broadcast, mac, vip)
 	}
-	return [][]byte{neighbourFrame(advertisement, override, mac, groupMAC(allNodes), vip, allNodes, vip, targetOption)}
+	return arp(arpRequest, mac, vip, broadcast, noMAC, vip)
 }
 
 // reply returns the frame that answers a lookup.
@@ -65,33 +94,46 @@ func reply(mac net.HardwareAddr, m message) []byte {
 	case m.vip.Is4():
 		return arp(arpReply, mac, m.vip, m.mac, m.mac, m.sender)
 	case m.sender.IsUnspecified():
-		return announcements(mac, m.vip)[0]
+		return announcement(mac, m.vip, false)
 	}
 	return neighbourFrame(advertisement, solicited|override, mac, m.mac, m.vip, m.sender, m.vip, targetOption)
 }
 
-func helloFrame(mac net.HardwareAddr, g greeting) []byte {
+func helloFrame(mac net.HardwareAddr, source netip.Addr, to net.HardwareAddr, h hello) []byte {
 	var flags byte
-	if g.asks {
+	if h.asks {
 		flags |= helloAsks
 	}
-	if g.hears {
+	if h.hears {
 		flags |= helloHears
 	}
-	f := arp(arpRequest, mac, netip.IPv4Unspecified(), g.to, g.to, netip.IPv4Unspecified())
-	f = binary.BigEndian.AppendUint64(append(f, flags, g.yields), g.faults)
-	return append(append(f, byte(len(g.from))), g.from...)
+	f := append(arp(arpRequest, mac, source, to, to, source), helloMagic...)
+	f = binary.BigEndian.AppendUint64(append(f, flags, h.yields), h.faults)
+	f = binary.BigEndian.AppendUint16(f, uint16(len(h.holds)))
+	f = append(append(f, byte(len(h.from))), h.from...)
+	for _, key := range h.holds {
+		f = binary.BigEndian.AppendUint32(f, key)
+	}
+	return f
 }
 
-// parseHello reads what follows the ARP message. It returns nil if that is truncated.
+// parseHello reads what follows helloMagic. It returns nil if that is truncated.
 func parseHello(b []byte) *hello {
-	if len(b) < helloSize || len(b) < helloSize+int(b[helloSize-1]) {
+	if len(b) < helloSize {
 		return nil
 	}
-	return &hello{
-		asks: b[0]&helloAsks != 0, hears: b[0]&helloHears != 0, yields: b[1], faults: binary.BigEndian.Uint64(b[2:]),
-		from: string(b[helloSize:][:b[helloSize-1]]),
+	count, keysAt := int(binary.BigEndian.Uint16(b[10:])), helloSize+int(b[12])
+	if len(b) < keysAt+4*count {
+		return nil
 	}
+	h := &hello{
+		asks: b[0]&helloAsks != 0, hears: b[0]&helloHears != 0, yields: b[1], faults: binary.BigEndian.Uint64(b[2:]),
+		from: string(b[helloSize:keysAt]),
+	}
+	for i := range count {
+		h.holds = append(h.holds, binary.BigEndian.Uint32(b[keysAt+4*i:]))
+	}
+	return h
 }
 
 // parseFrame reads an Ethernet frame from a packet socket.
@@ -125,9 +167,9 @@ func parseARP(b []byte) (m message, ok bool) {
 		return m, false
 	}
 	sender, target := netip.AddrFrom4([4]byte(b[14:18])), netip.AddrFrom4([4]byte(b[24:28]))
-	m = message{vip: sender, sender: sender, mac: bytes.Clone(b[8:14])}
-	if b[7] == arpRequest && sender.IsUnspecified() && target.IsUnspecified() {
-		m.hello, m.to = parseHello(b[arpSize:]), bytes.Clone(b[18:24])
+	m = message{vip: sender, sender: sender, mac: bytes.Clone(b[8:14]), answers: b[7] == arpReply && sender != target}
+	if trailer, found := bytes.CutPrefix(b[arpSize:], []byte(helloMagic)); found && b[7] == arpRequest && sender == target {
+		m.hello, m.to = parseHello(trailer), bytes.Clone(b[18:24])
 		return m, m.hello != nil
 	}
 	if b[7] == arpRequest && sender != target {

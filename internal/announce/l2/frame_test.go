@@ -14,7 +14,7 @@ var own = net.HardwareAddr{2, 0, 0, 0, 0, 1}
 
 func TestAnnouncementsOfAnIPv4VIP(t *testing.T) {
 	for i, operation := range []uint16{layers.ARPRequest, layers.ARPReply} {
-		p := gopacket.NewPacket(announcements(own, vip)[i], layers.LayerTypeEthernet, gopacket.Default)
+		p := gopacket.NewPacket(announcement(own, vip, i == 1), layers.LayerTypeEthernet, gopacket.Default)
 		e, a := p.Layer(layers.LayerTypeEthernet).(*layers.Ethernet), p.Layer(layers.LayerTypeARP).(*layers.ARP)
 		if !bytes.Equal(e.DstMAC, broadcast) || !bytes.Equal(e.SrcMAC, own) || a.Operation != operation ||
 			!bytes.Equal(a.SourceHwAddress, own) || !bytes.Equal(a.SourceProtAddress, vip.AsSlice()) ||
@@ -37,7 +37,7 @@ func TestMessagesOfNeighbourDiscovery(t *testing.T) {
 	}{
 		{"a probe", probe(own, six), net.HardwareAddr{0x33, 0x33, 0xff, 0, 0, 0x10}, "::", "ff02::1:ff00:10",
 			&layers.ICMPv6NeighborSolicitation{TargetAddress: six.AsSlice()}},
-		{"an announcement", announcements(own, six)[0], all, "2001:db8::10", "ff02::1",
+		{"an announcement", announcement(own, six, false), all, "2001:db8::10", "ff02::1",
 			&layers.ICMPv6NeighborAdvertisement{Flags: 0x20, TargetAddress: six.AsSlice(), Options: target}},
 		{"a reply", reply(own, message{vip: six, asks: true, sender: host, mac: peer}), peer, "2001:db8::10", "2001:db8::77",
 			&layers.ICMPv6NeighborAdvertisement{Flags: 0x60, TargetAddress: six.AsSlice(), Options: target}},
@@ -78,15 +78,15 @@ func TestReceivedMessages(t *testing.T) {
 	}{
 		{"a lookup", arp(arpRequest, peer, host, broadcast, noMAC, vip), message{vip: vip, asks: true, sender: host, mac: peer}},
 		{"a probe", probe(peer, vip), message{vip: vip, asks: true, sender: netip.IPv4Unspecified(), mac: peer}},
-		{"an announcement", announcements(peer, vip)[0], message{vip: vip, sender: vip, mac: peer}},
+		{"an announcement", announcement(peer, vip, false), message{vip: vip, sender: vip, mac: peer}},
 		{"a reply", arp(arpReply, peer, vip, own, own, host), message{vip: vip, sender: vip, mac: peer}},
-		{"a truncated message", announcements(peer, vip)[0][:30], message{}},
+		{"a truncated message", announcement(peer, vip, false)[:30], message{}},
 		{"an IPv6 probe", probe(peer, six), message{vip: six, asks: true, sender: netip.IPv6Unspecified()}},
 		{"an IPv6 lookup without its option", neighbourLookup, message{}},
-		{"an IPv6 announcement", announcements(peer, six)[0], message{vip: six, sender: six, mac: peer}},
-		{"an IPv6 announcement without its option", announcements(peer, six)[0][:ip6Header+24], message{}},
+		{"an IPv6 announcement", announcement(peer, six, false), message{vip: six, sender: six, mac: peer}},
+		{"an IPv6 announcement without its option", announcement(peer, six, false)[:ip6Header+24], message{}},
 		{"an IPv6 announcement with an empty option",
-			append(announcements(peer, six)[0][:ip6Header+24], 2, 0, 0, 0, 0, 0, 0, 0), message{}},
+			append(announcement(peer, six, false)[:ip6Header+24], 2, 0, 0, 0, 0, 0, 0, 0), message{}},
 	} {
 		var got message
 		var ok bool

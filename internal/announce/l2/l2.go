@@ -5,8 +5,8 @@
 // host is using the address. BPF programs answer the lookups (Options.ReplyFor), so that replies continue without this
 // process. The Announcer answers any lookups that the programs let through.
 //
-// All methods may be called concurrently. Start reading at Open and Run. The decisions are made in claims.go, and
-// rivals.go settles conflicts between nodes that cannot gossip.
+// All methods may be called concurrently. Start reading at Open and Run. The decisions are made in claims.go,
+// rivals.go settles conflicts between nodes that cannot gossip, and queue.go paces the frames.
 package l2
 
 import (
@@ -66,14 +66,15 @@ type received struct {
 // refreshEvery is how often the interfaces are reread even if the kernel has reported no change.
 const refreshEvery = 5 * time.Second
 
-// maxReceived is how many messages can wait for Run. They come in bursts: a peer answers the probes for all VIPs at once,
-// and announces each VIP with two frames.
+// maxReceived is how many messages can wait for Run. They come in bursts: in a failover, a peer announces all its
+// VIPs at once.
 const maxReceived = 2048
 
 // Open opens sockets on the interfaces, in the network namespace of the caller.
 func Open(o Options) *Announcer {
 	a := &Announcer{options: o, received: make(chan received, maxReceived), wake: make(chan struct{}, 1)}
 	a.claims = newClaims(o, time.Now())
+	a.claims.hasLink = func(vip netip.Addr) bool { return len(a.homes(vip)) > 0 }
 	for _, name := range o.Interfaces {
 		a.links = append(a.links, &link{name: name, missing: true})
 	}
@@ -203,6 +204,7 @@ func (a *Announcer) refresh() {
 		}
 	}
 	a.assign()
+	a.claims.rivals.lacksAddress = !slices.ContainsFunc(a.links, func(l *link) bool { return !a.sourceOf(l).IsUnspecified() })
 	replies := a.byInterface(a.claims.replying())
 	if err := a.options.ReplyFor(replies); err != nil {
 		problems = append(problems, err.Error())
@@ -285,25 +287,28 @@ func (a *Announcer) step() time.Time {
 		a.refresh()
 	}
 	a.tapLinks()
-	// Hellos go first, so that a peer knows this node's faults when it hears an announcement.
-	for _, g := range a.claims.greet(time.Now()) {
-		for _, l := range a.links {
-			a.send(l, helloFrame(l.mac, g))
-		}
-	}
 	a.publish()
 	for _, o := range due {
-		for _, l := range a.homes(o.vip) {
-			if o.probe {
-				a.send(l, probe(l.mac, o.vip))
-				continue
-			}
-			for _, f := range announcements(l.mac, o.vip) {
-				a.send(l, f)
-			}
+		links := a.links
+		if o.hello == nil {
+			links = a.homes(o.vip)
+		}
+		for _, l := range links {
+			a.send(l, o.frame(l.mac, a.sourceOf(l)))
 		}
 	}
-	return earlier(next, a.claims.rivals.dueAt)
+	return next
+}
+
+// sourceOf returns the node's own IPv4 address on a link, or 0.0.0.0. It is never a VIP, because switches and hosts
+// would learn from each hello that the VIP is here.
+func (a *Announcer) sourceOf(l *link) netip.Addr {
+	for _, p := range l.addresses {
+		if p.Addr().Is4() && a.claims.byVIP[p.Addr()] == nil {
+			return p.Addr()
+		}
+	}
+	return netip.IPv4Unspecified()
 }
 
 // publish reports events and the state of the claims.
@@ -311,7 +316,7 @@ func (a *Announcer) publish() {
 	events := a.claims.events
 	a.claims.events = nil
 	a.mu.Lock()
-	a.report.Claims = a.claims.list()
+	a.report.Claims = a.claims.list(time.Now())
 	a.rivals = a.claims.rivals.asking()
 	for _, e := range events {
 		if e.Kind == conflictEvent {

@@ -21,9 +21,10 @@ type link struct {
 	index int
 	mac   net.HardwareAddr
 
-	networks []netip.Prefix // last known networks, kept because addresses may vanish with the link
-	missing  bool           // the interface has never existed, so its networks are unknown
-	twin     *link          // a link that is in the same LAN and comes before this one in layout.links
+	addresses []netip.Prefix
+	networks  []netip.Prefix // last known networks, kept because addresses may vanish with the link
+	missing   bool           // the interface has never existed, so its networks are unknown
+	twin      *link          // a link that is in the same LAN and comes before this one in layout.links
 
 	frames *os.File // sends all frames and receives ARP; nil while the interface is missing
 	icmp   *os.File // receives neighbour discovery; nil without IPv6
@@ -40,7 +41,8 @@ func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 	}
 	top := h.Top(named)
 	iface := top.Attrs()
-	l.setNetworks(networksOf(h.Addresses(top)))
+	l.addresses = h.Addresses(top)
+	l.setNetworks(networksOf(l.addresses))
 	if iface.RawFlags&unix.IFF_RUNNING == 0 {
 		l.close()
 		return false, fmt.Errorf("%s has no link", l.name)
@@ -85,7 +87,7 @@ var onlyAdvertisements = []unix.SockFilter{
 	{Code: unix.BPF_RET},
 }
 
-const maxFrame = 512 // longer frames are truncated
+const maxFrame = 1514 // longer frames are truncated
 
 // enlargeBuffer makes room for a burst of maxReceived frames. The default size holds about 250.
 func enlargeBuffer(fd int) {

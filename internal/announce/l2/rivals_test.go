@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -25,6 +26,7 @@ type segment struct {
 	plant  func(*hello)
 	router *station
 	moves  int
+	probes int
 }
 
 // station is a node. The first one has the highest rank.
@@ -34,11 +36,12 @@ type station struct {
 	group      int // nodes in one group can gossip
 	faults     uint64
 	deaf, mute bool
+	stopped    bool // only the BPF programs run
 	inbox      [][]byte
 }
 
 func (n *station) String() string {
-	return fmt.Sprintf("{%s: group %d, faults %d, deaf %t, mute %t, %v}", n.rivals.self, n.group, n.faults, n.deaf, n.mute, n.list())
+	return fmt.Sprintf("{%s: group %d, faults %d, deaf %t, mute %t, %v}", n.rivals.self, n.group, n.faults, n.deaf, n.mute, n.replying())
 }
 
 func (n *station) isLinked() bool { return !n.deaf && !n.mute }
@@ -83,18 +86,18 @@ func (s *segment) run(d time.Duration) {
 	for end := s.now.Add(d); s.now.Before(end); s.now = s.now.Add(time.Duration(10+s.random.IntN(50)) * time.Millisecond) {
 		for _, n := range s.nodes {
 			s.receive(n)
-			due, _ := n.step(s.now)
-			for _, g := range n.greet(s.now) {
-				s.plant(&g.hello)
-				s.send(n, helloFrame(n.mac, g))
+			if n.stopped {
+				continue
 			}
+			due, _ := n.step(s.now)
 			for _, o := range due {
-				if o.probe {
-					s.send(n, probe(n.mac, vip))
-					continue
+				if o.hello != nil {
+					s.plant(o.hello)
+				} else if o.probe {
+					s.probes++
 				}
-				s.send(n, announcements(n.mac, vip)[0])
-				if !n.mute && s.router != n {
+				s.send(n, o.frame(n.mac, ownAddress))
+				if o.announces() && !n.mute && s.router != n {
 					s.router, s.moves = n, s.moves+1
 				}
 			}
@@ -234,10 +237,10 @@ func TestTheRankDecidesIfNoHelloArrives(t *testing.T) {
 }
 
 func TestOnlyACompleteHelloIsRead(t *testing.T) {
-	want := hello{from: "edge-1", faults: 1 << 48, asks: true, hears: true, yields: 7}
-	f := helloFrame(own, greeting{want, peer})
+	want := hello{from: "edge-1", faults: 1 << 48, asks: true, hears: true, yields: 7, holds: []uint32{1, 2}}
+	f := helloFrame(own, netip.IPv4Unspecified(), peer, want)
 	for size := ethernetSize; size <= len(f); size++ {
-		if m, ok := parseFrame(f[:size]); ok != (size == len(f)) || ok && (*m.hello != want || !bytes.Equal(m.to, peer)) {
+		if m, ok := parseFrame(f[:size]); ok != (size == len(f)) || ok && (!reflect.DeepEqual(*m.hello, want) || !bytes.Equal(m.to, peer)) {
 			t.Errorf("%d of %d bytes give %+v", size, len(f), m)
 		}
 	}
@@ -279,5 +282,56 @@ func TestTwoHoldersThatRestartedUnheardFindEachOther(t *testing.T) {
 	s.run(announceEvery)
 	if err := s.settles(2 * time.Minute); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestTheEffectOfAForgedHelloEndsWithinTwoSeconds(t *testing.T) {
+	for _, peerIsDead := range []bool{false, true} {
+		s := newSegment(1, 2)
+		holder := s.nodes[0]
+		holder.faults, s.nodes[1].faults, s.nodes[1].mute = 1, 1, peerIsDead
+		s.inform()
+		s.run(10 * time.Second)
+		holder.hearHello(hello{from: "1", asks: true, hears: true, holds: []uint32{keyOf(vip)}}, foreign.String(), s.now)
+		end := s.now.Add(2 * time.Second)
+		s.run(time.Second)
+		if l := holder.list(s.now); l[0].Rival != (steering.Rival{Node: "1", Reason: "is fitter to serve"}) {
+			t.Errorf("at first, the node reports %v", l)
+		}
+		s.run(end.Sub(s.now))
+		holder.step(end)
+		if holder.replying() == nil || len(holder.rivals.asking()) > 0 {
+			t.Errorf("after 2 s, %v has the rivals %v", holder, holder.rivals.asking())
+		}
+	}
+}
+
+func TestTheLoserProbesOnlyWhileTheWinnersSupervisorIsAway(t *testing.T) {
+	s := newSegment(1, 2)
+	s.nodes[1].group = 1
+	s.inform()
+	s.run(10 * time.Second)
+	s.moves, s.probes = 0, 0
+	s.run(time.Minute)
+	if s.probes > 0 {
+		t.Errorf("%d probes were sent although hellos pass", s.probes)
+	}
+	s.router.stopped = true
+	s.run(time.Minute)
+	if s.moves > 0 {
+		t.Errorf("the VIP moved although its holder still replies: %v", s.nodes)
+	}
+}
+
+func TestAHolderDoesNotYieldToAnAnswerInTheNameOfADeadPeer(t *testing.T) {
+	s := newSegment(1, 2)
+	dead, holder := s.nodes[0], s.nodes[1]
+	dead.deaf, dead.mute = true, true
+	s.inform()
+	s.run(time.Second)
+	holder.inbox = append(holder.inbox, reply(dead.mac, message{vip: vip, sender: ownAddress, mac: holder.mac}))
+	s.run(100 * time.Millisecond)
+	if holder.replying() == nil {
+		t.Error("the holder has released the VIP")
 	}
 }
