@@ -53,9 +53,13 @@ func (n *Node) announce(d plan.Desired) {
 	}
 }
 
-// tickLinks reports whether a link of the Announcer failed or recovered.
-func (n *Node) tickLinks() bool {
-	return n.opts.Announcer != nil && n.opts.Announcer.Report().Down != n.applied.Neighbour.Down
+// tickAnnouncer reports whether a claim has changed, or a link of the Announcer failed or recovered.
+func (n *Node) tickAnnouncer() bool {
+	if n.opts.Announcer == nil {
+		return false
+	}
+	r := n.opts.Announcer.Report()
+	return r.Down != n.applied.Neighbour.Down || !slices.Equal(r.Claims, n.applied.Neighbour.Claims)
 }
 
 // reachProblems reports each VIP that a host outside the cluster also uses.

@@ -416,7 +416,7 @@ func (n *Node) tick() bool {
 	changed = n.endLeavingFlows() || changed
 	n.tickDisk()
 	changed = n.config.tick() || changed
-	changed = n.tickLinks() || changed
+	changed = n.tickAnnouncer() || changed
 	changed = n.tickRoutes() || changed
 	changed = !reflect.DeepEqual(disputes(n.opts, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
 	// Detect whether a BPF program has been attached or detached.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -138,20 +139,24 @@ func Rank(name string, vip netip.Addr) uint64 {
 
 // reach returns how packets get to each VIP, by route or by ARP, according to what the nodes report.
 func reach(f Observed, d Desired) (all []steering.Reach) {
+	names := slices.Sorted(maps.Keys(f.Neighbours))
 	for _, vip := range VIPAddresses(f) {
 		r := steering.Reach{VIP: vip, Nodes: []string{}, Routed: d.Routers != nil && slices.Contains(d.Announced, vip)}
-		for name, n := range f.Neighbours {
-			for _, c := range n.Claims {
+		var state steering.ClaimState
+		for _, name := range names {
+			for _, c := range f.Neighbours[name].Claims {
 				switch {
 				case c.VIP != vip || isLost(f, name):
 					continue
 				case c.State == steering.ClaimReplying:
 					r.Nodes = append(r.Nodes, name)
 				}
-				r.Foreign = cmp.Or(r.Foreign, c.MAC)
+				r.Foreign, r.Rival, state = cmp.Or(r.Foreign, c.MAC), cmp.Or(r.Rival, c.Rival), cmp.Or(state, c.State)
 			}
 		}
-		slices.Sort(r.Nodes)
+		if len(r.Nodes) == 0 && f.Config.Announce.L2 != nil {
+			r.Claim = cmp.Or(state, steering.ClaimAbsent)
+		}
 		all = append(all, r)
 	}
 	return all

@@ -52,12 +52,20 @@ func Announcement(r steering.Reach, routers []api.BGPPeer) (how string, announce
 		return "neighbour discovery by " + strings.Join(r.Nodes, ", "), true
 	case len(r.Nodes) > 0:
 		return "ARP by " + strings.Join(r.Nodes, ", "), true
+	case r.Rival.Node != "":
+		return "by " + r.Rival.Node + ", which cannot gossip with this node and " + r.Rival.Reason, true
 	case r.Foreign != "":
 		return "no, because the host " + r.Foreign + " has the address", false
 	case r.Routed:
 		return routedBy(r.VIP, routers)
 	case len(routers) > 0:
 		return "no, this node has withdrawn its route", false
+	case r.Claim == steering.ClaimProbing:
+		return "not yet, checking whether another host has the address", false
+	case r.Claim == steering.ClaimYielding:
+		return "moving to another node", true
+	case r.Claim != "":
+		return "not yet, no node has claimed it", false
 	}
 	return "no, clients need a route", false
 }

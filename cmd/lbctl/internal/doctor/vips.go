@@ -55,6 +55,8 @@ func (p *checkedHost) runningVIPs() (found []Finding) {
 			found = append(found, ok(check, how))
 		case len(p.daemon.Routers) > 0:
 			found = append(found, warn(check, how, "lbctl status shows drains and the problems of routers"))
+		case r.Claim != "":
+			found = append(found, warn(check, how, "if this lasts, check that announce.l2.interfaces has a working link to its network"))
 		default:
 			found = append(found, warn(check, how, "set announce.bgp or announce.l2, unless the routers get the route in another way"))
 		}

@@ -50,6 +50,13 @@ func TestDoctorShowsHowEachVIPIsAnnounced(t *testing.T) {
 			VIPs: routed, Routers: []api.BGPPeer{{Address: router, VIPs: []netip.Addr{vip}}},
 		},
 		"warn announced: no, because no router has its route": {VIPs: routed, Routers: []api.BGPPeer{{Address: router}}},
+		"warn announced: not yet, no node has claimed it":     {VIPs: []steering.Reach{{VIP: vip, Claim: steering.ClaimAbsent}}},
+		"warn announced: not yet, checking whether another host has the address": {
+			VIPs: []steering.Reach{{VIP: vip, Claim: steering.ClaimProbing}},
+		},
+		"ok announced: by b, which cannot gossip with this node and is fitter to serve": {
+			VIPs: []steering.Reach{{VIP: vip, Claim: steering.ClaimProbing, Rival: steering.Rival{Node: "b", Reason: "is fitter to serve"}}},
+		},
 		"fail eth0 has no link": {
 			Problems: []api.Problem{{Subject: "announce.l2", Text: "eth0 has no link"}},
 		},
