@@ -86,7 +86,8 @@ func run(ctx context.Context) error {
 	if err := errors.Join(append(errs, ctx.Err())...); err != nil || *keepalived {
 		return err
 	}
-	fmt.Printf("%d scenarios: from %v after the fault, the VIP stayed and under 1 %% of new connections failed\n", len(all), settleTime)
+	fmt.Printf("%d scenarios: from %v after the fault, the VIP stayed wherever frames passed between the nodes, "+
+		"and under 1 %% of new connections failed\n", len(all), settleTime)
 	return nil
 }
 
