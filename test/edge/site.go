@@ -117,9 +117,12 @@ func (s *site) ready() error {
 	return s.Ready(lan.HasOneOwner)
 }
 
-// owner returns the node that answers ARP for the VIP.
+// owner returns the node that answers ARP for the VIP. A node that has just returned may be taking the VIP back, and the
+// status then lists both nodes for a moment.
 func (s *site) owner() (*node, error) {
-	name, err := s.Owner()
+	const handoverTime = 3 * time.Second
+	var name string
+	err := rig.Until(context.Background(), handoverTime, func() (err error) { name, err = s.Owner(); return err })
 	if err != nil {
 		return nil, err
 	}
