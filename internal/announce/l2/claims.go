@@ -15,6 +15,9 @@ import (
 const (
 	probes     = 3 // unanswered probes before the node claims a VIP
 	probeEvery = 150 * time.Millisecond
+	// probeSuffices is how long a probe of a new VIP must stay unanswered if the queue has no room to repeat it. IPv6 hosts
+	// accept the same proof by default (RFC 4862, section 5.1).
+	probeSuffices = time.Second
 	// retryAfter is the pause before probing again for an address that a foreign host is using.
 	retryAfter = 2 * time.Second
 	// yieldFor is how long a node keeps replying after another node became the owner. This period covers the new
@@ -67,7 +70,7 @@ type claim struct {
 	sent      int       // probes or announcements in this state
 	announced time.Time // the last announcement
 	owed      bool      // hosts may have another node's MAC address, so the next announcement must not be skipped
-	urgent    bool      // the next frame does not wait in the queue
+	urgent    bool      // the next announcement does not wait in the queue
 	asReply   bool      // the form of the next announcement; the two forms alternate
 
 	holder    string // the peer that last answered for the VIP, announced it, or listed it in a hello
@@ -110,7 +113,6 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 	isSplit := c.rivals.isSplit(now)
 	again := a.Epoch != c.assignment.Epoch && !isSplit
 	c.assignment = a
-	var fresh []*claim
 	for _, vip := range a.VIPs {
 		one := c.byVIP[vip]
 		switch {
@@ -121,16 +123,12 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 			}
 		case one == nil:
 			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now}
-			fresh = append(fresh, c.byVIP[vip])
 		case one.state == steering.ClaimYielding || one.state == steering.ClaimReplying && again:
 			if one.state == steering.ClaimYielding {
 				one.owed, one.urgent = true, true
 			}
 			one.state, one.dueAt, one.sent = steering.ClaimReplying, now, 0
 		}
-	}
-	for _, one := range fresh {
-		one.urgent = len(fresh) > maxPacedStart
 	}
 	for vip, one := range c.byVIP {
 		if a.Peers[one.foreign] != "" { // the host turned out to be a node whose gossip record arrived late
@@ -230,7 +228,7 @@ func (c *claims) relink(linked bool, now time.Time) {
 	for _, one := range c.byVIP {
 		if one.state != steering.ClaimYielding {
 			one.dueAt, one.sent, one.owed = now, 0, true
-			one.urgent = one.urgent || one.state == steering.ClaimReplying
+			one.urgent = one.state == steering.ClaimReplying
 		}
 	}
 }
@@ -346,14 +344,13 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) (sends bool)
 	case c.unlinked:
 		one.dueAt = now.Add(announceEvery) // wait; claims.relink reschedules the claim when a link comes back
 		return false
-	case one.state != steering.ClaimReplying && one.sent < probes:
-	case one.state == steering.ClaimConflict && one.sent == probes:
-	// The foreign host is gone. One more probe, a broadcast, finds out whether another one has taken its place.
+	case one.needsProbe(now):
 	case one.state != steering.ClaimReplying:
 		if one.defers {
 			c.rivals.dueAt = now
 		}
 		*one = claim{state: steering.ClaimReplying, owed: true, urgent: one.urgent || one.defers || one.state == steering.ClaimConflict}
+		one.dueAt = now
 		c.events = append(c.events,
 			terms.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
 	case !one.owed && c.rivals.standing.Unlinked && c.rivals.missesPeer(now):
@@ -367,6 +364,19 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) (sends bool)
 		}
 	}
 	return true
+}
+
+// needsProbe reports whether a claim that is due must send another probe before the node may reply.
+func (one *claim) needsProbe(now time.Time) bool {
+	switch {
+	case one.state == steering.ClaimReplying:
+		return false
+	case one.state == steering.ClaimConflict:
+		return one.sent <= probes // the last one, a broadcast, finds out whether another host has replaced the foreign one
+	case one.sent > 0 && !one.defers && now.Sub(one.dueAt) >= probeSuffices:
+		return false
+	}
+	return one.sent < probes
 }
 
 // nextFrame returns the probe or announcement of a claim, and schedules the next one. A known host is probed by unicast,

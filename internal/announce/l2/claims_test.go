@@ -242,11 +242,55 @@ func TestAnAddressThatMovesBetweenForeignHostsIsNotClaimed(t *testing.T) {
 	r.expect(t, "2s vip.conflict")
 }
 
-func TestAFailoverIsAnnouncedAtOnceAndRepeatedAtALimitedRate(t *testing.T) {
-	r, vips := newTrial(), []netip.Addr{vip}
-	for i := range 39 {
+func consecutiveVIPs(count int) []netip.Addr {
+	vips := []netip.Addr{vip}
+	for i := range count - 1 {
 		vips = append(vips, vips[i].Next())
 	}
+	return vips
+}
+
+func (r *trial) expectPaced(t *testing.T) {
+	t.Helper()
+	for i := 10; i < len(r.frames); i++ {
+		if r.frames[i].at.Sub(r.frames[i-10].at) < time.Second {
+			t.Fatalf("frame %d is the eleventh within a second", i)
+		}
+	}
+}
+
+func TestAnyNumberOfNewVIPsIsProbedAtALimitedRate(t *testing.T) {
+	for _, count := range []int{3, 13, 40, 200} {
+		for _, host := range []net.HardwareAddr{nil, foreign} {
+			r, want := newTrial(), count
+			if host != nil {
+				want = 0
+			}
+			r.assigned(1, consecutiveVIPs(count)...)
+			r.run(time.Duration(4+count/8)*time.Second, host)
+			r.expectPaced(t)
+			if got := len(r.replying()); got != want {
+				t.Errorf("beside the host %q, the node replies for %d of %d VIPs", host, got, count)
+			}
+		}
+	}
+}
+
+func TestVIPsThatWereInheritedWithoutALinkAreProbedAtALimitedRate(t *testing.T) {
+	r, vips := newTrial(), consecutiveVIPs(40)
+	r.relink(false, r.now)
+	r.assign(steering.Assignment{VIPs: vips, Inherited: vips}, r.now)
+	r.run(time.Second, nil)
+	r.relink(true, r.now)
+	r.run(10*time.Second, nil)
+	r.expectPaced(t)
+	if got := len(r.replying()); got != len(vips) {
+		t.Errorf("the node replies for %d VIPs", got)
+	}
+}
+
+func TestAFailoverIsAnnouncedAtOnceAndRepeatedAtALimitedRate(t *testing.T) {
+	r, vips := newTrial(), consecutiveVIPs(40)
 	r.stand(Standing{Peers: map[string]Contact{"edge-2": Dead}}, r.now)
 	r.assign(steering.Assignment{VIPs: vips, Inherited: vips, Peers: map[string]string{peer.String(): "edge-2"}}, r.now)
 	r.run(objectWithin, nil)
@@ -256,10 +300,8 @@ func TestAFailoverIsAnnouncedAtOnceAndRepeatedAtALimitedRate(t *testing.T) {
 	r.frames = nil
 	r.run(10*time.Second, nil)
 	hellos, repeated := 0, map[netip.Addr]bool{}
-	for i, f := range r.frames {
-		if i >= 10 && f.at.Sub(r.frames[i-10].at) < time.Second {
-			t.Fatalf("frame %d is the eleventh within a second", i)
-		}
+	r.expectPaced(t)
+	for _, f := range r.frames {
 		if f.hello != nil {
 			hellos++
 		} else if f.asReply {

@@ -13,9 +13,6 @@ const (
 	maxPaced   = 10 // frames per paceWindow, apart from urgent ones
 	maxQueued  = 8  // probes and repeats stop here, which keeps room for hellos
 	maxRelaxed = 5  // below this, an announcement is sent in both of its forms
-	// maxPacedStart is the greatest number of new VIPs whose probes are paced. That takes about 6 s. More VIPs would wait
-	// too long, and their failover exceeds the limit of such a switch anyway.
-	maxPacedStart = 12
 )
 
 // send returns the frames that may leave now: hellos, then urgent frames, then those that have waited longest.
