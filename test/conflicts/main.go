@@ -25,6 +25,7 @@ import (
 
 const (
 	warmUpTime   = 12 * time.Second // the rows settle, and the first announcements end
+	backOffTime  = 25 * time.Second // after this further time, the holder's remaining announcements are a minute apart
 	staggerBy    = 300 * time.Millisecond
 	settleTime   = 15 * time.Second
 	maxMoves     = 3 // within settleTime
@@ -107,6 +108,9 @@ func runTogether(ctx context.Context, first int, batch []scenario) []error {
 				started()
 				starting.Wait()
 				rig.Sleep(ctx, warmUpTime+time.Duration(i)*staggerBy)
+				if c.name == fullPartition {
+					rig.Sleep(ctx, backOffTime)
+				}
 				node, err := s.nodeIn(c.role)
 				if err == nil {
 					err = s.try(ctx, c, node)
@@ -155,13 +159,13 @@ func (s *site) try(ctx context.Context, c scenario, node int) error {
 	fmt.Printf("| %s | %d | %.1f s | %d | %d of %d | %s |\n", c, earlyMoves, failing.Seconds(), lateMoves, len(late.Lost), late.Attempts, load)
 	var repeats int32
 	if c.name == fullPartition {
-		// The earlier holder repeats its announcement at most twice in a minute, and each repeat moves the VIP there and back.
-		repeats = 4 * int32(1+*observed/time.Minute)
+		// The earlier holder repeats its announcement once a minute, and each repeat moves the VIP there and back.
+		repeats = 2 * int32(1+*observed/time.Minute)
 	}
 	switch {
 	case *keepalived:
 		return nil
-	case earlyMoves > maxMoves+repeats, lateMoves > repeats:
+	case earlyMoves > maxMoves, lateMoves > repeats:
 		return fmt.Errorf("the VIP moved %d times, and then %d times", earlyMoves, lateMoves)
 	case 100*len(late.Lost) >= late.Attempts:
 		return fmt.Errorf("%d of %d connections failed", len(late.Lost), late.Attempts)
