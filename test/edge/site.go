@@ -117,12 +117,9 @@ func (s *site) ready() error {
 	return s.Ready(lan.HasOneOwner)
 }
 
-// owner returns the node that answers ARP for the VIP. A node that has just returned may be taking the VIP back, and the
-// status then lists both nodes for a moment.
+// owner returns the node that answers ARP for the VIP.
 func (s *site) owner() (*node, error) {
-	const handoverTime = 3 * time.Second
-	var name string
-	err := rig.Until(context.Background(), handoverTime, func() (err error) { name, err = s.Owner(); return err })
+	name, err := s.Owner()
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,10 @@ func (s *site) killOwner(ctx context.Context, l *load) error {
 	fmt.Printf("%s died: the VIP answered again after %s, lost connections: %v\n", owner.name, silent.Round(10*time.Millisecond), lost)
 	delete(lost, owner.name)
 	delete(lost, rejected) // the limit for the silence applies to them
-	if err := errors.Join(s.PowerOn(owner.name), rig.Until(ctx, startTime, s.ready)); err != nil {
+	// The node serves a moment before it takes its VIP back.
+	ownsAgain := func(now rig.Status) bool { return lan.HasOneOwner(now) && now.VIPs[0].Nodes[0] == owner.name }
+	hasReturned := func() error { return s.Ready(ownsAgain) }
+	if err := errors.Join(s.PowerOn(owner.name), rig.Until(ctx, startTime, hasReturned)); err != nil {
 		return err
 	}
 	return judge(silent, lost)
