@@ -277,6 +277,12 @@ func (s *lan) measure(n *lanNode) Faults {
 	return n.scorer.score(own, in, s.now)
 }
 
+// seemsToRestart reports whether a node only answers heartbeats. Unless it sends hellos, its peers then wait 15 s for it.
+func (s *lan) seemsToRestart(n *lanNode) bool {
+	return n.had(s.now.Add(-time.Second), lostAddress) && !n.had(s.now.Add(-15*time.Second), lostAddress) &&
+		!n.had(s.now, poweredOff, lostInnerLAN, deaf, mute, partitioned)
+}
+
 // inform tells a node its faults, its peers and its VIPs. A peer counts as dead after 1 s.
 func (s *lan) inform(n *lanNode) {
 	f, noticed := s.measure(n), s.now.Add(-time.Second)
@@ -286,6 +292,9 @@ func (s *lan) inform(n *lanNode) {
 	for i, p := range s.nodes {
 		switch {
 		case p == n:
+		case !isCutOff(n) && s.seemsToRestart(p) && !slices.Contains(n.Rivals(), p.name):
+			standing.Peers[p.name] = l2.Unresponsive
+			members, a.Epoch = append(members, p), a.Epoch|1<<i
 		case isCutOff(n) || isCutOff(p):
 			standing.Peers[p.name] = l2.Dead
 		default:
