@@ -118,7 +118,7 @@ func helloFrame(mac net.HardwareAddr, source netip.Addr, to net.HardwareAddr, h 
 }
 
 // parseHello reads what follows helloMagic. It returns nil if that is truncated.
-func parseHello(b []byte) *hello {
+func parseHello(b []byte, source netip.Addr) *hello {
 	if len(b) < helloSize {
 		return nil
 	}
@@ -128,7 +128,7 @@ func parseHello(b []byte) *hello {
 	}
 	h := &hello{
 		asks: b[0]&helloAsks != 0, hears: b[0]&helloHears != 0, yields: b[1], faults: binary.BigEndian.Uint64(b[2:]),
-		from: string(b[helloSize:keysAt]),
+		from: string(b[helloSize:keysAt]), hasSource: !source.IsUnspecified(),
 	}
 	for i := range count {
 		h.holds = append(h.holds, binary.BigEndian.Uint32(b[keysAt+4*i:]))
@@ -169,7 +169,7 @@ func parseARP(b []byte) (m message, ok bool) {
 	sender, target := netip.AddrFrom4([4]byte(b[14:18])), netip.AddrFrom4([4]byte(b[24:28]))
 	m = message{vip: sender, sender: sender, mac: bytes.Clone(b[8:14]), answers: b[7] == arpReply && sender != target}
 	if trailer, found := bytes.CutPrefix(b[arpSize:], []byte(helloMagic)); found && b[7] == arpRequest && sender == target {
-		m.hello, m.to = parseHello(trailer), bytes.Clone(b[18:24])
+		m.hello, m.to = parseHello(trailer, sender), bytes.Clone(b[18:24])
 		return m, m.hello != nil
 	}
 	if b[7] == arpRequest && sender != target {

@@ -52,6 +52,8 @@ type hello struct {
 	// announces its VIPs.
 	yields uint8
 	holds  []uint32 // keyOf each VIP that the sender holds, sorted
+
+	hasSource bool // the received frame came from an address other than 0.0.0.0
 }
 
 // keyOf shortens a VIP to four bytes. No two addresses of a family that differ only in their last 32 bits share a key.
@@ -171,8 +173,10 @@ func (r *rivals) holderOf(vip netip.Addr, now time.Time) (best rival, found bool
 	return best, found
 }
 
+// mayYieldTo rules out a rival that receives nothing. If this node lacks an address, the switch may be to blame instead,
+// unless it has just passed the rival's own hello from 0.0.0.0.
 func (r *rivals) mayYieldTo(v rival) bool {
-	return v.hears || r.lacksAddress && v.faults <= r.standing.Faults
+	return v.hears || r.lacksAddress && v.hasSource && v.faults <= r.standing.Faults
 }
 
 // beats reports whether v has a better right to the VIP than the node with this name and these faults.

@@ -21,6 +21,7 @@ type segment struct {
 	random *rand.Rand
 	now    time.Time
 	nodes  []*station
+	source netip.Addr // of hellos
 	epoch  uint64
 	loss   float64 // of frames between nodes
 	plant  func(*hello)
@@ -47,7 +48,7 @@ func (n *station) String() string {
 func (n *station) isLinked() bool { return !n.deaf && !n.mute }
 
 func newSegment(seed uint64, nodes int) *segment {
-	s := &segment{random: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(0, 0), plant: func(*hello) {}}
+	s := &segment{random: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(0, 0), source: ownAddress, plant: func(*hello) {}}
 	rank := func(name string, _ netip.Addr) uint64 { return uint64('9' - name[0]) }
 	for i := range nodes {
 		c := newClaims(Options{Node: fmt.Sprint(i), Rank: rank}, s.now)
@@ -96,7 +97,7 @@ func (s *segment) run(d time.Duration) {
 				} else if o.probe {
 					s.probes++
 				}
-				s.send(n, o.frame(n.mac, ownAddress))
+				s.send(n, o.frame(n.mac, s.source))
 				if o.announces() && !n.mute && s.router != n {
 					s.router, s.moves = n, s.moves+1
 				}
@@ -255,6 +256,20 @@ func TestADeafStandbyTakesTheVIPOnlyOnce(t *testing.T) {
 		if s.moves != 2 {
 			t.Errorf("seed %d: the VIP moved %d times", seed, s.moves)
 		}
+	}
+}
+
+// The holder has no gateway to probe, so it reports no fault.
+func TestADeafHolderIsReplacedInALANWithoutIPv4(t *testing.T) {
+	s := newSegment(1, 2)
+	s.source = netip.IPv4Unspecified()
+	for _, n := range s.nodes {
+		n.rivals.lacksAddress = true
+	}
+	s.nodes[0].deaf = true
+	s.inform()
+	if err := s.settles(time.Minute); err != nil {
+		t.Error(err)
 	}
 }
 
