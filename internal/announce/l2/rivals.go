@@ -113,6 +113,8 @@ func (r *rivals) hear(h hello, mac string, now time.Time) (yielded bool) {
 		return false
 	}
 	before := r.byName[h.from]
+	// A rival's new supervisor needs some seconds to find that it has lost this node. The conflict lasts meanwhile.
+	h.asks = h.asks || before.asks && r.standing.Peers[h.from] == Dead
 	r.byName[h.from] = rival{h, mac, cmp.Or(before.first, now), now}
 	if !before.isCurrent(now) {
 		r.dueAt = now

@@ -273,6 +273,26 @@ func TestADeafHolderIsReplacedInALANWithoutIPv4(t *testing.T) {
 	}
 }
 
+// Without rivals, a node stops probing its pools, and a broken one would seem healthy.
+func TestARivalStaysOneWhileItsNewSupervisorLooksForPeers(t *testing.T) {
+	s := newSegment(1, 2)
+	upgraded, loser := s.nodes[0], s.nodes[1]
+	loser.group = 1
+	s.inform()
+	s.run(10 * time.Second)
+	upgraded.stand(Standing{Peers: map[string]Contact{"1": Gossips}}, s.now)
+	s.run(3 * time.Second)
+	if len(loser.rivals.asking()) == 0 {
+		t.Error("the loser has no rival, although gossip does not work")
+	}
+	loser.group = 0
+	s.inform()
+	s.run(3 * time.Second)
+	if names := loser.rivals.asking(); len(names) > 0 {
+		t.Errorf("gossip works, but the loser has the rivals %v", names)
+	}
+}
+
 func TestRivalsFindEachOtherAfterBothHaveRestarted(t *testing.T) {
 	s := newSegment(1, 2)
 	s.nodes[1].group = 1
