@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -72,10 +73,18 @@ func (d *Datapath) sendBeacons() {
 	count, token := min(beaconsPerPeer*len(d.down), maxBeacons), tokenOf(d.steering.Seed, d.planner.address)
 	links := d.clientInterfaces()
 	var vips []netip.Addr
+	var lans []netip.Prefix
 	if count > 0 {
 		vips = slices.Collect(maps.Keys(d.applied.routes))
+		for _, l := range links {
+			lans = append(lans, d.host.Addresses(l)...)
+		}
 	}
 	d.mu.Unlock()
+	if len(vips) > 0 {
+		held, _ := d.RepliesFor() // after an error, some beacons are wasted
+		vips = beaconTargets(vips, held, lans, time.Now())
+	}
 	if len(vips) == 0 {
 		return
 	}
@@ -88,6 +97,25 @@ func (d *Datapath) sendBeacons() {
 			d.beacons.send(token, to, l.Attrs().Index)
 		}
 	}
+}
+
+// beaconTargets returns the VIPs to which beacons may go now. For a VIP in one of the node's LANs, the kernel sends up to three
+// ARP requests, and switches limit their rate. So such VIPs take turns, one per second. Those that this node holds are left
+// out, because nobody would answer.
+func beaconTargets(vips, held []netip.Addr, lans []netip.Prefix, now time.Time) (targets []netip.Addr) {
+	var onLink []netip.Addr
+	for _, vip := range vips {
+		if !slices.ContainsFunc(lans, func(p netip.Prefix) bool { return !p.IsSingleIP() && p.Contains(vip) }) {
+			targets = append(targets, vip)
+		} else if !slices.Contains(held, vip) {
+			onLink = append(onLink, vip)
+		}
+	}
+	if len(onLink) == 0 {
+		return targets
+	}
+	slices.SortFunc(onLink, netip.Addr.Compare)
+	return append(targets, onLink[uint64(now.Unix())%uint64(len(onLink))])
 }
 
 // closedPort returns a random UDP port of vip that no service uses, so that a beacon is not forwarded to a backend.
