@@ -49,7 +49,7 @@ log stderr all;
 router id 10.88.0.254;
 protocol device { }
 protocol bfd { }
-protocol kernel { merge paths on; ipv4 { export all; }; }
+protocol kernel { merge paths on; scan time 2; ipv4 { export all; }; }
 protocol bgp nodes {
   debug { states };
   local 10.88.0.254 as 65000;

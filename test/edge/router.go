@@ -50,7 +50,7 @@ timeformat log "%T.%3f";
 router id 10.88.0.254;
 protocol device { }
 protocol bfd { }
-protocol kernel { merge paths on; ipv4 { export all; }; }
+protocol kernel { merge paths on; scan time 2; ipv4 { export all; }; }
 protocol bgp nodes {
   debug { states, events, routes };
   local 10.88.0.254 as 65000;
@@ -79,7 +79,9 @@ router bgp 65000
  neighbor nodes peer-group
  neighbor nodes remote-as 65011
  neighbor nodes bfd profile lbd
- bgp listen range 10.88.0.0/24 peer-group nodes
+ neighbor 10.88.0.1 peer-group nodes
+ neighbor 10.88.0.2 peer-group nodes
+ neighbor 10.88.0.3 peer-group nodes
  address-family ipv4 unicast
   maximum-paths 8
  exit-address-family
