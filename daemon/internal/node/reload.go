@@ -46,8 +46,8 @@ func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
 		return &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	if changes != nil {
-		return fail(Rejected, "run `lbctl config apply -f "+then.file+
-			"` to use it on all nodes, or remove its listeners, routes, pools and services",
+		return fail(Rejected, "remove its listeners, routes, pools and services; or run `lbctl config apply -f "+then.file+
+			"`, which undoes each edit that the file lacks, on all nodes",
 			"%s differs from the shared configuration in %s. %s", then.file, words.SomeOf(changes), unchanged(inUse))
 	}
 	return nil
