@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/admin"
@@ -65,10 +66,12 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 	if s == nil {
 		return
 	}
-	var down []string
+	var up, down []string
 	for _, m := range s.Members {
 		if !m.Learner && !m.Alive {
 			down = append(down, m.Node)
+		} else if !m.Learner {
+			up = append(up, m.Node)
 		}
 	}
 	p := api.Problem{Subject: "store", Kind: "quorum", Text: "has no quorum, so edits fail; traffic is not affected: " + s.Error}
@@ -78,6 +81,9 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 	case s.Quorum:
 	case s.External:
 		p.Do = "check the etcd in cluster.store, and the network path to it"
+	case down != nil && up != nil && allRunning(down, out.Nodes):
+		p.Do = "if " + names + " was replaced or has lost its data_dir, run `lbctl cluster recover` on " + up[0] +
+			"; otherwise open the TCP ports " + s.Ports + " between the nodes"
 	case down != nil:
 		p.Do = "start or reconnect " + names + "; if they are lost for good, run `lbctl cluster recover` on a remaining voter"
 	default:
@@ -92,9 +98,24 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 			Do:   "run `lbctl status` on the nodes without a vote, and open the TCP ports " + s.Ports + " between the nodes"})
 	}
 	if s.Local != "" {
-		out.Problems = append(out.Problems, api.Problem{Subject: "store", Text: "cannot use this node as a voter: " + s.Local,
-			Do: "fix the cause; the node then joins by itself"})
+		local := api.Problem{Subject: "store", Text: "cannot use this node as a voter: " + s.Local,
+			Do: "fix the cause; the node then joins by itself"}
+		if !s.Quorum {
+			local.PartOf = []string{"store"}
+		}
+		out.Problems = append(out.Problems, local)
 	}
+}
+
+// allRunning reports whether all named nodes take part in gossip, so that it would not help to start them.
+func allRunning(names []string, nodes []admin.Node) bool {
+	for _, name := range names {
+		i := slices.IndexFunc(nodes, func(n admin.Node) bool { return n.Name == name })
+		if i < 0 || nodes[i].State == string(api.PeerLeft) || api.PeerState(nodes[i].State).Unreachable() {
+			return false
+		}
+	}
+	return true
 }
 
 func storeSamples(s *api.StoreStatus) []stats.Sample {

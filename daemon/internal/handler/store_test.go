@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 func TestTheProblemsOfTheStoreNameTheirFix(t *testing.T) {
@@ -39,5 +40,13 @@ func TestAWitnessIsNeitherUnreadyNorOutOfSync(t *testing.T) {
 	if own, part := stateOf(s), differs(s.ConfigStatuses["w"], s.ConfigStatuses["a"], true); own != "witness" ||
 		asPeer != own || part != "" {
 		t.Errorf("it is %q, and %q for its peers, and differs in %q", own, asPeer, part)
+	}
+}
+
+func TestAReplacedVoterIsOneProblemThatNamesTheRecovery(t *testing.T) {
+	s := admin.Status{Nodes: []admin.Node{{Name: "a", State: "serving"}, {Name: "b", State: "withdrawn"}}}
+	addStore(&s, &api.StoreStatus{Members: []api.StoreMember{{Node: "a", Alive: true}, {Node: "b"}}, Local: "it has lost its data"})
+	if got := verdict.Fold(s.Problems); len(got) != 1 || !strings.Contains(got[0].Do, "run `lbctl cluster recover` on a;") {
+		t.Errorf("got %+v", got)
 	}
 }

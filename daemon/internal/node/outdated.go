@@ -129,6 +129,10 @@ func outdatedProblems(s *Snapshot) []api.Problem {
 	if !s.AwaitsSharedConfig || s.Outdated == "" {
 		return nil
 	}
-	return []api.Problem{{Subject: "node " + s.Name, Text: "takes no traffic: " + s.Outdated,
-		Do: "fix the cause; the node then becomes ready by itself"}}
+	p := api.Problem{Subject: "node " + s.Name, Text: "takes no traffic: " + s.Outdated,
+		Do: "fix the cause; the node then becomes ready by itself"}
+	if s.Drift == nil { // the only other cause is that the node cannot read the store
+		p.PartOf = []string{"store"}
+	}
+	return []api.Problem{p}
 }

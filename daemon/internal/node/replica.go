@@ -166,7 +166,7 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
 		all = append(all,
 			api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
-				Do: n.config.quorumHint()})
+				Do: n.config.quorumHint(), PartOf: []string{"store"}})
 	}
 	if d := s.Drift; d != nil {
 		all = append(all,
