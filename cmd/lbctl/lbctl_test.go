@@ -85,6 +85,8 @@ func tell(ts *testscript.TestScript, n *fakeNode, args []string) {
 		n.drains, _ = strconv.Atoi(args[1])
 	case "late": // how many overrides a worker does not apply in time
 		n.late, _ = strconv.Atoi(args[1])
+	case "peer": // the state of edge-2
+		n.status.Nodes[1].State = args[1]
 	case "unreachable":
 		n.status.Unreachable = args[1:]
 	case "leaves": // the next order to leave ends the server

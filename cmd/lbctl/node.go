@@ -123,6 +123,9 @@ Without NAME, the command drains the node that lbctl connects to.`,
 				return nil, "", err
 			}
 			o := admin.DrainRequest{Name: cmp.Or(name, s.Node), Drain: drain}
+			if drain && s.OnlyServing() == o.Name {
+				c.printError("warning: %s is the last serving node, so no other node takes over its traffic", o.Name)
+			}
 			return o, o.Name, c.client().On(name, nil).DrainNode(ctx, o, a)
 		},
 		progress: func(ctx context.Context, name string) (string, bool, error) {

@@ -306,6 +306,21 @@ type Node struct {
 	Since            time.Time  `json:"since,omitzero"`
 }
 
+// OnlyServing returns the name of the one node that serves traffic in a cluster of several. It returns "" if more nodes
+// or none do, and for a standalone node.
+func (s *Status) OnlyServing() string {
+	var names []string
+	for _, n := range s.Nodes {
+		if n.State == "serving" || n.State == string(api.PeerUnresponsive) {
+			names = append(names, n.Name)
+		}
+	}
+	if len(names) != 1 || len(s.Nodes) == 1 {
+		return ""
+	}
+	return names[0]
+}
+
 // Document is the text of a generation.
 type Document struct {
 	Generation string `json:"generation"`

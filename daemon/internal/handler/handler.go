@@ -98,6 +98,7 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	addStore(&out, c.store())
 	events, _ := c.parts.Node.Events(0)
 	out.Problems = append(out.Problems, cloneProblems(events, c.parts.Now())...)
+	out.Notes = append(slices.Clip(out.Notes), standbyNotes(&out)...)
 	out.Canaries, out.Unreachable = c.parts.Node.Canaries(), c.parts.Node.Unreachable()
 	out.Routers = c.parts.Node.Routers()
 	for _, r := range out.Routers {

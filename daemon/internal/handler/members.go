@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -24,4 +25,12 @@ func cloneProblems(events []terms.Event, now time.Time) (all []api.Problem) {
 			Do: "stop lbd on the newer host, and give it its own node.name; if it is a clone, also empty its data_dir"})
 	}
 	return all
+}
+
+// standbyNotes returns a note if only one node of a cluster serves. Stopping the other is no fault, but leaves no redundancy.
+func standbyNotes(s *admin.Status) []string {
+	if name := s.OnlyServing(); name != "" {
+		return []string{"only " + name + " serves, so no standby is left"}
+	}
+	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -15,5 +16,17 @@ func TestACloneIsOneProblemWhileItRuns(t *testing.T) {
 	}
 	if got := cloneProblems([]terms.Event{e}, e.Time.Add(2*conflictMemory)); got != nil {
 		t.Errorf("after the clone has stopped: %+v", got)
+	}
+}
+
+func TestTheLastServingNodeOfAClusterHasANote(t *testing.T) {
+	for states, want := range map[string]int{"serving": 0, "serving serving left": 0, "serving unresponsive": 0, "serving left": 1} {
+		var s admin.Status
+		for state := range strings.FieldsSeq(states) {
+			s.Nodes = append(s.Nodes, admin.Node{Name: state, State: state})
+		}
+		if got := standbyNotes(&s); len(got) != want {
+			t.Errorf("%s: %q", states, got)
+		}
 	}
 }
