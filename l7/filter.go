@@ -14,7 +14,7 @@ import (
 // many requests at once, on several threads. Keep the state of a single request in a Local.
 //
 // If a phase returns an error, the request ends; see Error. A panic ends the request with a 500. If a phase sets a path
-// with a dot segment, a fragment or a host, the request ends with a 400.
+// with a dot segment, a fragment or a host, the request ends with a 400. A malformed method, target or host gives a 500.
 type Filter struct {
 	// Name appears in logs and metrics. For a filter in a configuration file, it defaults to the name used there. For a
 	// filter in a config.Config, it defaults to the Go name of one of the filter's functions.

@@ -8,8 +8,11 @@ import (
 	"strings"
 	"unsafe"
 
+	"golang.org/x/net/http/httpguts"
+
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -22,6 +25,8 @@ var (
 	errScheme         = errors.New("changing Request.Scheme has no effect; set Backend.ServerName or the pool's tls")
 	errListener       = errors.New("it has changed Request.Listener; select a pool with Session.Pool instead")
 	errHeadMethod     = errors.New("it has changed the client's method to or from HEAD, so the client would misread the response")
+	errMethod         = errors.New("it has set Request.Method to CONNECT, or to something that is not a token")
+	errHost           = errors.New("it has set an invalid Request.Host; use an ASCII name or an address, with an optional port")
 	errRequestBody    = errors.New("only an Upstream phase can set Request.Body")
 	errResponseLength = errors.New("changing Response.Length does not change the body; set Response.Body, or add a ResponseBody phase")
 )
@@ -54,6 +59,11 @@ func (x *Exchange) takeSession(own *l7.Session, f *Filter, p phase) error {
 	case (own.Request.Method == "HEAD") != (s.Request.Method == "HEAD"):
 		return errHeadMethod
 	}
+	if p < phaseResponse {
+		if err := checkRequest(own.Request, s.Request); err != nil {
+			return err
+		}
+	}
 	takeRequest(s.Request, own.Request)
 	s.Pool, s.Trailer = own.Pool, takeFields(nil, own.Trailer)
 	switch {
@@ -72,6 +82,9 @@ func (c *phaseCall) takeArguments(own *phaseCall) error {
 	case c.phase == phaseUpstream:
 		if own.request.Scheme != c.request.Scheme {
 			return errScheme
+		}
+		if err := checkRequest(own.request, c.request); err != nil {
+			return err
 		}
 		takeRequest(c.request, own.request)
 	case c.phase == phaseRetryStatus:
@@ -113,6 +126,21 @@ func takeFailure(own *l7.Error) *l7.Error {
 	e := stock.CopyError(own)
 	e.Header = takeFields(e.Header[:0], own.Header)
 	return e
+}
+
+// checkRequest rejects an edit that would corrupt a backend connection, which other clients use too. The check in
+// sendRequest is not enough, because a cache or a mirror sends the request on an exchange without this filter.
+func checkRequest(own, before *l7.Request) error {
+	if own.Target != before.Target && !httpmsg.ValidRequestLine(own) {
+		return httpmsg.ErrRequestLine
+	}
+	if own.Method != before.Method && (own.Method == "CONNECT" || !httpguts.ValidHeaderFieldName(own.Method)) {
+		return errMethod
+	}
+	if host := cmp.Or(own.Header.Get("host"), own.Host); host != before.Host && !httpguts.ValidHostHeader(host) {
+		return errHost
+	}
+	return nil
 }
 
 // takeRequest keeps the facts about the connection that a filter has left out of a new Request. The engine needs them to

@@ -219,3 +219,25 @@ routes: [{ filters: [greets, remembers], respond: { body: "_____" } }]
 		t.Errorf("the second client got %q", got)
 	}
 }
+
+func TestAFiltersMalformedRequestLineReachesNoBackend(t *testing.T) {
+	t.Parallel()
+	backend := startOrigin(t, respondWith(ok)).addr
+	for name, edit := range map[string]func(*l7.Request){
+		"target":     func(r *l7.Request) { r.Target = "/?a HTTP/1.1\r\nX-Rest:" },
+		"method":     func(r *l7.Request) { r.Method = "(GET)" },
+		"CONNECT":    func(r *l7.Request) { r.Method = "CONNECT" },
+		"host":       func(r *l7.Request) { r.Host = "a\n" },
+		"host field": func(r *l7.Request) { r.Header.Set("Host", "a b") },
+	} {
+		for filters, f := range map[string]l7.Filter{
+			"[f, cache]": inPhase("Request", func(s *l7.Session) { edit(s.Request) }),
+			"[f]":        {Upstream: func(_ *l7.Session, r *l7.Request) error { edit(r); return nil }},
+		} {
+			t.Run(name+filters, func(t *testing.T) {
+				l := startLab(t, withF(f), routed("filters: "+filters, backend))
+				l.dial().get("/").want(t, "500", "500 Internal Server Error: filter_error\n")
+			})
+		}
+	}
+}
