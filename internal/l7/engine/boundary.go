@@ -22,9 +22,8 @@ type boundary struct {
 	request, upstream headCopy[l7.Request]
 	response          headCopy[l7.Response]
 	responseBody      []byte // the copy of Response.Body
-	// Each of these buffers is reused for all pieces of its body.
-	requestPiece, responsePiece []byte
-	heldBytes                   int // total size of the copies for Session.Body, which the filters may have kept
+	pieces            []pieceBuffer
+	heldBytes         int // total size of the copies for Session.Body, which the filters may have kept
 }
 
 // headCopy is the head that the last phase got. The next phase gets the same one, unless the engine has changed the
@@ -75,14 +74,28 @@ func (b *boundary) copyIn(s *l7.Session, facts sessionFacts, c *phaseCall) phase
 	case phaseResponse:
 		own.response = b.session.Response
 		copy(c.response.Header, own.response.Header) // describeReplaced recognises these strings by their addresses
-	case phaseRequestBody:
-		b.requestPiece = append(b.requestPiece[:0], c.piece...)
-		own.piece = b.requestPiece
-	case phaseResponseBody:
-		b.responsePiece = append(b.responsePiece[:0], c.piece...)
-		own.piece = b.responsePiece
+	case phaseRequestBody, phaseResponseBody:
+		own.piece = b.copyPiece(c)
 	}
 	return own
+}
+
+// pieceBuffer is reused for all pieces that one phase of one filter gets. Filters do not share a buffer, because one may
+// keep the last piece for other clients, and the next one may write this client's name into it.
+type pieceBuffer struct {
+	phase  phase
+	filter int
+	data   []byte
+}
+
+func (b *boundary) copyPiece(c *phaseCall) []byte {
+	i := slices.IndexFunc(b.pieces, func(p pieceBuffer) bool { return p.phase == c.phase && p.filter == c.index })
+	if i < 0 {
+		i, b.pieces = len(b.pieces), append(b.pieces, pieceBuffer{phase: c.phase, filter: c.index})
+	}
+	p := &b.pieces[i]
+	p.data = append(p.data[:0], c.piece...)
+	return p.data
 }
 
 // update writes only a value that has changed, so that it does not race with a program's goroutine that reads the others.
@@ -193,6 +206,9 @@ func (b *boundary) memory() int {
 	if b == nil {
 		return 0
 	}
-	heads := b.request.bytes + b.upstream.bytes + b.response.bytes
-	return heads + len(b.responseBody) + cap(b.requestPiece) + cap(b.responsePiece) + b.heldBytes
+	n := b.request.bytes + b.upstream.bytes + b.response.bytes + len(b.responseBody) + b.heldBytes
+	for _, p := range b.pieces {
+		n += cap(p.data)
+	}
+	return n
 }

@@ -241,3 +241,30 @@ func TestAFiltersMalformedRequestLineReachesNoBackend(t *testing.T) {
 		}
 	}
 }
+
+// startPair returns a lab whose two filters come before a response of five underscores.
+func startPair(t *testing.T, first, second l7.Filter) *lab {
+	return startLab(t, labOptions{filters: map[string]l7.Filter{"first": first, "second": second}}, `
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ filters: [first, second], respond: { body: "_____" } }]
+`)
+}
+
+func TestAPieceThatAFilterKeepsLacksTheEditsOfLaterFilters(t *testing.T) {
+	t.Parallel()
+	var kept atomic.Pointer[l7.Response]
+	remembers := l7.Filter{
+		Request: func(*l7.Session) (*l7.Response, error) { return kept.Load(), nil },
+		ResponseBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) {
+			kept.Store(&l7.Response{Body: p})
+			return p, nil
+		},
+	}
+	greets := l7.Filter{ResponseBody: func(s *l7.Session, p []byte, _ bool) ([]byte, error) {
+		copy(p, s.Request.Query())
+		return p, nil
+	}}
+	l := startPair(t, greets, remembers)
+	l.dial().get("/?alice").want(t, "200", "alice")
+	l.dial().get("/?bob").want(t, "200", "bob__")
+}
