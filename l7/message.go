@@ -182,7 +182,7 @@ type Response struct {
 	Length int64
 	// Body is the complete body of a generated response. If a Response phase sets it in a backend's response, it replaces
 	// the backend's body, and the proxy removes the fields that describe that body, such as Content-Encoding and ETag.
-	// Those that the phase has set itself stay. A 204 or 304 never has a body.
+	// Those that the phase has set itself stay. A 204 or 304 never has a body. In later phases, such as Log, Body is nil.
 	Body []byte
 	// Trailer holds the trailers of a generated response.
 	Trailer Header

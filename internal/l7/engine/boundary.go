@@ -54,7 +54,7 @@ func (b *boundary) copyIn(s *l7.Session, facts sessionFacts, c *phaseCall) phase
 	own := phaseCall{phase: c.phase, end: c.end, failure: stock.CopyError(c.failure)}
 	b.methods.begin(facts)
 	if c.phase == phaseResponse { // the last filter may have kept its copy for other clients, so this one must not edit it
-		b.response.head, b.responseBody = nil, nil
+		b.response.head, b.responseBody = nil, slices.Clip(bytes.Clone(c.response.Body))
 	}
 	update(&b.session.Request, copyRequest(&b.request, s.Request))
 	update(&b.session.Response, b.copyResponse(s.Response))
@@ -73,6 +73,7 @@ func (b *boundary) copyIn(s *l7.Session, facts sessionFacts, c *phaseCall) phase
 		own.response = b.copyResponse(c.response)
 	case phaseResponse:
 		own.response = b.session.Response
+		own.response.Body = b.responseBody
 		copy(c.response.Header, own.response.Header) // describeReplaced recognises these strings by their addresses
 	case phaseRequestBody, phaseResponseBody:
 		own.piece = b.copyPiece(c)
@@ -125,21 +126,19 @@ func isSameRequest(a, b *l7.Request) bool {
 		slices.Equal(a.Chain, b.Chain)
 }
 
+// copyResponse leaves out the body, which may be large, and which only a Response phase gets.
 func (b *boundary) copyResponse(r *l7.Response) *l7.Response {
 	if r == nil {
 		return nil
 	}
-	if !isSameSlice(r.Body, b.responseBody) {
-		b.responseBody = slices.Clip(bytes.Clone(r.Body))
-	}
 	last := &b.response
-	if own := last.head; own != nil && arrayOf(own.Header) == last.fields && isSameSlice(own.Body, b.responseBody) && isSameHead(own, r) {
+	if own := last.head; own != nil && arrayOf(own.Header) == last.fields && own.Body == nil && isSameHead(own, r) {
 		return own
 	}
 	own := new(*r)
 	own.Header, last.bytes = copyFields(r.Header, &own.Upgrade)
 	own.Trailer, _ = copyFields(r.Trailer)
-	own.Body = b.responseBody
+	own.Body = nil
 	last.head, last.fields = own, arrayOf(own.Header)
 	return own
 }
@@ -148,11 +147,6 @@ func (b *boundary) copyResponse(r *l7.Response) *l7.Response {
 func isSameHead(a, b *l7.Response) bool {
 	return a.Status == b.Status && a.Version == b.Version && a.Length == b.Length && a.Upgrade == b.Upgrade &&
 		a.Trailer == nil && b.Trailer == nil && slices.Equal(a.Header, b.Header)
-}
-
-// isSameSlice compares the memory that a and b refer to, not its content.
-func isSameSlice(a, b []byte) bool {
-	return len(a) == len(b) && arrayOf(a) == arrayOf(b) && (a == nil) == (b == nil)
 }
 
 func arrayOf[T any](s []T) *T {

@@ -72,7 +72,7 @@ func (x *Exchange) takeSession(own *l7.Session, f *Filter, p phase) error {
 	case p == phaseResponse:
 		return takeEditedResponse(s.Response, *own.Response, f.ResponseBody != nil)
 	case s.Response != nil:
-		return takeResponse(s.Response, *own.Response)
+		return takeHead(s.Response, *own.Response)
 	}
 	return nil
 }
@@ -165,6 +165,12 @@ func takeResponse(to *l7.Response, own l7.Response) error {
 	own.Header, own.Trailer, own.Body = takeFields(to.Header, own.Header), takeFields(nil, own.Trailer), slices.Clip(own.Body)
 	*to = own
 	return nil
+}
+
+// takeHead is takeResponse for a phase that has not got the body.
+func takeHead(to *l7.Response, own l7.Response) error {
+	own.Body = to.Body
+	return takeResponse(to, own)
 }
 
 // takeEditedResponse is takeResponse for a Response phase, which can replace the body.

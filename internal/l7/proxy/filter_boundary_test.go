@@ -268,3 +268,15 @@ func TestAPieceThatAFilterKeepsLacksTheEditsOfLaterFilters(t *testing.T) {
 	l.dial().get("/?alice").want(t, "200", "alice")
 	l.dial().get("/?bob").want(t, "200", "bob__")
 }
+
+func TestOnlyAResponsePhaseGetsACopyOfAGeneratedBody(t *testing.T) {
+	t.Parallel()
+	seen := make(chan string, 3)
+	note := func(s *l7.Session) { seen <- string(s.Response.Body) }
+	later := inPhase("ResponseBody", note)
+	later.Log = func(s *l7.Session, _ error) { note(s) }
+	startPair(t, later, inPhase("Response", note)).dial().get("/").want(t, "200", "_____")
+	if got := [3]string{<-seen, <-seen, <-seen}; got != [3]string{"_____"} {
+		t.Errorf("Response, ResponseBody and Log saw %q", got)
+	}
+}
