@@ -19,6 +19,7 @@ type boundary struct {
 	session l7.Session
 	methods sessionMethods
 
+	lastFilter        int // the index of the filter that got the heads below
 	request, upstream headCopy[l7.Request]
 	response          headCopy[l7.Response]
 	responseBody      []byte // the copy of Response.Body
@@ -26,8 +27,8 @@ type boundary struct {
 	heldBytes         int // total size of the copies for Session.Body, which the filters may have kept
 }
 
-// headCopy is the head that the last phase got. The next phase gets the same one, unless the engine has changed the
-// original, or the program has put an array of its own into it, which the next filter must not write to.
+// headCopy is the head that the last phase got. If the next phase is of the same filter, it gets the same head, unless
+// the engine has changed the original, or the program has put an array of its own into it.
 type headCopy[T any] struct {
 	head   *T
 	fields *l7.Field // the array that the boundary has allocated for the header
@@ -53,7 +54,10 @@ func (x *Exchange) newBoundary() *boundary {
 func (b *boundary) copyIn(s *l7.Session, facts sessionFacts, c *phaseCall) phaseCall {
 	own := phaseCall{phase: c.phase, end: c.end, failure: stock.CopyError(c.failure)}
 	b.methods.begin(facts)
-	if c.phase == phaseResponse { // the last filter may have kept its copy for other clients, so this one must not edit it
+	if c.index != b.lastFilter { // that filter may have kept its copies for other clients, so this one must not edit them
+		b.lastFilter, b.request.head, b.upstream.head, b.response.head = c.index, nil, nil, nil
+	}
+	if c.phase == phaseResponse {
 		b.response.head, b.responseBody = nil, slices.Clip(bytes.Clone(c.response.Body))
 	}
 	update(&b.session.Request, copyRequest(&b.request, s.Request))

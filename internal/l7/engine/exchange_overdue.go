@@ -70,7 +70,7 @@ func (o *overdueRequest) Release() {
 func (o *overdueRequest) logPhases() {
 	for len(o.logs) > 0 {
 		f, facts := &o.filters[o.logs[0]], o.final.methods.known()
-		o.logs = o.logs[1:]
+		o.logCall.index, o.logs = o.logs[0], o.logs[1:]
 		if f.Blocking {
 			ctx, cancel := context.WithTimeout(context.Background(), o.timeout)
 			facts.ctx = ctx

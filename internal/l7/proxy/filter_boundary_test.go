@@ -280,3 +280,23 @@ func TestOnlyAResponsePhaseGetsACopyOfAGeneratedBody(t *testing.T) {
 		t.Errorf("Response, ResponseBody and Log saw %q", got)
 	}
 }
+
+func TestAHeadThatAFilterKeepsLacksTheEditsOfLaterFilters(t *testing.T) {
+	t.Parallel()
+	kept := make(chan *l7.Header, 3)
+	keeps := inPhase("Request", func(s *l7.Session) { kept <- &s.Request.Header })
+	keeps.Upstream = func(_ *l7.Session, r *l7.Request) error { kept <- &r.Header; return nil }
+	keeps.Response = func(_ *l7.Session, r *l7.Response) error { kept <- &r.Header; return nil }
+	edits := inPhase("ResponseBody", func(s *l7.Session) { s.Response.Header.Set("X-Secret", "2") })
+	edits.Request = func(s *l7.Session) (*l7.Response, error) { s.Request.Header.Set("X-Secret", "0"); return nil, nil }
+	edits.Upstream = func(_ *l7.Session, r *l7.Request) error { r.Header.Set("X-Secret", "1"); return nil }
+	options := labOptions{filters: map[string]l7.Filter{"keeps": keeps, "edits": edits}}
+	l := startLab(t, options, routed("filters: [keeps, edits]", startBackend(t, echoRequestURI)))
+	l.dial().get("/").want(t, "200", "/")
+	l.waiting(0)
+	for i := range cap(kept) {
+		if h := <-kept; h.Get("x-secret") == fmt.Sprint(i) {
+			t.Errorf("head %d has become %q", i, *h)
+		}
+	}
+}
