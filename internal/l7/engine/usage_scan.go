@@ -183,11 +183,14 @@ const (
 )
 
 // AddRequestMemory adds the estimated memory of each request in progress to the given map, which sums up the bytes by
-// client.
+// client. The copies for a program's filters in a cache fetch count for the client that caused it.
 func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
 		if client := x.usageClient(); client.Network.IsValid() && x.servesOneClient() {
 			bytes[client] += x.estimateMemory()
+		} else if x.kind == KindFetch && x.boundary != nil && x.causedBy.IsValid() {
+			client.Network = fairshare.Network(x.causedBy)
+			bytes[client] += int64(x.boundary.memory())
 		}
 	}
 	for o := range t.overdue {

@@ -300,3 +300,21 @@ func TestAHeadThatAFilterKeepsLacksTheEditsOfLaterFilters(t *testing.T) {
 		}
 	}
 }
+
+func TestTheCopiesInACacheFetchCountForItsClient(t *testing.T) {
+	t.Parallel()
+	const size = 1 << 20
+	entered, released := make(chan struct{}), make(chan struct{})
+	defer close(released)
+	waits := inPhase("Response", func(*l7.Session) { close(entered); <-released })
+	waits.Blocking = true
+	fills := inPhase("Response", func(s *l7.Session) { s.Response.Body = make([]byte, size) })
+	options := withF(waits)
+	options.filters["fills"] = fills
+	l := startLab(t, options, routed("filters: [cache, f, fills]", startOrigin(t, respondWith(ok)).addr))
+	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-entered
+	if n := l.chargedBytes(); n < size {
+		t.Errorf("the client is charged %d bytes", n)
+	}
+}
