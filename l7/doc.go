@@ -39,7 +39,12 @@
 //     if it uses the Session, so pass it the values that it needs.
 //   - Copy a chunk of a body if you need it after the call, because the same request's next chunk overwrites it.
 //   - Do not change bytes that you have returned, or have set as a Body. The proxy may still be sending them.
-//   - Do not change a [Route], [Pool], [Backend] or certificate chain that you got from the proxy. Requests share them.
+//   - Do not change a [Route], [Pool], [Backend] or certificate chain that you got from the proxy, or the error in
+//     Error.Err. Requests share them.
+//   - A copy includes the edits of the phases that ran before. In ResponseBody and Log, for example, Session.Response
+//     has the cookies that any filter has added for this client. Remove such data before you give it to other clients.
+//   - A Blocking phase should return when [Session.Context] ends. It counts in MaxBlocking until it returns.
+//   - Guard paths with a list of permitted folders, not of denied ones; see [Request.Path].
 //   - Filters run in an unprivileged worker process. It can open files and start programs only if daemon.Program
 //     declares them in Read, Write or Exec.
 //   - If a filter passes the user's name in a header, list that header in Identity, so that no client can forge it.
