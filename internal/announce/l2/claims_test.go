@@ -312,3 +312,27 @@ func TestAFailoverIsAnnouncedAtOnceAndRepeatedAtALimitedRate(t *testing.T) {
 		t.Errorf("in 10 s, the node sent %d hellos and repeated %d VIPs", hellos, len(repeated))
 	}
 }
+
+func TestProbesDoNotWaitForTheRepeatsOfManyVIPs(t *testing.T) {
+	r, vips := newTrial(), consecutiveVIPs(153)
+	r.assign(steering.Assignment{VIPs: vips, Inherited: vips[3:]}, r.now)
+	r.run(30*time.Second, foreign)
+	if r.repliesFor(vip) {
+		t.Fatal("the node replies beside the foreign host")
+	}
+	r.run(7*time.Second, nil)
+	if got := len(r.replying()); got != len(vips) {
+		t.Errorf("7 s after the foreign host has left, the node replies for %d of %d VIPs", got, len(vips))
+	}
+}
+
+func TestRepeatsContinueWhileAForeignHostHasManyVIPs(t *testing.T) {
+	r, vips := newTrial(), consecutiveVIPs(41)
+	r.assign(steering.Assignment{VIPs: vips, Inherited: vips[:1]}, r.now)
+	r.run(time.Second, foreign)
+	r.frames = nil
+	r.run(7*time.Second, foreign)
+	if !slices.ContainsFunc(r.frames, sentFrame.announces) {
+		t.Error("the probes leave no room for a repeat")
+	}
+}

@@ -15,7 +15,7 @@ const (
 	maxRelaxed = 5  // below this, an announcement is sent in both of its forms
 )
 
-// send returns the frames that may leave now: hellos, then urgent frames, then those that have waited longest.
+// send returns the frames that may leave now: hellos, then urgent frames, then the rest of the queue.
 // The claims that are due form the queue, so it holds at most one frame per VIP, and never an outdated one.
 func (c *claims) send(waiting []netip.Addr, now time.Time) []output {
 	due := c.greet(now)
@@ -23,7 +23,6 @@ func (c *claims) send(waiting []netip.Addr, now time.Time) []output {
 	for _, goesNext := range []func(*claim) bool{
 		func(one *claim) bool { return one.urgent },
 		func(one *claim) bool { return one.defers && c.rivals.watches[one.holder].needsProbe(now) },
-		func(*claim) bool { return true },
 	} {
 		for _, vip := range waiting {
 			one := c.byVIP[vip]
@@ -33,6 +32,7 @@ func (c *claims) send(waiting []netip.Addr, now time.Time) []output {
 			}
 		}
 	}
+	due = append(due, c.sendQueued(waiting, now)...)
 	for _, o := range due {
 		if o.announces() && o.vip.Is4() && c.pace.all.hasRoom(maxRelaxed, now) {
 			c.pace.count(false, now)
@@ -42,8 +42,29 @@ func (c *claims) send(waiting []netip.Addr, now time.Time) []output {
 	return due
 }
 
+// sendQueued fills the remaining room with the frames that have waited longest. After each announcement, a probe for an
+// unclaimed VIP may jump the queue, because that VIP's clients get no service until its probes have ended.
+func (c *claims) sendQueued(waiting []netip.Addr, now time.Time) (due []output) {
+	waiting = slices.DeleteFunc(waiting, func(vip netip.Addr) bool { return now.Before(c.byVIP[vip].dueAt) })
+	isUnclaimed := func(vip netip.Addr) bool { return !c.repliesFor(vip) && !c.byVIP[vip].defers }
+	for len(waiting) > 0 && c.pace.all.hasRoom(maxQueued, now) {
+		next := 0
+		if c.pace.probeIsNext {
+			next = max(0, slices.IndexFunc(waiting, isUnclaimed))
+		}
+		o := c.nextFrame(waiting[next], c.byVIP[waiting[next]], now)
+		c.pace.count(false, now)
+		c.pace.probeIsNext = o.announces()
+		due, waiting = append(due, o), slices.Delete(waiting, next, next+1)
+	}
+	return due
+}
+
 // pace counts the recent frames of a node. Urgent frames delay probes and repeats, but no hellos.
-type pace struct{ all, paced window }
+type pace struct {
+	all, paced  window
+	probeIsNext bool // see sendQueued
+}
 
 func (p *pace) count(urgent bool, now time.Time) {
 	p.all.add(now)
