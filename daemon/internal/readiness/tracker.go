@@ -25,6 +25,9 @@ const (
 	// as many connections as a busy site.
 	trialStep, trialGrowth = 4 * time.Second, 4
 	trialFailures          = 2
+	// lastTrialStep is how long the largest share waits for a client before the node returns untested. A broken node that
+	// returns takes its VIPs back and fails clients until it withdraws again, so chance alone must rarely allow that.
+	lastTrialStep = 16 * time.Second
 
 	joinTime = 2 * time.Second // grace period in which a new member need not answer heartbeats
 	// reportAfter is how long a peer must stay down before it is reported. That allows for one more heartbeat.
@@ -270,7 +273,7 @@ func (t *tracker) restore(now time.Time) {
 // only real clients can show whether its fault has ended.
 //
 // The node withdrew because every attempt failed, so one success puts it back into service. While no client arrives,
-// the share grows. If it reaches the full weight, the node goes back into service too.
+// the share grows. If even the largest share attracts none, the node goes back into service too.
 //
 // The trial fails after trialFailures failed attempts. Even one failed attempt is enough, if no success follows for as
 // long as the traffic history remembers it.
@@ -289,11 +292,10 @@ func (t *tracker) advanceTrial(r result, now time.Time) {
 		t.trial, t.lastCause, t.holdDown = 0, now, min(2*t.holdDown, maxHoldDown)
 	case r.unanswered > 0:
 		t.trialFailed = true
-	case now.Sub(t.trialGrown) >= trialStep:
+	case trialGrowth*t.trial < steering.TrialScale && now.Sub(t.trialGrown) >= trialStep:
 		t.trial, t.trialGrown = trialGrowth*t.trial, now
-		if t.trial >= steering.TrialScale {
-			t.restore(now)
-		}
+	case now.Sub(t.trialGrown) >= lastTrialStep:
+		t.restore(now)
 	}
 }
 

@@ -3,12 +3,14 @@ package readiness
 import (
 	"fmt"
 	"maps"
+	"math"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -185,5 +187,25 @@ func TestATrialDoesNotGrowAfterAFailure(t *testing.T) {
 		if tr.trial != step.trial || !tr.withdrawn {
 			t.Errorf("step %d: trial %d, withdrawn %t; want the trial %d", i, tr.trial, tr.withdrawn, step.trial)
 		}
+	}
+}
+
+// Clients arrive at random, so a trial that can expect n of them gets none with a probability of exp(-n).
+func TestATrialRarelyMissesAllClientsOfASmallSite(t *testing.T) {
+	const perSecond, peers = 5, 2
+	now := time.Now()
+	tr := newTracker("a", false, now)
+	tr.withdraw(handshakeCheck, true, now)
+	var expected float64
+	for end := now.Add(40 * time.Second); tr.withdrawn && now.Before(end); {
+		now = now.Add(time.Second)
+		tr.advanceTrial(result{}, now)
+		expected += perSecond * float64(tr.trial) / float64(tr.trial+peers*steering.TrialScale)
+	}
+	if missed := math.Exp(-expected); missed > 0.001 {
+		t.Errorf("a broken node returns untested after %.1f %% of its trials", 100*missed)
+	}
+	if tr.withdrawn {
+		t.Error("a node without clients is still withdrawn after 40 s")
 	}
 }
