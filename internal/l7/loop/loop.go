@@ -227,7 +227,10 @@ func (l *Loop) Simulate(now time.Duration) {
 	l.wheel.advance(l.now)
 	for range maxRounds {
 		l.runDeferred()
-		if len(l.posted) == 0 {
+		l.mu.Lock()
+		isDone := len(l.posted) == 0
+		l.mu.Unlock()
+		if isDone {
 			return
 		}
 		(*waker)(l).ready(0)
