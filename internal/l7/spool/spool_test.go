@@ -4,14 +4,16 @@ import (
 	"errors"
 	"net/netip"
 	"os"
+	"slices"
 	"testing"
+	"testing/synctest"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// Bodies are tested with real traffic in package proxy.
+// Package proxy tests bodies with real traffic too.
 
 func newFileIn(t *testing.T, dir string) *File {
 	disk, err := os.CreateTemp(dir, "")
@@ -121,4 +123,34 @@ func TestTheFileLeavesRoomOnItsDisk(t *testing.T) {
 	if err := write(room); err != nil {
 		t.Errorf("after a block was freed: %v", err)
 	}
+}
+
+func TestOneTrimRunsAtATimeAndItsHolesAreUsedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := freeRecorder{freed: make(chan [2]int64)}
+		f := NewFile(d)
+		f.SetQuota(1 << 30)
+		takeThree := func() (blocks []int32) {
+			for range 3 {
+				block, _ := f.allocate(owner{}, 0)
+				blocks = append(blocks, block)
+			}
+			return blocks
+		}
+		for _, block := range takeThree() {
+			f.release(owner{}, block)
+			f.Trim()
+			f.Trim() // the first of these hangs
+		}
+		for _, want := range [][2]int64{{0, 1}, {1, 2}} {
+			if got := <-d.freed; got != want {
+				t.Fatalf("freed %v, want %v", got, want)
+			}
+			synctest.Wait()
+			f.Trim()
+		}
+		if got := takeThree(); !slices.Equal(got, []int32{1, 2, 0}) {
+			t.Errorf("the blocks %v were lent, want the holes", got)
+		}
+	})
 }
