@@ -66,7 +66,7 @@ func TestARouteServesItsFolderAndNothingElse(t *testing.T) {
 	expect("GET /app/a%2Fb", "Sec-Fetch-Dest: document", 200, "Vary:[Sec-Fetch-Dest]")
 	expect("GET /app/old.js", "Sec-Fetch-Dest: script", 404, "")
 	expect("GET /static/outer", "", 403, "")
-	expect("GET /elsewhere", "", 503, "")
+	expect("GET /elsewhere", "", 503, "folder_error")
 	expect("POST /static/a.css", "", 405, "GET, HEAD")
 	expect("GET /static/private/x", "", 401, "")
 	expect("GET /static//private/x", "", 401, "")
@@ -149,9 +149,10 @@ routes:
 }
 
 func TestAPoolGetsMissesAndOtherMethodsButNoDeniedFile(t *testing.T) {
-	s := start(t, tree, "routes: [{ files: DIR/www, pool: app }]")
+	s := start(t, tree+"; cp -r www/docs www/.old", "routes: [{ files: DIR/www, pool: app }]")
+	s.expect("GET /docs", "", 301, "")
 	s.expect("GET /a.css", "", 200, "<www/a.css>")
-	for _, request := range []string{"GET /none", "GET /empty/", "GET /tags/.net", "GET /a%2Fb", "POST /a.css"} {
+	for _, request := range []string{"GET /none", "GET /empty/", "GET /.old", "GET /tags/.net", "GET /a%2Fb", "POST /a.css"} {
 		s.expect(request, "", 200, "<backend>")
 	}
 	const upgrade = "Connection: Upgrade\nUpgrade: websocket"
@@ -395,4 +396,26 @@ routes: [files: DIR/www]`)
 	s.expect("GET /a", "", 200, "")
 	s.sh("rm www current; mv 2 www; ln -s www current")
 	s.expect("GET /data/key", "", 503, "folder_error")
+}
+
+func TestAFileGetsOnlyTheBackendsFieldsThatApplyToIt(t *testing.T) {
+	s := start(t, "mkdir www; seq 999 >www/a",
+		"routes: [{ pool: app, filters: [compress], accel_redirect: { prefix: /, folder: DIR/www } }]")
+	const text, accept = "GET /?to=/a&set=content-type:text/css", "Accept-Encoding: gzip"
+	s.expect(text, accept, 200, "Content-Encoding:[gzip] Content-Length:")
+	s.expect(text, accept, 200, "Content-Type:[text/css]")
+	s.expect(text+"&set=cache-control:no-transform", accept, 200, "\n999\n>")
+	s.expect("GET /?to=/a&set=content-type:", "", 200, "Content-Type:[application/octet-stream]")
+	s.expect("POST /?to=/a", "If-None-Match: *", 200, "\n999\n>")
+	if h := s.expect("GET /?to=/a&set=x-empty:&set=digest:1", "", 200, ""); h["X-Empty"] != nil || h["Digest"] != nil {
+		t.Errorf("the file has the fields %v", h)
+	}
+	if h := s.expect("GET /?to=/none", "", 404, ""); h["Content-Disposition"] != nil {
+		t.Error("a browser would save the error as the file")
+	}
+}
+
+func TestARouteWithoutAPoolIgnoresUpgrade(t *testing.T) {
+	s := start(t, "mkdir www; printf ok >www/a", "routes: [files: DIR/www]")
+	s.expect("GET /a", "Connection: Upgrade\nUpgrade: websocket", 200, "<ok>")
 }

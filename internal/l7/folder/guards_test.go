@@ -1,6 +1,7 @@
 package folder_test
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 
@@ -124,6 +125,10 @@ routes:
 			t.Errorf("%s: %q, %v; want %q", target, lines, err, want)
 		}
 	}
+	lines, err := s.Withheld(t.Context(), api.CacheQuery{Listener: "web", Method: "POST", Scheme: "http", Host: "a", Target: "/"})
+	if err != nil || len(lines) != 0 {
+		t.Errorf("a POST gets no file, but: %q, %v", lines, err)
+	}
 }
 
 func TestAGuardedNameWithoutAFileLeavesTheCacheOn(t *testing.T) {
@@ -156,4 +161,18 @@ routes:
 	s.expect("GET /c.js", "", 200, "stored")
 	s.expect("POST /c.js", "", 200, "<backend>")
 	s.expect("GET /c.js", "", 200, "stored")
+}
+
+func TestARequestWithABodyGetsNoFileThatHasFurtherGuards(t *testing.T) {
+	s := start(t, "mkdir www; touch www/index.html",
+		"routes: [{ filters: [{ basic_auth: { file: users }, when: { path: =/index.html } }], files: DIR/www }]")
+	r, _ := http.NewRequest("GET", s.URL, strings.NewReader("body"))
+	res, err := s.transport.RoundTrip(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	if res.StatusCode != 403 {
+		t.Errorf("status %d, want 403", res.StatusCode)
+	}
 }

@@ -47,3 +47,28 @@ func TestAFolderThatMovesWhileASecretHangsIsNotServed(t *testing.T) {
 		expect("when the mount is back", swap, nil)
 	})
 }
+
+func TestSecretsAreFollowedAgainOnlyAfterAPause(t *testing.T) {
+	for hanging, want := range map[string]error{"": nil, "/nfs/users": secretpath.ErrHangs} {
+		synctest.Test(t, func(t *testing.T) {
+			rounds := 0
+			s := &secrets{find: func() *secretpath.Set {
+				rounds++
+				return &secretpath.Set{Hanging: hanging}
+			}}
+			for i, pause := range []time.Duration{0, followEvery, 1} {
+				time.Sleep(pause)
+				expect(t, "cause", errors.Unwrap(s.check("/srv", "/srv", time.Time{})), want)
+				expect(t, "rounds", rounds, max(1, i))
+			}
+		})
+	}
+}
+
+func TestAFolderWhoseOwnPathHoldsASecretIsNotServed(t *testing.T) {
+	dir := t.TempDir()
+	s := &secrets{find: func() *secretpath.Set { return secretpath.New([]string{dir + "/current/key"}) }}
+	if s.check(dir+"/current", dir+"/release", time.Time{}) == nil {
+		t.Error("only the target of the link was checked")
+	}
+}

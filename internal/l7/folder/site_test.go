@@ -34,6 +34,10 @@ func start(t *testing.T, script, text string) *site {
 			maps.Copy(w.Header(), http.Header{"X-Accel-Redirect": {to}, "Cache-Control": {"private"}, "Set-Cookie": {"a=b"},
 				"Content-Disposition": {"attachment"}, "Content-Type": nil})
 		}
+		for _, field := range r.Form["set"] {
+			name, value, _ := strings.Cut(field, ":")
+			w.Header().Set(name, value)
+		}
 		if !r.Form.Has("empty") {
 			fmt.Fprint(w, "backend")
 		}
