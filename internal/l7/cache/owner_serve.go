@@ -23,7 +23,7 @@ func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	x.Session.Request.Header.Del(peers.Field)
 	q, err := readNodeQuery(text)
 	to, known := ca.IndexOf(x.View.Snapshot).NodeRoutes[nodeRouteKey{q.keySpace(), q.rules}]
-	if err != nil || !x.RequestComplete || !known {
+	if err != nil || !x.RequestComplete() || !known {
 		// Refuse the request. This can happen briefly while the nodes run different versions or configurations.
 		x.Fail(errNotStored)
 		return

@@ -161,7 +161,7 @@ func (r *Reader) bypassReason() httpcache.Reason {
 	if reason := r.query.Bypass(); reason != httpcache.None {
 		return reason
 	}
-	if !x.RequestComplete || req.Upgrade != "" || grpc.IsNative(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
+	if !x.RequestComplete() || req.Upgrade != "" || grpc.IsNative(req) || len(x.Route.Splits) == 0 && x.Pool() == nil {
 		return httpcache.Method
 	}
 	if x.ConnectionAuthenticated() {

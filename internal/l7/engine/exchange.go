@@ -173,26 +173,15 @@ type Exchange struct {
 	// Parsed holds the raw request head, into which the request's strings point. It is set only if the HTTP/1 parser
 	// has validated the head.
 	Parsed          []byte
-	RequestComplete bool // the last byte of the request has arrived
 	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
-	buffer          retryBuffer
 	length          lengthCheck
-	upload          upload
-	body            *heldBody  // nil unless a filter has waited for the body
-	readAhead       *readAhead // nil unless a large body has arrived while the request was queued
-	maxBody         int64      // the smallest Filter.MaxBody so far; 0 means no limit
-	trailers        l7.Header
+	body            requestBody
 	UpstreamRequest l7.Request // the head that is sent to the backend
 	forwardedText   []byte     // storage for the Forwarded and X-Forwarded-For values in UpstreamRequest
-	requestPaused   bool
-	clientIsNear    bool // the client's round-trip time is short; see minTunedRTT
+	clientIsNear    bool       // the client's round-trip time is short; see minTunedRTT
 	// windows tracks enlarged HTTP/2 flow-control windows. It is nil until a body arrives from a client or a backend
 	// with a long round-trip time.
 	windows *windows
-	// bodyDeadline is the loop time by which the next piece of the request body must arrive, or 0 if there is no such
-	// deadline.
-	bodyDeadline time.Duration
-	bodyTooSlow  bool // bodyDeadline comes from limits.body_rate rather than timeout.idle
 
 	// The attempts.
 	history          attemptHistory
@@ -282,8 +271,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	if x.View.Config.Trace != nil {
 		x.beginTrace()
 	}
-	x.RequestComplete = end
-	x.buffer.fromStart = true
+	x.body.ended = end
 	x.Deadline = grpc.Deadline(req, x.StartedAt)
 	if m := &x.Thread.Engine.Memory; m.Level.Load() >= memlimit.Exceeded && m.Rejects(x.Session.Client()) {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
@@ -592,7 +580,7 @@ func (x *Exchange) failAttempt(e *l7.Error) {
 // upstreamWritable resumes the request body after Upstream.Buffered has fallen below the mark at which the body was
 // paused.
 func (x *Exchange) upstreamWritable() {
-	if x.Finished || x.suspension.active || !x.requestPaused {
+	if x.Finished || x.suspension.active || !x.body.isPaused() {
 		return
 	}
 	x.resumeRequestBody()

@@ -63,7 +63,7 @@ func (x *Exchange) dispatch() {
 }
 
 func (x *Exchange) bufferOrDispatch(pool *Pool) {
-	if v, p := x.backendsOf(pool); !x.RequestComplete && (x.buffers(p) || x.buffers(v.serving(p))) {
+	if v, p := x.backendsOf(pool); !x.body.isComplete() && (x.buffers(p) || x.buffers(v.serving(p))) {
 		x.beginUpload(pool)
 		return
 	}
@@ -107,9 +107,7 @@ func (x *Exchange) poolOfRoute(v *View, r *Route) *Pool {
 // x.UpstreamFailed on an error, or in x.Expired on a timeout.
 func (x *Exchange) attempt() {
 	x.Session.Attempt++
-	if x.upload.spool != nil {
-		x.rewindUpload()
-	}
+	x.body.rewind()
 	x.setBackend(nil)
 	x.pickedByBalancer, x.pickedByFilter, x.load = false, false, attemptLoad{}
 	x.UpdatePool()
@@ -281,7 +279,7 @@ func (x *Exchange) TryBackend(b *Backend) bool {
 
 // CanRiskTrial implements waiter.
 func (x *Exchange) CanRiskTrial() bool {
-	return x.RequestComplete && x.Session.Attempt == 1 && x.attemptsLeft() && x.onlyReads()
+	return x.body.isComplete() && x.Session.Attempt == 1 && x.attemptsLeft() && x.onlyReads()
 }
 
 // Reselect implements waiter.
@@ -354,25 +352,25 @@ func (x *Exchange) sendRequest() {
 	if x.writeQueue != nil {
 		x.writeQueue.noteSent()
 	}
-	body, isReplaced := x.buffer.data, x.UpstreamRequest.Body != nil
+	body, isReplaced := x.body.data, x.UpstreamRequest.Body != nil
 	if isReplaced {
 		body = x.UpstreamRequest.Body
 	}
-	bodyless := x.RequestComplete && len(body) == 0 && len(x.trailers) == 0
+	bodyless := x.body.isComplete() && len(body) == 0 && len(x.body.trailers) == 0
 	x.Upstream.SendHead(&x.UpstreamRequest, bodyless)
 	x.waitForResponse()
 	if bodyless {
 		return
 	}
-	if x.upload.spool != nil && !isReplaced {
+	if x.body.spool != nil && !isReplaced {
 		x.sendUpload()
 		return
 	}
 	x.sendUpstream(body)
 	if !x.needsReplayBuffer() {
-		x.buffer.drop(x.Thread.Loop)
+		x.body.drop(x.Thread.Loop)
 	}
-	if x.requestPaused && x.Upstream.Buffered() < HighWater {
+	if x.body.isPaused() && x.Upstream.Buffered() < HighWater {
 		x.resumeRequestBody()
 	}
 }
@@ -388,10 +386,10 @@ func (x *Exchange) CheckedRequest() []byte {
 
 // sendUpstream sends p to the backend. If p is the last piece of the body, the trailers are sent too.
 func (x *Exchange) sendUpstream(p []byte) {
-	trailers := x.RequestComplete && len(x.trailers) > 0
-	x.Upstream.SendBody(p, x.RequestComplete && !trailers)
+	trailers := x.body.isComplete() && len(x.body.trailers) > 0
+	x.Upstream.SendBody(p, x.body.isComplete() && !trailers)
 	if trailers {
-		x.Upstream.SendTrailers(x.trailers)
+		x.Upstream.SendTrailers(x.body.trailers)
 	}
 }
 
@@ -400,10 +398,10 @@ func (x *Exchange) sendUpstream(p []byte) {
 func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 	switch {
 	case x.HasUnsentBody(): // the response is already generated, so discard the piece without filtering or mirroring it
-	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
+	case x.body.max > 0 && x.BytesIn > x.body.max && !x.responseComplete:
 		x.abortAttempt()
 		x.Fail(errorBodyTooLarge())
-	case x.body.isCollecting():
+	case x.body.state == bodyHeld:
 		x.holdBody(p, end, trailers)
 	default:
 		x.requestBodyPhases(0, p, end, trailers)
@@ -418,21 +416,21 @@ func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header) {
 		x.Fail(errorOfFilter(errWrongLength))
 		return
 	}
-	x.RequestComplete, x.trailers = end, trailers
+	x.body.ended, x.body.trailers = end, trailers
 	if x.PendingMirror != nil {
 		x.mirrorBody(p)
 	}
 	if x.responseComplete {
 		return // the backend needs no more of the request
 	}
-	if x.upload.collects || x.upload.spool != nil {
+	if x.body.isBuffered() {
 		x.addToUpload(p, end)
 		return
 	}
-	if x.buffer.fromStart && (!x.requestHeadSent || x.needsReplayBuffer() && x.buffer.fits(len(p), x.replayLimit())) {
-		x.buffer.add(x.Thread.Loop, p)
+	if x.body.state != bodyDropped && (!x.requestHeadSent || x.needsReplayBuffer() && x.body.fits(len(p))) {
+		x.body.add(x.Thread.Loop, p)
 	} else {
-		x.buffer.drop(x.Thread.Loop)
+		x.body.drop(x.Thread.Loop)
 	}
 	if !x.requestHeadSent {
 		x.limitUnsentBody()
@@ -448,23 +446,22 @@ func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header) {
 }
 
 func (x *Exchange) pauseRequestBody() {
-	if !x.requestPaused && !x.RequestComplete {
-		x.requestPaused = true
+	if !x.body.isPaused() && !x.body.isComplete() {
+		x.body.paused = true
 		x.Downstream.PauseBody()
 	}
 }
 
 func (x *Exchange) resumeRequestBody() {
-	if x.upload.spool != nil {
-		x.upload.spool.Yield()
+	if x.body.spool != nil {
+		x.body.spool.Yield()
 	} else {
 		x.resumeClient()
 	}
 }
 
 func (x *Exchange) resumeClient() {
-	x.requestPaused = false
-	x.bodyDeadline = 0
+	x.body.paused, x.body.deadline = false, 0
 	if x.requestHeadSent {
 		x.noteRequestProgress()
 	}
@@ -499,12 +496,12 @@ func (x *Exchange) DetachUpstream() {
 func (x *Exchange) upstreamDone() {
 	x.DetachUpstream()
 	x.Thread.Loop.Disarm(&x.Timer)
-	x.dropRequestBody()
+	x.body.drop(x.Thread.Loop)
 	x.responseComplete = true
 }
 
 // abortAttempt ends the attempt early, if there is one, and drops the buffered body.
 func (x *Exchange) abortAttempt() {
 	x.endAttempt(errAbandoned)
-	x.dropRequestBody()
+	x.body.drop(x.Thread.Loop)
 }

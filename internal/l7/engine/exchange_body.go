@@ -7,68 +7,11 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/grpc"
-	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/l7"
 )
 
 // A filter may base its decision on the request body; see l7.Filter.ReadBody. No backend may receive a byte before that
 // decision, so the exchange holds the beginning of the body until the Request phases have run.
-
-// heldBody holds body bytes exactly as the client sent them. They stay unfiltered until all Request phases have run,
-// because any of those phases may call SkipBody. A nil *heldBody means that no filter has waited for the body.
-type heldBody struct {
-	data     []byte // borrowed from the loop's buffer pool
-	trailers l7.Header
-	end      bool
-	released bool
-	size     int // len(data) at the time of Release
-}
-
-// isCollecting reports whether b is still collecting, so that the next piece must be added to it.
-func (b *heldBody) isCollecting() bool { return b != nil && !b.released }
-
-// Add stores a piece. end and trailers are as received from the client.
-func (b *heldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
-	b.data, b.end, b.trailers = l.Append(b.data, p), end, trailers
-}
-
-// hasEnough reports whether enough of the body has arrived for a filter that reads n bytes. length is the declared body
-// length, or -1 if it is unknown.
-//
-// The filter must be told whether its n bytes are the whole body. So if the length is unknown, hasEnough waits for one
-// more byte or for the end of the body.
-func (b *heldBody) hasEnough(n, length int64) bool {
-	if b == nil {
-		return n <= 0
-	}
-	have := int64(len(b.data))
-	return n <= 0 || b.end || have > n || have == n && length > n
-}
-
-// prefix returns at most n bytes, and whether they are the whole body.
-func (b *heldBody) prefix(n int64) (p []byte, complete bool) {
-	size := int(min(int64(len(b.data)), max(0, n)))
-	return b.data[:size:size], b.end && size == len(b.data)
-}
-
-// Release passes the held bytes to next, which must not keep them. Afterwards b collects no more pieces.
-func (b *heldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
-	data := b.data
-	b.data, b.released, b.size = nil, true, len(data)
-	next(data, b.end, b.trailers)
-	l.Recycle(data[:0])
-}
-
-// Released returns how many bytes Release has passed on.
-func (b *heldBody) Released() int {
-	if b == nil {
-		return 0
-	}
-	return b.size
-}
-
-// memory returns the bytes that b occupies.
-func (b *heldBody) memory() int { return cap(b.data) }
 
 // errorBodyTooLarge returns the error for a body above l7.Filter.MaxBody.
 func errorBodyTooLarge() *l7.Error {
@@ -79,20 +22,20 @@ func errorBodyTooLarge() *l7.Error {
 // the request has failed or must wait for its body.
 func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	req := x.Session.Request
-	if x.RequestComplete || x.isGRPCStream() {
+	if x.body.isComplete() || x.isGRPCStream() {
 		return false
 	}
 	if f.MaxBody > 0 {
-		x.maxBody = min(f.MaxBody, cmp.Or(x.maxBody, f.MaxBody))
+		x.body.max = min(f.MaxBody, cmp.Or(x.body.max, f.MaxBody))
 	}
-	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
+	if x.body.max > 0 && max(req.Length, x.BytesIn) > x.body.max {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
 	if x.body.hasEnough(f.ReadBody, req.Length) {
 		return false
 	}
-	if x.body == nil {
-		x.body = new(heldBody)
+	if x.body.state != bodyHeld {
+		x.body.enter(bodyHeld)
 		x.askForBody()
 	}
 	x.step, x.turnaround = k, x.currentFilter
@@ -124,7 +67,8 @@ func (x *Exchange) isGRPCStream() bool {
 
 // holdBody stores a piece of the body. If a Request phase was waiting for this piece, the phases continue.
 func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
-	x.body.Add(x.Thread.Loop, p, end, trailers)
+	x.body.add(x.Thread.Loop, p)
+	x.body.ended, x.body.trailers = end, trailers
 	if end && len(trailers) == 0 {
 		x.Session.Request.Length = x.BytesIn
 	}
@@ -144,15 +88,14 @@ func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 // dispatch.
 func (x *Exchange) releaseBody() {
 	serial := x.Serial
-	x.bodyDeadline = 0
-	x.body.Release(x.Thread.Loop, x.filterRequestBody)
+	x.body.release(x.Thread.Loop, x.filterRequestBody)
 	if x.Serial == serial && x.Failure == nil && !x.suspension.deferEvent(deferredEvent{kind: eventDispatch}) {
 		x.dispatch()
 	}
 }
 
-// replayLimit returns the longest body that a retry can send again, in bytes.
-func (x *Exchange) replayLimit() int { return max(ReplayLimit, x.body.Released()) }
+// RequestComplete reports whether the whole request has arrived, and no part of it waits for a filter or in a spool.
+func (x *Exchange) RequestComplete() bool { return x.body.isComplete() }
 
 // Body implements Session.Body.
 func (x *filterView) Body() ([]byte, bool) {
@@ -161,8 +104,39 @@ func (x *filterView) Body() ([]byte, bool) {
 
 // heldPrefix returns the part of the body that f has asked for, and whether that is the whole body.
 func (x *Exchange) heldPrefix(f *Filter) ([]byte, bool) {
-	if !x.body.isCollecting() {
-		return nil, x.BytesIn == 0 && x.RequestComplete
+	if x.body.state != bodyHeld {
+		return nil, x.BytesIn == 0 && x.body.isComplete()
 	}
 	return x.body.prefix(f.ReadBody)
+}
+
+// An HTTP/1 client's FIN arrives behind its body. If the proxy stopped reading the body of a waiting request, it would
+// not notice that the client has left, and the abandoned write could later overwrite a newer one. So the proxy reads
+// ahead, as far as the client's share of the memory allows.
+
+// limitUnsentBody runs after a piece of the body was buffered for want of a connection. Beyond its client's share, a
+// request that waits for a restart fails. One that waits for a full backend is only paused, because such waits are
+// routine and mostly short.
+func (x *Exchange) limitUnsentBody() {
+	if x.QueueEntry.awaitsRestart() && !x.body.reserve(&x.Thread.Engine.Memory, x.client) {
+		x.preempt(lb.MemoryLimit)
+	} else if !x.mayBufferMore() {
+		x.pauseRequestBody()
+	}
+}
+
+// mayBufferMore reports whether to read more of a body that cannot be sent yet.
+func (x *Exchange) mayBufferMore() bool {
+	if len(x.body.data) < HighWater || x.QueueEntry.awaitsRestart() || x.body.state == bodyHeld || x.body.state == bodyCollecting {
+		return true
+	}
+	hidesFIN := x.QueueEntry.Queue != nil && x.Session.Request.Version < l7.HTTP20
+	return hidesFIN && x.body.reserve(&x.Thread.Engine.Memory, x.client)
+}
+
+// beginReadAhead resumes a body that was paused before its request entered a queue.
+func (x *Exchange) beginReadAhead() {
+	if x.body.isPaused() && x.mayBufferMore() {
+		x.resumeRequestBody()
+	}
 }

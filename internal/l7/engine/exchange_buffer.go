@@ -21,17 +21,6 @@ import (
 // bytesAtOnce bounds how long one buffered body keeps the loop busy.
 const bytesAtOnce = 2 * loop.MaxIO
 
-// upload is a request body that is collected for a buffering pool. A short body fits into Exchange.buffer.
-//
-// A longer one goes to a spool, which then stands in for the client: until an attempt has sent all of the spool,
-// Exchange.requestPaused is set and Exchange.RequestComplete is not. So timeouts, the balancer and fences treat the
-// request like any other whose backend has yet to read it.
-type upload struct {
-	spool    *spool.Body
-	collects bool // no attempt has begun
-	ended    bool // the whole body was collected
-}
-
 // backlog is the part of a response that its client has had no room for. It exists only while the client is behind.
 type backlog struct {
 	spool    *spool.Body
@@ -58,7 +47,7 @@ type spoolUser Exchange
 
 func (u *spoolUser) Continue() {
 	x, serial := (*Exchange)(u), u.Serial
-	if x.upload.spool != nil && !x.suspension.active {
+	if x.body.spool != nil && !x.suspension.active {
 		x.continueUpload()
 	}
 	if x.Serial == serial && x.backlog.spool != nil && !x.suspension.active {
@@ -80,54 +69,42 @@ func (u *spoolUser) Lost(err error) {
 // beginUpload delays the first attempt at a pool until the request's body is complete.
 func (x *Exchange) beginUpload(p *Pool) {
 	x.SetPool(p)
-	x.upload.collects = true
+	x.body.enter(bodyCollecting)
 	x.askForBody()
 	x.continueUpload()
 }
 
 // addToUpload takes a filtered piece of the body while the body is collected, or while earlier pieces wait in the spool.
 func (x *Exchange) addToUpload(p []byte, end bool) {
-	u, l := &x.upload, x.Thread.Loop
-	if u.spool == nil && len(x.buffer.data)+len(p) >= ReplayLimit {
-		u.spool = x.newSpool(true)
-		u.spool.Write(x.buffer.data)
-		l.Recycle(x.buffer.data[:0])
-		x.buffer.data = nil
-	}
-	if u.spool == nil {
-		x.buffer.add(l, p)
-	} else {
-		u.spool.Write(p)
-		x.RequestComplete = false
-	}
-	if end && x.requestPaused {
+	x.body.collect(x.Thread.Loop, p, func() *spool.Body { return x.newSpool(true) })
+	if end && x.body.paused {
+		x.body.paused = false
 		x.Downstream.ResumeBody() // otherwise an HTTP/1 connection would not notice that its client leaves
 	}
-	u.ended, x.progressAt = end, l.Now()
+	x.progressAt = x.Thread.Loop.Now()
 	x.extendBodyDeadline(len(p))
 	x.continueUpload()
 }
 
 // continueUpload runs whenever the client, the spool or the backend has made progress.
 func (x *Exchange) continueUpload() {
-	u := &x.upload
-	isFull := u.spool != nil && u.spool.IsFull()
+	b := &x.body
+	isFull := b.spool != nil && b.spool.IsFull()
 	switch {
-	case !u.collects:
-		if x.requestHeadSent && !x.RequestComplete {
+	case b.state != bodyCollecting:
+		if x.requestHeadSent && !x.body.isComplete() {
 			x.sendUpload()
 		}
-	case u.ended:
-		x.requestPaused = u.spool != nil
+	case b.ended:
 		x.dispatchUpload()
 	case x.Thread.Engine.Memory.Rejects(x.Session.Client()):
 		x.preempt(lb.MemoryLimit)
-	case isFull && u.spool.Refusal() != nil:
-		x.streamUpload(u.spool.Refusal())
+	case isFull && b.spool.Refusal() != nil:
+		x.streamUpload(b.spool.Refusal())
 	case isFull:
 		x.pauseRequestBody()
 	default:
-		if x.requestPaused {
+		if x.body.isPaused() {
 			x.resumeClient()
 		}
 		x.waitForResponse()
@@ -148,61 +125,41 @@ func (x *Exchange) streamUpload(why error) {
 }
 
 func (x *Exchange) dispatchUpload() {
-	x.upload.collects, x.bodyDeadline, x.wait = false, 0, waitNothing
+	x.body.enter(bodyKept)
+	x.body.deadline, x.wait = 0, waitNothing
 	x.Thread.Loop.Disarm(&x.Timer)
 	x.dispatchTo(x.Pool())
 }
 
-// uploadLength returns the length of a body that has been collected.
-func (x *Exchange) uploadLength() int64 {
-	if x.upload.spool != nil {
-		return x.upload.spool.Size()
-	}
-	return int64(len(x.buffer.data))
-}
-
-// rewindUpload prepares the spool for a new attempt.
-func (x *Exchange) rewindUpload() {
-	x.upload.spool.Rewind()
-	x.RequestComplete, x.requestPaused = false, true
-}
-
 // sendUpload sends from the spool until the backend or the disk makes it wait.
 func (x *Exchange) sendUpload() {
-	u, l := &x.upload, x.Thread.Loop
+	b, l := &x.body, x.Thread.Loop
 	piece := l.Buffer(loop.MaxIO / 2)[:loop.MaxIO/2]
 	defer l.Recycle(piece)
-	for sent := 0; u.spool.Unread() > 0; {
+	for sent := 0; b.spool.Unread() > 0; {
 		if x.Upstream.Buffered() > HighWater {
 			return
 		}
 		if sent >= bytesAtOnce {
-			u.spool.Yield()
+			b.spool.Yield()
 			return
 		}
-		n := u.spool.Read(piece)
+		n := b.spool.Read(piece)
 		if n == 0 {
 			return
 		}
 		sent += n
-		x.RequestComplete, x.progressAt = u.ended && u.spool.Unread() == 0, l.Now()
+		if b.spool.Unread() == 0 {
+			b.endReplay()
+		}
+		x.progressAt = l.Now()
 		x.sendUpstream(piece[:n])
 	}
-	if !u.ended || !x.needsReplayBuffer() {
-		x.dropRequestBody()
+	if !b.ended || !x.needsReplayBuffer() {
+		x.body.drop(x.Thread.Loop)
 	}
 	x.resumeClient()
 	x.waitForResponse()
-}
-
-// dropRequestBody frees what is buffered of the request's body. Later attempts cannot send the body.
-func (x *Exchange) dropRequestBody() {
-	x.buffer.drop(x.Thread.Loop)
-	if u := &x.upload; u.collects || u.spool != nil {
-		u.spool.Close()
-		x.RequestComplete = x.RequestComplete || u.ended
-		*u = upload{}
-	}
 }
 
 // mayReadAhead reports whether the proxy reads a backend's response faster than the client does.
@@ -225,7 +182,7 @@ func (x *Exchange) addToBacklog(p []byte, end bool) {
 // endBacklog runs when the backend is done. If it has failed, the client still gets the bytes before the failure.
 func (x *Exchange) endBacklog(failure *l7.Error) {
 	x.backlog.ended, x.backlog.failure, x.responsePaused = true, failure, true
-	x.dropRequestBody()
+	x.body.drop(x.Thread.Loop)
 	x.awaitClient()
 	x.sendBacklog()
 }
@@ -287,7 +244,7 @@ func (x *Exchange) responseRoom() int {
 }
 
 // isBuffering reports whether the exchange holds a body for its client while no backend takes part.
-func (x *Exchange) isBuffering() bool { return x.upload.collects || x.backlog.ended }
+func (x *Exchange) isBuffering() bool { return x.body.state == bodyCollecting || x.backlog.ended }
 
 // overflowLogEvery limits the log lines about bodies that did not fit.
 const overflowLogEvery = time.Minute

@@ -29,7 +29,7 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 		return r, "upgraded"
 	case x.responsePaused:
 		return r, "client reads"
-	case x.requestPaused && x.wait == waitRequestBody:
+	case x.body.isPaused() && x.wait == waitRequestBody:
 		return r, "backend reads"
 	}
 	return r, cmp.Or(waitNames[x.wait], "active")

@@ -173,14 +173,14 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 		x.Upstream = nil
 	}
 	x.endAttempt(nil)
-	x.dropRequestBody()
+	x.body.drop(x.Thread.Loop)
 	x.history.maybeProcessed, x.responseComplete, x.folder.responds = true, true, true
 	if d == nil {
 		x.failAttempt(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.AccelRedirect, Sent: true, Err: cause})
 		return true
 	}
 	x.awaitFolder(d)
-	if x.requestPaused && !x.suspension.active {
+	if x.body.isPaused() && !x.suspension.active {
 		x.resumeRequestBody() // many clients read only after they have sent everything
 	}
 	d.Start(x.Session.Request)
@@ -310,7 +310,7 @@ func (f *Filter) isAmong(filters []Filter) bool {
 // RunGuards adds the result of GuardsOf to the request's filters, and shows them the path. If they admit the request,
 // the folder gets it again. RunGuards does nothing and returns false if the request has a body, which is gone by now.
 func (x *Exchange) RunGuards(guards []Filter, path string) bool {
-	if x.body != nil || x.BytesIn > 0 {
+	if x.BytesIn > 0 {
 		return false
 	}
 	x.leaveFolder()

@@ -98,9 +98,9 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	if r.Kind == KindFetch {
 		x.poolsFrom, x.wasDelayed = cmp.Or(r.Parent.poolsFrom, x.View), r.Parent.wasDelayed
 	}
-	x.RequestComplete, x.buffer.fromStart, x.trailers = true, true, r.trailers
+	x.body.ended, x.body.trailers = true, r.trailers
 	if len(r.body) > 0 {
-		x.buffer.data, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))
+		x.body.data, x.BytesIn = t.Loop.Append(nil, r.body), int64(len(r.body))
 	}
 	d.Started(x)
 	switch {

@@ -51,8 +51,7 @@ func (x *Exchange) mirrorBody(p []byte) {
 		return
 	}
 	c.body = append(c.body, p...)
-	isComplete := x.RequestComplete || x.upload.ended
-	if c.request == nil || !isComplete {
+	if c.request == nil || !x.body.ended {
 		return
 	}
 	x.PendingMirror = nil
@@ -63,7 +62,7 @@ func (x *Exchange) mirrorBody(p []byte) {
 	}
 	x.Thread.Start(mirrorSink{thread: x.Thread, owner: owner}, &Internal{
 		Kind: KindMirror, Request: c.request, Route: x.Route, Pool: c.pool, Parent: x.AsParent(), timeout: &x.Timeout,
-		Deadline: x.Thread.Loop.Now() + x.Timeout.Total, body: c.body, trailers: x.trailers.Clone(),
+		Deadline: x.Thread.Loop.Now() + x.Timeout.Total, body: c.body, trailers: x.body.trailers.Clone(),
 	})
 }
 

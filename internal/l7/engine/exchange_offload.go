@@ -152,9 +152,9 @@ func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 	if x.backlog.spool != nil || x.responsePaused && x.Downstream.Buffered() <= HighWater {
 		x.ClientWritable()
 	}
-	if x.upload.spool != nil {
-		x.upload.spool.Yield()
-	} else if x.requestPaused && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && x.mayBufferMore()) {
+	if x.body.spool != nil {
+		x.body.spool.Yield()
+	} else if x.body.isPaused() && (x.requestHeadSent && x.Upstream.Buffered() < HighWater || !x.requestHeadSent && x.mayBufferMore()) {
 		x.resumeRequestBody()
 	}
 }

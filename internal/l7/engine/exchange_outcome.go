@@ -84,7 +84,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		x.noteAnswer()
 		x.observe(x.load.result)
 	case e == errAbandoned:
-		if x.requestPaused && x.load.sentAt == 0 {
+		if x.body.isPaused() && x.load.sentAt == 0 {
 			// The backend has stopped reading the request, so measure its latency from the last progress.
 			x.load.sentAt = max(x.progressAt, x.requestSentAt)
 		}
@@ -181,7 +181,7 @@ func (x *Exchange) beginLoad() {
 	if x.isBound() && active == 1 {
 		b.Load.Stats.ResetSilence(x.Thread.Loop.Now())
 	}
-	if x.RequestComplete {
+	if x.body.isComplete() {
 		x.beginWait()
 	}
 	if (x.load.wantsTunnel || b.Pool.Config.Balance == "least_request") && !b.isUnlisted() {
@@ -197,10 +197,10 @@ func (x *Exchange) noteRequestProgress() {
 	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
 		return
 	}
-	if x.RequestComplete {
+	if x.body.isComplete() {
 		a.sentAt = x.Thread.Loop.Now()
 	}
-	if x.RequestComplete || x.requestPaused {
+	if x.body.isComplete() || x.body.isPaused() {
 		x.beginWait()
 	} else {
 		x.endWait(false)

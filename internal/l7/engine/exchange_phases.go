@@ -71,7 +71,7 @@ func (x *Exchange) requestPhases(k int) {
 		}
 	}
 	x.enteredFilters = len(x.chain.Filters)
-	if x.body != nil {
+	if x.body.state == bodyHeld {
 		x.releaseBody()
 		return
 	}

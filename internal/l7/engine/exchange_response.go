@@ -101,7 +101,7 @@ func (x *Exchange) awaitClient() {
 	if x.Deadline > 0 && !x.pastDeadline() {
 		x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
 	}
-	if x.requestPaused {
+	if x.body.isPaused() {
 		// Resume reading the upload, because many clients read the response only after they have finished sending.
 		x.resumeClient()
 	}
@@ -212,7 +212,7 @@ func (x *Exchange) Fail(e *l7.Error) {
 		return
 	}
 	x.Thread.Loop.Disarm(&x.Timer)
-	x.dropRequestBody()
+	x.body.drop(x.Thread.Loop)
 	x.failPhases(0)
 }
 

@@ -9,33 +9,11 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
-	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
-
-// retryBuffer holds request body bytes that have not been sent yet, or that a retry may send again. A partial body is
-// useless for a retry, so once the buffer has been dropped it stays empty.
-type retryBuffer struct {
-	data      []byte // borrowed from the loop's buffer pool
-	fromStart bool   // data begins with the first byte of the body
-}
-
-// fits reports whether the body so far and n more bytes can be kept within limit bytes.
-func (b *retryBuffer) fits(n, limit int) bool { return b.fromStart && len(b.data)+n <= limit }
-
-func (b *retryBuffer) add(l *loop.Loop, p []byte) { b.data = l.Append(b.data, p) }
-
-// drop frees the bytes. Later attempts cannot send the body.
-func (b *retryBuffer) drop(l *loop.Loop) {
-	if b.data != nil {
-		l.Recycle(b.data[:0])
-		b.data = nil
-	}
-	b.fromStart = false
-}
 
 // attemptHistory records the results of a request's earlier attempts, so that the next attempt does not fail in the
 // same way. Once set, a flag stays set.
@@ -96,7 +74,7 @@ func (x *Exchange) isIdempotent() bool {
 func (x *Exchange) needsReplayBuffer() bool {
 	on := &x.Route.retry
 	switch {
-	case !x.buffer.fits(0, x.replayLimit()), x.handler != nil:
+	case !x.body.fits(0), x.handler != nil:
 		return false
 	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
@@ -139,7 +117,7 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 
 // canReplayBody reports whether another attempt can send the body from its beginning.
 func (x *Exchange) canReplayBody() bool {
-	return x.buffer.fromStart || x.RequestComplete && x.BytesIn == 0
+	return x.body.state != bodyDropped || x.body.isComplete() && x.BytesIn == 0
 }
 
 // mayRetry reports whether another attempt may follow the failure e, and counts that attempt in the retry budget. No

@@ -47,15 +47,15 @@ func (x *Exchange) waitForResponse() {
 	switch {
 	case x.Session.Response != nil:
 		x.RestartTimer()
-	case x.RequestComplete:
+	case x.body.isComplete():
 		wait, extra := x.responseTimeouts()
 		x.extraWait = extra
 		x.setTimer(waitResponseHead, wait)
 	default:
-		if x.bodyDeadline == 0 {
-			x.bodyDeadline = x.Thread.Loop.Now() + x.requestIdleTimeout()
+		if x.body.deadline == 0 {
+			x.body.deadline = x.Thread.Loop.Now() + x.requestIdleTimeout()
 		}
-		x.setTimer(waitRequestBody, x.bodyDeadline-x.Thread.Loop.Now())
+		x.setTimer(waitRequestBody, x.body.deadline-x.Thread.Loop.Now())
 	}
 }
 
@@ -82,16 +82,13 @@ func (x *Exchange) requestIdleTimeout() time.Duration {
 	return t.Idle
 }
 
-// extendBodyDeadline gives the client more time after n bytes of the request body have arrived. For example, if
-// limits.body_rate is 1 KiB/s, then 4 KiB move bodyDeadline 4 seconds later. The deadline is capped at the idle timeout
-// from now. A gRPC stream has no minimum rate, so it always gets the full idle timeout.
+// extendBodyDeadline runs after n bytes of the request's body have arrived. A gRPC stream has no minimum rate.
 func (x *Exchange) extendBodyDeadline(n int) {
-	now, idle := x.Thread.Loop.Now(), x.requestIdleTimeout()
-	due := now + idle
-	if rate := x.View.Config.Limits.BodyRate; rate > 0 && x.bodyDeadline > 0 && !x.allowsSilence() {
-		due = min(due, x.bodyDeadline+time.Duration(n)*time.Second/time.Duration(rate))
+	rate := int64(x.View.Config.Limits.BodyRate)
+	if x.allowsSilence() {
+		rate = 0
 	}
-	x.bodyDeadline, x.bodyTooSlow = due, due < now+idle
+	x.body.extendDeadline(x.Thread.Loop.Now(), x.requestIdleTimeout(), n, rate)
 }
 
 // waitForBody sets the timer for the next piece of the response's body.
@@ -193,7 +190,7 @@ func (x *Exchange) queueTimedOut() {
 // deadlineExceeded ends the exchange at its deadline. The error blames whichever side the exchange was waiting for.
 func (x *Exchange) deadlineExceeded() {
 	e := &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true}
-	if x.responsePaused || x.wait == waitRequestBody && !x.requestPaused {
+	if x.responsePaused || x.wait == waitRequestBody && !x.body.isPaused() {
 		e = &l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout}
 	}
 	e.Err = TimeoutError("the end of the response", "timeout.total", x.Timeout.Total)
@@ -231,9 +228,9 @@ func (t *Thread) ExcusesSilence() bool { return int64(t.Loop.Now()) < t.Engine.g
 
 // requestBodyTimedOut responds with 408, unless the proxy itself has paused the client.
 func (x *Exchange) requestBodyTimedOut() {
-	justResumed := x.bodyDeadline == 0
-	if x.requestPaused || justResumed || x.Thread.ExcusesSilence() {
-		x.bodyDeadline = 0
+	justResumed := x.body.deadline == 0
+	if x.body.isPaused() || justResumed || x.Thread.ExcusesSilence() {
+		x.body.deadline = 0
 		x.waitForResponse()
 		return
 	}
@@ -243,7 +240,7 @@ func (x *Exchange) requestBodyTimedOut() {
 		key = "timeout.request"
 	}
 	e.Err = TimeoutError("the request's body", key, after)
-	if x.bodyTooSlow {
+	if x.body.tooSlow {
 		e.Reason, e.Err = lb.SlowClient, loop.ErrSlow
 	}
 	x.abortAttempt()

@@ -11,14 +11,14 @@ import (
 // upstreamSwitched runs the Response phases for a 101. They lead to startTunnel unless a filter fails or replaces the
 // response.
 func (x *Exchange) upstreamSwitched() {
-	if x.Session.Request.Upgrade == "" || !x.RequestComplete {
+	if x.Session.Request.Upgrade == "" || !x.body.isComplete() {
 		// A 101 is a protocol error if the client did not ask for an upgrade, or is still sending its request.
 		x.abortAttempt()
 		x.Fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
 		return
 	}
 	x.tunnel = true
-	x.buffer.drop(x.Thread.Loop)
+	x.body.drop(x.Thread.Loop)
 	x.responsePhases(0)
 }
 
@@ -26,7 +26,7 @@ func (x *Exchange) upstreamSwitched() {
 func (x *Exchange) startTunnel(res *l7.Response) {
 	x.responseHeadSent = true
 	x.status = res.Status
-	x.RequestComplete = false
+	x.body.ended = false
 	x.Deadline = 0
 	x.Downstream.SendHead(res, false)
 	x.setTimer(waitTunnel, x.Timeout.Tunnel)
@@ -47,11 +47,11 @@ func (x *Exchange) cancelTunnel(res *l7.Response) {
 // tunnelToUpstream forwards the client's bytes to the backend. If end is set, the client has sent a FIN.
 func (x *Exchange) tunnelToUpstream(p []byte, end bool) {
 	// Ignore anything that follows the client's FIN. After a handover, the socket reports that FIN a second time.
-	if x.Upstream == nil || x.RequestComplete {
+	if x.Upstream == nil || x.body.ended {
 		return
 	}
 	x.RestartTimer()
-	x.RequestComplete = end
+	x.body.ended = end
 	x.Upstream.SendBody(p, end)
 	if end && x.responseComplete {
 		x.Finish(nil)
@@ -71,7 +71,7 @@ func (x *Exchange) tunnelToClient(p []byte, end bool) {
 	x.bytesOut += int64(len(p))
 	x.responseComplete = end
 	x.Downstream.SendBody(p, end)
-	if end && x.RequestComplete {
+	if end && x.body.ended {
 		x.Finish(nil)
 		return
 	}

@@ -115,7 +115,7 @@ func (w *windows) reserved() int64 {
 // buffered for the backend. While the backend reads those bytes, each call restarts timeout.request and gives back the
 // reserved memory that is no longer needed. If the backend stops reading, its connection's own timeout applies.
 func (x *Exchange) followUpload() {
-	if x.windows == nil || x.windows.request.reserved == 0 || !x.RequestComplete || !x.requestHeadSent || x.suspension.active {
+	if x.windows == nil || x.windows.request.reserved == 0 || !x.body.isComplete() || !x.requestHeadSent || x.suspension.active {
 		return
 	}
 	if x.wait == waitResponseHead {

@@ -30,18 +30,19 @@ func (c *lengthCheck) admits(n int64, end bool) bool {
 
 // checkBody runs before the head is sent, if filters may have changed the request.
 func (x *Exchange) checkBody() error {
-	out, isComplete := &x.UpstreamRequest, x.RequestComplete || x.upload.ended
+	out, isComplete := &x.UpstreamRequest, x.body.ended
 	if out.Body != nil {
 		if !isComplete {
 			return errEarlyBody
 		}
-		out.Length, x.RequestComplete, x.requestPaused = int64(len(out.Body)), true, x.requestPaused && x.upload.spool == nil
+		out.Length = int64(len(out.Body))
+		x.body.endReplay()
 		return nil
 	}
 	x.length = lengthCheck{isOn: out.Length >= 0, left: out.Length}
 	known := x.Session.Request.Length
 	contradictsClient := x.length.isOn && known >= 0 && known != out.Length && !x.filtersRequestBody() && !isComplete
-	if contradictsClient || !x.length.admits(x.uploadLength(), isComplete) {
+	if contradictsClient || !x.length.admits(x.body.size(), isComplete) {
 		return errWrongLength
 	}
 	return nil

@@ -240,7 +240,7 @@ func (c *ClientH1) Buffered() int { return c.Transport.Buffered() }
 // would be mistaken for the next one. Abort is also called when a tunnel has ended normally in both directions. In that
 // case it writes the buffered bytes before closing.
 func (c *ClientH1) Abort() {
-	ended := c.State == clientTunnel && c.exchange.RequestComplete && c.exchange.responseComplete
+	ended := c.State == clientTunnel && c.exchange.body.ended && c.exchange.responseComplete
 	c.lastTimeout = c.WriteTimeout()
 	c.detach()
 	if ended {

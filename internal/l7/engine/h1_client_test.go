@@ -26,7 +26,7 @@ func TestAnAbortWritesBufferedOutputOnlyForATunnelThatHasEnded(t *testing.T) {
 		e := &Endpoint{IdleByThread: make([]idleConnections, 1)}
 		c := addIdleConn(t, p.Threads[0], e, &config.PoolLimits{Idle: 1}, time.Hour)
 		c.State, c.exchange = test.state, new(Exchange)
-		c.exchange.RequestComplete, c.exchange.responseComplete = test.request, test.response
+		c.exchange.body.ended, c.exchange.responseComplete = test.request, test.response
 		c.Transport.Write([]byte("rest"))
 		c.Abort()
 		if c.Conn.Closed() == test.writes {

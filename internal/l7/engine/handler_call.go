@@ -154,7 +154,7 @@ func (c *handlerCall) Abort() {
 	c.exchange = nil
 	c.thread.Loop.Stop(&c.stall.Timer)
 	// After a FIN in each direction, the handler must be free to pass on the last bytes.
-	endedInOrder := c.isTunnel && x.RequestComplete && x.responseComplete
+	endedInOrder := c.isTunnel && x.body.isComplete() && x.responseComplete
 	if c.cancel != nil && !endedInOrder {
 		c.cancel()
 	}

@@ -137,7 +137,7 @@ func (c *caller) repeatsClient(h l7.Header, name string) bool {
 
 func (p *poolCall) Started(x *Exchange) {
 	p.exchange = x
-	x.RequestComplete, x.client, x.ownHash = p.hasSentAll, x.causedBy, p.from.caller.ownHash
+	x.body.ended, x.client, x.ownHash = p.hasSentAll, x.causedBy, p.from.caller.ownHash
 	p.from.caller.waiting++
 	p.report(x)
 	// The client's timer was set before anyone knew that its request goes to a gRPC pool.

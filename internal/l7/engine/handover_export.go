@@ -46,7 +46,7 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 		return handover.Busy, nil
 	case x.folder.responds, x.Responder != nil && (!x.responseHeadSent || x.Upstream == Upstream(x.Responder)):
 		return handover.Cache, nil
-	case x.upload.collects, x.upload.spool.Unread() > 0, x.backlog.spool != nil:
+	case x.body.state == bodyCollecting, x.body.spool.Unread() > 0, x.backlog.spool != nil:
 		return handover.Buffer, nil
 	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.responseHeadSent:
 		return handover.Busy, nil
@@ -91,7 +91,7 @@ func (x *Exchange) fitsConfiguration(listener string) bool {
 
 // needsFilters reports whether a filter has state that a later phase needs.
 func (x *Exchange) needsFilters() bool {
-	if x.PendingMirror != nil || !x.tunnel && !x.RequestComplete && x.filtersRequestBody() {
+	if x.PendingMirror != nil || !x.tunnel && !x.body.isComplete() && x.filtersRequestBody() {
 		return true
 	}
 	for i := range x.chain.Filters {
@@ -139,7 +139,7 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	out := x.exportRoute()
 	out.Request = handover.Request{Method: []byte(req.Method), Host: []byte(req.Host), Target: []byte(req.Target),
 		Upgrade: []byte(req.Upgrade), Version: req.Version, Header: handover.FieldsOf(req.Header), Length: req.Length,
-		MaxBody: x.maxBody, Complete: x.RequestComplete, Paused: x.requestPaused, HasInterim: x.interimSent}
+		MaxBody: x.body.max, Complete: x.body.isComplete(), Paused: x.body.isPaused(), HasInterim: x.interimSent}
 	out.Attempt, out.Times = x.exportAttempt(), x.exportTimes()
 	out.Timeout = handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
 		DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle}
@@ -162,8 +162,8 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 // StateBytes estimates the size of the result of Export.
 func (x *Exchange) StateBytes() int {
 	req := x.Session.Request
-	n := handover.ExchangeBytes + len(req.Method) + len(req.Host) + len(req.Target) + len(req.Upgrade) + len(x.buffer.data) +
-		handover.FieldBytes(req.Header) + handover.FieldBytes(x.trailers) + handover.FieldBytes(x.ownFields)
+	n := handover.ExchangeBytes + len(req.Method) + len(req.Host) + len(req.Target) + len(req.Upgrade) + len(x.body.data) +
+		handover.FieldBytes(req.Header) + handover.FieldBytes(x.body.trailers) + handover.FieldBytes(x.ownFields)
 	if res := x.Session.Response; res != nil {
 		n += handover.FieldBytes(res.Header)
 	}
@@ -197,8 +197,8 @@ func (x *Exchange) continuingFilters() (names []string) {
 func (x *Exchange) exportAttempt() handover.Attempt {
 	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.history.unprocessed, MaybeProcessed: x.history.maybeProcessed,
 		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.ownHash}
-	if !x.responseHeadSent && x.buffer.fromStart && x.upload.spool == nil && !x.filtersRequestBody() {
-		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.buffer.data), handover.FieldsOf(x.trailers)
+	if !x.responseHeadSent && x.body.state != bodyDropped && x.body.spool == nil && !x.filtersRequestBody() {
+		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.body.data), handover.FieldsOf(x.body.trailers)
 	}
 	switch up := x.Upstream.(type) {
 	case *ClientH1:

@@ -112,13 +112,14 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 		Tunnel: limit.Tunnel, Total: limit.Total,
 		DefaultRequest: limit.DefaultRequest, DefaultIdle: limit.DefaultIdle}
 	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.bytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
-	x.RequestComplete, x.maxBody, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
+	x.body.ended, x.body.max, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
 	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
 	x.history.retries = max(0, a.Number-1)
 	x.requestHeadSent, x.pickedByBalancer, x.connectionReused = true, a.ByBalancer, a.Reused
-	x.buffer.fromStart, x.trailers = a.CanReplay, a.Trailers.Header()
-	if len(a.Body) > 0 {
-		x.buffer.data = t.Loop.Append(nil, a.Body)
+	x.body.trailers = a.Trailers.Header()
+	x.body.add(t.Loop, a.Body)
+	if !a.CanReplay {
+		x.body.drop(t.Loop)
 	}
 	for _, f := range s.LogFields[:min(len(s.LogFields), telemetry.MaxOwnFields)].Header() {
 		x.ownFields.Set(f.Name, f.Value)
@@ -159,10 +160,10 @@ func (x *Exchange) importTimes(t *handover.Times) {
 		x.setTimer(waitTunnel, t.Wait)
 	case x.responseHeadSent:
 		x.setTimer(waitResponseBody, t.Wait)
-	case x.RequestComplete:
+	case x.body.isComplete():
 		x.setTimer(waitResponseHead, t.Wait)
 	default:
-		x.bodyDeadline = now + t.Wait
+		x.body.deadline = now + t.Wait
 		x.setTimer(waitRequestBody, t.Wait)
 	}
 }
@@ -207,13 +208,13 @@ func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exch
 	c.Transport = s.Socket.AttachBackend(t.Loop, &c.Conn, c, s.Written)
 	c.attach(x)
 	res := c.res
-	res.method, res.chunkedRequest, res.upgradeRequested, res.requestSent = string(h.Method), h.Chunked, h.Upgrade, x.RequestComplete
+	res.method, res.chunkedRequest, res.upgradeRequested, res.requestSent = string(h.Method), h.Chunked, h.Upgrade, x.body.isComplete()
 	res.requestOffset, res.interimBytes, res.started = state.Attempt.Offset, state.Attempt.InterimBytes, x.responseHeadSent
 	x.Upstream = c
 	switch {
 	case x.tunnel:
 		c.State = clientTunnel
-		if x.RequestComplete {
+		if x.body.isComplete() {
 			c.Transport.CloseWrite() // the sending process may not have sent the FIN yet
 		}
 	case h.Body != nil:
@@ -237,7 +238,7 @@ func (x *Exchange) Resume(s *handover.Exchange) {
 		_ = x.EditUpstreamRequest(len(x.chain.Filters))
 	}
 	if s.Request.Paused {
-		x.requestPaused = true
+		x.body.paused = true
 		x.Downstream.PauseBody()
 	}
 	if s.Response != nil && s.Response.Paused {

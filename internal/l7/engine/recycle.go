@@ -1,6 +1,9 @@
 package engine
 
 import (
+	"fmt"
+	"slices"
+
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/stock"
@@ -26,7 +29,7 @@ func (t *Thread) NewExchange(d Downstream) *Exchange {
 // recycle returns an exchange and its parts to their free lists.
 func (t *Thread) recycle(x *Exchange) {
 	x.leaveWriteQueue()
-	x.releaseReadAhead()
+	x.body.unreserve(&t.Engine.Memory, x.client)
 	if t.Spoils() {
 		x.spoil()
 	}
@@ -90,4 +93,15 @@ func (x *Exchange) spoil() {
 	if x.internal == nil {
 		poison.Fill(x.Parsed)
 	}
+}
+
+// transitions maps each state to the others that may follow it.
+type transitions[S ~uint8] map[S][]S
+
+// move changes a state. In tests, it panics at a transition that is not listed.
+func (t transitions[S]) move(state *S, next S) {
+	if freelist.Poison && next != *state && !slices.Contains(t[*state], next) {
+		panic(fmt.Sprintf("%T cannot go from %d to %d", next, *state, next))
+	}
+	*state = next
 }

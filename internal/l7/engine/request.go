@@ -78,7 +78,7 @@ func (x *Exchange) BuildUpstreamRequest() {
 		out.Target = urlpath.Normal(in.Target)
 	}
 	out.Host = in.HostOrLocal()
-	if x.filtersRequestBody() && !(x.RequestComplete && in.Length == 0) {
+	if x.filtersRequestBody() && !(x.body.isComplete() && in.Length == 0) {
 		out.Length = -1
 	}
 	x.announceUpload(out)
@@ -102,8 +102,8 @@ func (x *Exchange) BuildUpstreamRequest() {
 
 // announceUpload gives a body that was collected its length.
 func (x *Exchange) announceUpload(out *l7.Request) {
-	if x.upload.ended && len(x.trailers) == 0 {
-		out.Length = x.uploadLength()
+	if x.body.isCollected && len(x.body.trailers) == 0 {
+		out.Length = x.body.size()
 	}
 }
 

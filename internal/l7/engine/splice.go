@@ -60,11 +60,11 @@ func (c *ClientH1) Spliced(n int) {
 func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	c, ok := x.Upstream.(*ClientH1)
 	switch {
-	case !ok || x.Finished || x.suspension.active || x.RequestComplete || !x.requestHeadSent:
+	case !ok || x.Finished || x.suspension.active || x.body.isComplete() || !x.requestHeadSent:
 		return nil, 0
 	case x.tunnel:
 		return c.Transport, math.MaxInt64
-	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.isCollecting() ||
+	case x.responseComplete || x.body.state != bodyDropped || x.PendingMirror != nil ||
 		x.filtersRequestBody() || c.res.chunkedRequest:
 		return nil, 0
 	}
@@ -72,8 +72,8 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	if x.length.isOn {
 		limit = x.length.left
 	}
-	if x.maxBody > 0 {
-		limit = min(limit, x.maxBody-x.BytesIn)
+	if x.body.max > 0 {
+		limit = min(limit, x.body.max-x.BytesIn)
 	}
 	return c.Transport, limit
 }

@@ -51,7 +51,7 @@ type Responder interface {
 // isUnanswered reports whether a backend may have executed the request, and has not responded.
 func (x *Exchange) isUnanswered() bool {
 	e := x.Failure
-	return x.RequestComplete && x.requestSentAt > x.respondedAt &&
+	return x.body.isComplete() && x.requestSentAt > x.respondedAt &&
 		(e == nil || e.Source == l7.FromClient || e.Sent || x.history.maybeProcessed)
 }
 
@@ -155,7 +155,7 @@ func (x *Exchange) SendFile(fd int, offset int64, n int) int {
 func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	x := t.NewExchange(nil)
 	defer t.recycle(x)
-	x.View, x.chain, x.RequestComplete = t.Engine.View.Load(), &noChain, true
+	x.View, x.chain, x.body.ended = t.Engine.View.Load(), &noChain, true
 	x.poolsFrom = x.View
 	x.Session.Request, x.Session.Start = req, t.Loop.Time()
 	stock.Attach(&x.Session, (*filterView)(x), x.View.trusted)

@@ -150,7 +150,7 @@ func (t *Thread) awaitPermits(b *Backend) {
 
 func (p *QueueEntry) isInPoolQueue() bool { return p.Queue != nil && p.Queue == &p.pool.queue }
 
-func (p *QueueEntry) awaitsRestart() bool { return p.cause() != forRoom }
+func (p *QueueEntry) awaitsRestart() bool { return p.Queue != nil && p.cause() != forRoom }
 
 func (p *QueueEntry) cause() waitCause {
 	room, _ := p.position.Backend.(poolRoom)
@@ -391,7 +391,7 @@ func (t *Thread) eachQueued(f func(*QueueEntry)) {
 // that use the most memory.
 func (t *Thread) RejectQueued() {
 	t.eachQueued(func(p *QueueEntry) {
-		if x, ok := p.waiter.(*Exchange); ok && len(x.buffer.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {
+		if x, ok := p.waiter.(*Exchange); ok && len(x.body.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {
 			x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		}
 	})

@@ -158,15 +158,15 @@ func (x *Exchange) preempt(reason lb.Reason) {
 }
 
 func (x *Exchange) estimateMemory() int64 {
-	n := RequestBytes + len(x.buffer.data)
-	if x.body != nil {
-		n = RequestBytes + x.body.memory() + x.unsentBytes()
+	n := RequestBytes + len(x.body.data)
+	if x.body.wasHeld() {
+		n = RequestBytes + cap(x.body.data) + x.bytesInTransit()
 	}
-	n += x.upload.spool.Memory() + x.backlog.spool.Memory() + x.boundary.memory()
+	n += x.body.spool.Memory() + x.backlog.spool.Memory() + x.boundary.memory()
 	if x.handler != nil {
 		n += handlerBytes
 	}
-	if x.requestPaused {
+	if x.body.isPaused() {
 		n += pausedBytes
 	}
 	if x.responsePaused {
@@ -227,14 +227,18 @@ func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 // asked for the body to be buffered (Filter.ReadBody), the result is capped at pausedBytes. The usage scan limits the
 // memory of such bodies separately. The same cap applies to a body that was read ahead, whose memory is reserved.
 func (x *Exchange) HeldRequestBytes() int {
-	if x.body != nil || x.readAhead != nil {
-		return min(x.unsentBytes(), pausedBytes)
+	n := x.bytesInTransit()
+	if x.body.state != bodyHeld {
+		n += cap(x.body.data)
 	}
-	return x.unsentBytes()
+	if x.body.wasHeld() || x.body.reserved > 0 {
+		return min(n, pausedBytes)
+	}
+	return n
 }
 
-func (x *Exchange) unsentBytes() (n int) {
-	n += cap(x.buffer.data)
+// bytesInTransit counts the bytes that wait in the backend's connection, or for the end of a suspension.
+func (x *Exchange) bytesInTransit() (n int) {
 	if x.Upstream != nil && x.requestHeadSent {
 		n += x.Upstream.Buffered()
 	}
