@@ -203,6 +203,7 @@ type Exchange struct {
 	handler     *handlerCall // nil unless a program's handler takes the place of the pool
 
 	// The response.
+	response    responseProgress
 	timesPhases bool // this request is in the sample whose phases are timed
 	// turnaround is the index in the filter chain at which the request stopped, for example because that filter
 	// responded itself. Only the filters before this index run their response phases.
@@ -215,16 +216,11 @@ type Exchange struct {
 	skipResponseBody uint64 // bit i is set if filter i does not want the response body
 	enteredFilters   int    // filters before this index run their Log phase
 	interimSent      bool   // a 1xx response was sent to the client
-	headDeferred     bool   // the response head arrived while a phase was running off the loop
-	headDelayed      bool   // the head is held back until the first body byte; see mayBeEmpty
-	responseHeadSent bool   // the head was sent to the client, so an error can only abort the response
 	responseComplete bool   // the backend sent its last byte, or the response is generated
 	headOnly         bool   // the backend's response has no body
 	responsePaused   bool
 	readsAhead       bool // the pool buffers the response; see mayReadAhead
 	backlog          backlog
-	tunnel           bool           // a 101 has arrived, so bytes flow both ways and bypass the filters
-	tunnelExpired    bool           // the tunnel was idle for too long, which is logged but is no failure
 	responseH1       *responseState // storage for a response from an HTTP/1 backend
 	responseH2       l7.Response    // storage for a response from an HTTP/2 backend
 	unsentBody       []byte         // the rest of a generated body while the response is paused
@@ -376,11 +372,11 @@ func (x *Exchange) RequestBody(p []byte, end bool) {
 		return
 	}
 	x.BytesIn += int64(len(p))
-	if x.tunnel {
+	if x.response.isTunnel() {
 		x.tunnelToUpstream(p, end)
 		return
 	}
-	if !x.responseHeadSent {
+	if !x.response.hasBegun() {
 		x.uploadedAt = x.Thread.Loop.Now()
 	}
 	x.filterRequestBody(p, end, nil)
@@ -434,8 +430,7 @@ func (x *Exchange) resumeResponseBody() {
 
 // UpstreamInterim receives a 1xx response other than 101.
 func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
-
-	if x.responseHeadSent || x.suspension.active || x.internal == nil && !x.acceptsInterim(status) {
+	if x.response.hasBegun() || x.suspension.active || x.internal == nil && !x.acceptsInterim(status) {
 		return
 	}
 	x.interimSent = true
@@ -458,7 +453,9 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 		x.upstreamDone()
 	}
 	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamHead, response: res, end: end}) {
-		x.headDeferred = true
+		if x.response == responseAwaited { // otherwise the proxy has generated a response, and will ignore this one
+			x.response.enter(responseDeferred)
+		}
 		return
 	}
 	x.respondedAt = x.Thread.Loop.Now()
@@ -494,10 +491,11 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 		return
 	}
 	if !end && x.mayBeEmpty(res) {
-		x.headDelayed = true
+		x.response.enter(responseDelayed)
 		x.setTimer(waitFirstByte, emptyWait)
 		return
 	}
+	x.response.enter(responseInFilters)
 	x.responsePhases(0)
 }
 
@@ -507,7 +505,7 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 	if x.Finished {
 		return
 	}
-	if x.tunnel {
+	if x.response.isTunnel() {
 		if !x.suspension.active || !x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 			x.tunnelToClient(p, end)
 		}
@@ -521,7 +519,7 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 	if x.suspension.active && x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 		return
 	}
-	if x.headDelayed {
+	if x.response == responseDelayed {
 		if !x.sendDelayedHead(len(p) == 0 && end) || x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 			return
 		}
@@ -545,7 +543,7 @@ func (x *Exchange) UpstreamTrailers(h l7.Header) {
 	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h}) {
 		return
 	}
-	if x.headDelayed && (!x.sendDelayedHead(false) || x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h})) {
+	if x.response == responseDelayed && (!x.sendDelayedHead(false) || x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h})) {
 		return
 	}
 	x.sendResponseTrailers(h)

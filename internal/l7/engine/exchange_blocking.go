@@ -115,7 +115,7 @@ func (p *blockedPhase) Expired(*loop.Timer) {
 	p.x, p.call, p.then, p.overdue = nil, phaseCall{}, nil, x.leaveBehind(p)
 	x.suspension.events = slices.DeleteFunc(x.suspension.events, func(e deferredEvent) bool { return e.kind >= eventUpstreamHead })
 	x.resume(nil, nil, func(*l7.Response, error) {
-		if !x.responseHeadSent {
+		if !x.response.hasBegun() {
 			x.turnaround = min(x.turnaround, index)
 		}
 		x.chargeShortDeadline()

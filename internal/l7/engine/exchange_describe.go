@@ -25,7 +25,7 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	switch {
 	case x.suspension.active && x.wait != waitDelay && x.wait != waitPace:
 		return r, "filter"
-	case x.tunnel:
+	case x.response.isTunnel():
 		return r, "upgraded"
 	case x.responsePaused:
 		return r, "client reads"

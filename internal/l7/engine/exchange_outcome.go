@@ -124,7 +124,7 @@ func (x *Exchange) observe(result balance.Result) { x.observeFailure(result, lb.
 // reported too.
 func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	a := &x.load
-	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
+	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.response.isTunnel()) {
 		return
 	}
 	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Ahead: int(a.ahead) - 1, Trial: a.isTrial}

@@ -13,19 +13,47 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
+// responseProgress says how far a response has come. docs/internals/proxy.md draws the states.
+type responseProgress uint8
+
+const (
+	responseAwaited   responseProgress = iota
+	responseDeferred                   // the head has arrived while the exchange was suspended
+	responseDelayed                    // the head waits for the first byte of the body; see mayBeEmpty
+	responseInFilters                  // the Response phases run
+	responseSwitching                  // they run for a 101
+	responseSent                       // the client has the head, so an error can only abort the response
+	tunnelOpen                         // the client has the 101; bytes flow both ways, and bypass the filters
+	tunnelExpired                      // the tunnel was idle for too long, which is logged but is no failure
+)
+
+var responseTransitions = transitions[responseProgress]{
+	responseAwaited:   {responseDeferred, responseDelayed, responseInFilters, responseSwitching},
+	responseDeferred:  {responseDelayed, responseInFilters, responseSwitching},
+	responseDelayed:   {responseInFilters},
+	responseInFilters: {responseSent},
+	responseSwitching: {responseInFilters, tunnelOpen},
+	tunnelOpen:        {tunnelExpired},
+}
+
+func (p *responseProgress) enter(next responseProgress) { responseTransitions.move(p, next) }
+
+func (p responseProgress) hasBegun() bool { return p >= responseSent }
+func (p responseProgress) isTunnel() bool { return p == responseSwitching || p >= tunnelOpen }
+
 // sendResponseHead runs after the Response phases and sends the head. It also sends the body of a generated response,
 // whereas a backend's body is sent by UpstreamBody.
 func (x *Exchange) sendResponseHead() {
 	x.leaveWriteQueue()
 	res := x.Session.Response
-	if x.tunnel && (x.generated || res.Status != 101) {
+	if x.response.isTunnel() && (x.generated || res.Status != 101) {
 		x.cancelTunnel(res)
 	}
 	if !x.generated {
 		x.setSessionCookie(res)
 	}
 
-	if x.tunnel {
+	if x.response.isTunnel() {
 		x.startTunnel(res)
 		return
 	}
@@ -50,7 +78,7 @@ func (x *Exchange) sendResponseHead() {
 	if (x.GeneratedError || x.folder.failed) && res.Header.Has("cache-control") {
 		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route
 	}
-	x.responseHeadSent = true
+	x.response.enter(responseSent)
 	x.status = res.Status
 	x.challenged = res.Status == 401 && isChallenge(x.Session.Request, res)
 	trailers := len(res.Trailer) > 0 && x.generated
@@ -192,9 +220,10 @@ func (x *Exchange) Respond(res *l7.Response) {
 	if grpc.ExpectsStatus(x.Session.Request) {
 		res = x.asGRPC(res)
 	}
-	x.generated = true
-	x.responseComplete = true
-	x.Session.Response = res
+	if x.response != responseSwitching { // cancelTunnel leaves that state
+		x.response.enter(responseInFilters)
+	}
+	x.generated, x.responseComplete, x.Session.Response = true, true, res
 	x.responsePhases(0)
 }
 
@@ -202,7 +231,7 @@ func (x *Exchange) Respond(res *l7.Response) {
 // Fail aborts that response instead.
 func (x *Exchange) Fail(e *l7.Error) {
 	x.Failure = e
-	if x.responseHeadSent {
+	if x.response.hasBegun() {
 		x.abort(e)
 		return
 	}
@@ -273,7 +302,7 @@ func (x *Exchange) callStatus() string {
 // them, because a filter transforms the body or the client is not reading.
 func (x *Exchange) endCall(e *l7.Error) bool {
 	req, res := x.Session.Request, x.Session.Response
-	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||
+	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.response.isTunnel() || x.responsePaused ||
 		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
 		return false
 	}

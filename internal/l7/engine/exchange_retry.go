@@ -93,7 +93,7 @@ func (x *Exchange) attemptsLeft() bool {
 // deadline first, because a gRPC backend knows the client's deadline and may end the call just before the proxy's own
 // timer fires.
 func (x *Exchange) attemptFailed(e *l7.Error) {
-	if x.pastDeadline() && !x.responseHeadSent {
+	if x.pastDeadline() && !x.response.hasBegun() {
 		x.deadlineExceeded()
 		return
 	}
@@ -101,7 +101,7 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 	switch {
 	case x.backlog.spool != nil && e.Source == l7.FromUpstream:
 		x.endBacklog(e)
-	case x.responseHeadSent:
+	case x.response.hasBegun():
 		x.abort(e)
 	case x.folder.responds, x.handler != nil:
 		x.Fail(e)
@@ -203,7 +203,7 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 // It never retries if the response head arrived while the exchange was suspended. More events from the same attempt may
 // then be waiting to be replayed.
 func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
-	if x.Backend == nil || x.suspension.active || x.headDeferred {
+	if x.Backend == nil || x.suspension.active || x.response == responseDeferred {
 		return false
 	}
 	if res.Status == 508 && x.pickedByFilter {

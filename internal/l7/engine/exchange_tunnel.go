@@ -17,14 +17,14 @@ func (x *Exchange) upstreamSwitched() {
 		x.Fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true})
 		return
 	}
-	x.tunnel = true
+	x.response.enter(responseSwitching)
 	x.body.drop(x.Thread.Loop)
 	x.responsePhases(0)
 }
 
 // startTunnel sends a 101 to the client. From then on bytes flow both ways without phases.
 func (x *Exchange) startTunnel(res *l7.Response) {
-	x.responseHeadSent = true
+	x.response.enter(tunnelOpen)
 	x.status = res.Status
 	x.body.ended = false
 	x.Deadline = 0
@@ -34,7 +34,7 @@ func (x *Exchange) startTunnel(res *l7.Response) {
 
 // cancelTunnel closes the backend connection after a filter has replaced the 101 with res.
 func (x *Exchange) cancelTunnel(res *l7.Response) {
-	x.tunnel = false
+	x.response.enter(responseInFilters)
 	x.abortAttempt()
 	x.generated, x.responseComplete = true, true
 	res.Upgrade = ""
@@ -90,7 +90,7 @@ func (x *Exchange) tunnelTimedOut() {
 		}
 	}
 	if left == 0 {
-		x.tunnelExpired = true
+		x.response.enter(tunnelExpired)
 		x.Finish(nil)
 		return
 	}

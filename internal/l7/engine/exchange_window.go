@@ -67,7 +67,7 @@ func (x *Exchange) SizeRequestWindow(from loop.Transport, c *h2.Conn, s *h2.Stre
 
 // sizeResponseWindow is like SizeRequestWindow, but for a backend's response body.
 func (x *Exchange) sizeResponseWindow(c *clientH2, s *h2.Stream) {
-	if c.rtt >= minTunedRTT && s.Received() >= minTunedBody && x.responseHeadSent && !x.suspension.active {
+	if c.rtt >= minTunedRTT && s.Received() >= minTunedBody && x.response.hasBegun() && !x.suspension.active {
 		w := &x.needWindows().response
 		w.rtt = c.rtt
 		x.sizeWindow(w, s.Received()-int64(x.Downstream.Buffered()), c.conn, s)

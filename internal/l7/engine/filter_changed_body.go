@@ -50,7 +50,7 @@ func (x *Exchange) mayBeEmpty(res *l7.Response) bool {
 // sendDelayedHead runs the Response phases for a head that was held back. It reports whether the body should be sent
 // next, which is not the case if the body is empty or a filter failed.
 func (x *Exchange) sendDelayedHead(empty bool) bool {
-	x.headDelayed = false
+	x.response.enter(responseInFilters)
 	if empty {
 		x.headOnly, x.Session.Response.Length = true, 0
 	} else if x.Upstream != nil {

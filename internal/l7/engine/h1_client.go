@@ -65,11 +65,11 @@ type responseState struct {
 	parser   h1.Response
 	body     h1.Body
 	response l7.Response
-	responseProgress
+	progressH1
 }
 
-// responseProgress is the part of responseState that holds no reusable buffers.
-type responseProgress struct {
+// progressH1 is the part of responseState that holds no reusable buffers.
+type progressH1 struct {
 	method           string
 	chunkedRequest   bool   // the request body is chunked
 	requestSent      bool   // the whole request was written

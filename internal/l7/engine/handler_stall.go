@@ -33,7 +33,9 @@ func (t *stallTimer) check(x *Exchange, s *bridge.Stream) error {
 	return fmt.Errorf("in a handler: %w for %v (%s)", loop.ErrStalled, timeout.After, timeout.Key)
 }
 
-func holdsUp(x *Exchange, s *bridge.Stream) bool { return s.IsFull() || x.tunnel && s.Unread() > 0 }
+func holdsUp(x *Exchange, s *bridge.Stream) bool {
+	return s.IsFull() || x.response.isTunnel() && s.Unread() > 0
+}
 
 // Expired ends a request whose handler has stopped reading. A handler that waits for a pool or for its client is
 // excused, because those have their own timeouts.

@@ -44,18 +44,18 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 		return handover.Filter, nil
 	case x.Finished:
 		return handover.Busy, nil
-	case x.folder.responds, x.Responder != nil && (!x.responseHeadSent || x.Upstream == Upstream(x.Responder)):
+	case x.folder.responds, x.Responder != nil && (!x.response.hasBegun() || x.Upstream == Upstream(x.Responder)):
 		return handover.Cache, nil
 	case x.body.state == bodyCollecting, x.body.spool.Unread() > 0, x.backlog.spool != nil:
 		return handover.Buffer, nil
-	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.responseHeadSent:
+	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.response.hasBegun():
 		return handover.Busy, nil
 	case x.needsFilters():
 		return handover.Filter, nil
 	case !x.Thread.Engine.View.Load().Has(x.Backend):
 		return handover.Removed, nil
 	case !x.fitsConfiguration(listener):
-		if x.responseHeadSent {
+		if x.response.hasBegun() {
 			return handover.Removed, nil
 		}
 		return handover.Filter, nil
@@ -80,7 +80,7 @@ func (x *Exchange) fitsConfiguration(listener string) bool {
 		return true
 	}
 	s := x.exportRoute()
-	if x.responseHeadSent {
+	if x.response.hasBegun() {
 		s.Response = new(handover.Response)
 	}
 	req := *x.Session.Request
@@ -91,7 +91,7 @@ func (x *Exchange) fitsConfiguration(listener string) bool {
 
 // needsFilters reports whether a filter has state that a later phase needs.
 func (x *Exchange) needsFilters() bool {
-	if x.PendingMirror != nil || !x.tunnel && !x.body.isComplete() && x.filtersRequestBody() {
+	if x.PendingMirror != nil || !x.response.isTunnel() && !x.body.isComplete() && x.filtersRequestBody() {
 		return true
 	}
 	for i := range x.chain.Filters {
@@ -99,8 +99,8 @@ func (x *Exchange) needsFilters() bool {
 			return true
 		}
 	}
-	if x.responseHeadSent {
-		return !x.tunnel && x.FiltersResponseBody()
+	if x.response.hasBegun() {
+		return !x.response.isTunnel() && x.FiltersResponseBody()
 	}
 	for i := range x.chain.Filters {
 		if f := &x.chain.Filters[i]; f.hasLaterPhases() && !x.callMovable(f) {
@@ -155,7 +155,7 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	if t := x.trace; t != nil {
 		out.Trace = &handover.Trace{ID: t.Trace, Span: t.Span, Parent: t.parent, Attempt: t.attempt.id, Sampled: t.Sampled}
 	}
-	chain, _ := x.chain.continuing(out.Filters, x.responseHeadSent)
+	chain, _ := x.chain.continuing(out.Filters, x.response.hasBegun())
 	return out, Place{view: x.View, route: x.Route, chain: chain, pool: x.Pool(), Backend: x.Backend}
 }
 
@@ -184,7 +184,7 @@ func (x *Exchange) exportRoute() handover.Exchange {
 // element per filter in the chain, with "" for a filter that does not continue. It is nil if none continues.
 func (x *Exchange) continuingFilters() (names []string) {
 	for i := range x.chain.Filters {
-		if f := &x.chain.Filters[i]; (f.Log != nil || !x.responseHeadSent && f.hasLaterPhases()) && x.callMovable(f) {
+		if f := &x.chain.Filters[i]; (f.Log != nil || !x.response.hasBegun() && f.hasLaterPhases()) && x.callMovable(f) {
 			if names == nil {
 				names = make([]string, len(x.chain.Filters))
 			}
@@ -197,7 +197,7 @@ func (x *Exchange) continuingFilters() (names []string) {
 func (x *Exchange) exportAttempt() handover.Attempt {
 	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.history.unprocessed, MaybeProcessed: x.history.maybeProcessed,
 		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.ownHash}
-	if !x.responseHeadSent && x.body.state != bodyDropped && x.body.spool == nil && !x.filtersRequestBody() {
+	if !x.response.hasBegun() && x.body.state != bodyDropped && x.body.spool == nil && !x.filtersRequestBody() {
 		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.body.data), handover.FieldsOf(x.body.trailers)
 	}
 	switch up := x.Upstream.(type) {

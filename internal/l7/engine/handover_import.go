@@ -126,7 +126,10 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	}
 	if res := s.Response; res != nil {
 		x.Session.Response = &l7.Response{Status: res.Status, Version: res.Version, Header: res.Header.Header(), Length: res.Length}
-		x.status, x.responseHeadSent, x.tunnel, x.responseComplete = res.Status, true, s.IsTunnel(), res.Complete
+		x.status, x.response, x.responseComplete = res.Status, responseSent, res.Complete
+		if s.IsTunnel() {
+			x.response = tunnelOpen
+		}
 		x.readsAhead = x.mayReadAhead(x.Session.Response)
 	}
 	x.importTimes(&s.Times)
@@ -156,9 +159,9 @@ func (x *Exchange) importTimes(t *handover.Times) {
 		x.Deadline = now + t.Deadline
 	}
 	switch {
-	case x.tunnel:
+	case x.response.isTunnel():
 		x.setTimer(waitTunnel, t.Wait)
-	case x.responseHeadSent:
+	case x.response.hasBegun():
 		x.setTimer(waitResponseBody, t.Wait)
 	case x.body.isComplete():
 		x.setTimer(waitResponseHead, t.Wait)
@@ -189,12 +192,12 @@ func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*h
 	c.conn.Drain()
 	for i, x := range all {
 		r, a := c.newRequest(x), &states[i].Attempt
-		r.stream, r.headReceived = c.conn.Stream(states[i].BackendStream), x.responseHeadSent
+		r.stream, r.headReceived = c.conn.Stream(states[i].BackendStream), x.response.hasBegun()
 		r.stream.Owner, x.Upstream = r, r
 		r.requestOffset, r.interimBytes, r.webSocketKey = a.Offset, a.InterimBytes, string(a.WebSocketKey)
-		if x.tunnel {
+		if x.response.isTunnel() {
 			r.tunnel = httpmsg.TunnelOpen
-		} else if a.Connect && !x.responseHeadSent {
+		} else if a.Connect && !x.response.hasBegun() {
 			r.tunnel = httpmsg.TunnelRequested
 		}
 	}
@@ -209,10 +212,10 @@ func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exch
 	c.attach(x)
 	res := c.res
 	res.method, res.chunkedRequest, res.upgradeRequested, res.requestSent = string(h.Method), h.Chunked, h.Upgrade, x.body.isComplete()
-	res.requestOffset, res.interimBytes, res.started = state.Attempt.Offset, state.Attempt.InterimBytes, x.responseHeadSent
+	res.requestOffset, res.interimBytes, res.started = state.Attempt.Offset, state.Attempt.InterimBytes, x.response.hasBegun()
 	x.Upstream = c
 	switch {
-	case x.tunnel:
+	case x.response.isTunnel():
 		c.State = clientTunnel
 		if x.body.isComplete() {
 			c.Transport.CloseWrite() // the sending process may not have sent the FIN yet
@@ -230,7 +233,7 @@ func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exch
 
 // Resume restarts the exchange once both of its sides have been imported.
 func (x *Exchange) Resume(s *handover.Exchange) {
-	if !x.responseHeadSent {
+	if !x.response.hasBegun() {
 		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts the backend as tried
 		x.BuildUpstreamRequest()
 		// The backend already has the request. Run the Upstream phases again anyway, so that the filters rebuild their

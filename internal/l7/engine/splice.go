@@ -26,7 +26,7 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 	}
 	x := c.exchange
 	client, ok := x.Downstream.(spliceDownstream)
-	if !ok || x.Finished || x.suspension.active || x.headDelayed || !x.responseHeadSent || x.responseComplete {
+	if !ok || x.Finished || x.suspension.active || !x.response.hasBegun() || x.responseComplete {
 		return nil, 0
 	}
 	to, limit := client.ResponseTarget()
@@ -62,7 +62,7 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	switch {
 	case !ok || x.Finished || x.suspension.active || x.body.isComplete() || !x.requestHeadSent:
 		return nil, 0
-	case x.tunnel:
+	case x.response.isTunnel():
 		return c.Transport, math.MaxInt64
 	case x.responseComplete || x.body.state != bodyDropped || x.PendingMirror != nil ||
 		x.filtersRequestBody() || c.res.chunkedRequest:
@@ -81,7 +81,7 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 // RequestSpliced takes the place of RequestBody for n bytes that were spliced to the target.
 func (x *Exchange) RequestSpliced(n int, end bool) {
 	x.BytesIn += int64(n)
-	if !x.tunnel {
+	if !x.response.isTunnel() {
 		x.length.left -= int64(n)
 		x.extendBodyDeadline(n)
 	}

@@ -90,7 +90,7 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	*o = telemetry.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
 	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.bytesOut, now-x.StartedAt
-	if x.respondedAt > 0 && x.responseHeadSent && !x.generated {
+	if x.respondedAt > 0 && x.response.hasBegun() && !x.generated {
 		now = x.respondedAt
 	}
 	o.Latency = max(0, now-max(x.StartedAt, x.uploadedAt))
@@ -109,7 +109,7 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	switch e := x.Failure; {
 	case e != nil:
 		o.Reason, o.Source, o.Err = e.Reason, e.Source, explained(e.Err, e.Reason)
-	case x.tunnelExpired:
+	case x.response == tunnelExpired:
 		o.Err = TimeoutError("data", "timeout.tunnel", x.Timeout.Tunnel)
 	case x.generated && !(x.Route != nil && (x.Route.Config.Redirect != nil || x.Route.Config.Respond != nil)):
 		o.Reason = lb.FilterAnswer

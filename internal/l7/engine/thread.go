@@ -227,7 +227,7 @@ func (res *responseState) Reset() {
 	}
 	res.parser.Reset()
 	res.body.Clear()
-	res.head, res.response, res.responseProgress = res.head[:0], l7.Response{}, responseProgress{}
+	res.head, res.response, res.progressH1 = res.head[:0], l7.Response{}, progressH1{}
 }
 
 // addActive and removeActive maintain the list of exchanges in progress.

@@ -75,7 +75,7 @@ func (t *Thread) closeBackendRequests(disabled, moved map[terms.BackendID]bool) 
 		}
 		x := t.Active[i]
 		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && !x.QueueEntry.isInPoolQueue() &&
-			(disabled[b.ID()] || moved[b.ID()] && x.tunnel) {
+			(disabled[b.ID()] || moved[b.ID()] && x.response.isTunnel()) {
 			b.Load.aborted.Add(1)
 			x.failAttempt(x.errorDisabled())
 		}

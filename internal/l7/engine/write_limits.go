@@ -19,7 +19,7 @@ func (x *Exchange) WriteTimeout() loop.Timeout {
 		idle.After = x.Timeout.Idle
 	}
 	switch {
-	case x.tunnel:
+	case x.response.isTunnel():
 		return tunnel
 	case x.Backend != nil && x.Backend.Pool.Config.Protocol == config.GRPC, x.handler != nil && x.allowsSilence():
 		return idle.Longer(tunnel)
