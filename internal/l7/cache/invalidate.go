@@ -169,9 +169,8 @@ func (r *Reader) awaitsInvalidation() bool {
 		return false
 	}
 	r.invalidation.announced = 0
-	x := r.x
-	resume := x.Suspend()
-	sender.wait(number, func() { resume(x.Continue) })
+	ticket := r.x.Suspend(engine.Wait{For: "filter", Hurry: func() {}}) // requests bound the number of waiters
+	sender.wait(number, func() { ticket.Resume((*engine.Exchange).Continue) })
 	return true
 }
 

@@ -103,7 +103,7 @@ func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
 	}
 	// Take the address of a copy. Taking the address of q would move q to the heap even for requests that do not wait.
 	waiting := q
-	waiting.resume = x.Suspend()
+	waiting.ticket = x.Suspend(engine.Wait{For: "filter", Hurry: func() {}}) // a lease must not end before it is granted
 	t.askOwner(&waiting)
 	return true
 }

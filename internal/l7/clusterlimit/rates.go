@@ -48,8 +48,8 @@ const (
 type rateCheck struct {
 	x      *engine.Exchange
 	thread *thread
-	filter string            // the filter's name
-	resume func(then func()) // resumes the suspended exchange
+	filter string // the filter's name
+	ticket engine.Ticket
 	rate   stock.Rate
 	delay  time.Duration // the longest delay that an owner has imposed so far
 	// lease is the concurrency lease that the request is trying to acquire. The owners are asked in two passes: first
@@ -208,9 +208,9 @@ func (q *rateCheck) proceed(wait time.Duration) {
 			return
 		}
 	}
-	q.resume(func() {
+	q.ticket.Resume(func(x *engine.Exchange) {
 		if !q.enforce(rateError(wait)) {
-			q.x.Continue()
+			x.Continue()
 		}
 	})
 }

@@ -121,7 +121,7 @@ func (t *Thread) EndBanned() {
 // That pass misses requests that are waiting in a queue or a filter, or are moving between workers. So sendRequest and
 // sweepAttempts repeat the check later.
 func (x *Exchange) endIfBanned() (ended bool) {
-	if x.Upstream == nil && !x.isBuffering() || x.Finished || x.suspension.active || !x.Thread.Engine.Bans.Contains(x.client) {
+	if x.Upstream == nil && !x.isBuffering() || x.Finished || x.suspension != nil || !x.Thread.Engine.Bans.Contains(x.client) {
 		return false
 	}
 	x.abortAttempt()

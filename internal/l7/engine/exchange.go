@@ -233,7 +233,8 @@ type Exchange struct {
 
 	boundary   *boundary       // nil until a phase of a program's filter runs
 	overdue    *overdueRequest // nil unless a Blocking phase has timed out
-	suspension suspension      // active while a phase runs off the loop
+	suspension *suspension     // the wait during which events are deferred, or nil
+	queued     *suspension     // the wait with Wait.ReadsBody, or nil
 	delay      time.Duration   // the delay requested by Session.Delay, until BeginDelay starts it
 	wasDelayed bool            // the request has waited for such a delay or in a queue, or is the fetch for a request that has
 
@@ -368,7 +369,7 @@ func (x *Exchange) RejectSilently(req *l7.Request, e *l7.Error) {
 // RequestBody receives a piece of the body. The last one has end set, and may be empty.
 // If the connection is a tunnel, end reports the client's FIN.
 func (x *Exchange) RequestBody(p []byte, end bool) {
-	if x.Finished || x.suspension.active && x.suspension.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
+	if x.Finished || x.suspension != nil && x.suspension.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
 		return
 	}
 	x.BytesIn += int64(len(p))
@@ -405,7 +406,7 @@ func (x *Exchange) ClientFailed(e *l7.Error) {
 // paused.
 func (x *Exchange) ClientWritable() {
 	switch {
-	case x.Finished || x.suspension.active:
+	case x.Finished || x.suspension != nil:
 	case x.backlog.spool != nil:
 		x.backlog.spool.Yield()
 	default:
@@ -430,7 +431,7 @@ func (x *Exchange) resumeResponseBody() {
 
 // UpstreamInterim receives a 1xx response other than 101.
 func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
-	if x.response.hasBegun() || x.suspension.active || x.internal == nil && !x.acceptsInterim(status) {
+	if x.response.hasBegun() || x.suspension != nil || x.internal == nil && !x.acceptsInterim(status) {
 		return
 	}
 	x.interimSent = true
@@ -506,7 +507,7 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 		return
 	}
 	if x.response.isTunnel() {
-		if !x.suspension.active || !x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+		if x.suspension == nil || !x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 			x.tunnelToClient(p, end)
 		}
 		return
@@ -516,7 +517,7 @@ func (x *Exchange) UpstreamBody(p []byte, end bool) {
 	} else if len(p) > 0 {
 		x.noteAnswer()
 	}
-	if x.suspension.active && x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
+	if x.suspension != nil && x.suspension.deferEvent(deferredEvent{kind: eventUpstreamBody, data: p, end: end}) {
 		return
 	}
 	if x.response == responseDelayed {
@@ -578,19 +579,21 @@ func (x *Exchange) failAttempt(e *l7.Error) {
 // upstreamWritable resumes the request body after Upstream.Buffered has fallen below the mark at which the body was
 // paused.
 func (x *Exchange) upstreamWritable() {
-	if x.Finished || x.suspension.active || !x.body.isPaused() {
+	if x.Finished || x.suspension != nil || !x.body.isPaused() {
 		return
 	}
 	x.resumeRequestBody()
 }
 
 // Finish ends the exchange. e is non-nil if the client did not get a complete response from a backend or a filter.
-// Finish aborts any attempt that is still running and starts the Log phases. If the exchange is suspended, all this is
-// deferred until the suspension ends, because a blockedPhase or a subrequest still points to the exchange.
+// Finish aborts any attempt that is still running and starts the Log phases. A wait can defer all this; see Wait.Hurry.
 func (x *Exchange) Finish(e *l7.Error) {
-	if x.suspension.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
+	if s := x.suspension; s != nil && s.Hurry != nil {
+		s.deferEvent(deferredEvent{kind: eventClientGone, err: e})
+		s.Hurry()
 		return
 	}
+	x.suspension.end(outcomeGone)
 	x.Finished = true
 	x.Failure = e
 	x.Thread.Loop.Disarm(&x.Timer)

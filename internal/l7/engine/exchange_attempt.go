@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math/rand/v2"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
@@ -231,8 +232,8 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 		b.end()
 		return false
 	}
-	if x.QueueEntry.Queue != nil {
-		x.queueTime += x.QueueEntry.Leave(OutcomeServed)
+	if x.queued != nil {
+		x.queued.end(OutcomeServed)
 		x.load.isTrial = x.load.isFree && b.Load.Stats.IsSuspended() && !b.isSound()
 	}
 	x.attemptedAt = x.Thread.Loop.Now()
@@ -267,9 +268,23 @@ func (x *Exchange) enqueue(b *Backend) {
 		x.attemptFailed(ErrorFull())
 		return
 	}
-	x.setTimer(waitQueue, left)
 	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree)
-	x.beginReadAhead()
+	x.Suspend(queueWait(left))
+}
+
+// queueWait describes the wait of a request whose QueueEntry is in a queue.
+func queueWait(limit time.Duration) Wait {
+	reject := func(x *Exchange) { x.failAttempt(errorOverloaded(x.QueueEntry.pool)) }
+	return Wait{For: "queue", ReadsBody: true, Limit: limit, Expired: reject, Ended: (*Exchange).leaveQueue}
+}
+
+func (x *Exchange) leaveQueue(outcome string) {
+	e := &x.QueueEntry
+	waited := e.Leave(outcome)
+	x.queueTime += waited
+	if e.backend == nil && !x.admission.forRestart && e.pool.Config.Connections.DefaultWait {
+		x.admission.delayedFor += waited
+	}
 }
 
 // TryBackend implements waiter.
@@ -286,25 +301,17 @@ func (x *Exchange) CanRiskTrial() bool {
 func (x *Exchange) Reselect() {
 	x.endAttempt(nil)
 	x.history.unprocessed++
-	if x.suspension.deferEvent(deferredEvent{kind: eventReselect}) {
-		return
-	}
-	x.reselect()
-}
-
-// reselect replaces an attempt that was still waiting for its backend.
-func (x *Exchange) reselect() {
 	x.history.tried.Undo(x.Backend)
 	x.wasDelayed = true
-	x.attempt()
+	x.proceed((*Exchange).attempt)
 }
 
 // connected continues the attempt on its connection, which is ready for a request.
 func (x *Exchange) connected() {
 	// Stop applying connect_timeout, which could otherwise expire while a Blocking filter phase runs.
 	x.wait = waitNothing
-	if x.suspension.deferEvent(deferredEvent{kind: eventConnected}) {
-		return
+	if x.Upstream == nil || x.suspension.deferEvent(deferredEvent{kind: eventStep, step: (*Exchange).connected}) {
+		return // the attempt has failed during a Blocking phase, or such a phase still runs
 	}
 	if x.needsHTTP1() {
 		x.switchToHTTP1()

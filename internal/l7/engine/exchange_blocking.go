@@ -2,10 +2,10 @@ package engine
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"sync"
 	"time"
 	"weak"
@@ -13,7 +13,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
-	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -33,12 +32,13 @@ const blockingGrace = time.Second
 // A Log phase is never skipped, because it may have to release something that the Request phase acquired. It has no
 // timeout either, so that the limit on requests bounds the number of Log phases.
 func (x *Exchange) callBlocking(f *Filter, c phaseCall, then func(*phaseCall)) {
-	p := &blockedPhase{x: x, filter: f, call: c, then: then, owner: stock.Of(&x.Session).ShareOwner()}
+	p := &blockedPhase{filter: f, call: c, then: then, owner: stock.Of(&x.Session).ShareOwner()}
+	w := Wait{For: "filter", Ended: p.ended}
 	switch {
 	case c.phase == phaseLog:
 		f.blocking.Add(p.owner)
 	case f.blocking.Acquire(p.owner, cmp.Or(f.MaxBlocking, MaxBlocking)):
-		x.Thread.Loop.Set(&p.timer, x.blockingTimeout(), p)
+		w.Limit, w.Expired = x.blockingTimeout(), p.timedOut
 	default:
 		p.call.err = &l7.Error{Status: 503, Reason: lb.Overload, Err: fmt.Errorf("filter %s: %w", f.Name, errManyBlocking)}
 		then(&p.call)
@@ -51,7 +51,9 @@ func (x *Exchange) callBlocking(f *Filter, c phaseCall, then func(*phaseCall)) {
 		p.boundary = x.programBoundary()
 	}
 	facts := x.factsFor(f, &c, p.boundary)
-	facts.ctx, facts.mayWaitForPool = x.suspendWithContext(), x.Session.Attempt == 0
+	facts.ctx, p.cancel = context.WithTimeout(context.Background(), x.Timeout.Request)
+	facts.mayWaitForPool, w.Hurry = x.Session.Attempt == 0, p.cancel
+	p.ticket = x.Suspend(w)
 	p.own = p.boundary.copyIn(&x.Session, facts, &c)
 	go p.own.runAndPost(x.Thread, f, &p.boundary.session, x.timesPhases, p.returned)
 }
@@ -86,46 +88,45 @@ type blockedPhase struct {
 	owner    fairshare.Client
 	boundary *boundary
 	own      phaseCall // belongs to the goroutine, like the boundary's session
-	timer    loop.Timer
-
-	// A timeout clears these three fields, and sets overdue.
-	x       *Exchange
-	call    phaseCall
-	then    func(*phaseCall)
-	overdue *overdueRequest
+	call     phaseCall
+	then     func(*phaseCall)
+	cancel   context.CancelFunc
+	ticket   Ticket
+	overdue  *overdueRequest // not nil after a timeout
 }
 
 // returned runs on the loop after the goroutine has ended.
 func (p *blockedPhase) returned() {
+	p.ticket.Resume(func(*Exchange) { p.then(&p.call) })
 	if p.overdue != nil {
 		p.overdue.Release()
+	}
+}
+
+// ended takes the phase's edits, or leaves its goroutine behind.
+func (p *blockedPhase) ended(x *Exchange, outcome string) {
+	p.cancel()
+	if outcome != OutcomeServed {
+		p.overdue = x.leaveBehind(p)
 		return
 	}
-	x, before := p.x, p.x.targets()
-	x.Thread.Loop.Stop(&p.timer)
+	before := x.targets()
 	p.filter.blocking.Release(p.owner)
 	x.copyBack(p.boundary, p.filter, &p.own, &p.call)
 	x.checkCall(p.filter, &p.call, before)
-	x.resume(nil, nil, func(*l7.Response, error) { p.then(&p.call) })
 }
 
-// Expired fails the request, and leaves the goroutine behind.
-func (p *blockedPhase) Expired(*loop.Timer) {
-	x, index, e := p.x, p.call.index, p.timeoutError()
-	p.x, p.call, p.then, p.overdue = nil, phaseCall{}, nil, x.leaveBehind(p)
-	x.suspension.events = slices.DeleteFunc(x.suspension.events, func(e deferredEvent) bool { return e.kind >= eventUpstreamHead })
-	x.resume(nil, nil, func(*l7.Response, error) {
-		if !x.response.hasBegun() {
-			x.turnaround = min(x.turnaround, index)
-		}
-		x.chargeShortDeadline()
-		x.endAttempt(e) // the backend is not to blame
-		x.Fail(e)
-	})
+func (p *blockedPhase) timedOut(x *Exchange) {
+	e := p.timeoutError(x)
+	if !x.response.hasBegun() {
+		x.turnaround = min(x.turnaround, p.call.index)
+	}
+	x.chargeShortDeadline()
+	x.endAttempt(e) // the backend is not to blame
+	x.Fail(e)
 }
 
-func (p *blockedPhase) timeoutError() *l7.Error {
-	x := p.x
+func (p *blockedPhase) timeoutError(x *Exchange) *l7.Error {
 	key, after := "timeout.request", x.Timeout.Request
 	if x.pastDeadline() {
 		key, after = "timeout.total", x.Deadline-x.StartedAt

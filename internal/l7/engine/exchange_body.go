@@ -78,8 +78,8 @@ func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 		x.preempt(lb.MemoryLimit)
 	default:
 		x.extendBodyDeadline(len(p))
-		x.Thread.Loop.Disarm(&x.Timer)
-		x.wait, x.turnaround = waitNothing, len(x.chain.Filters)
+		x.stopTimer()
+		x.turnaround = len(x.chain.Filters)
 		x.requestPhases(x.step)
 	}
 }
@@ -89,8 +89,8 @@ func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 func (x *Exchange) releaseBody() {
 	serial := x.Serial
 	x.body.release(x.Thread.Loop, x.filterRequestBody)
-	if x.Serial == serial && x.Failure == nil && !x.suspension.deferEvent(deferredEvent{kind: eventDispatch}) {
-		x.dispatch()
+	if x.Serial == serial && x.Failure == nil {
+		x.proceed((*Exchange).dispatch)
 	}
 }
 
@@ -130,7 +130,7 @@ func (x *Exchange) mayBufferMore() bool {
 	if len(x.body.data) < HighWater || x.QueueEntry.awaitsRestart() || x.body.state == bodyHeld || x.body.state == bodyCollecting {
 		return true
 	}
-	hidesFIN := x.QueueEntry.Queue != nil && x.Session.Request.Version < l7.HTTP20
+	hidesFIN := x.queued != nil && x.Session.Request.Version < l7.HTTP20
 	return hidesFIN && x.body.reserve(&x.Thread.Engine.Memory, x.client)
 }
 

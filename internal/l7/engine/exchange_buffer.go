@@ -47,10 +47,10 @@ type spoolUser Exchange
 
 func (u *spoolUser) Continue() {
 	x, serial := (*Exchange)(u), u.Serial
-	if x.body.spool != nil && !x.suspension.active {
+	if x.body.spool != nil && x.suspension == nil {
 		x.continueUpload()
 	}
-	if x.Serial == serial && x.backlog.spool != nil && !x.suspension.active {
+	if x.Serial == serial && x.backlog.spool != nil && x.suspension == nil {
 		x.sendBacklog()
 	}
 }
@@ -126,8 +126,8 @@ func (x *Exchange) streamUpload(why error) {
 
 func (x *Exchange) dispatchUpload() {
 	x.body.enter(bodyKept)
-	x.body.deadline, x.wait = 0, waitNothing
-	x.Thread.Loop.Disarm(&x.Timer)
+	x.body.deadline = 0
+	x.stopTimer()
 	x.dispatchTo(x.Pool())
 }
 

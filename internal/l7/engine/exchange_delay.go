@@ -32,9 +32,8 @@ func (x *Exchange) BeginDelay() bool {
 	case !x.Thread.Engine.Delayed.Acquire(stock.Of(&x.Session).ShareOwner(), MaxDelayed):
 		x.rejectDelay(d, errManyDelayed)
 	default:
-		x.suspension.begin(x.shortenDelay)
-		x.pauseRequestBody()
-		x.setTimer(waitDelay, d)
+		release := func(x *Exchange, _ string) { x.Thread.Engine.Delayed.Release(stock.Of(&x.Session).ShareOwner()) }
+		x.Suspend(Wait{For: "delayed", Limit: d, Expired: (*Exchange).endDelay, Ended: release})
 	}
 	return true
 }
@@ -43,23 +42,13 @@ func (x *Exchange) rejectDelay(d time.Duration, why error) {
 	x.Fail(&l7.Error{Status: 429, Source: l7.FromClient, Reason: lb.RateLimited, RetryAfter: d, Err: why})
 }
 
-// shortenDelay makes the delay end at the next tick. It is called when the client has left.
-func (x *Exchange) shortenDelay() {
-	if x.wait == waitDelay {
-		x.setTimer(waitDelay, 0)
-	}
-}
-
 func (x *Exchange) endDelay() {
-	x.wait, x.wasDelayed = waitNothing, true
-	x.Thread.Engine.Delayed.Release(stock.Of(&x.Session).ShareOwner())
-	x.resume(nil, nil, func(*l7.Response, error) {
-		if x.Thread.Engine.Bans.Contains(x.client) {
-			x.Fail(errorBanned())
-			return
-		}
-		x.Continue()
-	})
+	x.wasDelayed = true
+	if x.Thread.Engine.Bans.Contains(x.client) {
+		x.Fail(errorBanned())
+		return
+	}
+	x.Continue()
 }
 
 func (x *filterView) Delay(d time.Duration) { x.delay = d }

@@ -23,8 +23,8 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	path, _, _ := strings.Cut(req.Target, "?")
 	r.Method, r.Host, r.Path = keep(req.Method), keep(req.Host), keep(path)
 	switch {
-	case x.suspension.active && x.wait != waitDelay && x.wait != waitPace:
-		return r, "filter"
+	case x.suspension != nil, x.queued != nil:
+		return r, cmp.Or(x.suspension, x.queued).For
 	case x.response.isTunnel():
 		return r, "upgraded"
 	case x.responsePaused:
@@ -36,10 +36,8 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 }
 
 var waitNames = map[waitKind]string{
-	waitConnection: "connect", waitQueue: "queue", waitRequestBody: "request body", waitResponseHead: "response",
-	waitFirstByte: "response body", waitResponseBody: "response body", waitResponder: "cache", waitPace: "paced",
-	waitFolder: "folder",
-	waitDelay:  "delayed",
+	waitConnection: "connect", waitRequestBody: "request body", waitResponseHead: "response",
+	waitFirstByte: "response body", waitResponseBody: "response body", waitResponder: "cache", waitFolder: "folder",
 }
 
 // CloseReason returns the reason to log when one of this client's connections is closed by force.

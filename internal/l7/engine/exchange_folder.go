@@ -99,7 +99,7 @@ func (x *Exchange) mayGetFiles() bool {
 
 func (x *Exchange) awaitFolder(d Download) {
 	x.Upstream, x.folder.responds = d, true
-	if x.suspension.active {
+	if x.suspension != nil {
 		x.pauseBothSides()
 	}
 	x.setTimer(waitFolder, x.Timeout.Request)
@@ -115,9 +115,7 @@ func (x *Exchange) leaveFolder() {
 func (x *Exchange) PassToPool() {
 	x.leaveFolder()
 	x.folder.missed = true
-	if !x.suspension.deferEvent(deferredEvent{kind: eventDispatch}) {
-		x.dispatch()
-	}
+	x.proceed((*Exchange).dispatch)
 }
 
 // HasMissedFolder reports whether PassToPool was called.
@@ -180,7 +178,7 @@ func (x *Exchange) followAccelRedirect(res *l7.Response, end bool) bool {
 		return true
 	}
 	x.awaitFolder(d)
-	if x.body.isPaused() && !x.suspension.active {
+	if x.body.isPaused() && x.suspension == nil {
 		x.resumeRequestBody() // many clients read only after they have sent everything
 	}
 	d.Start(x.Session.Request)
@@ -198,7 +196,7 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 	switch {
 	case x.kind != KindClient:
 		return nil, nil // see Folder.HasGuardedNames
-	case x.suspension.active:
+	case x.suspension != nil:
 		return nil, errSuspended
 	}
 	asked, skipped := req.Target, x.skipped

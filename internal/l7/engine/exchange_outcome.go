@@ -46,9 +46,7 @@ const overdueConnect = 500 * time.Millisecond
 // The proxy may end an attempt for its own reasons before any response has arrived. e is then nil or an error from the
 // proxy. Such an attempt says nothing about the backend, so its outcome is not reported.
 func (x *Exchange) endAttempt(e *l7.Error) {
-	if x.QueueEntry.Queue != nil {
-		x.queueTime += x.QueueEntry.Leave("gone")
-	}
+	x.queued.end(outcomeGone)
 	if x.Upstream != nil {
 		if r, ok := x.Upstream.(*RequestH2); ok && e != nil && x.requestHeadSent && !x.load.hasHead {
 			r.Client.probe(x.requestSentAt)

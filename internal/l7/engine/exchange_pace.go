@@ -1,10 +1,6 @@
 package engine
 
-import (
-	"time"
-
-	"github.com/cirque-lb/lb/l7"
-)
+import "time"
 
 // This file slows down connections that cancel many requests. A cancelled request has already caused work for a backend
 // or a filter, but no longer counts against the connection's stream limit. An attacker can use that to cause unlimited
@@ -43,32 +39,18 @@ func (x *Exchange) paced() bool {
 	if pause <= 0 {
 		return false
 	}
-	x.suspension.begin(func() {})
-	x.pauseRequestBody()
-	x.setTimer(waitPace, pause)
+	pacer := x.Pacer
+	x.Pacer = nil // a request that ends during the pause has caused no work, so it is not charged
+	x.Suspend(Wait{For: "paced", Limit: pause, Expired: func(x *Exchange) {
+		x.Pacer = pacer
+		x.requestPhases(0)
+	}})
 	return true
 }
 
-// endPause continues the request.
-func (x *Exchange) endPause() {
-	x.wait = waitNothing
-	x.resume(nil, nil, func(*l7.Response, error) {
-		if x.pastDeadline() {
-			x.Pacer = nil // do not charge for a request that has caused no work
-			x.deadlineExceeded()
-			return
-		}
-		x.requestPhases(0)
-	})
-}
-
-// abandon charges the pacer for a request that the client cancels before its response. A request that is still paused
-// has caused no work, so it is not charged and can end at once.
+// abandon charges the pacer for a request that the client cancels before its response.
 func (x *Exchange) abandon() {
-	switch {
-	case x.wait == waitPace:
-		x.suspension.active = false
-	case x.Pacer != nil && x.Session.Response == nil:
+	if x.Pacer != nil && x.Session.Response == nil {
 		x.Pacer.charge(x.Thread.Loop.Now())
 	}
 }

@@ -122,8 +122,7 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 
 // awaitClient prepares for the rest of a response to wait in the proxy until the client reads it.
 func (x *Exchange) awaitClient() {
-	x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
-	x.wait = waitNothing
+	x.stopTimer() // the connection has its own timeout for a client that does not read
 	// Re-arm the timer only if the deadline is still ahead. If it has passed, this body may be the error page for that
 	// very timeout, and must not be cut off.
 	if x.Deadline > 0 && !x.pastDeadline() {
@@ -231,6 +230,7 @@ func (x *Exchange) Respond(res *l7.Response) {
 // Fail aborts that response instead.
 func (x *Exchange) Fail(e *l7.Error) {
 	x.Failure = e
+	x.queued.end(outcomeGone)
 	if x.response.hasBegun() {
 		x.abort(e)
 		return

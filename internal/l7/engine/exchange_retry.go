@@ -203,7 +203,7 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 // It never retries if the response head arrived while the exchange was suspended. More events from the same attempt may
 // then be waiting to be replayed.
 func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
-	if x.Backend == nil || x.suspension.active || x.response == responseDeferred {
+	if x.Backend == nil || x.suspension != nil || x.response == responseDeferred {
 		return false
 	}
 	if res.Status == 508 && x.pickedByFilter {
@@ -278,7 +278,7 @@ func (t *Thread) retryUnanswered(down map[terms.BackendID]bool) {
 // retryElsewhere replaces an attempt that is still waiting for a response from a backend that is down. If a retry is
 // not safe, or no backend is up, it returns false and the attempt continues.
 func (x *Exchange) retryElsewhere() bool {
-	if x.wait != waitResponseHead || x.suspension.active || x.interimSent || x.kind == KindPeerCall || !x.isIdempotent() {
+	if x.wait != waitResponseHead || x.suspension != nil || x.interimSent || x.kind == KindPeerCall || !x.isIdempotent() {
 		return false
 	}
 	v, p := x.nextBackends()

@@ -30,24 +30,22 @@ func (x *Exchange) runSubrequestPhase(i, k int) bool {
 	if s == nil {
 		return false
 	}
-	x.sendSubrequest(s, func(res *l7.Response, err error) {
-		if err == nil {
-			res, err = x.callAnswer(f, res)
-		}
-		if x.afterRequestPhase(i, res, err) && (!s.More || !x.runSubrequestPhase(i, k)) {
-			x.requestPhases(k + 1)
-		}
-	})
-	return true
-}
-
-// sendSubrequest sends s, and passes the response or an error to the `then` callback. The exchange is suspended until
-// the result arrives. Unlike Offload, this needs no goroutine.
-func (x *Exchange) sendSubrequest(s *stock.Subrequest, then func(*l7.Response, error)) {
-	a := &answer{loop: x.Thread.Loop, then: func(res *l7.Response, err error) { x.resume(res, err, then) }}
-	x.suspension.begin(a.cancel)
-	x.pauseBothSides()
+	a := &answer{loop: x.Thread.Loop}
+	x.turnaround = i // in case the deadline passes
+	ticket := x.Suspend(Wait{For: "filter", Ended: func(*Exchange, string) { a.cancel() }})
+	a.then = func(res *l7.Response, err error) {
+		ticket.Resume(func(x *Exchange) {
+			x.turnaround = len(x.chain.Filters)
+			if err == nil {
+				res, err = x.callAnswer(f, res)
+			}
+			if x.afterRequestPhase(i, res, err) && (!s.More || !x.runSubrequestPhase(i, k)) {
+				x.requestPhases(k + 1)
+			}
+		})
+	}
 	x.startSubrequest(s, x.Deadline, a)
+	return true
 }
 
 // callFetched passes the result of Fetch to the filter's callback.

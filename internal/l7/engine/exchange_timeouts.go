@@ -12,21 +12,19 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// waitKind names the event that an exchange is waiting for while its timer is armed.
+// waitKind names what an exchange expects from its client or its upstream while its timer is armed. For anything else,
+// see Wait.
 type waitKind uint8
 
 const (
 	waitNothing      waitKind = iota
 	waitConnection            // a connection to the backend
-	waitQueue                 // room at a full backend
 	waitRequestBody           // the next piece of the request's body
 	waitResponseHead          // the response's head
 	waitFirstByte             // the first byte of the response's body, while the head is delayed
 	waitResponseBody          // the next piece of the response's body
 	waitTunnel                // a byte in either direction of a tunnel
 	waitResponder             // a stage's response; see Await
-	waitPace                  // the end of a pause, see Pacer
-	waitDelay                 // the end of Session.Delay
 	waitFolder                // the response of a Folder
 )
 
@@ -38,6 +36,11 @@ func (x *Exchange) setTimer(w waitKind, d time.Duration) {
 		d = min(d, max(0, x.Deadline-x.Thread.Loop.Now()))
 	}
 	x.Thread.Loop.Set(&x.Timer, d, x)
+}
+
+func (x *Exchange) stopTimer() {
+	x.wait = waitNothing
+	x.Thread.Loop.Disarm(&x.Timer)
 }
 
 // waitForResponse runs after a piece of the request was sent. It sets the timer for the next expected event, which is
@@ -137,16 +140,8 @@ func (x *Exchange) isDialQueued() bool {
 
 // Expired handles the timeout of x.wait.
 func (x *Exchange) Expired(*loop.Timer) {
-	switch x.wait {
-	case waitPace:
-		x.endPause()
-		return
-	case waitDelay:
-		x.endDelay()
-		return
-	}
 	late := x.pastDeadline()
-	if x.suspension.active && (late || x.wait != waitConnection && x.wait != waitQueue) {
+	if x.suspension != nil && (late || x.wait != waitConnection) {
 		// Postpone the timeout until the running phase has returned. The phase has a timeout of its own.
 		x.Thread.Loop.Set(&x.Timer, suspendedRecheck, x)
 		return
@@ -158,8 +153,6 @@ func (x *Exchange) Expired(*loop.Timer) {
 	switch x.wait {
 	case waitConnection:
 		x.failAttempt(httpmsg.ConnectTimeoutError(x.isDialQueued()))
-	case waitQueue:
-		x.queueTimedOut()
 	case waitRequestBody:
 		x.requestBodyTimedOut()
 	case waitResponseHead:
@@ -175,16 +168,6 @@ func (x *Exchange) Expired(*loop.Timer) {
 	case waitResponder:
 		x.Responder.TimedOut()
 	}
-}
-
-func (x *Exchange) queueTimedOut() {
-	if x.QueueEntry.cause() == forBackend {
-		x.endAdmissionWait("timeout") // make one last attempt, so that the client gets the real connection error
-		return
-	}
-	e := errorOverloaded(x.QueueEntry.pool)
-	x.QueueEntry.Leave("timeout")
-	x.UpstreamFailed(e)
 }
 
 // deadlineExceeded ends the exchange at its deadline. The error blames whichever side the exchange was waiting for.

@@ -48,7 +48,7 @@ type windows struct {
 
 // SizeRequestWindow adapts the window of the stream on which the request's body arrives. Call it before RequestBody.
 func (x *Exchange) SizeRequestWindow(from loop.Transport, c *h2.Conn, s *h2.Stream) {
-	if x.BytesIn < minTunedBody || x.clientIsNear || x.suspension.active || x.Finished {
+	if x.BytesIn < minTunedBody || x.clientIsNear || x.suspension != nil || x.Finished {
 		return
 	}
 	if x.windows == nil || x.windows.request.rtt == 0 {
@@ -67,7 +67,7 @@ func (x *Exchange) SizeRequestWindow(from loop.Transport, c *h2.Conn, s *h2.Stre
 
 // sizeResponseWindow is like SizeRequestWindow, but for a backend's response body.
 func (x *Exchange) sizeResponseWindow(c *clientH2, s *h2.Stream) {
-	if c.rtt >= minTunedRTT && s.Received() >= minTunedBody && x.response.hasBegun() && !x.suspension.active {
+	if c.rtt >= minTunedRTT && s.Received() >= minTunedBody && x.response.hasBegun() && x.suspension == nil {
 		w := &x.needWindows().response
 		w.rtt = c.rtt
 		x.sizeWindow(w, s.Received()-int64(x.Downstream.Buffered()), c.conn, s)
@@ -115,7 +115,7 @@ func (w *windows) reserved() int64 {
 // buffered for the backend. While the backend reads those bytes, each call restarts timeout.request and gives back the
 // reserved memory that is no longer needed. If the backend stops reading, its connection's own timeout applies.
 func (x *Exchange) followUpload() {
-	if x.windows == nil || x.windows.request.reserved == 0 || !x.body.isComplete() || !x.requestHeadSent || x.suspension.active {
+	if x.windows == nil || x.windows.request.reserved == 0 || !x.body.isComplete() || !x.requestHeadSent || x.suspension != nil {
 		return
 	}
 	if x.wait == waitResponseHead {

@@ -263,7 +263,7 @@ func (c *handlerCall) receiveEnd(o bridge.Output) {
 		c.complete().UpstreamBody(nil, true)
 	default:
 		e = &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: errShortHandler}
-		if c.hasHead || x.kind != KindClient || x.suspension.active {
+		if c.hasHead || x.kind != KindClient || x.suspension != nil {
 			x.failAttempt(e)
 			return
 		}

@@ -141,7 +141,7 @@ func (p *poolCall) Started(x *Exchange) {
 	p.from.caller.waiting++
 	p.report(x)
 	// The client's timer was set before anyone knew that its request goes to a gRPC pool.
-	if first := p.from.exchange; first != nil && !first.suspension.active && first.wait == waitRequestBody && first.allowsSilence() {
+	if first := p.from.exchange; first != nil && first.suspension == nil && first.wait == waitRequestBody && first.allowsSilence() {
 		first.extendBodyDeadline(0)
 		first.waitForResponse()
 	}
@@ -265,7 +265,7 @@ func (p *poolCall) Done() {
 // Otherwise it would always expire first, and neither the pool nor the handler could try another backend.
 func (p *poolCall) endWait() {
 	p.from.caller.waiting--
-	if x := p.from.exchange; x != nil && x.wait == waitResponseHead && !x.suspension.active {
+	if x := p.from.exchange; x != nil && x.wait == waitResponseHead && x.suspension == nil {
 		x.waitForResponse()
 	}
 }

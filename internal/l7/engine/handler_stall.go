@@ -43,7 +43,7 @@ func (c *handlerCall) Expired(*loop.Timer) {
 	x := c.exchange
 	waitsForPool := c.caller.waiting > 0 || c.caller.paused > 0
 	onlyResponds := !c.isTunnel && (c.hasHead || x.responseH1.requestSent) // so the response's timeouts apply
-	isExcused := waitsForPool || onlyResponds || c.isPaused || x.suspension.active
+	isExcused := waitsForPool || onlyResponds || c.isPaused || x.suspension != nil
 	if err := c.stall.check(x, &c.Stream); err != nil && !isExcused {
 		x.failAttempt(BackendError(err))
 		return

@@ -40,7 +40,7 @@ type BackendConn interface {
 // which a reload may have changed since the request began.
 func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	switch {
-	case x.suspension.active, x.handler != nil:
+	case x.suspension != nil, x.handler != nil:
 		return handover.Filter, nil
 	case x.Finished:
 		return handover.Busy, nil
@@ -126,7 +126,7 @@ func (x *Exchange) callMovable(f *Filter) bool {
 // Cut ends the exchange by force. It is used at the deadline of a drain, and when a worker is about to exit and this
 // exchange blocks the handover of other connections.
 func (x *Exchange) Cut() {
-	if !x.Finished && !x.suspension.active {
+	if !x.Finished && x.suspension == nil {
 		x.preempt(lb.Draining)
 	}
 }

@@ -15,7 +15,7 @@ import (
 //
 //   - The holder and the struct point to each other, and one function clears both pointers before the struct is reused.
 //   - The holder remembers the struct's serial number, and checks it before each use.
-//   - The holder suspends the exchange, which then cannot end until it is resumed.
+//   - The holder suspends the exchange, and reaches it only through the Ticket, unless it has set Wait.Hurry.
 //
 // docs/internals/proxy.md lists the holders of each object.
 

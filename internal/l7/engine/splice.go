@@ -26,7 +26,7 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 	}
 	x := c.exchange
 	client, ok := x.Downstream.(spliceDownstream)
-	if !ok || x.Finished || x.suspension.active || !x.response.hasBegun() || x.responseComplete {
+	if !ok || x.Finished || x.suspension != nil || !x.response.hasBegun() || x.responseComplete {
 		return nil, 0
 	}
 	to, limit := client.ResponseTarget()
@@ -60,7 +60,7 @@ func (c *ClientH1) Spliced(n int) {
 func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	c, ok := x.Upstream.(*ClientH1)
 	switch {
-	case !ok || x.Finished || x.suspension.active || x.body.isComplete() || !x.requestHeadSent:
+	case !ok || x.Finished || x.suspension != nil || x.body.isComplete() || !x.requestHeadSent:
 		return nil, 0
 	case x.response.isTunnel():
 		return c.Transport, math.MaxInt64

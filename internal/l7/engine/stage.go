@@ -70,15 +70,6 @@ func (x *Exchange) Continue() {
 	x.requestPhases(x.step + 1)
 }
 
-// Suspend pauses the client and the backend, and defers their events. The stage must call the returned function exactly
-// once, and the exchange cannot end before that call. resume(f) continues the exchange by calling f. If the client has
-// left in the meantime, f is not called.
-func (x *Exchange) Suspend() (resume func(then func())) {
-	x.suspension.begin(func() {})
-	x.pauseBothSides()
-	return func(then func()) { x.resume(nil, nil, func(*l7.Response, error) { then() }) }
-}
-
 // Await makes the responder the upstream, and calls Responder.TimedOut after d or at the request's deadline.
 func (x *Exchange) Await(d time.Duration) {
 	x.Upstream = x.Responder
@@ -131,7 +122,7 @@ func (x *Exchange) Assign(r *Route, p *Pool) {
 
 // CanSendFile reports whether the next n bytes of the response's body can go from a file to the client.
 func (x *Exchange) CanSendFile(n int) bool {
-	return !x.suspension.active && x.response != responseDelayed && !x.FiltersResponseBody() && x.Downstream.CanSendFile(n)
+	return x.suspension == nil && x.response != responseDelayed && !x.FiltersResponseBody() && x.Downstream.CanSendFile(n)
 }
 
 // SendFile sends response body bytes from a file without copying them, and returns how many the kernel has accepted. It

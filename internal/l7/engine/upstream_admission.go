@@ -239,7 +239,6 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 	t, a := x.Thread, &x.admission
 	x.Session.Attempt-- // the attempt will start again, so do not count it twice
 	x.setBackend(nil)
-	x.setTimer(waitQueue, longest)
 	a.forRestart = cause != forRoom
 	room := poolRoom{pool: p, thread: t, cause: cause}
 	var maxWait time.Duration
@@ -253,7 +252,11 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 		MaxWait: maxWait, Client: stock.Of(&x.Session).ShareOwner(), Loop: t.Loop, KeepsOrder: x.keepsOrder()})
 	t.admissions.watch(t, p.poolState)
 	p.waiting.WakeNext(t.Loop)
-	x.beginReadAhead()
+	w := queueWait(longest)
+	if cause == forBackend {
+		w.Expired = (*Exchange).attempt // so that the client gets the real connection error
+	}
+	x.Suspend(w)
 }
 
 // poolRoom implements connpool.Backend for a request that waits for room in a whole pool.
@@ -292,21 +295,8 @@ func (w *admissionWaiter) TryConnect() bool {
 	case !t.Engine.View.Load().endsOutage(p):
 		return false
 	}
-	x.endAdmissionWait(OutcomeServed)
+	x.queued.resume(OutcomeServed, (*Exchange).attempt)
 	return true
-}
-
-// endAdmissionWait begins the attempt again, with the current health of the backends.
-func (x *Exchange) endAdmissionWait(outcome string) {
-	waited := x.QueueEntry.Leave(outcome)
-	x.queueTime += waited
-	if !x.admission.forRestart && x.QueueEntry.pool.Config.Connections.DefaultWait {
-		x.admission.delayedFor += waited
-	}
-	x.wait = waitNothing
-	if !x.suspension.deferEvent(deferredEvent{kind: eventAdmitted}) {
-		x.attempt()
-	}
 }
 
 // admissionTimer polls for room while any of a thread's requests are waiting for their pools. Polling is needed because

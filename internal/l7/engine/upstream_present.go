@@ -225,10 +225,10 @@ func haveSameFilters(a, b *Route) bool {
 // leaveMovedQueue ends the wait of a queued request whose route has moved to another pool, and reports whether it did.
 func (x *Exchange) leaveMovedQueue(now *View) bool {
 	switch {
-	case x.suspension.active || x.movedPool(now) == nil:
+	case x.suspension != nil || x.movedPool(now) == nil:
 		return false
 	case x.Backend == nil:
-		x.endAdmissionWait("gone")
+		x.queued.resume(outcomeGone, (*Exchange).attempt)
 	default:
 		x.Reselect()
 	}

@@ -265,8 +265,12 @@ func (p *poolState) noteLoss(b *Backend, now time.Duration) {
 	}
 }
 
-// OutcomeServed is the outcome of an entry that got a connection.
-const OutcomeServed = "served"
+// The outcomes of a wait, as the metrics name them.
+const (
+	OutcomeServed  = "served"  // it got what it waited for
+	outcomeTimeout = "timeout" // its own limit has passed
+	outcomeGone    = "gone"    // the request has ended, or goes elsewhere
+)
 
 // wakeQueue wakes the next waiter in every queue whose waiters could use e. Thread t calls wakeQueue after one of e's
 // connections or requests has ended.
@@ -392,7 +396,7 @@ func (t *Thread) eachQueued(f func(*QueueEntry)) {
 func (t *Thread) RejectQueued() {
 	t.eachQueued(func(p *QueueEntry) {
 		if x, ok := p.waiter.(*Exchange); ok && len(x.body.data) > 0 && t.Engine.Memory.Rejects(p.position.Client.Network) {
-			x.UpstreamFailed(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
+			x.failAttempt(&l7.Error{Status: 503, Reason: lb.MemoryLimit})
 		}
 	})
 }

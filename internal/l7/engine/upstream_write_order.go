@@ -132,7 +132,7 @@ func (q *writeQueue) advance() {
 	for l := q.thread.Loop; len(q.writes) > 0; {
 		switch x := q.writes[0]; {
 		case x.QueueEntry.Queue != nil && x.QueueEntry.cause() == forEarlierWrite:
-			x.endAdmissionWait(OutcomeServed)
+			x.queued.resume(OutcomeServed, (*Exchange).attempt)
 		case !x.requestHeadSent:
 			return
 		case l.Now() < q.serialUntil:

@@ -140,7 +140,7 @@ func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter ti
 // usageNetwork returns the request's client network, or an invalid address if a usage scan must omit the request. A
 // suspended exchange is omitted because it cannot be preempted.
 func (x *Exchange) usageNetwork() netip.Addr {
-	if x.Finished || x.suspension.active || x.kind == KindPeer {
+	if x.Finished || x.suspension != nil || x.kind == KindPeer {
 		return netip.Addr{}
 	}
 	return fairshare.Network(x.Session.Client())
@@ -213,7 +213,7 @@ func (x *Exchange) usageClient() fairshare.Client {
 // their body, queued for a backend, in progress at one, or holding a buffered response.
 func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 	for _, x := range slices.Clone(t.Active) {
-		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody && !x.isBuffering() || !x.servesOneClient() {
+		if x.Upstream == nil && x.queued == nil && x.wait != waitRequestBody && !x.isBuffering() || !x.servesOneClient() {
 			continue // this also skips a request that has ended meanwhile
 		}
 		if network := x.usageNetwork(); network.IsValid() &&
@@ -242,8 +242,10 @@ func (x *Exchange) bytesInTransit() (n int) {
 	if x.Upstream != nil && x.requestHeadSent {
 		n += x.Upstream.Buffered()
 	}
-	for _, e := range x.suspension.events {
-		n += cap(e.data)
+	if x.suspension != nil {
+		for _, e := range x.suspension.events {
+			n += cap(e.data)
+		}
 	}
 	return n
 }
@@ -282,7 +284,7 @@ func (x *Exchange) ClientStalled() time.Duration {
 func (t *Thread) eachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
 	add func(_ *Backend, longLived bool, _ PermitHolder)) {
 	for _, x := range t.Active {
-		if x.countedInLoad && !x.suspension.active && full(x.Backend.Endpoint) {
+		if x.countedInLoad && x.suspension == nil && full(x.Backend.Endpoint) {
 			c, isH1 := x.Upstream.(*ClientH1)
 			add(x.Backend, isH1 && c.longLived, x.permitHolder(stalledAfter))
 		}
@@ -309,7 +311,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 		h.Loss = LossOfOthers
 	}
 	h.Preempt = func() {
-		if x.Serial == serial && x.countedInLoad && !x.suspension.active {
+		if x.Serial == serial && x.countedInLoad && x.suspension == nil {
 			x.preempt(lb.Overload)
 		}
 	}
