@@ -13,10 +13,86 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Each function in this file runs one phase for all filters. Two indices recur. i is a filter's index in chain.Filters.
+// Each function named after a phase runs it for all filters. Two indices recur. i is a filter's index in chain.Filters.
 // k is an index into the shorter list of filters that implement the phase, and says where to start. It is 0 at first.
 // After a Blocking filter has run on a goroutine, the function is called again with the next filter's k.
-// The closures that do so capture a copy, next, because capturing k would allocate it even if no filter blocks.
+
+// runPhase runs one filter's phase as step k, and reports whether the caller goes on to the next filter.
+func (x *Exchange) runPhase(c *phaseCall, k int) bool {
+	if f := &x.chain.Filters[c.index]; f.Blocking && (c.phase != phaseRequest || !x.callInline(c.index)) {
+		x.callBlocking(f, *c, func(c *phaseCall) {
+			if c.phase == phaseRequest && f.SelectsPool && x.followsNewPool(c.err) {
+				c.err = nil
+			}
+			if x.afterPhase(c) {
+				x.resumePhases(c, k+1)
+			}
+		})
+		return false
+	}
+	x.call(c)
+	return x.afterPhase(c)
+}
+
+// afterPhase acts on the results of a call, and reports whether the next filter runs.
+func (x *Exchange) afterPhase(c *phaseCall) bool {
+	switch {
+	case c.phase == phaseRequest:
+		return x.afterRequestPhase(c.index, c.answer, c.err)
+	case c.phase == phaseRetry:
+		if !c.agrees {
+			x.Fail(c.failure)
+		}
+		return c.agrees
+	case c.phase == phaseFail, c.phase == phaseLog:
+		x.Failure = c.failure
+		if c.answer != nil {
+			x.turnaround = c.index
+			x.Respond(c.answer)
+		}
+		return c.answer == nil
+	case c.err != nil:
+		if c.phase == phaseResponse { // the error replaces the response, and passes through the filters before this one
+			x.turnaround = c.index
+		}
+		x.abortAttempt()
+		x.Fail(x.filterError(c.index, c.err))
+		return false
+	case c.backend != nil:
+		x.pickedByFilter = true
+		x.followPick(c.backend)
+		return false
+	case c.phase == phaseUpstream:
+		return x.Upstream != nil // the attempt may have ended while the phase ran off the loop
+	case c.phase == phaseResponse && x.Session.Response.Body != nil && !x.generated:
+		(*filterView)(x).DiscardBody()
+	}
+	return true
+}
+
+// resumePhases runs the phase of call c for the remaining filters.
+func (x *Exchange) resumePhases(c *phaseCall, k int) {
+	switch c.phase {
+	case phaseRequest:
+		x.requestPhases(k)
+	case phaseRequestBody:
+		x.requestBodyPhases(k, c.piece, c.end, c.trailers)
+	case phasePick:
+		x.pickPhases(k)
+	case phaseUpstream:
+		x.upstreamPhases(k)
+	case phaseRetry:
+		x.retryPhases(k, c.failure)
+	case phaseResponse:
+		x.responsePhases(k)
+	case phaseResponseBody:
+		x.responseBodyPhases(k, c.piece, c.end)
+	case phaseFail:
+		x.failPhases(k)
+	case phaseLog:
+		x.logPhases(k)
+	}
+}
 
 // requestPhases runs the Request phases, from the route's first filter to the last, and then calls dispatch.
 func (x *Exchange) requestPhases(k int) {
@@ -53,20 +129,7 @@ func (x *Exchange) requestPhases(k int) {
 			continue
 		}
 		c := phaseCall{phase: phaseRequest, index: i}
-		if f.Blocking && !x.callInline(i) {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if f.SelectsPool && x.followsNewPool(c.err) {
-					c.err = nil
-				}
-				if x.afterRequestPhase(i, c.answer, c.err) {
-					x.requestPhases(next)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterRequestPhase(i, c.answer, c.err) {
+		if !x.runPhase(&c, k) {
 			return
 		}
 	}
@@ -103,38 +166,12 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 func (x *Exchange) pickPhases(k int) {
 	for ; k < len(x.chain.pick); k++ {
 		i := x.chain.pick[k]
-		f := &x.chain.Filters[i]
 		c := phaseCall{phase: phasePick, index: i}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if x.afterPickPhase(i, c.backend, c.err) {
-					x.pickPhases(next)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterPickPhase(i, c.backend, c.err) {
+		if !x.runPhase(&c, k) {
 			return
 		}
 	}
 	x.pickByBalancer()
-}
-
-// afterPickPhase reports whether to continue with the next filter, which is the case if filter i neither selected a
-// backend nor failed.
-func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
-	switch {
-	case err != nil:
-		x.Fail(x.filterError(i, err))
-	case b == nil:
-		return true
-	default:
-		x.pickedByFilter = true
-		x.followPick(b)
-	}
-	return false
 }
 
 // followPick connects to the backend that a filter has selected. It never substitutes another backend, because the
@@ -190,33 +227,12 @@ func (x *Exchange) pickAgain(why error) {
 func (x *Exchange) upstreamPhases(k int) {
 	for ; k < len(x.chain.upstream); k++ {
 		i := x.chain.upstream[k]
-		f := &x.chain.Filters[i]
 		c := phaseCall{phase: phaseUpstream, index: i, request: &x.UpstreamRequest}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if x.afterUpstreamPhase(i, c.err) {
-					x.upstreamPhases(next)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterUpstreamPhase(i, c.err) {
+		if !x.runPhase(&c, k) {
 			return
 		}
 	}
 	x.sendRequest()
-}
-
-// afterUpstreamPhase reports whether to continue with the next filter.
-func (x *Exchange) afterUpstreamPhase(i int, err error) bool {
-	if err != nil {
-		x.abortAttempt()
-		x.Fail(x.filterError(i, err))
-		return false
-	}
-	return x.Upstream != nil // the attempt may have ended while the phase ran off the loop
 }
 
 // retryPhases runs the Retry phases. Each filter can prevent the retry, and then the client
@@ -224,32 +240,13 @@ func (x *Exchange) afterUpstreamPhase(i int, err error) bool {
 func (x *Exchange) retryPhases(k int, e *l7.Error) {
 	for ; k < len(x.chain.retry); k++ {
 		i := x.chain.retry[k]
-		f := &x.chain.Filters[i]
 		c := phaseCall{phase: phaseRetry, index: i, failure: e}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if x.afterRetryPhase(c) {
-					x.retryPhases(next, c.failure)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterRetryPhase(&c) {
+		if !x.runPhase(&c, k) {
 			return
 		}
 		e = c.failure
 	}
 	x.retry(e)
-}
-
-// afterRetryPhase reports whether the filter allows the retry.
-func (x *Exchange) afterRetryPhase(c *phaseCall) bool {
-	if !c.agrees {
-		x.Fail(c.failure)
-	}
-	return c.agrees
 }
 
 // responsePhases runs the Response phases, from the last filter to the first, and then calls sendResponseHead. It skips
@@ -274,36 +271,11 @@ func (x *Exchange) responsePhases(k int) {
 			continue
 		}
 		c := phaseCall{phase: phaseResponse, index: i, response: x.Session.Response}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if x.afterResponsePhase(i, c.err) {
-					x.responsePhases(next)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterResponsePhase(i, c.err) {
+		if !x.runPhase(&c, k) {
 			return
 		}
 	}
 	x.sendResponseHead()
-}
-
-// afterResponsePhase reports whether to continue with the next filter. If filter i failed, an error replaces the
-// response and passes through the filters before i.
-func (x *Exchange) afterResponsePhase(i int, err error) bool {
-	if err == nil {
-		if res := x.Session.Response; res.Body != nil && !x.generated {
-			(*filterView)(x).DiscardBody()
-		}
-		return true
-	}
-	x.turnaround = i
-	x.abortAttempt()
-	x.Fail(x.filterError(i, err))
-	return false
 }
 
 // requestBodyPhases passes a piece of the request's body through the filters, first to last, and then calls
@@ -314,19 +286,8 @@ func (x *Exchange) requestBodyPhases(k int, p []byte, end bool, trailers l7.Head
 		if i >= x.turnaround || x.skipRequestBody>>i&1 != 0 {
 			continue
 		}
-		f := &x.chain.Filters[i]
-		c := phaseCall{phase: phaseRequestBody, index: i, piece: p, end: end}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if x.afterBodyPhase(c) {
-					x.requestBodyPhases(next, c.piece, end, trailers)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterBodyPhase(&c) {
+		c := phaseCall{phase: phaseRequestBody, index: i, piece: p, end: end, trailers: trailers}
+		if !x.runPhase(&c, k) {
 			return
 		}
 		p = c.piece
@@ -342,33 +303,13 @@ func (x *Exchange) responseBodyPhases(k int, p []byte, end bool) {
 		if i >= x.turnaround || x.skipResponseBody>>i&1 != 0 {
 			continue
 		}
-		f := &x.chain.Filters[i]
 		c := phaseCall{phase: phaseResponseBody, index: i, piece: p, end: end}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if x.afterBodyPhase(c) {
-					x.responseBodyPhases(next, c.piece, end)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterBodyPhase(&c) {
+		if !x.runPhase(&c, k) {
 			return
 		}
 		p = c.piece
 	}
 	x.forwardResponseBody(p, end)
-}
-
-// afterBodyPhase reports whether to continue with the next filter.
-func (x *Exchange) afterBodyPhase(c *phaseCall) bool {
-	if c.err != nil {
-		x.abortAttempt()
-		x.Fail(x.filterError(c.index, c.err))
-	}
-	return c.err == nil
 }
 
 // FiltersResponseBody reports whether a filter may change the response's body.
@@ -400,34 +341,12 @@ func (x *Exchange) failPhases(k int) {
 		if i >= x.turnaround {
 			continue
 		}
-		f := &x.chain.Filters[i]
 		c := phaseCall{phase: phaseFail, index: i, failure: x.Failure}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				if x.afterFailPhase(c) {
-					x.failPhases(next)
-				}
-			})
-			return
-		}
-		x.call(&c)
-		if !x.afterFailPhase(&c) {
+		if !x.runPhase(&c, k) {
 			return
 		}
 	}
 	x.respondWithError()
-}
-
-// afterFailPhase reports whether to continue with the next filter, which is the case if this one returned no response.
-func (x *Exchange) afterFailPhase(c *phaseCall) bool {
-	x.Failure = c.failure
-	if c.answer == nil {
-		return true
-	}
-	x.turnaround = c.index
-	x.Respond(c.answer)
-	return false
 }
 
 // logPhases runs the Log phases of the filters that the request has reached, last to first, and then calls Release.
@@ -442,16 +361,9 @@ func (x *Exchange) logPhases(k int) {
 		if x.postponeLog(f, &c) {
 			continue
 		}
-		if f.Blocking {
-			next := k + 1
-			x.callBlocking(f, c, func(c *phaseCall) {
-				x.Failure = c.failure
-				x.logPhases(next)
-			})
+		if !x.runPhase(&c, k) {
 			return
 		}
-		x.call(&c)
-		x.Failure = c.failure
 	}
 	x.Release()
 }

@@ -16,6 +16,7 @@ type phaseCall struct {
 	failure  *l7.Error    // for Retry, Fail and Log
 	piece    []byte       // for the body phases, which replace it
 	end      bool
+	trailers l7.Header // of the request; they only travel with its last piece
 
 	// The results.
 	agrees  bool         // from Inline, Retry and RetryStatus; false after an error
