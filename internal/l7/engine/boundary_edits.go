@@ -43,7 +43,7 @@ func (x *Exchange) copyBack(b *boundary, f *Filter, own, c *phaseCall) {
 		c.err = rejected
 	}
 	if rejected != nil && c.phase == phaseFail { // this phase has no other way to report it
-		c.failure = x.filterError(c.index, rejected)
+		c.failure = x.chain.filterError(c.index, rejected)
 	}
 }
 

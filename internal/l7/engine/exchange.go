@@ -150,8 +150,7 @@ type Exchange struct {
 	Owner      *ConnectionOwner
 	QueueEntry QueueEntry // in use while the attempt waits for a full backend
 	admission  admissionState
-	writeQueue *writeQueue   // nil unless the request is a write that a restart has delayed
-	queueTime  time.Duration // total time that earlier attempts spent in queues
+	writeQueue *writeQueue // nil unless the request is a write that a restart has delayed
 
 	Timeout config.RouteTimeout // the route's and the listener's timeouts, combined
 	Timer   loop.Timer          `recycle:"keep"`
@@ -256,7 +255,6 @@ type Exchange struct {
 	progressAt       time.Duration // when the client last sent or read a part of a body
 	Finished         bool
 	connectionReused bool // the attempt's connection had served a request before
-	countedInLoad    bool // the attempt counts in the load of its backend
 }
 
 // The Downstream calls the following methods. They are listed in the order in which the events occur.
@@ -442,7 +440,7 @@ func (x *Exchange) UpstreamInterim(status int, h l7.Header) {
 // response has ended. If end is set, the response has no body and the upstream has already dropped its reference to the
 // exchange.
 func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
-	if x.countedInLoad && !x.load.hasHead {
+	if x.load.backend != nil && !x.load.hasHead {
 		x.noteHead(res, end)
 	}
 	if (x.Backend != nil || x.handler != nil) && !x.folder.responds {
@@ -537,7 +535,7 @@ func (x *Exchange) UpstreamTrailers(h l7.Header) {
 	if x.Finished {
 		return
 	}
-	if x.countedInLoad {
+	if x.load.backend != nil {
 		x.noteCallStatus(h)
 	}
 	x.upstreamDone()
@@ -601,7 +599,7 @@ func (x *Exchange) Finish(e *l7.Error) {
 		x.Responder.Unanswered()
 	}
 	x.abortAttempt()
-	x.dropBacklog()
+	x.backlog.drop()
 	x.logPhases(0)
 }
 
@@ -613,7 +611,7 @@ func (x *Exchange) Release() {
 	}
 
 	if x.windows != nil {
-		x.releaseWindows()
+		x.windows.release(&x.Thread.Engine.Memory, x.Downstream.Buffered())
 	}
 	x.Thread.removeActive(x)
 	x.Thread.requests.Add(-1)

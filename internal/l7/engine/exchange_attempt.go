@@ -64,7 +64,7 @@ func (x *Exchange) dispatch() {
 }
 
 func (x *Exchange) bufferOrDispatch(pool *Pool) {
-	if v, p := x.backendsOf(pool); !x.body.isComplete() && (x.buffers(p) || x.buffers(v.serving(p))) {
+	if v, p := x.backendsOf(pool); !x.body.isComplete() && (p.buffers(x.Session.Request) || v.serving(p).buffers(x.Session.Request)) {
 		x.beginUpload(pool)
 		return
 	}
@@ -98,7 +98,7 @@ func (x *Exchange) poolOfRoute(v *View, r *Route) *Pool {
 	if p := x.boundPool(v, r); p != nil {
 		return p
 	}
-	if p := x.sessionPool(v, r); p != nil {
+	if p := v.sessionPool(r, x.Session.Request); p != nil {
 		return p
 	}
 	return v.selectPool(r, rand.Uint64())
@@ -134,8 +134,8 @@ func (x *Exchange) fallBackTo(p *Pool) {
 // keepsAffinity reports whether the attempt should still go to the backend that a session or an affinity prefers. It
 // returns true until this request has failed at that backend. If the failure was on a reused connection, the backend
 // gets a second chance: the request is first repeated there on a new connection.
-func (x *Exchange) keepsAffinity() bool {
-	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
+func (h *attemptHistory) keepsAffinity() bool {
+	return h.retries == 0 || h.retries == 1 && h.needsNewConnection
 }
 
 // followsKey reports whether the balancer chose the backend by a hash key or a sticky session. Such a choice is only a
@@ -145,24 +145,14 @@ func (x *Exchange) followsKey() bool {
 	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
 }
 
-// pickMatching selects the pool's first backend for which matches returns true, or returns nil. It skips drained
-// backends. By default it does not skip ejected ones, because the request needs that particular backend.
+// pickMatching selects the result of View.findBackend, which may be nil.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	v, p := x.backendsOf(x.Pool())
-	c := &v.PoolViews[p.Index]
-	for _, b := range c.Backends {
-		if matches(b) && !b.Load.drained.Load() {
-			x.history.tried = append(x.history.tried, b)
-			return b
-		}
+	b := v.findBackend(p, matches)
+	if b != nil {
+		x.history.tried = append(x.history.tried, b)
 	}
-	for k := c.backups; k < len(c.spare) && !ejectsForAll(p.Config); k++ {
-		if b := c.spare[k]; matches(b) && !b.Load.drained.Load() {
-			x.history.tried = append(x.history.tried, b)
-			return b
-		}
-	}
-	return nil
+	return b
 }
 
 // pickByBalancer selects the backend if no filter did.
@@ -262,7 +252,7 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 // enqueue waits until b, or another backend that can serve the request, has room. The total wait over all attempts is
 // limited by connections.wait.
 func (x *Exchange) enqueue(b *Backend) {
-	left := x.waitLeft(b.Pool)
+	left := x.admission.waitLeft(b.Pool)
 	if left <= 0 {
 		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", b.Pool.Name, "outcome", "full")
 		x.attemptFailed(ErrorFull())
@@ -281,7 +271,7 @@ func queueWait(limit time.Duration) Wait {
 func (x *Exchange) leaveQueue(outcome string) {
 	e := &x.QueueEntry
 	waited := e.Leave(outcome)
-	x.queueTime += waited
+	x.admission.queueTime += waited
 	if e.backend == nil && !x.admission.forRestart && e.pool.Config.Connections.DefaultWait {
 		x.admission.delayedFor += waited
 	}

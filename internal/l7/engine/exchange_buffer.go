@@ -29,10 +29,10 @@ type backlog struct {
 	reported bool      // an overflow has been counted
 }
 
-// buffers reports whether p buffers this request. A gRPC client may need a response before it sends more. A client can
+// buffers reports whether p buffers a request. A gRPC client may need a response before it sends more. A client can
 // pose as one, but not before an HTTP/1 pool, whose backends are the ones that slow clients exhaust.
-func (x *Exchange) buffers(p *Pool) bool {
-	return p.Config.Buffer && (p.Config.Protocol == config.HTTP1 || !grpc.IsNative(x.Session.Request))
+func (p *Pool) buffers(req *l7.Request) bool {
+	return p.Config.Buffer && (p.Config.Protocol == config.HTTP1 || !grpc.IsNative(req))
 }
 
 func (x *Exchange) newSpool(isUpload bool) *spool.Body {
@@ -60,7 +60,7 @@ func (u *spoolUser) Lost(err error) {
 	x.reportOverflow(err)
 	e := &l7.Error{Status: 502, Reason: lb.BufferError, Sent: true, Err: err}
 	x.abortAttempt()
-	x.dropBacklog()
+	x.backlog.drop()
 	if !x.suspension.deferEvent(deferredEvent{kind: eventBodyLost, err: e}) {
 		x.Fail(e)
 	}
@@ -164,7 +164,7 @@ func (x *Exchange) sendUpload() {
 
 // mayReadAhead reports whether the proxy reads a backend's response faster than the client does.
 func (x *Exchange) mayReadAhead(res *l7.Response) bool {
-	return x.buffers(x.Backend.Pool) && res.Status != 101 && !x.folder.responds &&
+	return x.Backend.Pool.buffers(x.Session.Request) && res.Status != 101 && !x.folder.responds &&
 		!httpfield.EqualFold(res.Header.Get("x-accel-buffering"), "no")
 }
 
@@ -213,7 +213,7 @@ func (x *Exchange) sendBacklog() {
 	case isEmpty && failure != nil && clientHasRoom:
 		x.abort(failure)
 	case isEmpty && failure == nil && b.ended:
-		x.dropBacklog()
+		x.backlog.drop()
 		x.forwardResponseBody(nil, true)
 	case x.Upstream == nil:
 	case b.spool.IsFull():
@@ -224,15 +224,15 @@ func (x *Exchange) sendBacklog() {
 		x.pauseResponseBody()
 	default:
 		if isEmpty && clientHasRoom {
-			x.dropBacklog()
+			x.backlog.drop()
 		}
 		x.resumeResponseBody()
 	}
 }
 
-func (x *Exchange) dropBacklog() {
-	x.backlog.spool.Close()
-	x.backlog.spool, x.backlog.ended = nil, false
+func (b *backlog) drop() {
+	b.spool.Close()
+	b.spool, b.ended = nil, false
 }
 
 // responseRoom returns how many bytes of the response are worth reading at once.

@@ -44,7 +44,7 @@ func (x *Exchange) afterEarlyPick(k int, c *phaseCall) {
 	x.Session.Attempt = 0
 	x.early.ran++
 	if c.err != nil {
-		x.afterRequestPhase(x.currentFilter, nil, x.filterError(c.index, c.err))
+		x.afterRequestPhase(x.currentFilter, nil, x.chain.filterError(c.index, c.err))
 		return
 	}
 	if c.backend != nil {

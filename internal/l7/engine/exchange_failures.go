@@ -21,7 +21,7 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 	}
 	switch {
 	case failed:
-		x.Thread.Tally.Failed(x.configuredRoute(), cause)
+		x.Thread.Tally.Failed(x.Route.configured(), cause)
 	case wasCut(o):
 		cause.Rejected = o.Source == l7.FromClient
 	default:
@@ -34,7 +34,7 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 	if cause.GRPC != 0 && cause.Reason == "" {
 		entry.Error = x.callMessage()
 	}
-	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, o.Err)
+	x.Thread.FailedRequests.Add(x.Route.configured(), &entry, o.Err)
 }
 
 // wasCut reports whether lbd has ended a transfer because of a timeout, a limit or a drain. Its status may be 200, so it is
@@ -66,7 +66,7 @@ func (x *Exchange) recordRetry(e *l7.Error) {
 	}
 	entry := x.failedRequest(stats.Cause{Pool: x.Backend.Pool.Name, Backend: x.Backend.Address, Status: e.Status, Reason: e.Reason})
 	entry.Retried = true
-	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, explained(e.Err, e.Reason))
+	x.Thread.FailedRequests.Add(x.Route.configured(), &entry, explained(e.Err, e.Reason))
 }
 
 // RecordConnection counts and logs a connection that carries no requests. A failed connection is also added to the list
@@ -92,12 +92,12 @@ func (x *Exchange) failedRequest(cause stats.Cause) stats.FailedRequest {
 	}
 }
 
-// configuredRoute returns the configuration of the request's route, or nil if no route matched; see Common.Unrouted.
-func (x *Exchange) configuredRoute() *config.Route {
-	if x.Route == nil || x.Route.rule == nil {
+// configured returns r's configuration, or nil if r is nil or stands for no route; see Common.Unrouted.
+func (r *Route) configured() *config.Route {
+	if r == nil || r.rule == nil {
 		return nil
 	}
-	return x.Route.Config
+	return r.Config
 }
 
 // callMessage returns the decoded grpc-message.

@@ -208,7 +208,7 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 		err = cmp.Or(err, unclear)
 		return applied.Filters
 	}
-	missing = x.appendGuards(nil, filtersAt(direct, x.configuredChain()), nil)
+	missing = x.chain.appendGuards(nil, filtersAt(direct, x.configuredChain()), nil)
 	for rule := (*route.Rule)(nil); err == nil; {
 		if rule, err = l.Index.SelectAfter(rule, &x.Session, x.Authority, l.Config.Normalize); rule == nil || err != nil {
 			break
@@ -219,7 +219,7 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 			waived = filtersAt(asked, r.Chain)
 		}
 		applied := filtersAt(direct, r.Chain)
-		missing = x.appendGuards(missing, applied, waived)
+		missing = x.chain.appendGuards(missing, applied, waived)
 		if x.sendsSameFile(r, applied) {
 			return missing, err
 		}
@@ -233,9 +233,9 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 	return missing, err
 }
 
-func (x *Exchange) appendGuards(missing, applied, waived []Filter) []Filter {
+func (c *Chain) appendGuards(missing, applied, waived []Filter) []Filter {
 	for i := range applied {
-		if f := &applied[i]; f.mayReject() && !f.isAmong(x.chain.Filters) && !f.isAmong(missing) && !f.isAmong(waived) {
+		if f := &applied[i]; f.mayReject() && !f.isAmong(c.Filters) && !f.isAmong(missing) && !f.isAmong(waived) {
 			missing = append(missing, *f)
 		}
 	}

@@ -67,7 +67,7 @@ type Parent struct {
 
 // AsParent returns the request's configuration, trace span and client, for use by an internal request.
 func (x *Exchange) AsParent() Parent {
-	return Parent{x.View, x.poolsFrom, x.traceContext(), x.Session.Client(), x.wasDelayed}
+	return Parent{x.View, x.poolsFrom, x.trace.context(), x.Session.Client(), x.wasDelayed}
 }
 
 // InternalClient is the downstream of an internal request.
@@ -119,7 +119,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 
 // preferredBackend returns the backend that Internal.Affinity names, or nil if the balancer selects one.
 func (x *Exchange) preferredBackend() *Backend {
-	if x.affinity == 0 || !x.keepsAffinity() {
+	if x.affinity == 0 || !x.history.keepsAffinity() {
 		return nil
 	}
 	return x.pickMatching(func(b *Backend) bool {

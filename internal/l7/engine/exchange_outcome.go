@@ -15,6 +15,7 @@ import (
 
 // attemptLoad records how one attempt counts in its backend's load and statistics.
 type attemptLoad struct {
+	backend    *Backend       // nil unless the attempt counts in a backend's load
 	sentAt     time.Duration  // when the request was completely sent, or 0 if it has not been
 	answeredAt time.Duration  // when the backend responded (see noteAnswer), or 0 if it has not yet
 	ticket     balance.Ticket // set by beginWait; stays 0 if the request is tied to one backend
@@ -53,11 +54,11 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		}
 		x.Upstream.Abort()
 	}
-	if e == errAbandoned && x.countedInLoad && x.wait == waitConnection && x.Thread.Loop.Now()-x.attemptedAt >= overdueConnect {
+	if e == errAbandoned && x.load.backend != nil && x.wait == waitConnection && x.Thread.Loop.Now()-x.attemptedAt >= overdueConnect {
 		x.Backend.Load.unconnected.Add(1)
 	}
 	x.Upstream, x.wait, x.requestHeadSent = nil, waitNothing, false
-	if !x.countedInLoad {
+	if x.load.backend == nil {
 		return
 	}
 	b, now := x.Backend, x.Thread.Loop.Now()
@@ -95,13 +96,13 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	// Release the permit, unless the client abandoned the request. Most backends keep working on an abandoned request,
 	// so in that case the permit is left to expire.
 	if e != errAbandoned {
-		x.releasePermit()
-	} else if x.queueTime >= longQueueTime && !x.load.hasHead {
+		x.admission.releasePermit(x.Thread.Loop)
+	} else if x.admission.queueTime >= longQueueTime && !x.load.hasHead {
 		b.Pool.noteLoss(b, now)
 	}
-	x.endWait(false)
+	x.load.endWait(false)
 	x.Thread.Engine.Limits.Release(x.load.nodeCount)
-	x.countedInLoad, x.load = false, attemptLoad{}
+	x.load = attemptLoad{}
 	b.end()
 	if b.Multiplexes() || b.Pool.Config.Connections.Requests > 0 {
 		b.Endpoint.wakeQueue(x.Thread)
@@ -125,10 +126,10 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.response.isTunnel()) {
 		return
 	}
-	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Ahead: int(a.ahead) - 1, Trial: a.isTrial}
+	o := balance.Outcome{Result: result, Latency: -1, Queued: x.admission.queueTime, Ahead: int(a.ahead) - 1, Trial: a.isTrial}
 	o.Behind = int(max(0, x.Backend.Load.Active.Load()-x.Backend.Endpoint.LongLived.Load()-1))
 	switch {
-	case a.sentAt == 0, x.bypassesQueue():
+	case a.sentAt == 0, x.admission.bypassesQueue(x.Backend.Pool):
 	case a.answeredAt > 0:
 		o.Latency = a.answeredAt - a.sentAt
 	default:
@@ -171,9 +172,8 @@ func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
 
 // beginLoad starts the attempt's load accounting. The caller has already incremented load.Active.
 func (x *Exchange) beginLoad() {
-	x.countedInLoad = true
-	x.load.wantsTunnel = x.IsConnection()
 	b := x.Backend
+	x.load.backend, x.load.wantsTunnel = b, x.IsConnection()
 	active := b.Load.Active.Load()
 	x.load.ahead = int32(max(1, active-b.Endpoint.LongLived.Load()))
 	if x.isBound() && active == 1 {
@@ -192,7 +192,7 @@ func (x *Exchange) beginLoad() {
 // when the whole request has been sent.
 func (x *Exchange) noteRequestProgress() {
 	a := &x.load
-	if !x.countedInLoad || a.hasHead || a.sentAt > 0 {
+	if x.load.backend == nil || a.hasHead || a.sentAt > 0 {
 		return
 	}
 	if x.body.isComplete() {
@@ -201,22 +201,22 @@ func (x *Exchange) noteRequestProgress() {
 	if x.body.isComplete() || x.body.isPaused() {
 		x.beginWait()
 	} else {
-		x.endWait(false)
+		x.load.endWait(false)
 	}
 }
 
 // beginWait tells the balancer that the attempt is waiting for its backend. This applies only to attempts that any
 // backend could have served; see isBound.
 func (x *Exchange) beginWait() {
-	if a := &x.load; !a.isWaiting && !x.isBound() && !x.bypassesQueue() {
+	if a := &x.load; !a.isWaiting && !x.isBound() && !x.admission.bypassesQueue(x.Backend.Pool) {
 		a.ticket, a.isWaiting = x.Backend.Load.Stats.Begin(x.Thread.Loop.Now()), true
 	}
 }
 
-func (x *Exchange) endWait(hasResponded bool) {
-	if a := &x.load; a.isWaiting {
+func (a *attemptLoad) endWait(hasResponded bool) {
+	if a.isWaiting {
 		a.isWaiting = false
-		x.Backend.Load.Stats.End(a.ticket, hasResponded)
+		a.backend.Load.Stats.End(a.ticket, hasResponded)
 	}
 }
 
@@ -224,16 +224,21 @@ func (x *Exchange) endWait(hasResponded bool) {
 // reads that cache line.
 const checkStatusStep = 20 * time.Millisecond
 
+// noteStatus records the status of a response for the health check; see Pool.checkStatuses.
+func (b *Backend) noteStatus(status int, now time.Duration) {
+	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(status) {
+		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || now-last > checkStatusStep {
+			b.Load.lastCheckStatus.Store(int64(now))
+		}
+	}
+}
+
 // noteHead records the backend's response head. If end is set, the response has no body.
 func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	b, a, now := x.Backend, &x.load, x.Thread.Loop.Now()
 	a.hasHead, x.respondedAt = true, now
 	x.Thread.backends.Response(&b.Load.Backend, b.Load.number, now-max(x.attemptedAt, x.uploadedAt))
-	if len(b.Pool.checkStatuses) > 0 && b.Pool.checkStatuses.Contains(res.Status) {
-		if last := time.Duration(b.Load.lastCheckStatus.Load()); last == 0 || now-last > checkStatusStep {
-			b.Load.lastCheckStatus.Store(int64(now))
-		}
-	}
+	b.noteStatus(res.Status, now)
 	switch {
 	case res.Status == 101:
 		a.wantsTunnel = false
@@ -261,7 +266,7 @@ func (x *Exchange) noteAnswer() {
 	}
 	a.answeredAt = x.Thread.Loop.Now()
 	x.Backend.Load.Stats.ResetSilence(a.answeredAt)
-	x.endWait(true)
+	x.load.endWait(true)
 	x.noteServed()
 	if a.isLong && x.Backend.Pool.Config.Protocol != config.GRPC {
 		// Report a long response's result now instead of at its end. gRPC is excluded, because a call's status only
@@ -299,7 +304,7 @@ func (t *Thread) sweepAttempts() {
 		x.watchConnection()
 		waits = x.countWait(waits)
 		switch {
-		case !x.countedInLoad:
+		case x.load.backend == nil:
 		case x.load.answeredAt > 0:
 			if x.load.isLong && now-x.load.answeredAt >= SweepEvery {
 				x.observe(x.load.result)

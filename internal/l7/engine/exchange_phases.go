@@ -56,7 +56,7 @@ func (x *Exchange) afterPhase(c *phaseCall) bool {
 			x.turnaround = c.index
 		}
 		x.abortAttempt()
-		x.Fail(x.filterError(c.index, c.err))
+		x.Fail(x.chain.filterError(c.index, c.err))
 		return false
 	case c.backend != nil:
 		x.pickedByFilter = true
@@ -148,7 +148,7 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	switch {
 	case err != nil:
 		x.turnaround = i
-		x.Fail(x.filterError(i, err))
+		x.Fail(x.chain.filterError(i, err))
 	case res != nil:
 		x.turnaround = i
 		x.Respond(res)
@@ -494,7 +494,7 @@ func (t *Thread) ReportPanic(filter, phase string, value any) *l7.Error {
 
 // filterError converts the error of filter i. An error that is not an *Error, or has no
 // status, becomes a 500.
-func (x *Exchange) filterError(i int, err error) *l7.Error {
+func (c *Chain) filterError(i int, err error) *l7.Error {
 	var e *l7.Error
 	if errors.As(err, &e) {
 		if e.Status == 0 || e.Reason == "" {
@@ -506,5 +506,5 @@ func (x *Exchange) filterError(i int, err error) *l7.Error {
 	if errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%w (a worker may only use the paths in daemon.Program's Read, Write and Exec)", err)
 	}
-	return &l7.Error{Status: 500, Reason: lb.FilterError, Err: fmt.Errorf("filter %s: %w", x.chain.Filters[i].Name, err)}
+	return &l7.Error{Status: 500, Reason: lb.FilterError, Err: fmt.Errorf("filter %s: %w", c.Filters[i].Name, err)}
 }

@@ -266,7 +266,7 @@ func newlyDown(before, now *state.State) map[terms.BackendID]bool {
 func (t *Thread) retryUnanswered(down map[terms.BackendID]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		b := x.Backend
-		if !x.countedInLoad || !down[b.ID()] || !x.onlyReads() {
+		if x.load.backend == nil || !down[b.ID()] || !x.onlyReads() {
 			continue
 		}
 		if b.Load.Stats.Silence(t.Loop.Now()) > max(time.Second, b.Pool.monitor.Late()) {

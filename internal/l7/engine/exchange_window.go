@@ -62,7 +62,7 @@ func (x *Exchange) SizeRequestWindow(from loop.Transport, c *h2.Conn, s *h2.Stre
 	if x.requestHeadSent {
 		taken -= int64(x.Upstream.Buffered())
 	}
-	x.sizeWindow(&x.windows.request, taken, c, s)
+	x.windows.request.resize(x.Thread, x.windows.network, taken, c, s)
 }
 
 // sizeResponseWindow is like SizeRequestWindow, but for a backend's response body.
@@ -70,7 +70,7 @@ func (x *Exchange) sizeResponseWindow(c *clientH2, s *h2.Stream) {
 	if c.rtt >= minTunedRTT && s.Received() >= minTunedBody && x.response.hasBegun() && x.suspension == nil {
 		w := &x.needWindows().response
 		w.rtt = c.rtt
-		x.sizeWindow(w, s.Received()-int64(x.Downstream.Buffered()), c.conn, s)
+		w.resize(x.Thread, x.windows.network, s.Received()-int64(x.Downstream.Buffered()), c.conn, s)
 	}
 }
 
@@ -81,14 +81,14 @@ func (x *Exchange) needWindows() *windows {
 	return x.windows
 }
 
-func (x *Exchange) sizeWindow(w *receiveWindow, taken int64, c *h2.Conn, s *h2.Stream) {
-	memory := &x.Thread.Engine.Memory
-	extra := w.measure(x.Thread.Loop.Now(), taken)
+func (w *receiveWindow) resize(t *Thread, network netip.Addr, taken int64, c *h2.Conn, s *h2.Stream) {
+	memory := &t.Engine.Memory
+	extra := w.measure(t.Loop.Now(), taken)
 	if memory.Level.Load() > memlimit.Normal {
 		extra = 0
 	}
 	if need := max(extra, c.ExtraWindow(s)); need != w.reserved {
-		w.reserved = memory.ReserveWindow(x.windows.network, w.reserved, need)
+		w.reserved = memory.ReserveWindow(network, w.reserved, need)
 	}
 	c.EnlargeWindow(s, min(extra, w.reserved))
 }
@@ -130,11 +130,10 @@ func (x *Exchange) followUpload() {
 // time is fixed because the engine is not told when those bytes have been sent.
 const unsentReservedFor = 5 * time.Minute
 
-func (x *Exchange) releaseWindows() {
-	memory, network := &x.Thread.Engine.Memory, x.windows.network
-	unsent := min(x.windows.response.reserved, max(0, int64(x.Downstream.Buffered())-h2.DefaultStreamWindow))
-	memory.ReserveWindow(network, x.windows.reserved(), unsent)
+func (w *windows) release(memory *memlimit.Watcher, buffered int) {
+	unsent := min(w.response.reserved, max(0, int64(buffered)-h2.DefaultStreamWindow))
+	memory.ReserveWindow(w.network, w.reserved(), unsent)
 	if unsent > 0 {
-		time.AfterFunc(unsentReservedFor, func() { memory.ReserveWindow(network, unsent, 0) })
+		time.AfterFunc(unsentReservedFor, func() { memory.ReserveWindow(w.network, unsent, 0) })
 	}
 }

@@ -101,7 +101,7 @@ func (c *handlerCall) SendHead(req *l7.Request, end bool) {
 	c.Client, c.Local, c.Version = netip.AddrPortFrom(client, port), in.Local, in.Version
 	c.TLS, c.Route, c.Pools = x.Session.TLS(), x.Route.Name, c
 	c.caller = caller{
-		parent: Parent{view: x.View, trace: x.traceContext(), client: client}, route: x.Route, timeout: x.Timeout, ownHash: x.ownHash,
+		parent: Parent{view: x.View, trace: x.trace.context(), client: client}, route: x.Route, timeout: x.Timeout, ownHash: x.ownHash,
 		listener: in.Listener, scheme: strings.Clone(x.Session.Scheme()), unverified: x.unverifiedFields(),
 	}
 	x.Timeout.Attempt = 0 // it is for the handler's requests to pools

@@ -85,7 +85,7 @@ func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 		return f()
 	}()
 	if err != nil {
-		return x.filterError(x.currentFilter, err)
+		return x.chain.filterError(x.currentFilter, err)
 	}
 	return nil
 }
@@ -104,7 +104,7 @@ func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 		c := phaseCall{phase: phaseUpstream, index: i, request: &x.UpstreamRequest}
 		x.call(&c)
 		if c.err != nil {
-			return x.filterError(i, c.err)
+			return x.chain.filterError(i, c.err)
 		}
 	}
 	if x.UpstreamRequest.Body != nil {

@@ -50,12 +50,12 @@ func (x *Exchange) beginTrace() {
 	x.trace.parent, x.trace.serves = parent, true
 }
 
-// traceContext returns the server span of the request, or the zero value if tracing is off.
-func (x *Exchange) traceContext() telemetry.TraceContext {
-	if x.trace == nil {
+// context returns the server span of the request, or the zero value if tracing is off.
+func (t *requestTrace) context() telemetry.TraceContext {
+	if t == nil {
 		return telemetry.TraceContext{}
 	}
-	return x.trace.TraceContext
+	return t.TraceContext
 }
 
 // joinTrace makes x's attempts children of the span c. It does nothing if c is zero.

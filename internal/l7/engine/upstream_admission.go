@@ -35,6 +35,7 @@ type admission struct {
 type admissionState struct {
 	pool        *poolState // the pool that issued the permit, or nil
 	permit      connpool.Permit
+	queueTime   time.Duration // the total of its waits in queues
 	delayedFor  time.Duration // the part of queueTime that connections.wait did not limit; see waitLeft
 	class       connpool.Class
 	rank        connpool.Rank
@@ -55,7 +56,7 @@ func (p *Pool) hasAdaptiveLimit() bool {
 func (x *Exchange) admit(p *Pool) bool {
 	a := &x.admission
 	if x.hasLostPool(p) {
-		x.returnPermit()
+		x.admission.returnPermit(x.Thread.Loop)
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return false
 	}
@@ -78,10 +79,10 @@ func (x *Exchange) admit(p *Pool) bool {
 		p.limit.CountArrival(a.class)
 		return true
 	}
-	if !p.hasWaitersBefore(x.rankAt(p)) && x.acquirePermit(p) {
+	if !p.hasWaitersBefore(x.rankAt(p)) && x.admission.acquirePermit(x.Thread.Loop, p) {
 		return true
 	}
-	if left := x.longestDelay(p) - x.queueTime; left > 0 {
+	if left := x.longestDelay(p) - x.admission.queueTime; left > 0 {
 		x.awaitAdmission(p, left, forRoom)
 	} else {
 		x.Fail(errorOverloaded(p))
@@ -101,8 +102,8 @@ func (x *Exchange) longestDelay(p *Pool) time.Duration {
 
 // waitLeft returns what the request has left of p's connections.wait. By default, the adaptive limit may hold a request for
 // much longer than that. Such a delay does not count, or the request could no longer wait for a backend to restart.
-func (x *Exchange) waitLeft(p *Pool) time.Duration {
-	return p.Config.Connections.Wait - (x.queueTime - x.admission.delayedFor)
+func (a *admissionState) waitLeft(p *Pool) time.Duration {
+	return p.Config.Connections.Wait - (a.queueTime - a.delayedFor)
 }
 
 // bypassesQueue reports whether the request may skip the queue of an overloaded pool. It may if its class is exempt
@@ -110,9 +111,8 @@ func (x *Exchange) waitLeft(p *Pool) time.Duration {
 //
 // The timing of such requests is hidden from the balancer. They overtake slower requests, and the balancer would
 // wrongly conclude that the overtaken requests are long polls.
-func (x *Exchange) bypassesQueue() bool {
-	l := &x.Backend.Pool.limit
-	return l.IsOn() && !l.AppliesTo(x.admission.class)
+func (a *admissionState) bypassesQueue(p *Pool) bool {
+	return p.limit.IsOn() && !p.limit.AppliesTo(a.class)
 }
 
 // errorOverloaded returns a 503 whose Retry-After equals connections.wait. Without Retry-After, clients would retry at
@@ -130,23 +130,29 @@ func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
 	return false
 }
 
-func (x *Exchange) acquirePermit(p *Pool) bool {
-	permit, ok := p.limit.Acquire(x.admission.rank, x.Thread.Loop.Now())
+func (a *admissionState) acquirePermit(l *loop.Loop, p *Pool) bool {
+	permit, ok := p.limit.Acquire(a.rank, l.Now())
 	if ok {
-		x.releasePermit() // after a fallback, the request may still hold a permit for the previous pool
-		x.admission.pool, x.admission.permit = p.poolState, permit
+		a.releasePermit(l) // after a fallback, the request may still hold a permit for the previous pool
+		a.pool, a.permit = p.poolState, permit
 	}
 	return ok
 }
 
 // releasePermit releases the request's permit and lets the next request in. If this request is retried, it needs no new
 // permit.
-func (x *Exchange) releasePermit() {
-	if a := &x.admission; a.permit != (connpool.Permit{}) {
+func (a *admissionState) releasePermit(l *loop.Loop) {
+	if a.permit != (connpool.Permit{}) {
 		a.pool.limit.Release(a.permit)
 		a.permit = connpool.Permit{}
-		a.pool.waiting.Wake(x.Thread.Loop)
+		a.pool.waiting.Wake(l)
 	}
+}
+
+// returnPermit is like releasePermit, but the request's next attempt needs a new permit.
+func (a *admissionState) returnPermit(l *loop.Loop) {
+	a.releasePermit(l)
+	a.pool = nil
 }
 
 // noteServed tells the pool that a backend has begun its response. It also releases the request's permit, so that a
@@ -163,7 +169,7 @@ func (x *Exchange) noteServed() {
 			// which clients caused the overload.
 			x.rankAt(p)
 		}
-		if visitor := x.visitor(); visitor.IsValid() && !x.bypassesQueue() {
+		if visitor := x.visitor(); visitor.IsValid() && !x.admission.bypassesQueue(x.Backend.Pool) {
 			t.Engine.Limits.NoteVisit(p.visitKey(visitor), t.Loop.Time().Unix())
 		}
 		latency := a.answeredAt - a.sentAt
@@ -179,7 +185,7 @@ func (x *Exchange) noteServed() {
 			p.limit.Observe(r, a.answeredAt, maxWait)
 		}
 	}
-	x.releasePermit()
+	x.admission.releasePermit(x.Thread.Loop)
 }
 
 // noteUnanswered tells the pool's adaptive limit that the client or the proxy has stopped waiting for the backend.
@@ -289,7 +295,7 @@ func (w *admissionWaiter) TryConnect() bool {
 	p := x.QueueEntry.pool
 	switch t := x.Thread; {
 	case !x.admission.forRestart:
-		if !x.acquirePermit(p) {
+		if !x.admission.acquirePermit(x.Thread.Loop, p) {
 			return false
 		}
 	case !t.Engine.View.Load().endsOutage(p):

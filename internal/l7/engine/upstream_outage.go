@@ -117,7 +117,7 @@ func (x *Exchange) surviveOutage() bool {
 	x.UpdatePool()
 	v, p := x.knownPools().lastKnown(x.Pool())
 	t := x.Thread
-	x.returnPermit()
+	x.admission.returnPermit(x.Thread.Loop)
 	left := x.outageLeft(p)
 	if next := v.ByName[p.Config.Fallback]; next != nil && v.Candidates(v.serving(next)) > 0 {
 		t.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))
@@ -142,12 +142,6 @@ func (x *Exchange) surviveOutage() bool {
 	return true
 }
 
-// returnPermit is like releasePermit, but the request's next attempt needs a new permit.
-func (x *Exchange) returnPermit() {
-	x.releasePermit()
-	x.admission.pool = nil
-}
-
 // hold lets the request wait because of an outage of p. Afterwards it selects among all backends of p again.
 func (x *Exchange) hold(p *Pool, longest time.Duration, cause waitCause) {
 	if !x.admission.forRestart {
@@ -167,5 +161,5 @@ func (x *Exchange) outageLeft(p *Pool) time.Duration {
 	if current := v.replacement(p); current == nil || v.PoolViews[current.Index].isWithheld {
 		return 0
 	}
-	return min(p.outage.begin(x.Thread.Loop.Time(), p.Config.Connections.Wait), x.waitLeft(p))
+	return min(p.outage.begin(x.Thread.Loop.Time(), p.Config.Connections.Wait), x.admission.waitLeft(p))
 }

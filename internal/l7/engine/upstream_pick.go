@@ -105,6 +105,19 @@ func (c *poolView) excludeIfPossible(excluded []int, earlier Tried) []int {
 	return excluded
 }
 
+// findBackend returns the pool's first backend for which matches returns true, or nil. It skips drained backends. By
+// default it does not skip ejected ones, because the request needs that particular backend.
+func (v *View) findBackend(p *Pool, matches func(*Backend) bool) *Backend {
+	c, fits := &v.PoolViews[p.Index], func(b *Backend) bool { return matches(b) && !b.IsDrained() }
+	if i := slices.IndexFunc(c.Backends, fits); i >= 0 {
+		return c.Backends[i]
+	}
+	if i := slices.IndexFunc(c.spare[c.backups:], fits); i >= 0 && !ejectsForAll(p.Config) {
+		return c.spare[c.backups+i]
+	}
+	return nil
+}
+
 // Candidates returns the number of backends that Pick can return.
 func (v *View) Candidates(p *Pool) int {
 	return len(v.PoolViews[p.Index].Backends) + len(v.PoolViews[p.Index].spare)

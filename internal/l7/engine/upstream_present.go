@@ -106,7 +106,7 @@ func (v *View) Renamed(p *Pool) *Pool {
 func (x *Exchange) UpdatePool() (hasMoved bool) {
 	now, h := x.Thread.Engine.View.Load(), &x.history
 	if to := x.movedPool(now); to != nil {
-		x.returnPermit()
+		x.admission.returnPermit(x.Thread.Loop)
 		x.SetPool(to)
 		x.poolsFrom, x.routedTo, h.fellBackFrom = now, to, nil
 		return true

@@ -15,7 +15,7 @@ func (x *Exchange) waitsForClient() bool {
 
 // countWait adds an attempt to the counts of its pool, if it has lasted for a second. byPool may be nil.
 func (x *Exchange) countWait(byPool map[string]waitCounts) map[string]waitCounts {
-	if !x.countedInLoad || x.response.isTunnel() || x.suspension != nil || x.Thread.Loop.Now()-x.attemptedAt < time.Second {
+	if x.load.backend == nil || x.response.isTunnel() || x.suspension != nil || x.Thread.Loop.Now()-x.attemptedAt < time.Second {
 		return byPool
 	}
 	pool := x.Backend.Pool.Name

@@ -121,7 +121,7 @@ func (x *Exchange) sessionBackend() *Backend {
 // findSession returns the backend at which the client's session continues, or nil.
 func (x *Exchange) findSession() *Backend {
 	p := x.Pool()
-	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
+	if p == nil || p.Config.Sticky == nil || !x.history.keepsAffinity() {
 		return nil
 	}
 	v, p := x.backendsOf(p)
@@ -145,7 +145,7 @@ func (x *Exchange) hasEjectedSession() bool {
 
 // sessionPool returns the pool in the route's split where the client has a session, or nil. Pools with weight 0 are
 // skipped, except a canary's stable pool, so that promoting a canary ends no sessions.
-func (x *Exchange) sessionPool(v *View, r *Route) *Pool {
+func (v *View) sessionPool(r *Route, req *l7.Request) *Pool {
 	if len(r.Splits) < 2 {
 		return nil
 	}
@@ -158,7 +158,7 @@ func (x *Exchange) sessionPool(v *View, r *Route) *Pool {
 			continue
 		}
 		at := 0
-		for token := range strings.SplitSeq(c.sticky.cookie(x.Session.Request), ".") {
+		for token := range strings.SplitSeq(c.sticky.cookie(req), ".") {
 			if c.sessions[c.sticky.Find(token)] && at < first {
 				newest, first = s.Pool, at
 			}

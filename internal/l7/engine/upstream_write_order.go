@@ -52,8 +52,8 @@ func (x *Exchange) awaitEarlierWrites() bool {
 	if x.writeQueue == nil || x.writeQueue.writes[0] == x {
 		return false
 	}
-	x.returnPermit()
-	x.hold(p, max(0, x.waitLeft(p)+turnGrace), forEarlierWrite)
+	x.admission.returnPermit(x.Thread.Loop)
+	x.hold(p, max(0, x.admission.waitLeft(p)+turnGrace), forEarlierWrite)
 	return true
 }
 

@@ -284,7 +284,7 @@ func (x *Exchange) ClientStalled() time.Duration {
 func (t *Thread) eachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
 	add func(_ *Backend, longLived bool, _ PermitHolder)) {
 	for _, x := range t.Active {
-		if x.countedInLoad && x.suspension == nil && full(x.Backend.Endpoint) {
+		if x.load.backend != nil && x.suspension == nil && full(x.Backend.Endpoint) {
 			c, isH1 := x.Upstream.(*ClientH1)
 			add(x.Backend, isH1 && c.longLived, x.permitHolder(stalledAfter))
 		}
@@ -311,7 +311,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 		h.Loss = LossOfOthers
 	}
 	h.Preempt = func() {
-		if x.Serial == serial && x.countedInLoad && x.suspension == nil {
+		if x.Serial == serial && x.load.backend != nil && x.suspension == nil {
 			x.preempt(lb.Overload)
 		}
 	}
@@ -322,7 +322,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 func (p *QueueEntry) waited() time.Duration {
 	waited := p.thread.Loop.Now() - p.position.Since
 	if x, ok := p.waiter.(*Exchange); ok {
-		waited += x.queueTime
+		waited += x.admission.queueTime
 	}
 	return waited
 }
