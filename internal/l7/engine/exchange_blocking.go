@@ -103,11 +103,11 @@ func (p *blockedPhase) returned() {
 	}
 }
 
-// ended takes the phase's edits, or leaves its goroutine behind.
+// ended takes the phase's edits, or leaves its goroutine behind with only the memory that overdueRequest charges.
 func (p *blockedPhase) ended(x *Exchange, outcome string) {
 	p.cancel()
 	if outcome != OutcomeServed {
-		p.overdue = x.leaveBehind(p)
+		p.overdue, p.call, p.then = x.leaveBehind(p), phaseCall{phase: p.call.phase, index: p.call.index}, nil
 		return
 	}
 	before := x.targets()

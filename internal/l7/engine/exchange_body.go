@@ -133,10 +133,3 @@ func (x *Exchange) mayBufferMore() bool {
 	hidesFIN := x.queued != nil && x.Session.Request.Version < l7.HTTP20
 	return hidesFIN && x.body.reserve(&x.Thread.Engine.Memory, x.client)
 }
-
-// beginReadAhead resumes a body that was paused before its request entered a queue.
-func (x *Exchange) beginReadAhead() {
-	if x.body.isPaused() && x.mayBufferMore() {
-		x.resumeRequestBody()
-	}
-}

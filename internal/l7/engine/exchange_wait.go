@@ -47,12 +47,17 @@ func (x *Exchange) Suspend(w Wait) Ticket {
 	}
 	if w.ReadsBody {
 		x.stopTimer()
-		x.beginReadAhead()
+		if x.body.isPaused() && x.mayBufferMore() {
+			x.resumeRequestBody()
+		}
 	} else if !x.Finished {
 		x.pauseBothSides()
 	}
 	return Ticket{s, s.serial}
 }
+
+// IsQueued reports whether the request is in a wait with ReadsBody.
+func (x *Exchange) IsQueued() bool { return x.queued != nil }
 
 // Ticket identifies one wait. Unlike a pointer to an Exchange, it is safe to keep after the request has ended.
 type Ticket struct {
@@ -95,6 +100,7 @@ func (s *suspension) hasDeadline() bool {
 // Expired implements loop.Expirer.
 func (s *suspension) Expired(*loop.Timer) {
 	if s.hasDeadline() && s.x.pastDeadline() {
+		s.x.responsePaused = s.x.responsePaused && s.x.Downstream.Buffered() > HighWater // the wait's pause is not the client's fault
 		s.resume(outcomeGone, (*Exchange).deadlineExceeded)
 	} else {
 		s.resume(outcomeTimeout, s.Wait.Expired)

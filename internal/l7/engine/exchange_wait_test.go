@@ -6,9 +6,11 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/netip"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
@@ -206,6 +208,7 @@ func TestAQueuedRequestReadsItsBodyAndAwaitsABlockingPhase(t *testing.T) {
 	x := r.request()
 	x.pauseRequestBody()
 	queue := x.Suspend(Wait{ReadsBody: true})
+	expect(t, "queued, so that even a half-close ends it", x.IsQueued(), true)
 	expect(t, "paused in a queue", x.body.isPaused(), false)
 	x.RequestBody([]byte("a"), false)
 	phase := x.Suspend(Wait{})
@@ -228,6 +231,30 @@ func TestOnlyAWaitThatFailsItsRequestDiscardsTheResponse(t *testing.T) {
 		page.Resume(r.step("page"))
 		r.expect(want)
 	}
+}
+
+func TestTheDeadlineOfAWaitBlamesOnlyAClientThatIsBehind(t *testing.T) {
+	r := newWaitRig(t)
+	for buffered, want := range map[int]int{HighWater: 504, HighWater + 1: 408} {
+		x := r.attempt()
+		x.Downstream.(*rigClient).buffered = buffered
+		x.Suspend(Wait{})
+		r.sleep(rigDeadline + time.Second)
+		expect(t, "status", r.seen[0], fmt.Sprint(want))
+	}
+}
+
+func TestAnOverduePhaseKeepsNoPieceOfItsExchange(t *testing.T) {
+	r := newWaitRig(t)
+	x, piece := r.request(), make([]byte, 1<<20)
+	hangs := func(*l7.Session, []byte, bool) ([]byte, error) { <-t.Context().Done(); return nil, nil }
+	f, kept := &Filter{blocking: new(fairshare.Counter)}, weak.Make(&piece[0])
+	f.RequestBody = hangs
+	x.callBlocking(f, phaseCall{phase: phaseRequestBody, piece: piece}, nil)
+	r.sleep(rigDeadline + time.Second)
+	r.expect("504, done")
+	runtime.GC()
+	expect(t, "the piece is freed", kept.Value() == nil, true)
 }
 
 func TestAGapInABodyDiscardsThePhasesResult(t *testing.T) {

@@ -133,7 +133,7 @@ func (s *ServerH1) handleFIN() {
 		return
 	}
 	s.abandonBody()
-	isQueued := s.Req != nil && s.Req.exchange != nil && s.Req.exchange.QueueEntry.Queue != nil
+	isQueued := s.Req != nil && s.Req.exchange != nil && s.Req.exchange.IsQueued()
 	if s.pipeline != nil && !isQueued && (s.state != serverResponse || s.servesHalfClosed()) {
 		return
 	}
