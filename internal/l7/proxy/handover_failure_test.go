@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -59,7 +60,7 @@ func TestAPanicInAHandoverAffectsOnlyItsGroup(t *testing.T) {
 			var panics panicCounter
 			sessions := make(chan *l7.Session, 1)
 			look := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { sessions <- s; return nil, nil }}
-			p := startTwoProxies(t, labOptions{filters: map[string]l7.Filter{"look": look}, log: panics.logger()}, document)
+			p := startTwoProxies(t, labOptions{filters: map[string]l7.Filter{"look": stock.Borrowing(look)}, log: panics.logger()}, document)
 			from, to := p.holder, p.far
 			before := dialHandoverClient(t, from.addr, upgradeToEcho)
 			// The sweep of the loop would read the damaged pool of a request that can be retried.
