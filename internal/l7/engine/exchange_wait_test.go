@@ -233,6 +233,37 @@ func TestOnlyAWaitThatFailsItsRequestDiscardsTheResponse(t *testing.T) {
 	}
 }
 
+func TestAnErrorPageKeepsItsOwnDeferredEvents(t *testing.T) {
+	r := newWaitRig(t)
+	x := r.request()
+	f := Filter{blocking: new(fairshare.Counter)}
+	f.Blocking, f.ResponseBody = true, func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { return p, nil }
+	x.useChain(new(NewChain([]Filter{f})))
+	x.Failure = &l7.Error{Status: 502}
+	x.Respond(&l7.Response{Status: 502, Body: []byte("page"), Trailer: l7.Header{{Name: "sum", Value: "1"}}})
+	r.expect("502")
+	for x.suspension != nil {
+		runtime.Gosched()
+		r.sleep(0)
+	}
+	r.expect("done")
+}
+
+func TestAWaitDoesNotRestartTheTimeoutOfItsNextStep(t *testing.T) {
+	r := newWaitRig(t)
+	x := r.request()
+	x.Timeout.Idle, x.Timeout.DefaultIdle = time.Second, false
+	x.Suspend(Wait{}).Resume(func(x *Exchange) { x.beginUpload(x.ChoosePool()) })
+	r.sleep(2 * time.Second)
+	r.expect("408, done")
+}
+
+func TestATunnelLastsFromThe101ToItsEnd(t *testing.T) {
+	for p := range tunnelExpired + 1 {
+		expect(t, fmt.Sprint("state ", p), p.isTunnel(), p == responseSwitching || p == tunnelOpen || p == tunnelExpired)
+	}
+}
+
 func TestTheDeadlineOfAWaitBlamesOnlyAClientThatIsBehind(t *testing.T) {
 	r := newWaitRig(t)
 	for buffered, want := range map[int]int{HighWater: 504, HighWater + 1: 408} {
