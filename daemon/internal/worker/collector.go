@@ -3,6 +3,7 @@ package worker
 import (
 	"context"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -11,62 +12,59 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
-// basePercent is a worker's GOGC. With Go's default of 100, the garbage from TLS handshakes would double the heap of an
-// idle worker. The lower value costs little, because requests allocate nothing.
+// basePercent is the GOGC of a worker with a large heap. With Go's default of 100, the garbage from TLS handshakes would
+// double that heap. The lower value costs little, because requests allocate nothing.
 const basePercent = 50
 
-// minGarbage is the minimum number of bytes that a worker with HTTP/3 or handlers may allocate between two garbage
-// collections. Unlike the rest of the proxy, quic-go and net/http allocate for every request. Without this minimum, the
-// collector would run many times per second on a small heap.
-const minGarbage = 32 << 20
+// A worker may allocate minGarbage bytes between two garbage collections, or its memory limit divided by garbageShare if
+// that is less. Handshakes, HTTP/3 and handlers would otherwise make the collector run several times a second on a small
+// heap. memlimit.Watcher gives the memory back when the worker comes to rest.
+const minGarbage, garbageShare = 32 << 20, 4
 
-// collectorInterval is how often the garbage collector's settings are updated while the server is starting or its
-// requests allocate.
-const collectorInterval = 250 * time.Millisecond
+// The memory limit is read every limitInterval, or every startInterval until there is one.
+const limitInterval, startInterval = 2 * time.Second, 250 * time.Millisecond
 
 // memoryUser is the part of proxy.Proxy that paceCollector consults to tune the garbage collector.
-type memoryUser interface {
-	MemoryLimit() int64
-	Allocates() bool
-}
+type memoryUser interface{ MemoryLimit() int64 }
 
 var _ memoryUser = (*proxy.Proxy)(nil)
 
 // paceCollector tunes the garbage collector until ctx ends. It sets Go's memory limit below the server's limit, so that
-// the collector works harder before the server starts rejecting requests. If they allocate, it also raises GOGC
-// while the heap is small, unless the operator has set GOGC.
+// the collector works harder before the server starts rejecting requests. After each collection, it also adapts GOGC
+// to the live heap, unless the operator has set GOGC.
 func paceCollector(ctx context.Context, s memoryUser) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	limit, percent, fixed := int64(0), basePercent, os.Getenv("GOGC") != ""
-	for {
-		interval := 2 * time.Second
-		if limit == 0 || s.Allocates() {
-			interval = collectorInterval
-		}
+	for interval, collected := startInterval, nextCollection(); ; {
 		select {
 		case <-ctx.Done():
 			return
+		case <-collected:
+			collected = nextCollection()
 		case <-pace.After(interval):
 		}
 		if now := s.MemoryLimit(); now != limit {
-			limit = now
+			limit, interval = now, limitInterval
 			debug.SetMemoryLimit(limit / 100 * 80)
 		}
-		next := basePercent
-		if s.Allocates() {
-			metrics.Read(samples)
-			next = max(basePercent, garbagePercent(samples[0].Value.Uint64()))
-		}
-		if next != percent && !fixed {
+		metrics.Read(samples)
+		if next := garbagePercent(int64(samples[0].Value.Uint64()), limit); next != percent && !fixed {
 			percent = next
 			debug.SetGCPercent(percent)
 		}
 	}
 }
 
-// garbagePercent returns minGarbage as a percentage of the live heap. The heap size is rounded so that GOGC seldom
-// changes, because each change stops all threads.
-func garbagePercent(live uint64) int {
+// nextCollection returns a channel that is closed after the next garbage collection.
+func nextCollection() <-chan struct{} {
+	done := make(chan struct{})
+	runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, done) // a tiny object without a pointer might never be freed
+	return done
+}
+
+// garbagePercent returns the GOGC for a live heap and a memory limit, both in bytes. The heap size is rounded so that
+// GOGC seldom changes, because each change stops all threads.
+func garbagePercent(live, limit int64) int {
 	const step = 4 << 20
-	return int(100 * minGarbage / (live/step*step + step))
+	return max(basePercent, int(100*min(minGarbage, limit/garbageShare)/(live/step*step+step)))
 }

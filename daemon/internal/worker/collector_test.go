@@ -1,14 +1,24 @@
 package worker
 
 import (
+	"runtime"
 	"testing"
 )
 
 func TestOnlySmallHeapsGetMoreRoomForGarbage(t *testing.T) {
 	t.Parallel()
-	for live, want := range map[uint64]int{0: 800, 3 << 20: 800, 15 << 20: 200, 63 << 20: 50, 4 << 30: 0} {
-		if got := garbagePercent(live); got != want {
-			t.Errorf("%d bytes: got %d %%, want %d %%", live, got, want)
+	for _, test := range []struct {
+		live, limit int64 // in MiB
+		want        int
+	}{{0, 1024, 800}, {3, 1024, 800}, {15, 1024, 200}, {63, 1024, 50}, {4096, 8192, 50}, {15, 64, 100}, {3, 0, 50}} {
+		if got := garbagePercent(test.live<<20, test.limit<<20); got != test.want {
+			t.Errorf("%+v: got %d %%", test, got)
 		}
 	}
+}
+
+func TestACollectionIsNoticed(*testing.T) {
+	collected := nextCollection()
+	runtime.GC()
+	<-collected
 }

@@ -39,7 +39,6 @@ type headCopy[T any] struct {
 func (x *Exchange) programBoundary() *boundary {
 	if x.boundary == nil {
 		x.boundary = x.newBoundary()
-		x.Thread.Engine.noteGarbage()
 	}
 	return x.boundary
 }

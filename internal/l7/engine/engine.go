@@ -78,7 +78,6 @@ type Engine struct {
 	blocking       *sync.Map            // maps a blockingKey to a weak pointer to its counter
 	Delayed        fairshare.Counter    // counts the requests that are waiting because of Session.Delay
 	Handlers       fairshare.Counter    // counts the calls of handlers that have not returned
-	MakesGarbage   atomic.Bool          // a program's handler or filter has run
 	Access         *telemetry.AccessLog // nil if the access log is off
 	unlisted       unlistedTable
 	breakdowns     telemetry.Breakdowns
@@ -398,11 +397,4 @@ func (en *Engine) NewPacer() *loop.Pacer {
 		loops = append(loops, t.Loop)
 	}
 	return loop.NewPacer(loops)
-}
-
-// noteGarbage sets MakesGarbage. It reads first, so that the threads do not contend for the cache line.
-func (en *Engine) noteGarbage() {
-	if !en.MakesGarbage.Load() {
-		en.MakesGarbage.Store(true)
-	}
 }

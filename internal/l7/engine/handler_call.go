@@ -71,7 +71,6 @@ func (x *Exchange) admitHandler() bool {
 		x.failAttempt(&l7.Error{Status: 503, Reason: lb.Overload, Err: errManyHandlers})
 		return false
 	}
-	en.noteGarbage()
 	return true
 }
 

@@ -26,10 +26,14 @@ const (
 	Interval = 250 * time.Millisecond
 	// minFreeInterval is the minimum time between two calls of debug.FreeOSMemory. If the heap exceeds largeHeap and a
 	// call frees less than a quarter of it, the interval doubles, up to maxFreeInterval.
-	minFreeInterval   = 10 * time.Second
-	maxFreeInterval   = 10 * time.Minute
-	largeHeap         = 64 << 20
-	minFreeable       = 8 << 20 // below this memory use, debug.FreeOSMemory is not worth calling
+	minFreeInterval = 10 * time.Second
+	maxFreeInterval = 10 * time.Minute
+	largeHeap       = 64 << 20
+	minFreeable     = 8 << 20 // below this memory use, debug.FreeOSMemory is not worth calling
+	// A burst begins when the process has allocated burstStart bytes since Free. It lasts while the process allocates
+	// another burstStep bytes within half of minFreeInterval, which is more than health checks and scrapes usually do.
+	burstStart, burstStep = 1 << 20, 8 << 20
+
 	defaultHostMemory = 1 << 30 // used if the memory of the host cannot be read
 )
 
@@ -43,10 +47,9 @@ type Watcher struct {
 	windows, bodies reservations
 
 	samples       []metrics.Sample // the fields from here on belong to the watcher's goroutine
-	gcCycles      uint64           // garbage collections so far
-	lastGC        time.Time        // when Read last noticed that the garbage collector had run
+	allocated     uint64           // bytes allocated until lastBurst or lastFree, whichever is later
+	lastBurst     time.Time        // when Read last noticed that a burst began or went on
 	lastFree      time.Time
-	lastFreeCycle uint64 // gcCycles at lastFree
 	freeInterval  time.Duration
 	usedAfterFree int64 // bytes in use after the last call of debug.FreeOSMemory
 	LastWarning   time.Time
@@ -59,18 +62,23 @@ type Watcher struct {
 const (
 	memoryTotal = iota
 	memoryReleased
-	memoryCycles
+	memoryAllocated
 )
 
-// Read returns the memory in use, in bytes, and notes whether the garbage collector ran.
+// Read returns the memory in use, in bytes, and notes whether the process allocates.
 func (m *Watcher) Read() int64 {
 	metrics.Read(m.samples)
 	used := int64(m.samples[memoryTotal].Value.Uint64() - m.samples[memoryReleased].Value.Uint64())
-	if cycles := m.samples[memoryCycles].Value.Uint64(); cycles != m.gcCycles {
-		m.gcCycles, m.lastGC = cycles, time.Now()
-	}
+	m.noteAllocated(m.samples[memoryAllocated].Value.Uint64(), time.Now())
 	m.Used.Store(used)
 	return used
+}
+
+// noteAllocated updates lastBurst, given the bytes that the process has allocated since its start.
+func (m *Watcher) noteAllocated(total uint64, now time.Time) {
+	if more := total - m.allocated; more >= burstStep || more >= burstStart && !m.lastBurst.After(m.lastFree) {
+		m.allocated, m.lastBurst = total, now
+	}
 }
 
 // NextLevel returns the new memory level, given the current one. It uses hysteresis so that the level does not flap.
@@ -106,13 +114,12 @@ func (m *Watcher) Free() {
 	}
 	debug.FreeOSMemory()
 	m.usedAfterFree = m.Read()
-	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles
+	m.allocated, m.lastFree = m.samples[memoryAllocated].Value.Uint64(), time.Now()
 }
 
 // freeDue reports whether it is time to return unused memory to the system. That happens at most once per freeInterval,
 // and for one of two reasons: memory is short, or a burst of requests has ended. After a burst, the garbage collector
-// might otherwise not run for minutes. freeDue recognises the end of a burst by the collector: it has run since the
-// last call to Free, but not in the last few seconds.
+// might otherwise not run for minutes.
 //
 // As a side effect, freeDue resets freeInterval to its minimum if memory use has grown by a quarter.
 func (m *Watcher) freeDue(used int64, now time.Time) bool {
@@ -125,7 +132,7 @@ func (m *Watcher) freeDue(used int64, now time.Time) bool {
 	case m.Level.Load() > Normal:
 		return true
 	}
-	return m.gcCycles != m.lastFreeCycle && now.Sub(m.lastGC) >= minFreeInterval/2
+	return m.lastBurst.After(m.lastFree) && now.Sub(m.lastBurst) >= minFreeInterval/2
 }
 
 // OfHost is the memory of the host or of the control group, whichever is less, in
@@ -154,6 +161,6 @@ var OfHost = sync.OnceValue(func() int64 {
 // Init prepares the watcher for its goroutine.
 func (m *Watcher) Init() {
 	m.samples = []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"},
-		{Name: "/gc/cycles/total:gc-cycles"}}
+		{Name: "/gc/heap/allocs:bytes"}}
 	m.freeInterval = minFreeInterval
 }

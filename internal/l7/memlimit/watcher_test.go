@@ -34,22 +34,22 @@ func TestUnusedMemoryIsFreedAfterWork(t *testing.T) {
 		want   bool
 	}{
 		{"no work", func(*Watcher) {}, 12 << 20, time.Hour, false},
-		{"work, then a silence", func(m *Watcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) }, 13 << 20, 25 * time.Second, true},
-		{"a recent garbage collection", func(m *Watcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) },
+		{"work, then a silence", func(m *Watcher) { m.lastBurst = at.Add(20 * time.Second) }, 13 << 20, 25 * time.Second, true},
+		{"recent allocations", func(m *Watcher) { m.lastBurst = at.Add(20 * time.Second) },
 			13 << 20, 24 * time.Second, false},
-		{"freed recently", func(m *Watcher) { m.gcCycles++ }, 13 << 20, 9 * time.Second, false},
-		{"a small heap", func(m *Watcher) { m.gcCycles++ }, 7 << 20, time.Hour, false},
+		{"freed recently", func(m *Watcher) { m.lastBurst = at.Add(time.Second) }, 13 << 20, 9 * time.Second, false},
+		{"a small heap", func(m *Watcher) { m.lastBurst = at.Add(time.Second) }, 7 << 20, time.Hour, false},
 		{"a large heap of which little was freed", func(m *Watcher) {
-			m.gcCycles++
+			m.lastBurst = at.Add(time.Second)
 			m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20
 		}, 110 << 20, time.Minute, false},
 		{"the same after it has grown", func(m *Watcher) {
-			m.gcCycles++
+			m.lastBurst = at.Add(time.Second)
 			m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20
 		}, 130 << 20, time.Minute, true},
 		{"short of memory", func(m *Watcher) { m.Level.Store(High) }, 13 << 20, 11 * time.Second, true},
 	} {
-		m := Watcher{freeInterval: minFreeInterval, lastFree: at, lastFreeCycle: 7, gcCycles: 7, lastGC: at, usedAfterFree: 12 << 20}
+		m := Watcher{freeInterval: minFreeInterval, lastFree: at, lastBurst: at, usedAfterFree: 12 << 20}
 		c.change(&m)
 		if got := m.freeDue(c.used, at.Add(c.after)); got != c.want {
 			t.Errorf("%s: due is %v", c.name, got)
@@ -70,5 +70,19 @@ func TestAShortageFreesPooledBuffersAtOnce(t *testing.T) {
 	m.Free()
 	if freed := before - m.Used.Load(); freed < size/2 {
 		t.Errorf("%d of %d bytes were freed", freed, size)
+	}
+}
+
+func TestScrapesDoNotKeepAProcessFromRest(t *testing.T) {
+	for perSecond, want := range map[uint64]bool{1 << 10: false, 1 << 20: true, 4 << 20: false} {
+		m, now, due := Watcher{freeInterval: minFreeInterval}, time.Now(), false
+		for second := range uint64(60) {
+			now = now.Add(time.Second)
+			m.noteAllocated(second*perSecond, now)
+			due = due || m.freeDue(40<<20, now)
+		}
+		if due != want {
+			t.Errorf("at %d bytes a second, due is %v", perSecond, due)
+		}
 	}
 }

@@ -281,6 +281,3 @@ func (p *Proxy) Served(id terms.BackendID, within time.Duration) bool {
 // MemoryLimit returns the memory use, in bytes, at which this process rejects requests. It returns 0 without a
 // configuration.
 func (p *Proxy) MemoryLimit() int64 { return p.engine.Memory.Limit.Load() }
-
-// Allocates reports whether requests produce garbage. They do only in quic-go, in net/http and for a program's filters.
-func (p *Proxy) Allocates() bool { return p.server.ServesHTTP3() || p.engine.MakesGarbage.Load() }

@@ -137,9 +137,6 @@ func (srv *Server) OnEachThread(f func(*Thread)) {
 	}
 }
 
-// ServesHTTP3 reports whether a UDP socket is open.
-func (srv *Server) ServesHTTP3() bool { return srv.socketsH3.Load() > 0 }
-
 // AddStats adds the client connections and their metrics to s.
 func (srv *Server) AddStats(s *stats.Stats) {
 	var accepts, pauses, lost uint64
