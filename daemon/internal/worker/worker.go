@@ -17,6 +17,7 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -184,9 +185,7 @@ func (pr Program) Main(args []string) int {
 	term := make(chan os.Signal, 2)
 	signal.Notify(term, unix.SIGTERM)
 	unix.CloseOnExec(control.FDBinary)
-	// The binary was executed through descriptor 4, so the kernel names the process "4". Set a better name for ps and
-	// top.
-	_ = os.WriteFile("/proc/self/comm", []byte("lbd-worker"), 0)
+	nameThreads()
 	if err := privilege.Drop(id.user); err != nil {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
@@ -227,6 +226,15 @@ func (pr Program) Main(args []string) int {
 		return 1
 	}
 	return p.run(socket, term)
+}
+
+// nameThreads sets the name that ps, top and perf show. The binary was executed through descriptor 4, so the kernel has
+// named the threads "4". Later threads inherit the name.
+func nameThreads() {
+	all, _ := filepath.Glob("/proc/self/task/*/comm")
+	for _, file := range all {
+		_ = os.WriteFile(file, []byte("lbd-worker"), 0) // the name is only a convenience
+	}
 }
 
 func parseArguments(args []string) (arguments, error) {
