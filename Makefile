@@ -6,7 +6,8 @@ export GO
 export CGO_ENABLED ?= 0
 # Builds and tests use the same flags, so that each package is compiled once. The build is faster with fewer garbage
 # collections and without DWARF. Stack traces and profiles do not need DWARF; for a debugger, use go build.
-export GOFLAGS := $(GOFLAGS) -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
+# With its tracing, gRPC links text/template, which makes the linker keep 6 MB of methods that nothing calls.
+export GOFLAGS := $(GOFLAGS) -tags=grpcnotrace -trimpath -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
 BUILD = $(GO) build -ldflags "-w -X main.version=$(VERSION)" -o bin/
 
 # lbd uses epoll, eBPF and namespaces. lbctl also builds for macOS: go build ./cmd/lbctl

@@ -164,7 +164,6 @@ func newRoot() *cobra.Command {
 		Args: usage(cobra.NoArgs),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	root.SetVersionTemplate("lbd {{.Version}}\n")
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		return codedError{exitUsage, fmt.Errorf("%w\nsee %s --help", err, c.CommandPath())}
 	})

@@ -128,7 +128,7 @@ func (r release) compile(arch string) error {
 func (r release) goCommand(arch string, args ...string) *exec.Cmd {
 	c := exec.Command("go", args...)
 	c.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch, "GOAMD64=v1", "GOARM64=v8.0", "GOEXPERIMENT=",
-		"GOFLAGS=-trimpath -buildvcs=false")
+		"GOFLAGS=-tags=grpcnotrace -trimpath -buildvcs=false")
 	c.Stderr = os.Stderr
 	return c
 }
