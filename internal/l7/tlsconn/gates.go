@@ -82,10 +82,24 @@ func AwaitSlot(ctx context.Context, gate *fairshare.Gate, owner fairshare.Client
 // Admit waits until the worker has time for a new client, or rejects the client. The server's GetConfigForClient must
 // call Admit, because that callback is the last step before the key exchange.
 func (w *Wire) Admit(hello *tls.ClientHelloInfo) error {
+	gate := w.gates.Full
 	if MayResume(hello) {
-		return w.enter(w.gates.Resumed)
+		gate = w.gates.Resumed
 	}
-	return w.enter(w.gates.Full)
+	if err := w.enter(gate); err != nil {
+		return err
+	}
+	growStack(0)
+	return nil
+}
+
+// growStack gives the goroutine the 16 KiB of stack that a handshake needs, in one step and with few frames to move.
+// The argument and the result only keep the compiler from removing the array.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [9 << 10]byte
+	return frame[i]
 }
 
 // enter takes a slot at gate, which is Full or Resumed. It fails if the client has left.

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"encoding/hex"
 	"slices"
+	"sync"
 )
 
 // Fallback is the reason why a connection stays with crypto/tls. It is a label of a metric.
@@ -36,6 +37,28 @@ type Capture struct {
 	sent      []byte // all records sent so far
 	last      []byte // the last record received, or its beginning
 	peerHello []byte // the beginning of the peer's first message
+}
+
+// spareBuffers holds arrays for the records of later handshakes, none of which is larger than maxSpare bytes.
+var spareBuffers sync.Pool
+
+const maxSpare = 8 << 10
+
+// appendPooled is like append, but begins with a spare array.
+func appendPooled(b, p []byte) []byte {
+	if b == nil {
+		if spare, ok := spareBuffers.Get().(*[]byte); ok {
+			b = *spare
+		}
+	}
+	return append(b, p...)
+}
+
+func recycle(b []byte) {
+	if b != nil && cap(b) <= maxSpare {
+		clear(b[:cap(b)])
+		spareBuffers.Put(new(b[:0]))
+	}
 }
 
 // Server returns a copy of config that reports this connection's secrets to c. If config.WrapSession is set, that
@@ -148,7 +171,7 @@ func (c *Capture) Received(p []byte) int {
 	n := 0
 	for n < len(p) && Missing(c.last) > 0 {
 		more := min(len(p)-n, Missing(c.last))
-		c.last = append(c.last, p[n:n+more]...)
+		c.last = appendPooled(c.last, p[n:n+more])
 		n += more
 	}
 	if Missing(c.last) == 0 {
@@ -158,7 +181,7 @@ func (c *Capture) Received(p []byte) int {
 }
 
 // Sent records bytes that crypto/tls has written, even if they have not reached the socket yet.
-func (c *Capture) Sent(p []byte) { c.sent = append(c.sent, p...) }
+func (c *Capture) Sent(p []byte) { c.sent = appendPooled(c.sent, p) }
 
 // These offsets locate the Random field of a ClientHello or ServerHello, which follows the header and the version.
 const randomStart, randomEnd = messageHeaderSize + 2, messageHeaderSize + 2 + 32
@@ -218,6 +241,8 @@ func (c *Capture) Discard() {
 	clear(c.clientSecret)
 	clear(c.serverSecret)
 	clear(c.master)
+	recycle(c.sent)
+	recycle(c.last)
 	*c = Capture{}
 }
 
@@ -243,7 +268,8 @@ func (c *Capture) secrets(s *suite) (client, server []byte) {
 // whether the last record that it decrypted is a TLS 1.2 Finished message.
 func (l *Layer) replay(p []byte) (finished bool) {
 	const finishedSize = messageHeaderSize + 12
-	buffer := make([]byte, 0, len(p))
+	buffer := appendPooled(nil, p)[:0]
+	defer recycle(buffer)
 	for record := range records(p) {
 		if kind, content, err := l.decrypt(buffer, record); err == nil {
 			finished = kind == typeHandshake && len(content) == finishedSize && content[0] == messageFinished
