@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quic"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -75,6 +76,7 @@ type Thread struct {
 	listeners      map[int]*acceptor // keyed by file descriptor
 	requestStates  freelist.List[requestState, *requestState]
 	streams        freelist.List[StreamH2, *StreamH2]
+	securities     tlsconn.SecuritySet
 	StalledStreams int // total over all HTTP/2 and HTTP/3 clients
 	H3             threadH3
 

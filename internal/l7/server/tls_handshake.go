@@ -46,7 +46,7 @@ func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received [
 // handshakeDone handles the end of the handshake.
 func (s *HandshakeConn) handshakeDone(err error) {
 	if err == nil {
-		s.client.security = s.Transport.Security()
+		s.client.security = s.thread.securities.Share(s.Transport.Security())
 		if s.client.security.ALPN != certs.ACMETLS {
 			err = s.thread.admitsAfterHandshake(s.client)
 		}

@@ -536,7 +536,7 @@ func SecurityOf(s tls.ConnectionState) *Security {
 	return d
 }
 
-// Security describes the TLS session of a connection.
+// Security describes the TLS session of a connection. It never changes.
 type Security struct {
 	ALPN       string
 	ServerName string
@@ -545,6 +545,26 @@ type Security struct {
 	Peer       *Peer  // nil without a client certificate
 
 	Version uint16
+}
+
+// SecuritySet lets connections with equal sessions share one Security, so that the garbage collector has an object less
+// to scan for each. The zero value is ready to use, on one thread.
+type SecuritySet struct{ known map[Security]*Security }
+
+// Share returns s, or an equal Security that it has returned before.
+func (set *SecuritySet) Share(s *Security) *Security {
+	const maxKnown, maxName = 256, 253 // clients choose the names
+	if s.Peer != nil || len(s.ServerName) > maxName {
+		return s
+	}
+	if shared := set.known[*s]; shared != nil {
+		return shared
+	}
+	if set.known == nil || len(set.known) == maxKnown {
+		set.known = map[Security]*Security{}
+	}
+	set.known[*s] = s
+	return s
 }
 
 // Peer holds a client's certificates.

@@ -341,3 +341,22 @@ func TestARequestedKeyUpdateIsSentWithoutData(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestOnlyEqualSessionsWithoutCertificatesAreShared(t *testing.T) {
+	var set SecuritySet
+	first := set.Share(&Security{ServerName: "a"})
+	if set.Share(&Security{ServerName: "a"}) != first {
+		t.Error("an equal session is not shared")
+	}
+	for _, other := range []*Security{{ServerName: "b"}, {ServerName: "a", ALPN: "h2"}, {ServerName: "a", Peer: new(Peer)}} {
+		if set.Share(other) != other {
+			t.Errorf("%+v got another session", other)
+		}
+	}
+	for version := range uint16(1000) {
+		set.Share(&Security{Version: version})
+	}
+	if len(set.known) > 256 {
+		t.Errorf("the set has grown to %d sessions", len(set.known))
+	}
+}
