@@ -542,7 +542,8 @@ func (x *Exchange) UpstreamTrailers(h l7.Header) {
 	if x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h}) {
 		return
 	}
-	if x.response == responseDelayed && (!x.sendDelayedHead(false) || x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h})) {
+	if x.response == responseDelayed &&
+		(!x.sendDelayedHead(false) || x.suspension.deferEvent(deferredEvent{kind: eventUpstreamTrailers, header: h})) {
 		return
 	}
 	x.sendResponseTrailers(h)

@@ -78,7 +78,8 @@ func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 		case x.wait == waitConnection:
 			x.Reselect()
 		case reason == lb.BackendDown && x.retryElsewhere():
-		case reason == lb.BackendDown || x.response.isTunnel() || !x.requestHeadSent || !x.body.isComplete() || x.Session.Request.Upgrade != "":
+		case reason == lb.BackendDown || x.response.isTunnel() || !x.requestHeadSent || !x.body.isComplete() ||
+			x.Session.Request.Upgrade != "":
 			x.failAttempt(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
 		}
 	}

@@ -118,7 +118,8 @@ type rewritten struct {
 func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 	u := w.requests.Of(s)
 	*u = rewritten{
-		scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: urlpath.Raw(r.Target),
+		scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"),
+		host: s.Request.Host, path: urlpath.Raw(r.Target),
 	}
 	if w.settings.Host != "" {
 		r.Host, err = stock.Of(s).Expand(w.host)
