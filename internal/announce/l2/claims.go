@@ -53,6 +53,9 @@ var pauses = []time.Duration{
 	500 * time.Millisecond, 500 * time.Millisecond, yieldFor, 4 * time.Second, 8 * time.Second, 16 * time.Second, 32 * time.Second,
 }
 
+// firstRepeats is the number of pauses that serve to outlast a previous owner.
+const firstRepeats = 3
+
 // claims decides for which VIPs this node probes, replies and sends announcements. The type uses no clock and no I/O.
 type claims struct {
 	byVIP      map[netip.Addr]*claim
@@ -244,6 +247,9 @@ func (c *claims) hear(m message, now time.Time) {
 		one.correct(now.Add(correctAfter))
 	case peer != "":
 		one.holder, one.holderMAC, one.held = peer, mac, now
+		if one.state == steering.ClaimReplying && !one.owed && one.sent > firstRepeats {
+			one.dueAt = now.Add(correctAfter) // an earlier repeat would only move the VIP here and away again
+		}
 		one.correct(now.Add(correctAfter)) // if this node loses, contest cancels the announcement
 		one.urgent = one.urgent || one.state == steering.ClaimReplying
 	case one.state == steering.ClaimReplying:

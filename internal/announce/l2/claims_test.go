@@ -336,3 +336,18 @@ func TestRepeatsContinueWhileAForeignHostHasManyVIPs(t *testing.T) {
 		t.Error("the probes leave no room for a repeat")
 	}
 }
+
+func TestALateRepeatWaitsForTheFirstAnnouncementsOfADeafPeer(t *testing.T) {
+	vip, peer, now := netip.MustParseAddr("192.0.2.1"), parseMAC("02:00:00:00:00:02"), time.Now()
+	const soon = 300 * time.Millisecond
+	for sent, want := range map[int]time.Duration{1: soon, 3: soon, 4: correctAfter} {
+		c := newClaims(Options{}, now)
+		c.assignment.Peers = map[string]string{peer.String(): "deaf"}
+		c.byVIP[vip] = &claim{state: steering.ClaimReplying, sent: sent, dueAt: now.Add(soon)}
+		c.hear(message{vip: vip, mac: peer}, now)
+		c.hear(message{vip: vip, mac: peer}, now.Add(soon/2))
+		if got := c.byVIP[vip].dueAt.Sub(now); got != want {
+			t.Errorf("after %d announcements, the next is due in %v, want %v", sent, got, want)
+		}
+	}
+}
