@@ -108,8 +108,10 @@ type buffer struct {
 }
 
 const (
-	maxLogBuffer = 512 << 10             // bytes per thread before lines are dropped
-	gatherTime   = 20 * time.Millisecond // wait for further lines before writing
+	maxLogBuffer = 512 << 10 // bytes per thread before lines are dropped
+	// gatherTime is how long the writer waits for further lines. Each write wakes threads about five times, which at
+	// 500 requests a second costs more than formatting the lines if it happens every 20 ms.
+	gatherTime = 100 * time.Millisecond
 )
 
 // NewAccessLog starts the goroutine that writes to out. Close ends that goroutine.
