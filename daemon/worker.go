@@ -65,7 +65,7 @@ func (p *program) newProxy(s worker.Start) (worker.Server, error) {
 	server, err := proxy.New(proxy.Options{
 		Threads: s.Threads, Filters: p.filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,
 		Disks: s.Disks, Limits: s.Limits, Spool: spool.OnDisk(s.Spool), Secrets: s.Secrets,
-		Span: spans.Add, Start: p.Start, Run: p.Run, Stop: p.Stop, IdleGrace: idleGrace,
+		Span: spans.Add, Start: p.Start, Run: p.Run, Stop: p.Stop, IdleGrace: idleGrace, KeepProcessors: s.KeepProcessors,
 	})
 	// Remove Prometheus's default go_* and process_* metrics. They are costly to collect, and on /metrics those names
 	// already describe the supervisor.

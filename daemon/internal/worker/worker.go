@@ -79,6 +79,8 @@ type Start struct {
 	Spool   *os.File          // the file for buffered bodies, or nil
 	Secrets []string          // see folders.Grant
 	Log     *slog.Logger
+	// KeepProcessors is set if the worker has its own process, with a GOMAXPROCS of proxy.Processors(Threads).
+	KeepProcessors bool
 }
 
 // Program configures a worker process. Its Main is the command "lbd worker".
@@ -206,10 +208,8 @@ func (pr Program) Main(args []string) int {
 	if !pr.OneStack {
 		debug.SetTraceback("all") // this level writes no core file
 	}
-	// Allow two more Go processors (Ps) than event loops, so that a loop that returns from epoll_wait finds an idle
-	// one. Without them a worker needs less CPU time, but beside bcrypt it served only 422 of 2 000 requests a second.
 	// Locking the loops to their threads saved nothing, and nearly doubled the p99 latency.
-	runtime.GOMAXPROCS(id.threads + 2)
+	runtime.GOMAXPROCS(proxy.Processors(id.threads))
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(basePercent)
 	}
@@ -276,7 +276,7 @@ func (pr Program) newIdle(id arguments, stderr *os.File) *process {
 
 func (pr Program) newProcess(id arguments) (*process, error) {
 	p := pr.newIdle(id, os.Stderr)
-	start := Start{Name: id.name(), Threads: id.threads, Log: p.log, Secrets: id.secrets}
+	start := Start{Name: id.name(), Threads: id.threads, Log: p.log, Secrets: id.secrets, KeepProcessors: true}
 	start.Flight, p.args.flight = newFlightRecorder(id.threads)
 	start.Cache = inheritedCache()
 	if start.Cache != nil {

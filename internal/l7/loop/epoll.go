@@ -3,7 +3,6 @@ package loop
 import (
 	"fmt"
 	"syscall"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -51,65 +50,6 @@ func (l *Loop) control(op, fd int, events, index, generation uint32) error {
 		return errno
 	}
 	return nil
-}
-
-// wait waits for events and returns how many there are. A busy loop first polls for up to pollTime, and goes to sleep
-// only if no event arrives.
-func (l *Loop) wait() (int, error) {
-	switch {
-	case l.unfinished():
-		return l.poll(0)
-	case len(l.queuedDials) > 0: // dials are waiting for kernel memory, so check again soon
-		return l.poll(pollTime)
-	}
-	sleep := l.sleepIdle
-	if l.now-l.lastEvent < idleAfter {
-		if n, err := l.poll(pollTime); n > 0 || err != nil {
-			return n, err
-		}
-		sleep = l.sleep
-	}
-	now := l.Clock()
-	l.countSlowTurn(now)
-	l.slept = true
-	timeout := min(l.wheel.next(now), maxSleep)
-	l.lastTurn.Store(int64(now + timeout))
-	l.sleeps.Add(1)
-	n, err := sleep(timeout)
-	l.sleeps.Add(1)
-	return n, err
-}
-
-// unfinished reports whether the last turn left work to do.
-func (l *Loop) unfinished() bool {
-	return len(l.deferred) > 0 || len(l.dirty) > 0 || len(l.priorityDials) > 0 ||
-		len(l.queuedDials) > 0 && l.memoryPressure.level() == pressureNone
-}
-
-// poll blocks for a short time without informing the Go scheduler. It does not delay a stop-the-world pause, because
-// the runtime's signal interrupts it.
-func (l *Loop) poll(timeout time.Duration) (int, error) {
-	n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll),
-		uintptr(unsafe.Pointer(&l.events[0])), uintptr(len(l.events)), uintptr(timeout/time.Millisecond), 0, 0)
-	return eventCount(n, errno)
-}
-
-// sleep waits for events, and informs the Go scheduler so that the processor can run other goroutines.
-func (l *Loop) sleep(timeout time.Duration) (int, error) {
-	ms := (timeout + time.Millisecond - 1) / time.Millisecond
-	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll),
-		uintptr(unsafe.Pointer(&l.events[0])), uintptr(len(l.events)), uintptr(ms), 0, 0)
-	return eventCount(n, errno)
-}
-
-func eventCount(n uintptr, errno syscall.Errno) (int, error) {
-	switch errno {
-	case 0:
-		return int(n), nil
-	case unix.EINTR:
-		return 0, nil
-	}
-	return 0, fmt.Errorf("wait for events: %w", errno)
 }
 
 // rawRead reads from a socket. It uses recv(2), because read(2) goes through the file layer and its position lock,

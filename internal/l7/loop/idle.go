@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
@@ -17,47 +15,11 @@ const (
 	idlePause = 2 * time.Second
 )
 
-// sleepIdle replaces Loop.sleep while the loop has only timers to run, to save CPU time.
-//
-// Loop.sleep would make a new blocking system call after every timer. Such calls are costly: during each one, the Go
-// runtime's monitor thread wakes up 60 times before it reclaims the caller's processor (P). sleepIdle leaves the
-// blocking to a helper goroutine, whose single call lasts until the next event. The loop itself waits for that
-// goroutine or for an ordinary Go timer.
-func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
-	l.idleSince.Store(int64(l.lastEvent))
-	l.idle.Store(true)
-	if l.readable == nil {
-		l.readable = make(chan struct{})
-		go awaitReadable(l.epoll, l.readable)
-	}
-	if l.idleTimer == nil {
-		l.idleTimer = time.NewTimer(timeout)
-	}
-	l.idleTimer.Reset(timeout)
-	select {
-	case <-l.readable:
-		l.readable = nil
-	case <-l.idleTimer.C:
-	}
-	return l.poll(0)
-}
-
-// awaitReadable closes done when fd is readable. It ignores errors, because the loop's own epoll call will report them.
-func awaitReadable(fd int, done chan<- struct{}) {
-	defer close(done)
-	for {
-		if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, -1); err != unix.EINTR {
-			return
-		}
-	}
-}
-
-// endIdleWait ends the goroutine of sleepIdle.
-func (l *Loop) endIdleWait() {
-	if l.readable != nil {
-		l.signal()
-		<-l.readable
-		l.readable = nil
+// noteQuiet begins the idle state if the last event was long enough ago.
+func (l *Loop) noteQuiet(now time.Duration) {
+	if now-l.lastEvent >= idleAfter {
+		l.idleSince.Store(int64(l.lastEvent))
+		l.idle.Store(true)
 	}
 }
 
@@ -69,9 +31,9 @@ func (l *Loop) Idle() time.Duration {
 	return l.Clock() - time.Duration(l.idleSince.Load())
 }
 
-// noteEvents ends the idle state.
+// noteEvents ends the idle state, and makes the loop poll again.
 func (l *Loop) noteEvents() {
-	l.lastEvent = l.now
+	l.lastEvent, l.pollLeft = l.now, l.pollFor
 	if !l.idle.Load() {
 		return
 	}

@@ -29,14 +29,6 @@ const (
 	MaxIO = 256 << 10
 	// maxWrite bounds one write. It fits the largest read plus HTTP and TLS framing.
 	maxWrite = MaxIO + 8<<10
-	// yieldAfter is how long a busy loop runs before it lets other goroutines run. After 10
-	// ms the runtime would preempt it with a signal. Each yield wakes threads of the
-	// runtime, so it should be rare.
-	yieldAfter = 9 * time.Millisecond
-	// pollTime is how long the loop may block in epoll without informing the Go scheduler. A busy loop usually gets an
-	// event sooner. To wait any longer, the loop informs the scheduler, so that other goroutines can use its processor.
-	// Informing it of every wait raised the user CPU time of a request from 3.0 to 4.7 µs.
-	pollTime = time.Millisecond
 	// maxSleep is the longest that a loop sleeps at a time. This bounds how long a loop that fails to wake up goes
 	// unnoticed, because LastTurn shows no delay until the planned wake-up time.
 	maxSleep = 2 * time.Second
@@ -56,13 +48,12 @@ type Loop struct {
 
 	testClock func() time.Time // nil outside tests; see UseClock
 
-	start     time.Time
-	now       time.Duration // when this turn began, measured from start
-	wall      time.Time     // wall-clock time at wallAt
-	wallAt    time.Duration
-	lastYield time.Duration
-	slept     bool // the loop has slept since the last turn
-	stopped   bool
+	start   time.Time
+	now     time.Duration // when this turn began, measured from start
+	wall    time.Time     // wall-clock time at wallAt
+	wallAt  time.Duration
+	waited  bool // the loop has waited for events since the last turn
+	stopped bool
 
 	minRate int64 // bytes per second that the peer of a blocked write has to read
 
@@ -83,11 +74,13 @@ type Loop struct {
 
 	freeStalls []*stall // for reuse
 
+	pollFor   time.Duration // how long the loop polls after an event before it sleeps
+	pollLeft  time.Duration // what is left of pollFor
+	sleeper   sleeper
 	lastEvent time.Duration // the time of the last turn that had an event
-	idle      atomic.Bool   // the loop has slept in sleepIdle since lastEvent
+	idle      atomic.Bool   // the loop has had no event for idleAfter
 	idleSince atomic.Int64  // a copy of lastEvent for other threads, valid while idle is set
-	idleTimer *time.Timer
-	readable  chan struct{} // closed by sleepIdle's goroutine; nil if none is running
+	alarm     alarm
 
 	mu      sync.Mutex
 	pacers  []chan<- struct{} // see Pacer; guarded by mu
@@ -95,13 +88,13 @@ type Loop struct {
 	stolen  []*Conn           // see ForgetLater; guarded by mu
 	running []func()          // the posted functions that are being run; swapped with Loop.posted to reuse memory
 
-	// lastTurn tells other threads when the last turn began. While the loop sleeps, it holds the planned wake-up time.
+	// lastTurn tells other threads when the last turn began. While the loop waits, it holds the planned wake-up time.
 	lastTurn     atomic.Int64
 	slowTurns    atomic.Uint64
 	acceptPauses atomic.Uint64
 	turns        atomic.Uint64
-	flushing     atomic.Int64  // connections that close after their output is written
-	sleeps       atomic.Uint64 // incremented on falling asleep and on waking, so it is odd during a sleep
+	flushing     atomic.Int64 // connections that close after their output is written
+	waiting      atomic.Bool  // the loop is between two turns, and waits for events
 
 	goroutine atomic.Int64 // the ID of the goroutine that called Run
 }
@@ -140,10 +133,15 @@ func New() (*Loop, error) {
 		unix.Close(epoll)
 		return nil, fmt.Errorf("create eventfd: %w", err)
 	}
-	l := &Loop{epoll: epoll, wake: wake, start: epoch, input: make([]byte, MaxIO)}
+	l := &Loop{epoll: epoll, wake: wake, start: epoch, input: make([]byte, MaxIO), pollFor: shortPoll}
+	l.sleeper.init(epoll)
 	l.memoryPressure.loop, l.memoryPressure.readKernel = l, kernelPressure()
 	l.wheel.init()
 	l.startClock()
+	if err := l.alarm.open(); err != nil {
+		l.Close()
+		return nil, err
+	}
 	if _, _, err := l.register(wake, unix.EPOLLIN, (*waker)(l)); err != nil {
 		l.Close()
 		return nil, err
@@ -177,7 +175,8 @@ func (l *Loop) Close() {
 		}
 	}
 	l.table = nil
-	l.endIdleWait()
+	l.sleeper.stop(l.signal)
+	l.alarm.close()
 	l.pipe.close()
 	unix.Close(l.epoll)
 	l.mu.Lock()
@@ -247,10 +246,7 @@ func (l *Loop) tick() {
 		l.readWall()
 	}
 	l.turns.Add(1)
-	if l.now-l.lastYield > yieldAfter && !l.idle.Load() {
-		l.lastYield = l.now
-		runtime.Gosched()
-	}
+	l.alarm.postpone(now)
 }
 
 // readWall reads the wall clock again. The wall clock can drift from the monotonic clock: it may be set at any time,
@@ -260,13 +256,13 @@ func (l *Loop) readWall() {
 	l.wallAt = l.wall.Sub(l.start)
 }
 
-// countSlowTurn increments slowTurns if the last turn took too long. It is called before a sleep, and again when the
-// next turn begins. After a sleep it skips the check, so that the time asleep does not count as work.
+// countSlowTurn increments slowTurns if the last turn took too long. It is called before a wait, and again when the
+// next turn begins. After a wait it skips the check, so that the waiting does not count as work.
 func (l *Loop) countSlowTurn(end time.Duration) {
-	if !l.slept && end-l.now > slowTurn {
+	if !l.waited && end-l.now > slowTurn {
 		l.slowTurns.Add(1)
 	}
-	l.slept = false
+	l.waited = false
 }
 
 // dispatch handles the first n events in l.events. It skips an event whose generation is outdated, because an earlier
@@ -344,7 +340,7 @@ func (l *Loop) WallClock() time.Time {
 // At converts a result of Now to a wall-clock time.
 func (l *Loop) At(d time.Duration) time.Time { return l.wall.Add(d - l.wallAt) }
 
-// LastTurn returns when the last turn began. A sleeping loop is not stuck, so for such a loop LastTurn returns the
+// LastTurn returns when the last turn began. A waiting loop is not stuck, so for such a loop LastTurn returns the
 // current time, up to the planned wake-up time. The result has a monotonic clock reading, so changes to the wall clock
 // do not affect time.Since. Any thread may call it.
 func (l *Loop) LastTurn() time.Time {
@@ -368,16 +364,6 @@ func (l *Loop) Turns() uint64 { return l.turns.Load() }
 // PressureClosed returns how many connections ended with ErrMemoryPressure. Any thread may
 // call it.
 func (l *Loop) PressureClosed() uint64 { return l.memoryPressure.closed.Load() }
-
-// progress returns the loop's counters, and whether it is working rather than sleeping. If two calls return the same
-// counters while it is working, the loop is still in the same turn. Any thread may call it.
-func (l *Loop) progress() (p progress, working bool) {
-	p = progress{l.turns.Load(), l.sleeps.Load()}
-	return p, p.turns > 0 && p.sleeps%2 == 0
-}
-
-// progress identifies a turn. Two equal values come from the same turn.
-type progress struct{ turns, sleeps uint64 }
 
 // Goroutine returns the number of the loop's goroutine, as it appears in tracebacks, or 0
 // before Run. Any thread may call it.

@@ -34,6 +34,9 @@ type Options struct {
 	Access  *os.File                 // access log; nil if none is written
 	Log     *slog.Logger             // nil if nothing is logged
 	Flight  []byte                   // RecorderSize bytes of memory for the flight recorder, or nil
+	// KeepProcessors lets each event loop keep a processor of the Go scheduler between events. It needs a GOMAXPROCS of
+	// Processors(Threads).
+	KeepProcessors bool
 	// Cache is the HTTP cache's memory, from CacheMemory. Other processes may share it. If it is nil, the proxy creates
 	// its own when a route needs it.
 	Cache *os.File
@@ -65,6 +68,9 @@ type Options struct {
 	Clock func() time.Time
 }
 
+// Processors returns the GOMAXPROCS for a process that runs one proxy with Options.KeepProcessors.
+func Processors(threads int) int { return loop.Processors(threads) }
+
 // Proxy accepts client connections and proxies their requests. Create it with New, load a configuration with Prepare
 // and Commit, add listening sockets with Accept, and call Run. Its methods may be called concurrently.
 type Proxy struct {
@@ -92,6 +98,11 @@ func New(o Options) (*Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.KeepProcessors {
+		for _, t := range en.Threads {
+			t.Loop.KeepProcessor()
+		}
+	}
 	channel := peers.New(en)
 	p := &Proxy{
 		engine: en, server: server.New(en), peers: channel, filters: newBackgroundRunner(en, o.Run),
@@ -106,8 +117,7 @@ func New(o Options) (*Proxy, error) {
 	return p, nil
 }
 
-// Run runs the event loops until ctx ends or one of them fails. It changes no setting of the runtime. GOMAXPROCS should
-// be Options.Threads + 2, so that a loop need not wait for the garbage collector or a TLS handshake.
+// Run runs the event loops until ctx ends or one of them fails. It changes no setting of the runtime.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
 	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run,
@@ -115,12 +125,12 @@ func (p *Proxy) Run(ctx context.Context) error {
 		p.filters.Run)
 }
 
-func (p *Proxy) watchLoops(ctx context.Context) {
+func (p *Proxy) watchLoops(context.Context) {
 	var loops []*loop.Loop
 	for _, t := range p.engine.Threads {
 		loops = append(loops, t.Loop)
 	}
-	loop.RunWatchdog(ctx, loops, p.engine.Log)
+	loop.RunWatchdog(loops, p.engine.Log)
 }
 
 // Prepare builds a configuration for Commit. files holds the contents of all files that cfg names, and gen is the

@@ -35,8 +35,8 @@ func TestABlockedLoopIsLoggedAndCounted(t *testing.T) {
 	l := startLab(t, labOptions{log: slog.New(slog.NewTextHandler(log, nil))}, pool("127.0.0.1:9"))
 	logged := func() bool { return strings.Contains(log.String(), "is blocked") }
 	runOnLoop(l, func() {
-		poll.Until(patience, time.Millisecond, logged)
 		l.clock.passed.Add(int64(time.Second))
+		poll.Until(patience, time.Millisecond, logged)
 	})
 	if !logged() {
 		t.Errorf("the log does not report the blocked loop:\n%s", log)
