@@ -1,12 +1,35 @@
+# Runs the parts of .ci/run side by side. A branch is tested through its pull request, so each change runs once.
 name: CI
-on: [push, pull_request]
+on:
+  push: { branches: [main] }
+  pull_request:
 permissions: { contents: read }
+concurrency: # a push to a pull request cancels its previous run; each commit of main keeps its own
+  group: ci-${{ github.event.pull_request.number || github.sha }}
+  cancel-in-progress: true
 jobs:
-  test:
+  part:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [test, container, check, kernel, lab, race, thorough]
+        go: ["1.26", "1.27"]
+        exclude:
+          - { part: check, go: "1.27" } # two versions of gofmt can disagree, so only the version in go.mod decides
+    name: ${{ matrix.part }}, Go ${{ matrix.go }}
     runs-on: ubuntu-latest
-    container: { image: "golang:1.26-bookworm", options: --privileged } # .ci/run needs Debian, namespaces and BPF
+    timeout-minutes: 60
+    # .ci/run needs Debian, namespaces and BPF. Without --init, nothing reaps orphans, and tests take them for live processes.
+    container: { image: "golang:${{ matrix.go }}-bookworm", options: --privileged --init }
     steps:
       - uses: actions/checkout@v4
-      - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run
-      - run: go run golang.org/x/vuln/cmd/govulncheck@latest ./...
+      - run: git config --system --add safe.directory "$PWD" # not --global, because the part "test" has its own HOME
+      - run: .ci/run ${{ matrix.part }}
+  examples: # the example modules build on the root module, so a change of its go.mod can leave them untidy
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    container: { image: "golang:1.26-bookworm", options: --init }
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --system --add safe.directory "$PWD"
+      - run: make e2e SUITE=filters

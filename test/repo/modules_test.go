@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Only the suite filters builds these modules, so a new dependency of lbd would break them unnoticed.
+// A new dependency of lbd breaks these modules. This test says so without building them, which the suite filters does.
 func TestTheExampleModulesRequireWhatLbdNeeds(t *testing.T) {
 	const format = "{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}}{{end}}{{end}}"
 	needed, err := exec.Command("go", "list", "-deps", "-f", format, "./cmd/lbd").Output()
