@@ -279,7 +279,8 @@ func parseKeySet(text []byte) (*keySet, error) {
 }
 
 // webKey is a public key in JSON (RFC 7518, section 6, and RFC 8037). Using go-jose's key type instead would save
-// little code: it has no key_ops, rejects padded numbers, and does not check the sizes of RSA and Ed25519 keys.
+// little code: it has no key_ops, rejects padded numbers, and accepts small RSA keys. It also rejects RSA keys above
+// 4096 bits, unless lbd changes a global variable that the rest of a Go program shares.
 type webKey struct {
 	Type       string   `json:"kty"`
 	ID         string   `json:"kid"`
