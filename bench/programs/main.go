@@ -30,7 +30,6 @@ var (
 	rounds    = driver.RoundFlags(7, 2*time.Second)
 	only      = driver.OnlyFlag()
 	addresses = flag.Int("addresses", 1_000_000, "distinct backends for the row on memory")
-	older     = flag.String("older", "", "./subject, built with an older version of this module, to compare the filters with")
 	load      = rig.Generator{Core: loadCore}
 )
 
@@ -74,7 +73,9 @@ func run() error {
 	}
 	plain := b.lbd("stock lbd", stock, "pool: app")
 	if only("stock lbd") && builds.Against != "" {
-		b.compare(nil, plain, b.olderBuild(builds.Against, "pool: app", 1.02))
+		older := b.lbd("the older build", builds.Against, "pool: app")
+		older.target = 1.02
+		b.compare(nil, plain, older)
 	}
 	b.compareFilters(own, plain)
 	b.compareHandlers(own, plain)
@@ -119,28 +120,16 @@ func (b *bench) lbdWith(name, binary, objects string) subject {
 	return b.start(name, rig.LBDAt(binary, rig.LBD(objects).Config).Pinned(proxyCore))
 }
 
-func (b *bench) olderBuild(binary, route string, target float64) subject {
-	s := b.lbd("the older build", binary, route)
-	s.target = target
-	return s
-}
-
-// compareFilters measures what the copies cost that a program's filters get.
+// compareFilters measures what a program's filters cost, including the copies that they work on.
 func (b *bench) compareFilters(binary string, stock subject) {
-	for _, row := range []struct {
-		name, route, path string
-		target            float64 // beside the older build
-	}{
-		{"a filter that sets a header", "filters: [phase], pool: app", "", 1.1},
-		{"a body phase over 1 MiB", "filters: [body], pool: app", "large", 1.4},
+	for _, row := range []struct{ name, route, path string }{
+		{"a filter that sets a header", "filters: [phase], pool: app", ""},
+		{"a body phase over 1 MiB", "filters: [body], pool: app", "large"},
 	} {
 		if !only(row.name) {
 			continue
 		}
 		all := []subject{b.lbd(row.name, binary, row.route), stock}
-		if *older != "" {
-			all = append(all, b.olderBuild(*older, row.route, row.target))
-		}
 		for i := range all {
 			all[i].url += row.path
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
@@ -36,8 +37,8 @@ func (b *bench) besideOthers(binary, against string, n int) (rows []row) {
 			old = b.changesOf(against, text)
 		}
 		rows = append(rows,
-			row{"one new route beside as many " + c.what, now.reload, old.reload, 0.5},
-			row{"backend add beside as many " + c.what, now.add, old.add, 0.25})
+			row{"one new route beside as many " + c.what, now.reload, old.reload, driver.AgainstTarget},
+			row{"backend add beside as many " + c.what, now.add, old.add, driver.AgainstTarget})
 	}
 	return rows
 }

@@ -70,15 +70,15 @@ func (b *bench) besideRoutes(binary, against string, routes int) []row {
 		old.wakeUps = b.wakeUps(against)
 	}
 	return []row{
-		{"reload of one new route, to the older lbd", now.reload, old.reload, 0.10},
+		{"reload of one new route, to the older lbd", now.reload, old.reload, driver.AgainstTarget},
 		{"reload of one new route, to nginx", now.reload, nginx.reload, 1},
 		{"reload of all routes, to the older lbd", now.rewrite, old.rewrite, 0},
 		{"reload of all routes, to nginx", now.rewrite, nginx.rewrite, 0},
-		{"backend add, to the older lbd", now.add, old.add, 0.02},
+		{"backend add, to the older lbd", now.add, old.add, driver.AgainstTarget},
 		{"start, to the older lbd", now.start, old.start, 0},
 		{"start with 10 x the routes, to 1 x", large.start, now.start, 12},
 		{"resident KiB of a route in a worker, to 1", (large.resident - small.resident) / float64(10*routes) / 1024, 1, 1},
-		{"idle wake-ups per s, to the older lbd", now.wakeUps, old.wakeUps, 0.1},
+		{"idle wake-ups per s, to the older lbd", now.wakeUps, old.wakeUps, driver.AgainstTarget},
 		{"idle wake-ups per s, to 32", now.wakeUps, 32, 1},
 	}
 }

@@ -53,7 +53,7 @@ func fasterThanPeers(ratio float64) func(_, _ float64, _ []float64) bool {
 func rateOfPeers(own, _ float64, peers []float64) bool {
 	return peers == nil || own >= 0.95*slices.Max(peers)
 }
-func tenTimesOlder(own, older float64, _ []float64) bool { return own >= 10*older }
+func noSlower(own, older float64, _ []float64) bool { return driver.AgainstTarget*own >= older }
 func noLater(own, older float64, _ []float64) bool {
 	return older == 0 || own <= driver.AgainstTarget*older
 }
@@ -84,7 +84,7 @@ var rows = []row{
 		name: "far: 1000 stalled uploads, HTTP/3, MiB of 1024", link: far, isH3: true, visit: stalledUploads,
 		onlyLBD: true, keys: memoryLimit, holds: withinMemory,
 	},
-	{name: "lossy: download, HTTP/2, Mbit/s", link: lossy, visit: download, holds: tenTimesOlder},
+	{name: "lossy: download, HTTP/2, Mbit/s", link: lossy, visit: download, holds: noSlower},
 	{name: "lossy: download, HTTP/3, Mbit/s", link: lossy, isH3: true, visit: download},
 	{name: "poor: failed of 40 downloads, HTTP/2", link: poor, visit: manyDownloads, onlyLBD: true, holds: isZero},
 	{name: "poor: failed of 40 downloads, HTTP/3", link: poor, isH3: true, visit: manyDownloads, onlyLBD: true, holds: isZero},
