@@ -60,6 +60,24 @@ func TestWebSocketsOverHTTP2ReachAnHTTP1Backend(t *testing.T) {
 	}
 }
 
+func TestWebSocketsOverHTTP2ReachAnHTTP1BackendWithTheUsualSpelling(t *testing.T) {
+	t.Parallel()
+	addr, accepted := startPassiveOrigin(t)
+	l := startLab(t, labOptions{}, pool(addr))
+	for _, key := range [][]string{nil, {"sec-websocket-key", httpmsg.WebSocketKey()}} {
+		fields := append(webSocketHead("/chat"),
+			"origin", "http://a.example", "sec-websocket-protocol", "chat", "sec-websocket-extensions", "permessage-deflate")
+		l.raw().head(1, false, append(fields, key...)...)
+		head := (<-accepted).request()
+		for _, name := range []string{"Host", "Connection", "Upgrade", "Origin",
+			"Sec-WebSocket-Key", "Sec-WebSocket-Version", "Sec-WebSocket-Protocol", "Sec-WebSocket-Extensions"} {
+			if !strings.Contains(head, "\n"+name+": ") {
+				t.Errorf("%s is missing in\n%s", name, head)
+			}
+		}
+	}
+}
+
 // undici sends a key with its extended CONNECT, and closes the connection if the response
 // has no matching accept field.
 func TestWebSocketKeysOverHTTP2GetAnAcceptField(t *testing.T) {

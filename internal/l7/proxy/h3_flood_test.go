@@ -227,7 +227,8 @@ func TestWebSocketsOverHTTP3(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		head := c.request()
-		if field(head, "upgrade") != "websocket" || field(head, "sec-websocket-key") == "" {
+		if field(head, "upgrade") != "websocket" || field(head, "sec-websocket-key") == "" ||
+			!strings.Contains(head, "\nSec-WebSocket-Version: 13") {
 			c.t.Errorf("the backend got %q", head)
 		}
 		c.send("HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: x\r\n\r\n")

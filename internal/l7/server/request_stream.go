@@ -50,9 +50,8 @@ func (st *streamRequest) build(h *h2.Head, version l7.Version, client *Client) *
 		}
 	}
 	r.Header = header
-	if st.tunnel == httpmsg.TunnelRequested && r.Header.Get("sec-websocket-key") == "" {
-		r.Header.Set("sec-websocket-key", httpmsg.WebSocketKey())
-		st.generatedKey = true
+	if st.tunnel == httpmsg.TunnelRequested {
+		st.convertWebSocketFields()
 	}
 	if h.TooLarge {
 		return &l7.Error{Status: 431, Source: l7.FromClient, Reason: lb.HeadTooLarge}
@@ -99,6 +98,30 @@ func (st *streamRequest) convertConnect(h *h2.Head) error {
 	r := &st.request
 	r.Method, r.Upgrade, r.Length = "GET", "websocket", -1
 	return nil
+}
+
+// webSocketNames maps the fields of a WebSocket's handshake to their spelling in RFC 6455.
+var webSocketNames = map[string]string{
+	"origin":                   "Origin",
+	"sec-websocket-extensions": "Sec-WebSocket-Extensions",
+	"sec-websocket-key":        "Sec-WebSocket-Key",
+	"sec-websocket-protocol":   "Sec-WebSocket-Protocol",
+	"sec-websocket-version":    "Sec-WebSocket-Version",
+}
+
+// convertWebSocketFields makes the fields of an extended CONNECT look like those of an HTTP/1 client. It adds a missing
+// key, and restores the usual spelling, because some small WebSocket servers compare names by case.
+func (st *streamRequest) convertWebSocketFields() {
+	r := &st.request
+	if r.Header.Get("sec-websocket-key") == "" {
+		r.Header.Set("sec-websocket-key", httpmsg.WebSocketKey())
+		st.generatedKey = true
+	}
+	for i, f := range r.Header {
+		if name, ok := webSocketNames[f.Name]; ok {
+			r.Header[i].Name = name
+		}
+	}
 }
 
 // openTunnel converts the backend's status into the status for a client that sent an extended CONNECT. A 101 opens the
