@@ -144,6 +144,35 @@ func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
 	l.waitForNoClients()
 }
 
+func TestListenersWithoutCertificatesSendOtherProtocolsToTheirPool(t *testing.T) {
+	t.Parallel()
+	rest := startOrigin(t, func(c *peer) {
+		c.send("hello\n")
+		c.send(c.line() + "\n")
+	})
+	l := startLab(t, labOptions{},
+		`listeners: { web: { bind: "127.0.0.1:1", protocol: tls, passthrough: { vpn.example: vpn }, pool: rest } }`+"\npools:\n"+
+			namedPool("vpn", closedPort(t))+namedPool("rest", rest.addr))
+	for _, pieces := range [][2]string{{"SSH-2.0-", "test"}, {"\x16", "begins like TLS"}} {
+		c := l.dial().send(pieces[0])
+		l.finishTurn()
+		c.send(pieces[1] + "\n")
+		if got, want := c.line()+" "+c.line(), "hello "+pieces[0]+pieces[1]; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	silent, partial := l.dial(), l.dial().send("\x16\x03")
+	l.finishTurn()
+	l.expire(server.HandshakeTimeout, silent, partial)
+	if got := silent.line(); got != "hello" {
+		t.Errorf("a client that waits for the server got %q", got)
+	}
+	partial.wantClosed(t)
+	if got := handshakeFailures(l); len(got) != 1 || got[string(lb.ClientTimeout)] != 1 {
+		t.Errorf("counted %v", got)
+	}
+}
+
 // An upgrade moves the connections that the proxy decrypts, and those that it passes through.
 func TestUpgradesMoveConnectionsWithPassthrough(t *testing.T) {
 	t.Parallel()

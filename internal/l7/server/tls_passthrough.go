@@ -65,7 +65,8 @@ type clientHello struct {
 
 // serveHello forwards a connection without decrypting it if its server name is configured for passthrough. Any other
 // connection begins a TLS handshake, if the listener has certificates. That includes a connection with a malformed
-// ClientHello, so that crypto/tls can report what is wrong.
+// ClientHello, so that crypto/tls can report what is wrong. A listener without certificates sends all other connections
+// to its pool, whatever their protocol.
 func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello) {
 	// If the listener has routes, Thread.serve has not run the Connect filters yet, because only the ClientHello shows
 	// whether the connection will carry requests.
@@ -77,7 +78,7 @@ func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello
 	switch {
 	case undecided && t.filtersReject(c, pool == nil && l.Config.Protocol.HasRoutes()):
 		reset(fd)
-	case pool != nil && h.err == nil:
+	case pool != nil && (h.err == nil || l.Secure == nil):
 		p := t.newTCPProxy(c, v, pool, l.Config.IdleTimeout)
 		p.received = slices.Clone(h.received)
 		p.serve(fd)
@@ -112,8 +113,16 @@ func (h *helloConn) unregister() {
 // Ended implements loop.User.
 func (h *helloConn) Ended(err error) { h.fail("client_abort", err) }
 
-// Expired implements loop.Expirer: the ClientHello takes too long.
-func (h *helloConn) Expired(*loop.Timer) { h.fail(string(lb.ClientTimeout), certs.ErrShortHello) }
+// Expired implements loop.Expirer: the ClientHello takes too long. A client that has sent nothing may use a protocol in
+// which the server speaks first, so it goes to the pool for other protocols, if the listener has one.
+func (h *helloConn) Expired(*loop.Timer) {
+	if l := h.listener; h.received != nil || l.Secure != nil || l.Config.Pool == "" {
+		h.fail(string(lb.ClientTimeout), certs.ErrShortHello)
+		return
+	}
+	h.unregister()
+	h.thread.serveHello(h.conn.Release(), h.client, h.listener, clientHello{err: certs.ErrShortHello})
+}
 
 func (h *helloConn) fail(why string, err error) {
 	h.thread.handshakeFailed(h.client, "", why, err)
