@@ -112,7 +112,7 @@ var helps = map[string]string{
 	"lbd_worker_memory_bytes":        "Memory that a worker has obtained from the system.",
 	"lbd_worker_memory_pressure": "Memory pressure of a worker: 0 none, " +
 		"1 closes connections after their response, 2 rejects requests.",
-	"lbd_request_body_bytes_total": "Request body bytes received.",
+	"lbd_request_body_bytes_total": "Bytes received in request bodies, tunnels and TCP connections, including open ones.",
 	"lbd_request_duration_seconds": "Time from a request, or the end of its upload, to the first byte of its response.",
 	"lbd_request_failures_total":   "Failed requests by reason and origin of the failure.",
 	"lbd_requests_total": "Requests by listener, pool and status class. " +
@@ -123,7 +123,7 @@ var helps = map[string]string{
 	"lbd_host_requests_total": "Requests by status class and host (as written in routes), for up to 200 hosts.",
 	"lbd_host_request_duration_seconds": "Time from a request, or the end of its upload, " +
 		"to the first byte of its response, by host.",
-	"lbd_response_body_bytes_total": "Response body bytes sent.",
+	"lbd_response_body_bytes_total": "Bytes sent in response bodies, tunnels and TCP connections, including open ones.",
 	"lbd_retries_total":             "Retries by the reason of the failed attempt.",
 	"lbd_trace_spans_total": "Sampled spans, by result: sent, dropped because the queue was full, " +
 		"or failed at the collector.",

@@ -242,9 +242,10 @@ type Exchange struct {
 	Failure   *l7.Error
 	namedHost route.Host
 	ownFields telemetry.OwnFields
-	status    int   // the response status, or 0 if no response was sent
-	BytesIn   int64 // request body bytes received
-	bytesOut  int64 // response body bytes sent
+	status    int             // the response status, or 0 if no response was sent
+	BytesIn   int64           // request body bytes received
+	bytesOut  int64           // response body bytes sent
+	counted   telemetry.Bytes // the part of both that the metrics already include
 	StartedAt time.Duration
 	// uploadedAt is when the latest piece of the request body arrived. It is no longer updated once the response head
 	// has arrived. Latencies are measured from this time.

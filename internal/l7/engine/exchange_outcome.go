@@ -300,6 +300,7 @@ func (t *Thread) sweepAttempts() {
 		if x.endIfBanned() {
 			continue
 		}
+		x.countBytes()
 		x.followUpload()
 		x.watchConnection()
 		waits = x.countWait(waits)
@@ -343,11 +344,12 @@ func (x *Exchange) watchConnection() {
 // Other requests use loop.UnackedLimit.
 const retriedUnackedLimit = 10 * time.Second
 
-// sweepDials calls LimitUnacked on up to sweepAtOnce TCP connections, so that the kernel detects dead peers. Map
-// iteration order is random, so every connection is reached eventually.
+// sweepDials visits up to sweepAtOnce TCP connections. It counts their bytes, and calls LimitUnacked so that the kernel
+// detects dead peers. Map iteration order is random, so every connection is reached eventually.
 func (t *Thread) sweepDials() {
 	left := sweepAtOnce
 	for d := range t.Dials {
+		d.CountBytes()
 		d.LimitUnacked()
 		left--
 		if left == 0 {

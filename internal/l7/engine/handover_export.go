@@ -226,6 +226,7 @@ func (x *Exchange) exportTimes() handover.Times {
 // Leave also calls BeginTransit, so that the request still counts in its backend's load while it moves.
 func (x *Exchange) Leave(continuing []string) {
 	t := x.Thread
+	x.countBytes()
 	t.recorder.End(x.recordID, x.status, t.Loop.Now()-x.StartedAt)
 	if x.trace != nil {
 		t.traces.Put(x.trace)

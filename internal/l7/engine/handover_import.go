@@ -112,6 +112,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 		Tunnel: limit.Tunnel, Total: limit.Total,
 		DefaultRequest: limit.DefaultRequest, DefaultIdle: limit.DefaultIdle}
 	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.bytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
+	x.counted = telemetry.Bytes{In: s.BytesIn, Out: s.BytesOut} // Leave has counted them in the sender
 	x.body.ended, x.body.max, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
 	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
 	x.history.retries = max(0, a.Number-1)

@@ -44,6 +44,21 @@ func (t *Thread) record(x *Exchange) {
 	t.writeRecord(o)
 }
 
+// countBytes adds the bytes that an open request has carried since the last call to the metrics. It omits internal
+// requests, as record does, and waits until it is known which pool the bytes belong to.
+func (x *Exchange) countBytes() {
+	if x.internal != nil || x.suspension != nil { // during a suspension, another goroutine may use the session
+		return
+	}
+	pool := ""
+	if p := x.Session.Pool; p != nil {
+		pool = p.Name
+	} else if !x.response.hasBegun() {
+		return
+	}
+	x.Thread.Tally.Progress(x.Session.Request.Listener, pool, telemetry.Bytes{In: x.BytesIn, Out: x.bytesOut}, &x.counted)
+}
+
 // writeRecord counts an outcome and writes its log line.
 func (t *Thread) writeRecord(o *telemetry.Record) {
 	t.Tally.Request(o)
@@ -89,7 +104,7 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 	s := &x.Session
 	*o = telemetry.Record{}
 	o.Listener, o.Status, o.Generated = s.Request.Listener, x.status, x.generated
-	o.BytesIn, o.BytesOut, o.Total = x.BytesIn, x.bytesOut, now-x.StartedAt
+	o.BytesIn, o.BytesOut, o.Counted, o.Total = x.BytesIn, x.bytesOut, x.counted, now-x.StartedAt
 	if x.respondedAt > 0 && x.response.hasBegun() && !x.generated {
 		now = x.respondedAt
 	}

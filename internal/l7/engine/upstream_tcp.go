@@ -18,6 +18,7 @@ type Dial interface {
 	PermitHolder() PermitHolder
 	Abort(lb.Reason)
 	LimitUnacked() // see loop.Conn
+	CountBytes()   // adds the bytes since the last call to the metrics
 	// Fence is called when the backend may no longer be used; see upstream_fence.go. It aborts an established
 	// connection, and otherwise selects another backend.
 	Fence(reason lb.Reason)

@@ -176,6 +176,7 @@ func (c *ServerH2) export(to *handover.Client) {
 }
 
 func (p *tcpProxy) export(c *handover.Client) {
+	p.CountBytes()
 	l, b := p.thread.Loop, p.upstream.backend
 	c.Relay = &handover.Relay{Backend: handover.BackendID(b.ID()), IdleTimeout: p.idleTimeout,
 		IdleLeft: max(time.Nanosecond, l.Left(&p.timer)),

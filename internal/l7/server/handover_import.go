@@ -255,6 +255,7 @@ func (t *Thread) adoptRelay(from *handover.Client, c *Client, v *engine.View, b 
 	p := t.newTCPProxy(c, v, b.Pool, r.IdleTimeout)
 	p.startedAt -= r.Age
 	p.clientEnd.received, p.backendEnd.received = r.BytesIn, r.BytesOut
+	p.counted = p.forwardedBytes() // the sender has counted them
 	p.clientEnd.transport = from.Socket.AttachClient(t.Loop, &p.clientEnd.conn, &p.clientEnd)
 	p.backendEnd.transport = r.Socket.AttachBackend(t.Loop, &p.backendEnd.conn, &p.backendEnd, 0)
 	for _, e := range [...]*tcpEnd{&p.clientEnd, &p.backendEnd} {

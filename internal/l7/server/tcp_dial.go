@@ -54,6 +54,8 @@ type dialUser interface {
 	IsDialQueued() bool
 	// LimitUnacked calls loop.Conn.LimitUnacked on both sockets.
 	LimitUnacked()
+	// CountBytes adds the bytes that were forwarded since the last call to the metrics.
+	CountBytes()
 	// Finish ends the client's connection, and calls tcpDial.Close.
 	Finish(*l7.Error)
 }
@@ -286,6 +288,8 @@ func (d *tcpDial) Target() *engine.Backend { return d.backend }
 func (d *tcpDial) Entry() *engine.QueueEntry { return &d.queueEntry }
 
 func (d *tcpDial) LimitUnacked() { d.user.LimitUnacked() }
+
+func (d *tcpDial) CountBytes() { d.user.CountBytes() }
 
 func (d *tcpDial) Abort(reason lb.Reason) { d.user.Finish(&l7.Error{Reason: reason}) }
 

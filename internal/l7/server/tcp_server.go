@@ -30,7 +30,8 @@ type tcpProxy struct {
 	startedAt   time.Duration
 	received    []byte // bytes that were read from the client before the proxy was created
 	finished    bool
-	idleTimeout time.Duration // the connection closes after this long without traffic
+	idleTimeout time.Duration   // the connection closes after this long without traffic
+	counted     telemetry.Bytes // the bytes that the metrics already include
 }
 
 // tcpEnd is one of the two connections of a tcpProxy.
@@ -112,7 +113,7 @@ func (p *tcpProxy) start() {
 	p.upstream.start()
 }
 
-// Dial implements dialUser, as do the next three methods.
+// Dial implements dialUser, as do the next four methods.
 func (p *tcpProxy) Dial(to loop.Remote) error {
 	to.KeepAlive = true
 	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
@@ -124,6 +125,10 @@ func (p *tcpProxy) LimitUnacked() {
 			e.transport.LimitUnacked(loop.UnackedLimit)
 		}
 	}
+}
+
+func (p *tcpProxy) CountBytes() {
+	p.thread.Tally.Progress(p.client.Listener, p.upstream.pool.Name, p.forwardedBytes(), &p.counted)
 }
 
 func (p *tcpProxy) IsDialQueued() bool { return p.backendEnd.conn.IsDialQueued() }
@@ -314,11 +319,16 @@ func (e *tcpEnd) Expired(*loop.Timer) {
 	}
 }
 
+func (p *tcpProxy) forwardedBytes() telemetry.Bytes {
+	return telemetry.Bytes{In: p.clientEnd.received, Out: p.backendEnd.received}
+}
+
 // record logs the connection like a request without a status.
 func (p *tcpProxy) record(e *l7.Error) {
 	l := p.thread.Loop
 	o := telemetry.Record{Start: l.At(p.startedAt), Client: p.client.peer(), Listener: p.client.Listener, Pool: p.upstream.pool.Name,
-		Attempts: p.upstream.attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Total: l.Now() - p.startedAt}
+		Attempts: p.upstream.attempts(), BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received, Counted: p.counted,
+		Total: l.Now() - p.startedAt}
 	if p.upstream.backend != nil {
 		o.Backend = p.upstream.backend.Address
 	}

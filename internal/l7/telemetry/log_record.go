@@ -43,6 +43,7 @@ type Record struct {
 	Attempts  int
 	BytesIn   int64 // request body bytes
 	BytesOut  int64 // response body bytes
+	Counted   Bytes // the part of both that the metrics already include; see Tally.Progress
 	Total     time.Duration
 	// Latency is the time from the end of the request body to the response head. It leaves out both bodies, so that a
 	// long upload or download does not look like a slow response. It is 0 if the record describes a connection.

@@ -61,10 +61,7 @@ func (t *Tally) Request(o *Record) {
 		t.LastSeries = s
 	}
 	s.Classes[classOf(o)].Add(1)
-	if o.BytesIn > 0 {
-		s.bytesIn.Add(uint64(o.BytesIn))
-	}
-	s.bytesOut.Add(uint64(o.BytesOut))
+	s.addBytes(Bytes{o.BytesIn, o.BytesOut}, o.Counted)
 	if o.Cache != CacheNone {
 		s.cached[o.Cache].requests.Add(1)
 		s.cached[o.Cache].bytes.Add(uint64(o.BytesOut))
@@ -83,6 +80,27 @@ func (t *Tally) Request(o *Record) {
 		return // not a failure
 	}
 	t.Event("lbd_request_failures_total", "reason", string(o.Reason), "source", o.Source.String())
+}
+
+// Bytes counts what a request or a connection has carried from its client (In) and to its client (Out).
+type Bytes struct{ In, Out int64 }
+
+// Progress counts the bytes of a request or connection that is still open. It adds what total has beyond counted, and
+// then updates counted, which must become Record.Counted at the end.
+func (t *Tally) Progress(listener, pool string, total Bytes, counted *Bytes) {
+	if total != *counted {
+		t.seriesOf(seriesKey{listener, pool}).addBytes(total, *counted)
+		*counted = total
+	}
+}
+
+func (s *series) addBytes(total, counted Bytes) {
+	if total.In > counted.In {
+		s.bytesIn.Add(uint64(total.In - counted.In))
+	}
+	if total.Out > counted.Out {
+		s.bytesOut.Add(uint64(total.Out - counted.Out))
+	}
 }
 
 // classOf returns the index of a request's class in stats.CodeClasses.
