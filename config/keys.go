@@ -1298,7 +1298,8 @@ type ClientTLS struct {
 	// PEM file with the CAs that sign the backends' certificates. Default: the system's CAs.
 	CA string `key:"ca"`
 	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` uses the host of each
-	// request. Default: the backend's host name.
+	// request. `"*"` accepts any name in a certificate that `ca` has signed, and requires that key. Default: the
+	// backend's host name.
 	ServerName string `key:"server_name"`
 	// PEM file with the client certificate that the proxy presents.
 	Cert string `key:"cert"`

@@ -21,6 +21,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -129,6 +130,10 @@ func (m monitor) reach(pool string, u node.Update) health.Target {
 		if err != nil { // not expected, because the workers have built the same settings
 			m.log.Error("probe over TLS", "pool", pool, "err", err)
 		}
+	}
+	if p.TLS.AcceptsAnyName() {
+		t.TLS.ServerName = ""
+		certs.AcceptAnyName(t.TLS)
 	}
 	if p.TLS.NamedByHost() {
 		t.TLS.ServerName = ""

@@ -82,7 +82,8 @@ type ClientTLS struct {
 	// PEM file with the CAs that sign the backends' certificates. Default: the system's CAs.
 	CA string `yaml:"ca"`
 	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` uses the host of each
-	// request. Default: the backend's host name.
+	// request. `"*"` accepts any name in a certificate that `ca` has signed, and requires that key. Default: the
+	// backend's host name.
 	ServerName string `yaml:"server_name"`
 	// PEM file with the client certificate that the proxy presents.
 	Cert string `yaml:"cert"`
@@ -97,6 +98,9 @@ const hostPlaceholder = "{host}"
 
 // NamedByHost reports whether the server name is the host of each request. t may be nil.
 func (t *ClientTLS) NamedByHost() bool { return t != nil && t.ServerName == hostPlaceholder }
+
+// AcceptsAnyName reports whether backends are verified by their CA alone. t may be nil.
+func (t *ClientTLS) AcceptsAnyName() bool { return t != nil && t.ServerName == "*" }
 
 // HashKey selects the part of a request that consistent hashing uses.
 type HashKey struct {

@@ -149,6 +149,6 @@ func (v *validator) foundName(p *Pool) {
 		p.TLS.ServerName, _, _ = net.SplitHostPort(p.Discover.DNS)
 		return
 	}
-	v.errorf(&p.TLS, CodeServerName, "set tls.server_name",
+	v.errorf(&p.TLS, CodeServerName, `set tls.server_name; "*" accepts any certificate that tls.ca has signed`,
 		"the discovered backends of pool %q have no host name to verify their certificates against", p.Name)
 }

@@ -118,10 +118,16 @@ func (v *validator) hashKey(p *Pool) {
 	h.Client = h.Client || h.Key == "{client}"
 }
 
-// serverName checks the placeholder in the server name of a pool.
+// serverName checks a pool's server name, which may be a placeholder or "*".
 func (v *validator) serverName(p *Pool) {
 	switch {
 	case p.TLS == nil:
+	case p.TLS.AcceptsAnyName() && p.TLS.Insecure:
+		v.errorf(&p.TLS.Insecure, CodeServerName, "leave insecure out",
+			`pool %q verifies its backends by their CA with server_name: "*", but insecure turns all verification off`, p.Name)
+	case p.TLS.AcceptsAnyName() && (p.TLS.CA == "" || p.TLS.CA == SystemCAs):
+		v.errorf(&p.TLS.ServerName, CodeServerName, "add ca, with the private CA that signs the backends' certificates",
+			`with server_name: "*" and the system's CAs, pool %q would accept the certificate of any public site`, p.Name)
 	case p.TLS.NamedByHost() && p.Connections.MinIdle > 0:
 		v.errorf(&p.Connections.MinIdle, CodeServerName, "leave min_idle out",
 			"each connection of pool %q belongs to one host; the proxy cannot open it in advance", p.Name)

@@ -72,7 +72,11 @@ func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) 
 
 // verify returns the chains for the certificates that a client has sent, as a handshake does.
 func (s *Server) verify(sent []*x509.Certificate) ([][]*x509.Certificate, error) {
-	options := s.verifyOptions()
+	return verifyChain(sent, s.verifyOptions())
+}
+
+// verifyChain verifies the first of a peer's certificates, with the others as intermediates.
+func verifyChain(sent []*x509.Certificate, options x509.VerifyOptions) ([][]*x509.Certificate, error) {
 	options.Intermediates = x509.NewCertPool()
 	for _, c := range sent[1:] {
 		options.Intermediates.AddCert(c)

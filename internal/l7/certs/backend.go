@@ -3,6 +3,7 @@ package certs
 import (
 	"cmp"
 	"crypto/tls"
+	"crypto/x509"
 	"net/netip"
 	"strings"
 
@@ -69,6 +70,24 @@ func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, 
 		cfg.Certificates = []tls.Certificate{*withLeaf(&certificate.Certificate)}
 	}
 	return cfg, nil
+}
+
+// AcceptAnyName makes c accept every server certificate that c.RootCAs has signed, whatever names it holds. The chain,
+// its dates and its key usage are still verified, and c.ServerName is still sent.
+func AcceptAnyName(c *tls.Config) {
+	roots := cmp.Or(c.RootCAs, x509.NewCertPool()) // nil would select the system's CAs
+	// crypto/tls cannot skip only the name. VerifyConnection replaces its verification, and also runs for resumed sessions.
+	c.InsecureSkipVerify = true
+	c.VerifyConnection = func(s tls.ConnectionState) error {
+		options := x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
+		if c.Time != nil {
+			options.CurrentTime = c.Time()
+		}
+		if _, err := verifyChain(s.PeerCertificates, options); err != nil {
+			return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
+		}
+		return nil
+	}
 }
 
 // ClientDigest returns a digest of the files that a pool names for TLS.

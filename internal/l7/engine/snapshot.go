@@ -91,6 +91,10 @@ func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 	if c.TLS != nil {
 		key.tls, key.secrets, key.namedByHost = *c.TLS, r.ClientDigest(c.TLS), c.TLS.NamedByHost()
 	}
+	if c.TLS.AcceptsAnyName() {
+		key.anyName, key.tls.ServerName = true, ""
+	}
+	serverName := key.tls.ServerName
 	pool.secrets = key.secrets
 	if v := en.View.Load(); v != nil && index < len(v.Pools) {
 		if old := v.Pools[index]; old.Config == c && old.secrets == pool.secrets {
@@ -108,7 +112,7 @@ func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, e
 		}
 		key.Address, key.ipv6 = b.Address, b.IPv6
 		if c.TLS != nil {
-			key.tls.ServerName = cmp.Or(c.TLS.ServerName, b.Host())
+			key.tls.ServerName = cmp.Or(serverName, b.Host())
 		}
 		e, err := en.endpoint(key, r)
 		if err != nil {
@@ -135,6 +139,9 @@ func (en *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
 		e.secure.config, err = r.ClientConfig(&key.tls, key.Protocol, key.Address)
 		if err != nil {
 			return nil, err
+		}
+		if key.anyName {
+			certs.AcceptAnyName(e.secure.config)
 		}
 	}
 	en.endpoints[key] = e

@@ -27,6 +27,7 @@ type endpointKey struct {
 	sendsProxyHeader bool // connections begin with a PROXY header
 	proxyHeaderV1    bool // the PROXY header is version 1
 	namedByHost      bool // the TLS server name is the request's host
+	anyName          bool // the certificate may have any name; tls.ServerName is only sent
 	noTLS            bool
 	Address          string
 	ipv6             netip.Addr // tried if Address refuses the connection

@@ -139,6 +139,7 @@ func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 	settings := key.settings.Value()
 	settings.Address = c.Address
 	settings.namedByHost = settings.namedByHost && key.serverName == ""
+	settings.anyName = settings.anyName && key.serverName == ""
 	settings.noTLS = settings.noTLS && key.serverName == ""
 	e, err := newEndpoint(settings, len(x.Thread.Engine.Threads))
 	if err != nil {
@@ -149,6 +150,9 @@ func (x *Exchange) connectNew(pool *Pool, key unlistedKey, c config.Backend) {
 		host, _, _ := net.SplitHostPort(key.address) // empty for a Unix socket path
 		e.secure = &clientTLS{pool.unlistedTLS().Clone()}
 		e.secure.config.ServerName = cmp.Or(key.serverName, settings.tls.ServerName, host)
+		if settings.anyName {
+			certs.AcceptAnyName(e.secure.config)
+		}
 	}
 	entry := &unlistedEntry{isName: c.Address != key.address}
 	picked := l7.Backend{Address: key.address, ServerName: key.serverName, PublicOnly: key.publicOnly}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/discovered"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // startOriginTLS starts a scripted backend with TLS.
@@ -60,6 +61,8 @@ func TestTLSToBackends(t *testing.T) {
 		{"with a certificate", " ca: ca.pem, cert: c.pem, key: c.key, server_name: origin.example ", "200", "origin.example from lb"},
 		{"another name", " ca: ca.pem, server_name: other.example ", "502", ""},
 		{"another CA", " ca: strangers.pem ", "502", ""},
+		{"any name", ` ca: ca.pem, server_name: "*" `, "200", ""},
+		{"any name from another CA", ` ca: strangers.pem, server_name: "*" `, "502", ""},
 		{"the system's CAs", " ", "200", ""},
 		{"unverified", " insecure: true ", "200", ""},
 	} {
@@ -190,4 +193,47 @@ func TestTheCertificateOfANamedBackendMustHaveThatName(t *testing.T) {
 			t.Errorf("%s: got %q, want %s", name, got, want)
 		}
 	}
+}
+
+func TestAPoolWithAnyServerNameSharesNothingWithStricterSettings(t *testing.T) {
+	t.Parallel()
+	a := newAuthority("ca")
+	start := func(a authority) string {
+		return startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "origin.example")}},
+			func(p *peer, _ *tls.Conn) { respondWith(ok)(p) }).addr
+	}
+	listed, unlisted, stranger := start(a), start(a), start(newAuthority("stranger"))
+	picks := map[string]l7.Backend{
+		"/unlisted": {Address: unlisted},
+		"/stranger": {Address: stranger},
+		"/named":    {Address: unlisted, ServerName: "origin.example"},
+		"/misnamed": {Address: unlisted, ServerName: "127.0.0.1"}, // has the same key in the session cache as /unlisted
+	}
+	pick := l7.Filter{Name: "pick", Pick: func(s *l7.Session) (*l7.Backend, error) { return new(picks[s.Request.Target]), nil }}
+	l := startLab(t, labOptions{files: map[string][]byte{"ca.pem": a.PEM()}, filters: map[string]l7.Filter{"pick": pick}}, `
+listeners:
+  web: { bind: "127.0.0.1:1" }
+  raw: { bind: "127.0.0.1:2", protocol: tcp, pool: any }
+routes:
+  - { match: { path: /any }, pool: any }
+  - { match: { path: /strict }, pool: strict }
+  - { filters: [ pick: {} ], pool: any }
+pools:
+  any: { tls: { ca: ca.pem, server_name: "*" }, backends: ["`+listed+`"] }
+  strict: { tls: { ca: ca.pem }, backends: ["`+listed+`"] }
+`)
+	for _, c := range [][2]string{
+		{"/any", "200"}, {"/strict", "502"}, {"/any", "200"},
+		{"/unlisted", "200"}, {"/misnamed", "502"}, {"/named", "200"}, {"/stranger", "502"},
+	} {
+		if got := l.dial().get(c[0]); !strings.Contains(got.status, c[1]) {
+			t.Errorf("%s: got %q, want %s", c[0], got.status, c[1])
+		}
+	}
+	raw, err := net.Dial("tcp", l.listenAs("raw"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer raw.Close()
+	newPeer(t, raw).get("/").want(t, "200", "ok")
 }
