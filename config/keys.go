@@ -1086,6 +1086,9 @@ type ServerTLS struct {
 	// Oldest TLS version that clients can use.
 	// Values: 1.2, 1.3. Default: 1.2.
 	MinVersion string `key:"min_version"`
+	// Also accept the TLS 1.2 cipher suites with AES-CBC and SHA-1, which old clients need and security scans report.
+	// Without this key, clients must support AES-GCM or ChaCha20-Poly1305.
+	AllowCBC bool `key:"allow_cbc"`
 	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`. Clients that offer only
 	// other protocols are rejected. With `postgresql`, the listener also accepts PostgreSQL's TLS negotiation before
 	// the handshake, and its cancel requests. Default: no protocol is negotiated.

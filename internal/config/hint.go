@@ -98,6 +98,7 @@ var keyHints = map[string]string{
 	"listeners.*.tls.cert":               "write certificates: [{ cert: FILE, key: FILE }]",
 	"listeners.*.tls.key":                "write certificates: [{ cert: FILE, key: FILE }]",
 	"listeners.*.tls.verify":             "write client_ca: FILE, and client_auth: required or optional",
+	"listeners.*.tls.ciphers":            "leave it out; only AEAD ciphers are accepted, unless you write allow_cbc: true",
 	"listeners.*.tls.crl":                "write client_crl: FILE",
 	"listeners.*.tls.certificates.*.dir": "write directory: PATH",
 	"keepalive_timeout":                  "write it in a listener",

@@ -164,6 +164,9 @@ type ServerTLS struct {
 	StrictSNI bool `yaml:"strict_sni"`
 	// Oldest TLS version that clients can use.
 	MinVersion string `yaml:"min_version" default:"1.2" one:"1.2|1.3"`
+	// Also accept the TLS 1.2 cipher suites with AES-CBC and SHA-1, which old clients need and security scans report.
+	// Without this key, clients must support AES-GCM or ChaCha20-Poly1305.
+	AllowCBC bool `yaml:"allow_cbc"`
 	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`. Clients that offer only
 	// other protocols are rejected. With `postgresql`, the listener also accepts PostgreSQL's TLS negotiation before
 	// the handshake, and its cancel requests. Default: no protocol is negotiated.

@@ -50,7 +50,7 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 		}
 		all.tls[serverNameOf(name)] = &tls.Config{
 			Certificates: []tls.Certificate{certificate}, NextProtos: []string{ACMETLS}, MinVersion: tls.VersionTLS12,
-			SessionTicketsDisabled: true,
+			CipherSuites: aeadSuites.all(), SessionTicketsDisabled: true,
 		}
 	}
 	for _, name := range answers.Domains {

@@ -31,6 +31,8 @@ func (s *Server) Admits(client *tlsconn.Security) error {
 	switch {
 	case s != nil && client != nil && client.Version < s.config.MinVersion:
 		return fmt.Errorf("tls: the listener no longer accepts %s", tls.VersionName(client.Version))
+	case s != nil && client != nil && !s.allowsCBC && cbcSuites.has(client.Suite):
+		return ErrNeedsCBC
 	case !hasCertificate && s != nil && s.config.ClientAuth == tls.RequireAndVerifyClientCert:
 		return ErrNoCertificate
 	case !hasCertificate:
@@ -95,7 +97,7 @@ func (s *Server) AdmitsSame(other *Server) bool {
 		return s == other
 	}
 	return s.clientFiles == other.clientFiles && s.config.ClientAuth == other.config.ClientAuth &&
-		s.config.MinVersion == other.config.MinVersion
+		s.config.MinVersion == other.config.MinVersion && s.allowsCBC == other.allowsCBC
 }
 
 // verifyClients makes the listener request client certificates.

@@ -23,6 +23,9 @@ func (s *Server) AskFirst(get func(*tls.ClientHelloInfo) (*tls.Certificate, erro
 func (s *Server) certificateFor(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c, err := s.findCertificate(hello)
 	if wire, isTCP := hello.Conn.(*tlsconn.Wire); isTCP && c != nil {
+		if !s.allowsCBC && needsCBC(hello, c) {
+			wire.NoteCause(ErrNeedsCBC) // returning the error would send the client internal_error in place of handshake_failure
+		}
 		c = wire.LimitSignature(c)
 	}
 	return c, err

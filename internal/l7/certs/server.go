@@ -118,6 +118,7 @@ type Server struct {
 	revoked      *certfile.CRLs // revoked client certificates
 	challenges   *Challenges    // answers to ACME challenges; nil if no certificate comes from ACME
 	listener     string         // name of the listener
+	allowsCBC    bool           // see cbcSuites
 	onDemand     bool           // certificates are obtained for unknown domains
 
 	sources []func(*tls.ClientHelloInfo) (*tls.Certificate, error) // see AskFirst
@@ -153,12 +154,16 @@ func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 	}
 	names.strict = c.StrictSNI || len(c.Certificates) == 0
 	names.noteAddresses(c.Certificates)
-	s := &Server{store: st, Names: names}
+	s := &Server{store: st, Names: names, allowsCBC: c.AllowCBC}
 	s.config = &tls.Config{
 		GetCertificate:              s.certificateFor,
 		NextProtos:                  protocols,
 		MinVersion:                  tls.VersionTLS12,
+		CipherSuites:                aeadSuites.all(),
 		DynamicRecordSizingDisabled: true, // each write is one record
+	}
+	if c.AllowCBC {
+		s.config.CipherSuites = append(s.config.CipherSuites, cbcSuites.all()...)
 	}
 	if c.MinVersion == "1.3" {
 		s.config.MinVersion = tls.VersionTLS13
@@ -300,11 +305,15 @@ func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Cert
 }
 
 // bestFor returns the first certificate that the client supports. It picks an expired certificate only as a last
-// resort, because directories often keep the old certificate beside the renewed one.
+// resort, because directories often keep the old certificate beside the renewed one. If the client supports none, bestFor
+// prefers one that it could use with CBC, so that the log can name allow_cbc.
 func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificate {
-	var expired *tls.Certificate
+	var expired, withCBC *tls.Certificate
 	for _, c := range all {
 		if hello.SupportsCertificate(c) != nil {
+			if needsCBC(hello, c) {
+				withCBC = c
+			}
 			continue
 		}
 		if c.Leaf == nil || time.Now().Before(c.Leaf.NotAfter) {
@@ -312,7 +321,7 @@ func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificat
 		}
 		expired = cmp.Or(expired, c)
 	}
-	return cmp.Or(expired, all[0])
+	return cmp.Or(expired, withCBC, all[0])
 }
 
 // find returns the certificates for a name in lower case, or nil.
@@ -374,7 +383,8 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 		}
 		// A program's GetCertificate may answer its own challenges. Such a connection ends after the handshake.
 		if len(s.sources) > 0 && slices.Equal(h.SupportedProtos, []string{ACMETLS}) {
-			return &tls.Config{GetCertificate: s.certificateFor, NextProtos: []string{ACMETLS}, SessionTicketsDisabled: true}, nil
+			return &tls.Config{GetCertificate: s.certificateFor, NextProtos: []string{ACMETLS}, SessionTicketsDisabled: true,
+				CipherSuites: s.config.CipherSuites}, nil
 		}
 		return s.serverFor(w, h.ServerName).config, nil
 	}}

@@ -533,7 +533,7 @@ func TestTLSCountsConnectionsWithoutTheRecordLayer(t *testing.T) {
 	t.Parallel()
 	a := newAuthority("ca")
 	for reason, settings := range map[string]string{"suite": "", "off": "workers: { record_layer: false }\n"} {
-		l := startLabTLS(t, a, labOptions{}, settings+listenerTLS("", closedPort(t)))
+		l := startLabTLS(t, a, labOptions{}, settings+listenerTLS(", allow_cbc: true", closedPort(t)))
 		l.dialTLS(&tls.Config{ServerName: "a.example", RootCAs: a.Pool()})
 		l.dialTLS(&tls.Config{ServerName: "a.example", RootCAs: a.Pool(), MaxVersion: tls.VersionTLS12,
 			CipherSuites: []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA}})

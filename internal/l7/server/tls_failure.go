@@ -46,6 +46,8 @@ func failureReason(err error) string {
 		return string(lb.Overload)
 	case unverified, errors.Is(err, certs.ErrRevoked), errors.Is(err, certs.ErrNoCertificate), errors.Is(err, certs.ErrNoCA):
 		return "certificate"
+	case errors.Is(err, certs.ErrNeedsCBC):
+		return "cipher"
 	case isHeader && header.Conn != nil: // Conn is set only for an error in the first record
 		return "not_tls"
 	case isOp && op.Op == "remote error":

@@ -528,7 +528,7 @@ func (c *Conn) Security() *Security { return SecurityOf(c.State()) }
 
 // SecurityOf returns the results of a handshake.
 func SecurityOf(s tls.ConnectionState) *Security {
-	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version}
+	d := &Security{ALPN: s.NegotiatedProtocol, ServerName: s.ServerName, Version: s.Version, Suite: s.CipherSuite}
 	if len(s.PeerCertificates) > 0 {
 		subject := &s.PeerCertificates[0].Subject
 		d.Subject, d.CommonName, d.Peer = subject.String(), subject.CommonName, &Peer{Sent: s.PeerCertificates, Chains: s.VerifiedChains}
@@ -544,7 +544,7 @@ type Security struct {
 	CommonName string // the common name in that certificate
 	Peer       *Peer  // nil without a client certificate
 
-	Version uint16
+	Version, Suite uint16
 }
 
 // SecuritySet lets connections with equal sessions share one Security, so that the garbage collector has an object less

@@ -56,6 +56,10 @@ func (w *Wire) NoteServerName(name string) {
 	w.serverName = name
 }
 
+// NoteCause records why the handshake is about to fail. The cause replaces the error from crypto/tls. Call NoteCause only
+// from a callback of the handshake.
+func (w *Wire) NoteCause(err error) { w.rejected = err }
+
 // RequestedName returns the server name of a client whose handshake has failed, or "".
 func (c *Conn) RequestedName() string {
 	if c.Wire == nil {

@@ -26,7 +26,7 @@ type Wire struct {
 	slot       *fairshare.Gate // the gate at which the handshake holds a slot, or nil
 	admittedBy *fairshare.Gate // nil until Admit
 	// rejected is the error with which a gate ended the handshake. It is saved here because crypto/tls keeps only the
-	// text of an error from a signer.
+	// text of an error from a signer. NoteCause sets it too.
 	rejected error
 
 	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off

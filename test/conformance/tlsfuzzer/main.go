@@ -180,9 +180,10 @@ type server struct {
 }
 
 func start(name, dir, binary, setting, origin string) (*server, error) {
+	// The case sanity of aes-gcm-nonces needs CBC. The script's option -C would avoid that, but tests only one size of key.
 	lbd := rig.LBD(`
 listeners:
-  web: { bind: "127.0.0.1:{port}", protocol: https, tls: { certificates: [{ cert: "{rsa}.pem", key: "{rsa}.key" }] } }
+  web: { bind: "127.0.0.1:{port}", protocol: https, tls: { certificates: [{ cert: "{rsa}.pem", key: "{rsa}.key" }], allow_cbc: true } }
 routes: [ { pool: app } ]
 pools: { app: { backends: ["{origin}"] } }
 `)
