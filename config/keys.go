@@ -1104,7 +1104,7 @@ type ServerTLS struct {
 type RouteTimeout struct {
 	// How long lbd waits for the backend's response headers when no retry can follow. The time starts at the end of the
 	// request. If you omit the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and
-	// requests for event streams.
+	// requests for event streams. Calls to a `grpc` pool may then wait for `tunnel`.
 	// From 1ms to 24h. Default: 60s.
 	Request time.Duration `key:"request"`
 	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
@@ -1115,7 +1115,8 @@ type RouteTimeout struct {
 	// for 60s, and the sender of a response of unknown length, such as an event stream, for 10m.
 	// From 1ms to 24h. Default: 30s.
 	Idle time.Duration `key:"idle"`
-	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
+	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream. If you set `request`, that key
+	// applies until the stream's response begins.
 	// From 1s to 720h. Default: 1h.
 	Tunnel time.Duration `key:"tunnel"`
 	// Maximum time from the request headers to the end of the response, including all attempts. Upgraded connections

@@ -221,7 +221,7 @@ func (c *FilterConditions) IsConditional() bool { return len(c.When)+len(c.Unles
 type RouteTimeout struct {
 	// How long lbd waits for the backend's response headers when no retry can follow. The time starts at the end of the
 	// request. If you omit the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and
-	// requests for event streams.
+	// requests for event streams. Calls to a `grpc` pool may then wait for `tunnel`.
 	Request time.Duration `yaml:"request" default:"60s" range:"1ms..24h"`
 	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
 	// still be retried and `retry.on` contains `timeout`. Default: same as `request`.
@@ -229,7 +229,8 @@ type RouteTimeout struct {
 	// Longest pause in a request or response body, by its sender or its reader. If you omit the key, a reader can pause
 	// for 60s, and the sender of a response of unknown length, such as an event stream, for 10m.
 	Idle time.Duration `yaml:"idle" default:"30s" range:"1ms..24h"`
-	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
+	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream. If you set `request`, that key
+	// applies until the stream's response begins.
 	Tunnel time.Duration `yaml:"tunnel" default:"1h" range:"1s..720h"`
 	// Maximum time from the request headers to the end of the response, including all attempts. Upgraded connections
 	// have no such limit.

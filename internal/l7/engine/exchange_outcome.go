@@ -297,7 +297,7 @@ func (t *Thread) sweepAttempts() {
 	for left := min(len(t.Active), sweepAtOnce); left > 0 && len(t.Active) > 0; left-- {
 		t.nextAttempt = (t.nextAttempt + 1) % len(t.Active)
 		x := t.Active[t.nextAttempt]
-		if x.endIfBanned() {
+		if x.endIfBanned() || x.shedIfQuiet() {
 			continue
 		}
 		x.countBytes()

@@ -308,14 +308,14 @@ func (x *Exchange) mayRetryTimeout() bool {
 // at that point. For example, with timeout.attempt 2s and timeout.request 10s, it returns 2s and 8s for a request that
 // can be retried.
 func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
-	t, attempt := &x.Timeout, x.Timeout.Attempt
+	request, attempt := x.requestTimeout(), x.Timeout.Attempt
 	if attempt == 0 && x.expectsFailure() {
-		attempt = min(max(minTrialTimeout, 4*x.Backend.Pool.monitor.Late()), t.Request)
+		attempt = min(max(minTrialTimeout, 4*x.Backend.Pool.monitor.Late()), request)
 	}
 	if attempt == 0 || !x.attemptsLeft() || !x.mayRetryTimeout() {
-		return t.Request, 0
+		return request, 0
 	}
-	return attempt, t.Request - attempt
+	return attempt, request - attempt
 }
 
 // responseTimedOut handles the expiry of timeout.attempt or timeout.request. After timeout.attempt it starts another

@@ -74,15 +74,57 @@ func (x *Exchange) allowsSilence() bool {
 	return p != nil && p.Config.Protocol == config.GRPC
 }
 
+// isPatientCall reports whether the request is a gRPC call that may be quiet for timeout.tunnel even before its response
+// begins. A unary call looks like a watch without a first event, so it waits as long, unless it has a deadline.
+func (x *Exchange) isPatientCall() bool {
+	return x.allowsSilence() && x.Timeout.DefaultRequest && x.Session.Request.Method == "POST" && x.hasClient()
+}
+
+// requestTimeout returns timeout.request, or for a patient call timeout.tunnel if that is longer.
+func (x *Exchange) requestTimeout() time.Duration {
+	if x.isPatientCall() {
+		return max(x.Timeout.Request, x.Timeout.Tunnel)
+	}
+	return x.Timeout.Request
+}
+
 // requestIdleTimeout returns the longest pause allowed between pieces of the request body. Normally that is
 // timeout.idle. But a gRPC client, or a client that expects a 100, may be waiting for the backend before it sends more.
-// Such a client gets timeout.request, if that is longer.
+// Such a client gets as much time as the backend, if that is longer.
 func (x *Exchange) requestIdleTimeout() time.Duration {
 	t, req := &x.Timeout, x.Session.Request
-	if x.allowsSilence() || x.BytesIn == 0 && !x.interimSent && req.Header.Has("expect") {
+	switch {
+	case x.allowsSilence() && x.requestHeadSent:
+		return max(t.Idle, x.requestTimeout())
+	case x.allowsSilence(), x.BytesIn == 0 && !x.interimSent && req.Header.Has("expect"):
 		return max(t.Idle, t.Request)
 	}
 	return t.Idle
+}
+
+// shedIfQuiet ends a patient call that has had no response, if the proxy is short of connections, memory or descriptors.
+// Its sender may then pause only for timeout.request, and its backend for streamSilence. A stream whose response has
+// begun is left to the usage scan, like a tunnel, because its client would open it again at once.
+func (x *Exchange) shedIfQuiet() (ended bool) {
+	var limit time.Duration
+	switch {
+	case x.Finished, x.suspension != nil, !x.requestHeadSent:
+		return false
+	case x.wait == waitRequestBody && !x.body.isPaused():
+		limit = max(x.Timeout.Idle, x.Timeout.Request)
+	case x.wait == waitResponseHead:
+		limit = streamSilence
+	default:
+		return false
+	}
+	if x.Thread.Loop.Now()-max(x.progressAt, x.requestSentAt) < limit || !x.isPatientCall() {
+		return false
+	}
+	short := x.shortage()
+	if short != nil {
+		x.preempt(short.Reason)
+	}
+	return short != nil
 }
 
 // extendBodyDeadline runs after n bytes of the request's body have arrived. A gRPC stream has no minimum rate.
@@ -219,7 +261,10 @@ func (x *Exchange) requestBodyTimedOut() {
 	}
 	e := &l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout}
 	key, after := "timeout.idle", x.requestIdleTimeout()
-	if after > x.Timeout.Idle {
+	switch {
+	case after > max(x.Timeout.Idle, x.Timeout.Request):
+		key = "timeout.tunnel"
+	case after > x.Timeout.Idle:
 		key = "timeout.request"
 	}
 	e.Err = TimeoutError("the request's body", key, after)
@@ -275,7 +320,7 @@ func (x *Exchange) hasClient() bool {
 //
 // Other requests are better served by a retry.
 func (x *Exchange) streamWait() time.Duration {
-	if !x.mayRespondLate() || !x.Timeout.DefaultRequest {
+	if !x.mayRespondLate() || !x.Timeout.DefaultRequest || x.isPatientCall() {
 		return 0
 	}
 	return max(0, x.requestSentAt+streamSilence-x.Thread.Loop.Now())
@@ -283,10 +328,10 @@ func (x *Exchange) streamWait() time.Duration {
 
 // longestResponseWait returns how long the request waits for a response head in all, including streamWait.
 func (x *Exchange) longestResponseWait() time.Duration {
-	if x.Timeout.DefaultRequest && x.mayRespondLate() {
+	if x.Timeout.DefaultRequest && x.mayRespondLate() && !x.isPatientCall() {
 		return streamSilence
 	}
-	return x.Timeout.Request
+	return x.requestTimeout()
 }
 
 func (x *Exchange) mayRespondLate() bool {

@@ -44,7 +44,11 @@ func TimeoutError(waitedFor, key string, after time.Duration) error {
 // responseTimeoutError names the timeout that has ended the wait for a response's head. extra is Exchange.extraWait.
 func (x *Exchange) responseTimeoutError(extra time.Duration) error {
 	if extra > 0 {
-		return TimeoutError("the response", "timeout.attempt", x.Timeout.Request-extra)
+		return TimeoutError("the response", "timeout.attempt", x.requestTimeout()-extra)
 	}
-	return TimeoutError("the response", "timeout.request", x.longestResponseWait())
+	key, after := "timeout.request", x.longestResponseWait()
+	if x.isPatientCall() && after > x.Timeout.Request {
+		key = "timeout.tunnel"
+	}
+	return TimeoutError("the response", key, after)
 }

@@ -46,6 +46,14 @@ func (t *Thread) Shortage() *loop.Shortage {
 	return nil
 }
 
+// shortage also covers the limits on connections, which only the client's side knows.
+func (x *Exchange) shortage() *loop.Shortage {
+	if limits, ok := x.Downstream.(loop.WriteLimits); ok {
+		return limits.Shortage()
+	}
+	return x.Thread.Shortage()
+}
+
 // The methods below implement loop.WriteLimits for backends.
 
 func (c *ClientH1) Shortage() *loop.Shortage  { return c.Thread.Shortage() }

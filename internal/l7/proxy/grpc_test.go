@@ -3,6 +3,7 @@ package proxy
 import (
 	"bytes"
 	"fmt"
+	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -127,6 +129,75 @@ func TestGRPCStreamsMayBeIdleLongerThanBodies(t *testing.T) {
 	ask("http2").want("RST 1 INTERNAL_ERROR")
 	respond()
 	call.want(`DATA 1 "ok" end`)
+}
+
+// quietCall starts a call to a backend that never responds. If isOpen is set, the client does not end its request.
+func quietCall(t *testing.T, keys string, isOpen bool) (*lab, *raw) {
+	asked := make(chan bool, 1)
+	o := startH2Origin(t, 100, func(_ http.ResponseWriter, r *http.Request) {
+		asked <- true
+		<-r.Context().Done()
+	})
+	l := startLab(t, labOptions{}, strings.Replace(routed(keys, o.addr), "app: {", "app: { protocol: grpc,", 1))
+	l.setTimeoutsH2(func(to *engine.TimeoutsH2) { to.PingAfter = 24 * time.Hour }) // the clock would outrun the reply
+	r := l.raw()
+	r.head(1, !isOpen, request("POST", "/p.S/M", "content-type", "application/grpc")...)
+	<-asked
+	return l, r
+}
+
+// lackDescriptors lets the threads sweep their requests during a shortage.
+func (l *lab) lackDescriptors() {
+	runOnLoop(l, l.proxy.engine.Threads[0].NoteFewDescriptors)
+	l.advance(2 * engine.SweepEvery)
+}
+
+// failedCall returns the frame with which the proxy ends the call on stream 1.
+func failedCall(status int, reason lb.Reason) string {
+	return fmt.Sprintf("HEADERS 1 :status=200 content-type=application/grpc grpc-status=%d grpc-message=%s content-length=0 end", status, reason)
+}
+
+func TestAGRPCCallMayBeQuietBeforeItsResponse(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name, keys string
+		isOpen     bool
+		lasts      time.Duration
+		reason     lb.Reason
+	}{
+		{"a client stream", "timeout: {}", true, time.Hour, lb.ClientTimeout},
+		{"a watch", "timeout: {}", false, time.Hour, lb.UpstreamTimeout},
+		{"a watch that may be retried", "retry: { methods: [POST] }", false, time.Hour, lb.UpstreamTimeout},
+		{"a client stream with timeout.request", "timeout: { request: 2m }", true, 2 * time.Minute, lb.ClientTimeout},
+		{"a watch with timeout.request", "timeout: { request: 2m }", false, 2 * time.Minute, lb.UpstreamTimeout},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			l, r := quietCall(t, c.keys, c.isOpen)
+			l.advance(c.lasts - time.Minute)
+			if l.active() != 1 {
+				t.Fatal("the call has ended early")
+			}
+			l.advance(2 * time.Minute)
+			r.want(failedCall(4, c.reason))
+		})
+	}
+}
+
+func TestAShortageEndsQuietGRPCCallsThatHaveNoResponse(t *testing.T) {
+	t.Parallel()
+	for isOpen, after := range map[bool]time.Duration{true: time.Minute, false: 10 * time.Minute} {
+		t.Run(after.String(), func(t *testing.T) {
+			l, r := quietCall(t, "timeout: {}", isOpen)
+			l.advance(after - 20*time.Second)
+			l.lackDescriptors()
+			if l.active() != 1 {
+				t.Fatal("the call has ended early")
+			}
+			l.advance(30 * time.Second)
+			l.lackDescriptors()
+			r.want(failedCall(14, lb.NoDescriptors))
+		})
+	}
 }
 
 // Servers know the deadline of a call as well, and may end the call first.

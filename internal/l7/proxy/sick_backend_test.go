@@ -322,6 +322,29 @@ func TestAClientThatGivesUpOnASilentBackendCountsAgainstIt(t *testing.T) {
 	})
 }
 
+func TestCallsThatReachTheirDeadlinesCountAgainstASilentBackend(t *testing.T) {
+	t.Parallel()
+	asked := make(chan bool, 1)
+	hung := startH2Origin(t, 100, func(_ http.ResponseWriter, r *http.Request) {
+		asked <- true
+		<-r.Context().Done()
+	})
+	sound := startH2Origin(t, 100, func(http.ResponseWriter, *http.Request) { asked <- false })
+	l := startLab(t, labOptions{}, poolH2("grpc", hung.addr, sound.addr))
+	l.setTimeoutsH2(func(to *engine.TimeoutsH2) { to.PingAfter = time.Hour })
+	r, id := l.raw(), uint32(1)
+	l.await(func() bool {
+		r.call(id, "grpc-timeout", "2S")
+		if <-asked {
+			l.outlast(2 * time.Second)
+		}
+		for !strings.HasPrefix(r.next(), fmt.Sprint("HEADERS ", id)) && !t.Failed() {
+		}
+		id += 2
+		return l.member(0).Load.Stats.IsSuspended()
+	})
+}
+
 func TestTheFirstFreeBackendServesTheQueue(t *testing.T) {
 	t.Parallel()
 	for _, limit := range []string{"requests: 1", "per_backend: 1"} {
