@@ -164,7 +164,7 @@ func (r *Reader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
 	}
 	switch a.Status {
 	case 304:
-		h = httpcache.AppendNotModified(h, fields)
+		h = httpcache.AppendConfirmed(h, &r.query, fields)
 	case 416:
 		h = httpcache.AppendUnsatisfied(h, fields)
 	default:
@@ -450,7 +450,7 @@ func (r *Reader) relay(res *l7.Response, answer *httpcache.Answer, reason httpca
 	}
 	length := res.Length
 	if answer.Status == 304 {
-		h, length = httpcache.AppendNotModified(h[:0], h), -1
+		h, length = httpcache.AppendConfirmed(h[:0], &r.query, h), -1
 	}
 	for _, part := range answer.Ranges() {
 		from := len(r.text)

@@ -54,3 +54,22 @@ func TestACompressedResponseWithOnlyADateGetsATag(t *testing.T) {
 		get(200, "If-None-Match", tag)
 	}
 }
+
+func TestA304CarriesTheTagThatTheClientSent(t *testing.T) {
+	backend := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", r.URL.RawQuery)
+		w.Header().Set("ETag", `"1"`)
+		http.ServeContent(w, r, "a.html", time.Time{}, strings.NewReader(strings.Repeat("a", 9999)))
+	})
+	for _, filters := range []string{"compress", "cache, compress", "compress, cache"} {
+		p, client := proxytest.Start(t, All, through(filters, backend)), transportFor(false)
+		for _, query := range []string{"?max-age=60", "?no-store"} {
+			for _, tag := range []string{`"1"`, `"1~gzip"`, `"1"`} {
+				res := request(t, client, "GET", p.URL+"/"+query, "If-None-Match", tag, "Accept-Encoding", "gzip")
+				if got := res.Header.Get("Etag"); res.StatusCode != 304 || got != tag {
+					t.Errorf("%s, %s: %s gets %d with %s", filters, query, tag, res.StatusCode, got)
+				}
+			}
+		}
+	}
+}

@@ -116,6 +116,25 @@ func matches(list, etag string) bool {
 	return false
 }
 
+// AppendConfirmed appends the fields of the 304 that answers q. dst may be stored[:0].
+//
+// A client may hold the plain copy of a response that is stored compressed. It then gets the plain copy's entity tag,
+// because a cache finds the copy to refresh by that tag (RFC 9111 section 4.3.4).
+func AppendConfirmed(dst []h1.Field, q *Request, stored []h1.Field) []h1.Field {
+	etag, _ := lookup(stored, "etag")
+	if q.has&hasIfNoneMatch == 0 || HasTag(q.Fields, etag) {
+		return AppendNotModified(dst, stored)
+	}
+	from, held := len(dst), plainTag(stored)
+	dst = AppendNotModified(dst, stored)
+	for i := from; i < len(dst); i++ {
+		if equalFold(dst[i].Name, "etag") {
+			dst[i].Value = held
+		}
+	}
+	return dst
+}
+
 // plainTag returns the entity tag of a stored response without the content coding that the proxy has appended.
 func plainTag(stored []h1.Field) string {
 	etag, _ := lookup(stored, "etag")
