@@ -2,6 +2,7 @@ package cache
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -33,7 +34,9 @@ func (r *Reader) Observe(res *l7.Response) {
 	if r.result != telemetry.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
 		return
 	}
-	r.invalidateOwnURLs()
+	if !r.invalidation.done {
+		r.eachOwnURL(r.invalidate)
+	}
 	r.invalidateFolders(res.Status)
 	if res.Header.Has("location") || res.Header.Has("content-location") {
 		r.invalidateLocations(res.Header)
@@ -45,28 +48,43 @@ func (r *Reader) Observe(res *l7.Response) {
 	}
 }
 
-// Unanswered is called when a request was complete, but its exchange ended before the backend responded. For example,
-// the client left or got a 504. The backend may still have executed the request, so Unanswered invalidates the same
-// URLs as after a success.
+// Unanswered is called when an attempt has ended before the backend responded. For example, the client left or got a
+// 504. The backend may have executed the request, so Unanswered invalidates the same URLs as after a success. It may
+// also execute the request later, so Unanswered leaves a note for limitLifetime.
 func (r *Reader) Unanswered() {
+	if r.result != telemetry.CachePass || !httpcache.Invalidates(r.x.Session.Request.Method, 200) {
+		return
+	}
+	r.eachOwnURL(func(url cachestore.Name) {
+		r.invalidate(url.Unanswered()) // first, so that each fetch either finds the note or is invalidated
+		r.invalidate(url)
+	})
+}
 
-	if r.result == telemetry.CachePass && httpcache.Invalidates(r.x.Session.Request.Method, 200) {
-		r.invalidateOwnURLs()
+// lateWriteWindow is how long after an unanswered write the cache expects that the backend may still complete it.
+const lateWriteWindow = time.Hour
+
+// limitLifetime shortens the lifetime of a response whose URL has had an unanswered write, because the response may
+// predate the change. It stays fresh only for as long as that write is ago, so the cache revalidates it after about 1,
+// 3, 7 and 15 s. A write that takes another 10 s is therefore visible after about 20 s.
+//
+// Any client can cause this, but it gains only a dozen revalidations. The response is still stored and shared.
+func (f *fetch) limitLifetime(o *httpcache.Object, now time.Time) {
+	at, ok := f.cache.Store.UnansweredAt(f.key)
+	if ago := f.since.Sub(at); ok && ago < lateWriteWindow {
+		o.Shorten(now.Add(max(0, ago)))
 	}
 }
 
-// invalidateOwnURLs invalidates the URLs that the request names: its target and its Destination.
-func (r *Reader) invalidateOwnURLs() {
-	if r.invalidation.done {
-		return
-	}
-	r.invalidation.done = true
-	if r.cache.edits {
+// eachOwnURL calls f for the URLs that the request names: its target and its Destination.
+func (r *Reader) eachOwnURL(f func(cachestore.Name)) {
+	if r.cache.edits && !r.invalidation.done {
 		_ = r.edit() // cannot fail, because the same filters have already edited this request once
 	}
-	r.invalidateTarget(r.target())
+	r.invalidation.done = true
+	f(r.nameOf(r.target()))
 	for _, url := range r.destinations() {
-		r.invalidate(cachestore.URLName(url))
+		f(cachestore.URLName(url))
 	}
 }
 
@@ -143,13 +161,13 @@ func (r *Reader) invalidateLocations(h l7.Header) {
 		if l != nil && l.Config.Normalize {
 			target = urlpath.Normal(target)
 		}
-		r.invalidateTarget(target)
+		r.invalidate(r.nameOf(target))
 	}
 }
 
-func (r *Reader) invalidateTarget(target string) {
+func (r *Reader) nameOf(target string) cachestore.Name {
 	r.key = r.appendURL(r.key[:0], target)
-	r.invalidate(cachestore.URLName(r.key))
+	return cachestore.URLName(r.key)
 }
 
 func (r *Reader) invalidate(name cachestore.Name) {

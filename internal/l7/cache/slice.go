@@ -56,6 +56,7 @@ func (f *fetch) open(res *l7.Response, now time.Time) {
 	object, part, reason := f.cache.partial.StorePart(&f.query, &response)
 	var stored cachestore.Object
 	if reason == httpcache.None {
+		f.limitLifetime(&object, now)
 		stored, reason = f.storeHead(&object, &response, part)
 	}
 	if reason != httpcache.None {

@@ -23,6 +23,7 @@ func (f *fetch) take(res *l7.Response, end bool, now time.Time) {
 	}
 	object, reason := f.cache.policy.Store(&f.query, &response)
 	if reason == httpcache.None {
+		f.limitLifetime(&object, now)
 		reason = f.store(&object, &response)
 	}
 	if reason != httpcache.None {
@@ -224,6 +225,7 @@ func (f *fetch) confirm(res *l7.Response, now time.Time) {
 		return
 	}
 	f.giveUnshared(updated.Fields)
+	f.limitLifetime(&object, now)
 	kept, err := f.keep(&object, httpcache.AppendStored(nil, updated.Fields, now), f.lastFetch())
 	for _, r := range f.flight.Readers {
 		r.confirmed = true

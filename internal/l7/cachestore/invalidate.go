@@ -37,6 +37,10 @@ func URLName(key []byte) Name {
 	return Name(siphash.Key{}.Sum(urlOf(key))>>(64-nameBits) | 1<<32) // bit 32 distinguishes it from tag names
 }
 
+// Unanswered returns a second Name for the URL that n identifies. No object has that name, so invalidating it only
+// records a time, which UnansweredAt returns. This way the time reaches all processes and nodes like any invalidation.
+func (n Name) Unanswered() Name { return n ^ 1<<(nameBits-1) }
+
 // TagName returns the Name for a tag. It uses only 32 bits, because it must fit into the lower half of the hash that
 // Store.Tag returns.
 func TagName(tag []byte) Name { return Name(uint32(siphash.Key{}.Sum(tag))) }
@@ -208,6 +212,18 @@ func (s *Store) InvalidatedAt(key []byte) uint64 {
 	}
 	place := s.place(URLName(key))
 	return s.since.bucket(place).latest(place)
+}
+
+// UnansweredAt returns when the key's URL last had an unanswered write; see Name.Unanswered. It ignores
+// sinceBucket.floor, which would concern every URL in a busy table. So the time is forgotten after about 400 000
+// invalidations of other names.
+func (s *Store) UnansweredAt(key []byte) (at time.Time, ok bool) {
+	if s.header.invalidClock.Load() == 0 {
+		return time.Time{}, false
+	}
+	place := s.place(URLName(key).Unanswered())
+	since := s.since.bucket(place).exact(place)
+	return time.Unix(0, int64(since<<tickShift)), since != 0
 }
 
 // invalidated reports whether o has been invalidated. The caller must have pinned o.

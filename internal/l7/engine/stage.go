@@ -36,8 +36,8 @@ type Responder interface {
 	Upstream
 	// Observe receives the head of a backend's response before the Response phases, if the stage let the request pass.
 	Observe(*l7.Response)
-	// Unanswered is called instead of Observe if the exchange ends without a response, although a backend may have
-	// executed the request.
+	// Unanswered is called at the end of the exchange if a backend may have received the request, and its response was
+	// not awaited. Observe may have been called too, for the response to a retry.
 	Unanswered()
 	// TimedOut is called when the time passed to Await has elapsed.
 	TimedOut()
@@ -48,11 +48,12 @@ type Responder interface {
 	Describe(*telemetry.Record)
 }
 
-// isUnanswered reports whether a backend may have executed the request, and has not responded.
+// isUnanswered reports whether a backend may still execute the request, because the last attempt or an earlier one has
+// ended early. A part of the request is enough, since a backend may act before it has read the whole body.
 func (x *Exchange) isUnanswered() bool {
 	e := x.Failure
-	return x.body.isComplete() && x.requestSentAt > x.respondedAt &&
-		(e == nil || e.Source == l7.FromClient || e.Sent || x.history.maybeProcessed)
+	isUnsent := e != nil && e.Source == l7.FromUpstream && !e.Sent
+	return x.history.maybeProcessed || x.requestSentAt > x.respondedAt && !isUnsent
 }
 
 // Attach keeps the attachment a until the exchange ends.

@@ -2,6 +2,7 @@ package httpcache
 
 import (
 	"encoding/binary"
+	"math"
 	"time"
 )
 
@@ -106,6 +107,16 @@ func IsError(status int) bool {
 // Expire makes the response stale as of now. It may still be served during StaleRevalidate and StaleError.
 func (o *Object) Expire(now time.Time) {
 	o.Lifetime = int32(min(int64(o.Lifetime), o.age(now)/1000))
+}
+
+// Shorten makes the response stale within a second after the given time, unless it already is by then. If its refresh
+// fails, it may be served for as long as before.
+func (o *Object) Shorten(until time.Time) {
+	lifetime := min(int64(o.Lifetime), o.age(until)/1000+1)
+	if cut := int64(o.Lifetime) - lifetime; cut > 0 {
+		o.StaleError = int32(min(int64(max(o.StaleError, o.StaleRevalidate))+cut, math.MaxInt32))
+		o.Lifetime = int32(lifetime)
+	}
 }
 
 // Age returns the value of the Age field in seconds.
