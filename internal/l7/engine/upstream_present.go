@@ -136,6 +136,20 @@ func (x *Exchange) nextBackends() (*View, *Pool) {
 	return v, v.serving(p)
 }
 
+// SourceOfRest returns the parent and the pool for a fetch that continues the request's response. That pool is the
+// request's own for as long as it has a backend, and then the one to which the route has moved. The other pool may have
+// another version, so the caller must compare validators.
+func (x *Exchange) SourceOfRest() (Parent, *Pool) {
+	parent, now := x.AsParent(), x.Thread.Engine.View.Load()
+	if own := now.replacement(x.Pool()); own == nil || now.Candidates(now.serving(own)) == 0 {
+		if to := x.movedPool(now); to != nil {
+			parent.poolsFrom = now
+			return parent, to
+		}
+	}
+	return parent, x.Pool()
+}
+
 // movedPool returns the pool to which the request must follow its route, or nil if it stays. It stays if a filter has
 // chosen its pool, or if new requests of the route may still go there. After a backend has seen the request, it also
 // stays for as long as the pool has a backend to retry it at.

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
+	"github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -202,6 +204,47 @@ func TestALongRangeEndsEarlyIfTheVersionChanges(t *testing.T) {
 	c.head()
 	if got := c.readAll(); len(got) > 2*cachestore.SliceSize || !strings.HasPrefix(old[1:], strings.TrimSuffix(got, "<reset>")) {
 		t.Errorf("got %s, want a part of the old version", shorten(got))
+	}
+}
+
+func TestALongRangeFollowsItsRouteWhenItsPoolIsGone(t *testing.T) {
+	t.Parallel()
+	const routes = "{ filters: [cache], pool: green }"
+	body := pattern(4 << 20)
+	for name, deploy := range map[string]func(*lab, blueGreen){
+		"deleted": func(l *lab, b blueGreen) {
+			l.reload(b.withoutBlue(routes))
+			l.proxy.SetState(state.State{})
+		},
+		"drained": func(l *lab, b blueGreen) {
+			l.reload(b.document("", routes, ""))
+			l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "blue", Address: b.blue}: {Drain: true}}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			asked, deployed := make(chan bool, 1), make(chan bool)
+			blue := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.Header.Get("Range") == slice(2) {
+					asked <- true
+					<-deployed
+				}
+				w.Header().Set("Cache-Control", "max-age=60")
+				w.Header().Set("ETag", `"1"`)
+				http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(body))
+			})
+			b := blueGreen{blue, startFileServer(t, body, `"1"`).addr}
+			l := startLab(t, labOptions{stock: true}, b.document("", "{ filters: [cache], pool: blue }", ""))
+			c := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nRange: bytes=1-\r\n\r\n")
+			c.head()
+			got := c.body(2*cachestore.SliceSize - 1)
+			<-asked
+			deploy(l, b)
+			close(deployed)
+			got += c.body(len(body) - 1 - len(got))
+			if got != body[1:] {
+				t.Errorf("got %d bytes of %d", len(got), len(body)-1)
+			}
+		})
 	}
 }
 
