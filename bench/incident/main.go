@@ -6,6 +6,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"sync"
 	"time"
@@ -26,9 +27,14 @@ type scenario struct {
 	load            float64       // share of the capacity
 	work            time.Duration // mean of a request
 	isMixed, isGRPC bool
+	maxFailed       map[fault]float64 // share of the requests; usualMaxFailed for other faults
 }
 
 const work = 40 * time.Millisecond
+
+// usualMaxFailed bounds the share of failed requests while the pool has room for all of them. Round robin is no bound
+// there, because it fails up to half.
+const usualMaxFailed = 0.02
 
 // The first scenario has the peers and the absolute targets.
 var scenarios = []scenario{
@@ -38,7 +44,8 @@ var scenarios = []scenario{
 	{name: "3 nodes", backends: 6, nodes: 3, load: 0.7, work: work},
 	{name: "gRPC", backends: 6, nodes: 1, load: 0.7, work: work, isGRPC: true},
 	{name: "mixed costs", backends: 6, nodes: 1, load: 0.7, work: work, isMixed: true},
-	{name: "95 % load", backends: 6, nodes: 1, load: 0.95, work: work},
+	// With a slow backend, this pool has no room for 8.8 % of the requests, and without that backend for 12.3 %.
+	{name: "95 % load", backends: 6, nodes: 1, load: 0.95, work: work, maxFailed: map[fault]float64{slow: 0.135, fails: 0.155, hangs: 0.15}},
 }
 
 // A subject is a proxy, whose configuration has {backends}, and the format of each backend there. The ideal queue is zero.
@@ -122,17 +129,18 @@ func run() error {
 			if errors.Join(errs...) != nil {
 				return errors.Join(errs...)
 			}
-			table.Row(holds(f, results[:judged]), cells[:]...)
+			table.Row(s.holds(f, results[:judged]), cells[:]...)
 		}
 	}
 	return driver.Verdict(table)
 }
 
 // holds reports whether the defaults have met the targets. results has the order of the columns.
-func holds(f fault, results []result) bool {
+func (s scenario) holds(f fault, results []result) bool {
 	own, robin := results[0], results[1]
 	// A quick error is no good latency: with more than 1 % of them, round robin has no p99 to compare.
 	held := (own.p99 <= 1.05*robin.p99 || robin.failed > 0.01) && own.failed <= 1.05*robin.failed && (f != healthy || !own.hasEjected)
+	held = held && own.failed <= cmp.Or(s.maxFailed[f], usualMaxFailed)
 	if len(results) == 2 {
 		return held
 	}
