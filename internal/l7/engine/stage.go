@@ -51,6 +51,9 @@ type Responder interface {
 // isUnanswered reports whether a backend may still execute the request, because the last attempt or an earlier one has
 // ended early. A part of the request is enough, since a backend may act before it has read the whole body.
 func (x *Exchange) isUnanswered() bool {
+	if x.requestSentAt == 0 {
+		return false // maybeProcessed is also set if a full pool has rejected the request
+	}
 	e := x.Failure
 	isUnsent := e != nil && e.Source == l7.FromUpstream && !e.Sent
 	return x.history.maybeProcessed || x.requestSentAt > x.respondedAt && !isUnsent

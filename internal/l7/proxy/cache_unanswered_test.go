@@ -41,6 +41,24 @@ func TestAPOSTWithoutAResponseInvalidatesItsURL(t *testing.T) {
 	}
 }
 
+func TestAPOSTThatReachesNoBackendLeavesThePageInTheCache(t *testing.T) {
+	t.Parallel()
+	w := startLateWriter(t)
+	doc := routeWithFilters([]string{"cache"}, w.addr)
+	l := startLab(t, labOptions{stock: true}, strings.Replace(doc, "app: {", "app: { connections: { requests: 1, wait: 1s },", 1))
+	l.dial().get("/").want(t, "200", "0")
+	l.dial().send(postTo("/other"))
+	<-w.written
+	c := l.dial().send(postTo("/"))
+	l.await(func() bool { return l.queued() == 1 })
+	l.outlast(time.Second)
+	if head := c.head(); !strings.HasPrefix(head, "HTTP/1.1 503") {
+		t.Fatalf("the POST got %q", head)
+	}
+	c = l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nCache-Control: only-if-cached\r\n\r\n")
+	c.response().want(t, "200", "0")
+}
+
 // lateWriter is a backend with a page that may be cached for a day. It passes the connection of the first write to the
 // test, and rejects further writes.
 type lateWriter struct {
