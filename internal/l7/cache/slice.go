@@ -201,7 +201,7 @@ func (r *Reader) startSlice(fill *cachestore.Fill, offset int64) {
 // loop.
 func (r *Reader) newPartFetch() *fetch {
 	f := r.newFetch()
-	f.parent, f.pool = r.x.SourceOfRest()
+	f.parent, f.pool, f.query.Fields = r.x.SourceOfRest(f.query.Fields)
 	f.link(r)
 	f.key, f.urlEnd = append(f.key, r.key...), r.urlEnd
 	f.object, f.stored, f.total, f.backend = r.stored, f.copyFields(f.stored, r.fields), r.Body.length, r.backend

@@ -136,18 +136,23 @@ func (x *Exchange) nextBackends() (*View, *Pool) {
 	return v, v.serving(p)
 }
 
-// SourceOfRest returns the parent and the pool for a fetch that continues the request's response. That pool is the
-// request's own for as long as it has a backend, and then the one to which the route has moved. The other pool may have
-// another version, so the caller must compare validators.
-func (x *Exchange) SourceOfRest() (Parent, *Pool) {
+// SourceOfRest returns the parent, the pool and the fields for a fetch that continues the request's response. That pool is
+// the request's own for as long as it has a backend, and then the one to which the route has moved. The other pool may
+// have another version, so the caller must compare validators.
+//
+// h holds the fields that were built for the request's own pool. The other pool may trust some of them; see guards.
+func (x *Exchange) SourceOfRest(h l7.Header) (Parent, *Pool, l7.Header) {
 	parent, now := x.AsParent(), x.Thread.Engine.View.Load()
 	if own := now.replacement(x.Pool()); own == nil || now.Candidates(now.serving(own)) == 0 {
 		if to := x.movedPool(now); to != nil {
 			parent.poolsFrom = now
-			return parent, to
+			if now.guards != nil {
+				h = x.withoutUnverified(slices.Clone(h), now.guards.byPool[to.Name])
+			}
+			return parent, to, h
 		}
 	}
-	return parent, x.Pool()
+	return parent, x.Pool(), h
 }
 
 // movedPool returns the pool to which the request must follow its route, or nil if it stays. It stays if a filter has

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // fileServer is a backend that serves one file with ranges, as net/http does.
@@ -209,8 +210,14 @@ func TestALongRangeEndsEarlyIfTheVersionChanges(t *testing.T) {
 
 func TestALongRangeFollowsItsRouteWhenItsPoolIsGone(t *testing.T) {
 	t.Parallel()
-	const routes = "{ filters: [cache], pool: green }"
+	const trusting = "{ match: { path: /x }, filters: [user], pool: green }, "
+	const routes = trusting + "{ filters: [cache], pool: green }"
 	body := pattern(4 << 20)
+	serve := func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "public, max-age=60")
+		w.Header().Set("ETag", `"1"`)
+		http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(body))
+	}
 	for name, deploy := range map[string]func(*lab, blueGreen){
 		"deleted": func(l *lab, b blueGreen) {
 			l.reload(b.withoutBlue(routes))
@@ -228,13 +235,18 @@ func TestALongRangeFollowsItsRouteWhenItsPoolIsGone(t *testing.T) {
 					asked <- true
 					<-deployed
 				}
-				w.Header().Set("Cache-Control", "max-age=60")
-				w.Header().Set("ETag", `"1"`)
-				http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(body))
+				serve(w, r)
 			})
-			b := blueGreen{blue, startFileServer(t, body, `"1"`).addr}
-			l := startLab(t, labOptions{stock: true}, b.document("", "{ filters: [cache], pool: blue }", ""))
-			c := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nRange: bytes=1-\r\n\r\n")
+			green := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.Header.Get("Authorization") != "" {
+					t.Error("the new pool got the client's value of a field that it trusts")
+				}
+				serve(w, r)
+			})
+			b := blueGreen{blue, green}
+			o := labOptions{stock: true, filters: map[string]l7.Filter{"user": {Identity: []string{"authorization"}}}}
+			l := startLab(t, o, b.document("", trusting+"{ filters: [cache], pool: blue }", ""))
+			c := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nAuthorization: forged\r\nRange: bytes=1-\r\n\r\n")
 			c.head()
 			got := c.body(2*cachestore.SliceSize - 1)
 			<-asked
