@@ -113,6 +113,9 @@ const (
 	// gatherTime is how long the writer waits for further lines. Each write wakes threads about five times, which at
 	// 500 requests a second costs more than formatting the lines if it happens every 20 ms.
 	gatherTime = 100 * time.Millisecond
+	// gatherTimeUDP replaces gatherTime for syslog over UDP. Nothing slows the sender there, so each burst must fit into
+	// the server's socket buffer, which by default holds about 200 lines.
+	gatherTimeUDP = 20 * time.Millisecond
 )
 
 // NewAccessLog starts the goroutine that writes to out. Close ends that goroutine.
@@ -199,7 +202,11 @@ func (l *AccessLog) runWriter() {
 			l.Flush()
 			return
 		}
-		gather.Reset(gatherTime)
+		wait := gatherTime
+		if o := l.syslog.Load(); o != nil && o.Network == "udp" {
+			wait = gatherTimeUDP
+		}
+		gather.Reset(wait)
 		select {
 		case <-gather.C:
 		case <-l.halfFull:

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"net"
 	"net/netip"
 	"os"
 	"runtime"
@@ -21,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/syslog"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -259,4 +261,23 @@ func typicalOutcome() *Record {
 		Status: 200, Route: "route:12", Pool: "shop", Backend: "10.0.0.1:80", Attempts: 1,
 		BytesIn: 3, BytesOut: 1024, Total: 1234567 * time.Nanosecond, FirstByte: time.Millisecond, RequestID: "r-1",
 	}
+}
+
+func TestSyslogOverUDPGetsShortBursts(t *testing.T) {
+	server, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	synctest.Test(t, func(t *testing.T) {
+		l := NewAccessLog(io.Discard, 1, noLog)
+		defer l.Close()
+		l.syslog.Store(&syslog.Options{Server: syslog.Server{Network: "udp", Address: server.LocalAddr().String()}})
+		l.Write(0, typicalOutcome())
+		time.Sleep(gatherTimeUDP)
+		synctest.Wait()
+		if waiting := l.buffers[0].lines; len(waiting) > 0 || l.Dropped() > 0 {
+			t.Errorf("after %v, %d lines are dropped, and this is still waiting: %s", gatherTimeUDP, l.Dropped(), waiting)
+		}
+	})
 }
