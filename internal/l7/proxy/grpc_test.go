@@ -200,6 +200,41 @@ func TestAShortageEndsQuietGRPCCallsThatHaveNoResponse(t *testing.T) {
 	}
 }
 
+// A worker's clock begins at its start, so the last frame of a quiet stream can have a negative time there.
+func TestAQuietCallSurvivesTheMoveToAYoungerWorker(t *testing.T) {
+	t.Parallel()
+	asked, release := make(chan bool, 1), make(chan bool)
+	o := startH2Origin(t, 100, func(_ http.ResponseWriter, r *http.Request) {
+		asked <- true
+		select {
+		case <-release:
+		case <-r.Context().Done():
+		}
+	})
+	from, to := startLab(t, labOptions{}, poolH2("grpc", o.addr)), startLab(t, labOptions{}, poolH2("grpc", o.addr))
+	const pingAfter = 30 * time.Minute // the test ends before a reply to a PING is overdue
+	to.setTimeoutsH2(func(timeouts *engine.TimeoutsH2) { timeouts.PingAfter = pingAfter })
+	r := from.raw()
+	r.head(1, true, request("POST", "/p.S/M", "content-type", "application/grpc")...)
+	<-asked
+	from.letTimeFlow()
+	from.proxy.Export(SupportedFormats, func(h *Handover) {
+		got := overTheWire(t, h, SupportedFormats)
+		got.Backends[0].H2.SilentFor += 24 * time.Hour // all labs share one clock
+		if err := to.proxy.Reserve(got); err != nil {
+			t.Error(err)
+		}
+		from.proxy.Transferred(h, true)
+		to.proxy.Import(got)
+	})
+	to.await(func() bool { return to.active() == 1 })
+	to.outlast(pingAfter + time.Minute)
+	close(release)
+	if got := r.next(); !strings.HasPrefix(got, "HEADERS 1 :status=200") || strings.Contains(got, "grpc-status") {
+		t.Errorf("the call got %s", got)
+	}
+}
+
 // Servers know the deadline of a call as well, and may end the call first.
 func TestACallThatTheServerEndsAtItsDeadlineIsATimeout(t *testing.T) {
 	var running atomic.Pointer[lab]
