@@ -128,6 +128,9 @@ func (v *validator) serverName(p *Pool) {
 	case p.TLS.AcceptsAnyName() && (p.TLS.CA == "" || p.TLS.CA == SystemCAs):
 		v.errorf(&p.TLS.ServerName, CodeServerName, "add ca, with the private CA that signs the backends' certificates",
 			`with server_name: "*" and the system's CAs, pool %q would accept the certificate of any public site`, p.Name)
+	case !p.TLS.AcceptsAnyName() && strings.Contains(p.TLS.ServerName, "*"):
+		v.errorf(&p.TLS.ServerName, CodeServerName, `write one name that the certificates cover, or "*" alone to accept any name`,
+			"%q is not a valid server name; it cannot be a pattern", p.TLS.ServerName)
 	case p.TLS.NamedByHost() && p.Connections.MinIdle > 0:
 		v.errorf(&p.Connections.MinIdle, CodeServerName, "leave min_idle out",
 			"each connection of pool %q belongs to one host; the proxy cannot open it in advance", p.Name)
