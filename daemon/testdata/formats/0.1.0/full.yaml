@@ -8,6 +8,7 @@ node: # Name, address and directories of this node
   weight: 8 # Share of the cluster's new connections that this node gets, relative to the other nodes
   data_dir: /var/lib/lbd # Directory for state that survives a reboot
   run_dir: /run/lbd # Directory for sockets and locks
+  variables_file: /etc/lbd/variables # Absolute path of a file that sets variables, with one `NAME=VALUE` on each line
 
 workers: # Worker processes, which serve the listeners
   processes: 2 # Number of worker processes
@@ -181,6 +182,7 @@ listeners: # Addresses on which lbd accepts connections, by name
       client_crl: /etc/lbd/clients.crl # File with the revocation lists of the CAs in `client_ca`, in PEM or DER
       strict_sni: false # Reject handshakes whose server name (SNI) matches no certificate
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
+      allow_cbc: false # Also accept the TLS 1.2 cipher suites with AES-CBC and SHA-1, which old clients need and security scans report
     proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front of lbd
       from: ["10.9.0.0/16"] # Networks whose connections must begin with a PROXY header
     early_hints: h2 # Clients that receive interim responses such as 103 Early Hints: h2, all or off
