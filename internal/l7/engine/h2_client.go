@@ -477,8 +477,8 @@ func (c *clientH2) ping(now time.Duration) {
 	}
 }
 
-// awaitsPong reports whether nothing has arrived since the last PING. After a handover, lastReceived can be negative.
-func (c *clientH2) awaitsPong() bool { return c.pingSentAt > 0 && c.pingSentAt > c.lastReceived }
+// awaitsPong reports whether nothing has arrived since the last PING.
+func (c *clientH2) awaitsPong() bool { return c.pingSentAt > c.lastReceived }
 
 // dropStalled ends the requests whose bodies the backend does not read.
 func (c *clientH2) dropStalled() {

@@ -264,7 +264,8 @@ func discardLimits(t *testing.T, limits *os.File) {
 }
 
 // startOfRun is the time on the loops' clock at which every run begins, so that a seed repeats its result.
-const startOfRun = 24 * time.Hour
+// It must be later than the time of a new loop, which is ten years.
+const startOfRun = (10*365 + 1) * 24 * time.Hour
 
 // advanceClock lets the goroutines of the engines catch up with the simulation. Doing that at every event would nearly double its cost.
 func (s *simulation) advanceClock() {

@@ -97,7 +97,7 @@ func TestTheNewestIdleConnectionIsUsedFirst(t *testing.T) {
 	limits := &config.PoolLimits{Idle: 3, IdleTimeout: time.Minute, MaxAge: time.Hour}
 	var all []*ClientH1
 	for range 3 {
-		c := &ClientH1{Thread: th, Endpoint: e, Limits: limits, MaxAge: limits.MaxAge, State: ClientIdle}
+		c := &ClientH1{Thread: th, Endpoint: e, Limits: limits, MaxAge: limits.MaxAge, OpenedAt: th.Loop.Now(), State: ClientIdle}
 		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			t.Fatal(err)

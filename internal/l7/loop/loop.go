@@ -114,13 +114,17 @@ type target interface{ ready(events uint32) }
 // Runner is work for the end of a turn; see Loop.Later.
 type Runner interface{ RunLater() }
 
-// epoch is the moment from which all loops measure time, so that their times are comparable. It is the process's start
-// time, rounded down to a multiple of idlePause. The rounding aligns SetPeriodic's timers with those in package pace,
-// so that one wake-up serves both.
+// epoch is the moment from which all loops measure time, so that their times are comparable. It is maxAge before the
+// process's start, rounded down to a multiple of idlePause. The rounding aligns SetPeriodic's timers with those in
+// package pace, so that one wake-up serves both.
 var epoch = func() time.Time {
 	now := time.Now()
-	return now.Add(-time.Duration(now.UnixNano()) % idlePause)
+	return now.Add(-maxAge - time.Duration(now.UnixNano())%idlePause)
 }()
+
+// maxAge keeps the times positive that a handover brings from before the process's start. So a time of 0 always means
+// "never", and is earlier than any other.
+const maxAge = 10 * 365 * 24 * time.Hour
 
 // New creates a loop. Run closes it; without Run, call Close.
 func New() (*Loop, error) {

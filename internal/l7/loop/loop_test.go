@@ -345,6 +345,13 @@ func TestLastTurnIgnoresTheWallClock(t *testing.T) {
 	})
 }
 
+func TestTimesFromBeforeTheStartArePositive(t *testing.T) {
+	l, _ := newSteppedLoop(t)
+	if aYearAgo := l.Now() - 365*24*time.Hour; aYearAgo <= 0 {
+		t.Errorf("a connection that is a year old began at %v, which looks like no time at all", aYearAgo)
+	}
+}
+
 func TestIdleLoopsUpdateLastTurn(t *testing.T) {
 	l := startLoop(t)
 	for first := l.LastTurn(); l.LastTurn() == first; {
