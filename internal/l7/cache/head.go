@@ -61,9 +61,13 @@ func (r *Reader) load(o cachestore.Object) bool {
 	r.stored, _ = httpcache.ReadObject(head[1:])
 	r.length = o.Length()
 	r.received, r.backend = int64(binary.LittleEndian.Uint64(head[receivedAt:])), binary.LittleEndian.Uint64(head[backendAt:])
-	if end := o.Expires(); end.Before(expiry(&r.stored)) { // a soft purge has made the response stale early
+	switch end, staleAt := o.Expires(), expiry(&r.stored); {
+	case end.Equal(staleAt):
+	case end.Before(staleAt): // a soft purge has made the response stale early
 		r.stored.Expire(end)
 		r.received = 0
+	default: // limitLifetime has shortened the lifetime in the head
+		r.stored.Cut = int32(end.Sub(staleAt) / time.Second)
 	}
 	r.retry = time.UnixMilli(int64(binary.LittleEndian.Uint64(head[retryAt:])))
 	r.text = append(slices.Grow(r.text[:0], len(fields)+roomForStatus), fields...)
@@ -71,9 +75,9 @@ func (r *Reader) load(o cachestore.Object) bool {
 	return ok
 }
 
-// expiry returns the time at which a response becomes stale.
+// expiry returns the time at which a response becomes stale, unless limitLifetime has shortened its lifetime.
 func expiry(o *httpcache.Object) time.Time {
-	return time.UnixMilli(o.Born + int64(o.Lifetime)*1000)
+	return time.UnixMilli(o.Born + (int64(o.Lifetime)+int64(o.Cut))*1000)
 }
 
 // encodedFields returns the fields at the end of a head. It reports false if the head is damaged.

@@ -2,7 +2,6 @@ package httpcache
 
 import (
 	"encoding/binary"
-	"math"
 	"time"
 )
 
@@ -16,6 +15,10 @@ type Object struct {
 	Lifetime        int32 // how long it is fresh, from Born on
 	StaleRevalidate int32 // how long after Lifetime it may be served during a refresh
 	StaleError      int32 // how long after Lifetime it may be served if the refresh fails
+
+	// Cut is how much Shorten has removed from Lifetime. It delays the end of StaleError. Append omits it, because a soft
+	// purge must be able to reduce it; the caller stores the original expiry instead.
+	Cut int32
 
 	Status    uint16
 	Immutable bool // a client's reload does not cause a validation
@@ -96,7 +99,7 @@ func (o *Object) Use(q *Request, now time.Time) Use {
 // UseOnError reports whether the stored response may be served after a failed refresh (RFC 5861 section 4). A refresh
 // has failed if the backend did not respond, or responded with an error status (see IsError).
 func (o *Object) UseOnError(now time.Time) bool {
-	return o.age(now) < (int64(o.Lifetime)+int64(max(o.StaleError, o.StaleRevalidate)))*1000
+	return o.age(now) < (int64(o.Lifetime)+int64(o.Cut)+int64(max(o.StaleError, o.StaleRevalidate)))*1000
 }
 
 // IsError reports whether a status lets a stale response be served instead.
@@ -112,11 +115,8 @@ func (o *Object) Expire(now time.Time) {
 // Shorten makes the response stale within a second after the given time, unless it already is by then. If its refresh
 // fails, it may be served for as long as before.
 func (o *Object) Shorten(until time.Time) {
-	lifetime := min(int64(o.Lifetime), o.age(until)/1000+1)
-	if cut := int64(o.Lifetime) - lifetime; cut > 0 {
-		o.StaleError = int32(min(int64(max(o.StaleError, o.StaleRevalidate))+cut, math.MaxInt32))
-		o.Lifetime = int32(lifetime)
-	}
+	lifetime := int32(min(int64(o.Lifetime), o.age(until)/1000+1))
+	o.Lifetime, o.Cut = lifetime, o.Cut+o.Lifetime-lifetime
 }
 
 // Age returns the value of the Age field in seconds.

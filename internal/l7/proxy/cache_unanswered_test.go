@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
@@ -166,6 +167,37 @@ func TestAnUnansweredWriteCostsOnlyAFewRevalidations(t *testing.T) {
 			t.Errorf("after another %v, the backend got %d requests, want %d", step.after, got, step.requests)
 		}
 	}
+}
+
+func TestAShortenedLifetimeCoversAnOutageUntilASoftPurge(t *testing.T) {
+	t.Parallel()
+	var isDown atomic.Bool
+	var requests atomic.Int64
+	o := startOrigin(t, func(c *peer) {
+		for head := c.request(); strings.HasPrefix(head, "GET"); head = c.request() {
+			if isDown.Load() {
+				c.send(message("500 Internal Server Error", "", "down"))
+			} else {
+				fields := fmt.Sprintf("Cache-Control: max-age=86400, must-revalidate\r\nX-Number: %d\r\n", requests.Add(1)-1)
+				c.send(message("200 OK", fields, "page"))
+			}
+		}
+		c.Close()
+	})
+	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
+	l.dial().get("/").want(t, "200", "page")
+	l.dial().send(postTo("/"))
+	refill(l)
+	isDown.Store(true)
+	for range 2 { // a failed refresh stores the head again
+		l.advance(10 * time.Minute)
+		l.dial().get("/").want(t, "200", "page")
+	}
+	if err := l.proxy.PurgeCache(t.Context(), api.CachePurge{All: true, Soft: true}); err != nil {
+		t.Fatal(err)
+	}
+	l.advance(10 * time.Minute)
+	l.dial().get("/").want(t, "500", "down")
 }
 
 func TestALateWriteReachesTheCachesOfAllNodes(t *testing.T) {
