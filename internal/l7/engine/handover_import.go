@@ -153,7 +153,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 
 func (x *Exchange) importTimes(t *handover.Times) {
 	now := x.Thread.Loop.Now()
-	start := now - t.Age // negative if the request is older than this event loop
+	start := now - t.Age
 	x.Session.Start, x.StartedAt, x.progressAt, x.extraWait = t.Start, start, now, t.Extra
 	x.dispatchedAt, x.attemptedAt, x.requestSentAt, x.respondedAt = start+t.Dispatched, start+t.Attempted, start+t.Sent, start+t.Responded
 	if t.Deadline > 0 {

@@ -200,7 +200,7 @@ func TestAShortageEndsQuietGRPCCallsThatHaveNoResponse(t *testing.T) {
 	}
 }
 
-// A worker's clock begins at its start, so the last frame of a quiet stream can have a negative time there.
+// The last frame of a quiet stream can be older than the worker to which the stream moves.
 func TestAQuietCallSurvivesTheMoveToAYoungerWorker(t *testing.T) {
 	t.Parallel()
 	asked, release := make(chan bool, 1), make(chan bool)
