@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
-	"github.com/cirque-lb/lb/internal/testing/poll"
+	"github.com/cirque-lb/lb/internal/testing/leaks"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -27,22 +26,8 @@ import (
 var loopback = netip.MustParseAddrPort("127.0.0.1:0")
 
 func TestMain(m *testing.M) {
-	if status := m.Run(); status != 0 {
-		os.Exit(status)
-	}
 	// memberlist does not end this goroutine at Shutdown, but after the timeout of its probe.
-	probe := goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).handleIndirectPing.func2")
-	// After Shutdown, memberlist also delivers the messages that it has already queued. On a busy machine, that can take
-	// longer than the 0.4 s for which goleak waits.
-	var leaks error
-	poll.Until(20*time.Second, time.Millisecond, func() bool {
-		leaks = goleak.Find(probe)
-		return leaks == nil
-	})
-	if leaks != nil {
-		fmt.Fprintln(os.Stderr, leaks)
-		os.Exit(1)
-	}
+	leaks.Main(m, goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).handleIndirectPing.func2"))
 }
 
 // calm has fast gossip and long timeouts, so that a busy machine makes no node look dead.

@@ -19,14 +19,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/terms"
+	"github.com/cirque-lb/lb/internal/testing/leaks"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaks.Main(m) }
 
 func check(path string) config.Check {
 	return config.Check{
