@@ -59,6 +59,9 @@ func (r *Reader) Unanswered() {
 		r.invalidate(url.Unanswered()) // first, so that each fetch either finds the note or is invalidated
 		r.invalidate(url)
 	})
+	if r.hasPassedAuthentication() {
+		r.invalidateFolders(204)
+	}
 }
 
 // lateWriteWindow is how long after an unanswered write the cache expects that the backend may still complete it.
@@ -90,8 +93,8 @@ func (r *Reader) eachOwnURL(f func(cachestore.Name)) {
 
 // invalidateFolders invalidates the URLs below the folders that a WebDAV request has changed.
 //
-// That can remove much of a site, so it needs the backend's confirmation. For the Destination, even that is not enough.
-// A health endpoint may respond with 204 to any method, and any client could then name any folder.
+// That can remove much of a site, so it needs the backend's confirmation, or else an authenticated client. The Destination
+// always needs such a client. A health endpoint may respond with 204 to any method, and anyone could then name any folder.
 func (r *Reader) invalidateFolders(status int) {
 	req := r.x.Session.Request
 	source, destination := httpcache.ChangesFolders(req.Method, urlpath.Raw(req.Target), status)

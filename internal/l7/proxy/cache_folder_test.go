@@ -53,7 +53,9 @@ func TestWebDAVInvalidatesTheResponsesBelowAFolder(t *testing.T) {
 			{"DELETE /dav/a", "kim", 204, ""},
 			{"MOVE /dav/a", "nobody", 204, source},
 			{"MOVE /dav/a", "kim", 200, ""},
-			{"MOVE /dav/a", "kim", 0, ""},
+			{"MOVE /dav/a", "kim", 0, source + " " + destination},
+			{"DELETE /dav/a/", "lee", 0, source},
+			{"MOVE /dav/a", "nobody", 0, ""},
 			{"POST /dav/a", "kim", 201, ""},
 			{"DELETE /", "kim", 204, ""},
 		} {
