@@ -92,6 +92,9 @@ type Engine struct {
 	// A backend that is removed from the configuration keeps its entry in Loads while it still serves requests.
 	// removed lists those entries.
 	removed map[terms.BackendID]*load
+	// kept lists the removed backends whose deleted pool is still open, with the number of requests that need the pool;
+	// see upstream_deleted.go. The number is 1 until the threads have counted.
+	kept map[terms.BackendID]int
 	// listedEndpoints is the number of leading entries in EndpointList that come from the configuration. The rest
 	// belong to backends that filters picked by address; see upstream_unlisted.go.
 	listedEndpoints int
@@ -119,6 +122,7 @@ func New(o Options) (*Engine, error) {
 	p := &Engine{
 		options: o, Log: o.Log, Spool: spool.NewFile(o.Spool),
 		endpoints: map[endpointKey]*Endpoint{}, Loads: map[terms.BackendID]*load{}, pools: map[string]*poolState{},
+		kept:        map[terms.BackendID]int{},
 		blocking:    new(sync.Map),
 		filterTimes: map[string]*telemetry.PhaseTimes{},
 		slowStarts:  slowStarts{}, Handshakes: tlsconn.NewGates(o.Threads), attempts: make(attemptBatches, o.Threads),
@@ -171,14 +175,19 @@ func (en *Engine) Commit(s *Snapshot) {
 			en.slowStarts.addNew(en.Snapshot.ByName[pool.Name].Config, pool.Config, time.Now())
 		}
 	}
+	before := en.Snapshot
 	en.Snapshot = s
 	en.Certificates.Commit(s.Config, s.serverTLS)
 
 	en.retireEndpoints()
 	en.retireLoads(unchanged)
+	en.keepDeletedPools(before)
 	en.markDrained(unchanged)
 	en.replaceView(true)
 	en.forgetEmptyLoads()
+	if len(en.kept) > 0 {
+		go en.closeDeletedPools()
+	}
 
 	en.Spool.SetQuota(int64(s.Config.Limits.Buffer) / int64(max(1, s.Config.Workers.Processes)))
 	rate := int64(s.Config.Limits.BodyRate)
@@ -253,11 +262,11 @@ func (en *Engine) retireLoads(unchanged map[string]bool) {
 	}
 }
 
-// forgetEmptyLoads deletes the counters of the removed backends that have no requests. They must be marked as drained
-// by now, so that they stay empty.
+// forgetEmptyLoads deletes the counters of the removed backends that have no requests, and whose pool is not kept open.
+// They must be marked as drained by now, so that they stay empty.
 func (en *Engine) forgetEmptyLoads() {
 	for id, l := range en.removed {
-		if l.Active.Load() == 0 {
+		if l.Active.Load()+int64(en.kept[id]) == 0 {
 			delete(en.Loads, id)
 			delete(en.removed, id)
 		}
@@ -322,8 +331,9 @@ func (en *Engine) replaceView(sameState bool, except ...string) {
 	}
 	en.configureMonitors(v)
 	v.noteOutages(inputs.Old)
+	kept := len(en.kept)
 	en.storeAndFence(v)
-	en.reselectQueued(v, inputs.Old != nil && inputs.Old.Snapshot != v.Snapshot)
+	en.reselectQueued(v, inputs.Old != nil && inputs.Old.Snapshot != v.Snapshot || len(en.kept) < kept)
 	en.scheduleSlowStart(v)
 }
 
@@ -382,11 +392,13 @@ func (en *Engine) openLimits(shared *os.File) (err error) {
 // collectEvery is the interval at which permits still held by killed processes are released.
 const collectEvery = time.Second
 
-// collect periodically releases the permits of killed processes and forgets unused backends, until ctx ends.
+// collect periodically releases the permits of killed processes, forgets unused backends and closes deleted pools,
+// until ctx ends.
 func (en *Engine) collect(ctx context.Context) {
 	for pause := en.NewPacer(); pause.Wait(ctx, collectEvery, false); {
 		en.Limits.Collect()
 		en.collectUnlisted()
+		en.closeDeletedPools()
 	}
 }
 

@@ -235,7 +235,6 @@ type Exchange struct {
 	suspension *suspension     // the wait during which events are deferred, or nil
 	queued     *suspension     // the wait with Wait.ReadsBody, or nil
 	delay      time.Duration   // the delay requested by Session.Delay, until BeginDelay starts it
-	wasDelayed bool            // the request has waited for such a delay or in a queue, or is the fetch for a request that has
 
 	// For the log line.
 	client    netip.Addr // the client address before any filter ran

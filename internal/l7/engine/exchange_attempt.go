@@ -292,7 +292,6 @@ func (x *Exchange) Reselect() {
 	x.endAttempt(nil)
 	x.history.unprocessed++
 	x.history.tried.Undo(x.Backend)
-	x.wasDelayed = true
 	x.proceed((*Exchange).attempt)
 }
 

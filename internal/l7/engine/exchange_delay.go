@@ -43,7 +43,6 @@ func (x *Exchange) rejectDelay(d time.Duration, why error) {
 }
 
 func (x *Exchange) endDelay() {
-	x.wasDelayed = true
 	if x.Thread.Engine.Bans.Contains(x.client) {
 		x.Fail(errorBanned())
 		return

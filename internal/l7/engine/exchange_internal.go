@@ -58,16 +58,15 @@ type Internal struct {
 // Parent holds what an internal request needs to know about the request that caused it. A Parent stays valid after the
 // causing request has ended.
 type Parent struct {
-	view       *View
-	poolsFrom  *View
-	trace      telemetry.TraceContext
-	client     netip.Addr
-	wasDelayed bool
+	view      *View
+	poolsFrom *View
+	trace     telemetry.TraceContext
+	client    netip.Addr
 }
 
 // AsParent returns the request's configuration, trace span and client, for use by an internal request.
 func (x *Exchange) AsParent() Parent {
-	return Parent{x.View, x.poolsFrom, x.trace.context(), x.Session.Client(), x.wasDelayed}
+	return Parent{x.View, x.poolsFrom, x.trace.context(), x.Session.Client()}
 }
 
 // InternalClient is the downstream of an internal request.
@@ -96,7 +95,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
 	x.admission.hasFallback, x.early.backend, x.folder.guarded = r.HasFallback, r.Picked, r.IsGuarded
 	if r.Kind == KindFetch {
-		x.poolsFrom, x.wasDelayed = cmp.Or(r.Parent.poolsFrom, x.View), r.Parent.wasDelayed
+		x.poolsFrom = cmp.Or(r.Parent.poolsFrom, x.View)
 	}
 	x.body.ended, x.body.trailers = true, r.trailers
 	if len(r.body) > 0 {

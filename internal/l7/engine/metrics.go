@@ -19,11 +19,16 @@ func CollectMetrics(en *Engine) stats.Stats {
 		t.Tally.AddCanaries(&s)
 		t.backends.Flush()
 	}
+	en.closeDeletedPools()
 	en.mu.Lock()
 	defer en.mu.Unlock()
 	open, serving := en.openConnections(), en.View.Load().servingBackends()
 	for id, l := range en.Loads {
-		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: int(l.Active.Load()),
+		active := int(l.Active.Load()) + en.kept[id]
+		if en.removed[id] != nil && active == 0 && l.aborted.Load() == 0 {
+			continue
+		}
+		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: active,
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Total(), Reasons: l.Failures.Counts(),
 			Waiting: int(l.Pending.Load()), Slowness: max(l.Stats.Slowness(), l.boundStats.Slowness()),
 			Connected: l.connected.Load(), Unconnected: l.unconnected.Load(), Aborted: int(l.aborted.Load()),

@@ -251,7 +251,6 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 	if cause == forRoom {
 		room.rank, maxWait = a.rank, p.Config.Connections.Wait
 		p.byRank[a.rank].Add(1)
-		x.wasDelayed = true // see hasLostPool
 	}
 	x.QueueEntry = QueueEntry{Queue: &p.waiting, waiter: x, pool: p, thread: t, position: t.queuePositions.Get()}
 	p.waiting.Add(x.QueueEntry.position, connpool.Ticket{Waiter: (*admissionWaiter)(x), Backend: room, Pool: cause, Rank: room.rank,

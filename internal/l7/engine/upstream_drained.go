@@ -17,7 +17,8 @@ import (
 //
 // A request increments load.Active before it reads the flag. So if a request races with a drain, either the request
 // sees the flag or the drain sees the request. Once SetState has returned and load.Active is 0, the backend gets no
-// further requests. A removed backend has the flag too, because a request may still know its deleted pool.
+// further requests. A removed backend gets the flag too, because a request may still know its deleted pool; see
+// upstream_deleted.go.
 
 // markDrained updates the drained flag of every configured backend, except in the given pools. Call it before storing
 // the new view. Otherwise that view could select a restored backend whose flag is still set. The caller holds mu.

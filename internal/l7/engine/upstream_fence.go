@@ -46,8 +46,11 @@ func (en *Engine) storeAndFence(v *View) {
 		}
 	}
 	en.View.Store(v)
-	for _, l := range en.removed {
-		l.drained.Store(true)
+	for id, l := range en.removed {
+		if en.kept[id] == 0 || v.disabled[id] {
+			delete(en.kept, id)
+			l.drained.Store(true)
+		}
 	}
 	for id := range fenced {
 		l := en.Loads[id]

@@ -103,12 +103,10 @@ func (x *Exchange) foundNoListener(e *l7.Error) bool {
 	return x.Route.retry.connect && x.Session.Response == nil && x.canReplayBody() && !v.isReachable(p)
 }
 
-// hasLostPool reports whether a reload has removed p while the request was delayed or queued, and the request could
-// not follow its route. Whatever now listens at the addresses of p's backends must not get the request.
-//
-// After other waits, the request may still use the backends that remain, as in a pool that has changed its protocol.
+// hasLostPool reports whether a reload has removed p while the request waited for its backends to return, and the request
+// could not follow its route. Those backends had stopped, so whatever now listens at their addresses must not get the request.
 func (x *Exchange) hasLostPool(p *Pool) bool {
-	return (x.admission.forRestart || x.wasDelayed) && x.Thread.Engine.View.Load().replacement(p) == nil
+	return x.admission.forRestart && x.Thread.Engine.View.Load().replacement(p) == nil
 }
 
 // surviveOutage sends a request whose pool has no backend to the fallback, or lets it wait. It returns false if the request

@@ -15,7 +15,7 @@ import (
 // has reached no backend follows its route to another pool.
 
 // backendsOf returns the current view, and that view's version of p. If a reload has removed p, it returns the last
-// version that the request knows, whose backends count as drained.
+// version that the request knows.
 func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) { return x.knownPools().backendsOf(p) }
 
 // knownPools finds the pools that a request can use. Views never change, so any goroutine may call its methods.
@@ -82,10 +82,18 @@ func (v *View) replacement(p *Pool) *Pool {
 	if v.containsPool(p) {
 		return p
 	}
-	if next := v.ByName[p.Name]; next != nil && next.Config.Protocol == p.Config.Protocol {
+	if next := v.counterpart(p); next != nil {
 		return next
 	}
 	return v.Renamed(p)
+}
+
+// counterpart returns the pool of s with the same name and protocol as p, or nil.
+func (s *Snapshot) counterpart(p *Pool) *Pool {
+	if next := s.ByName[p.Name]; next != nil && next.Config.Protocol == p.Config.Protocol {
+		return next
+	}
+	return nil
 }
 
 // Renamed returns the pool of v that reaches the same backends in the same way as the deleted pool p, or nil.
@@ -140,19 +148,18 @@ func (x *Exchange) nextBackends() (*View, *Pool) {
 // the request's own for as long as it has a backend, and then the one to which the route has moved. The other pool may
 // have another version, so the caller must compare validators.
 //
-// h holds the fields that were built for the request's own pool. The other pool may trust some of them; see guards.
+// h holds the fields that were built when the request began. Since a reload, either pool may trust some of them; see guards.
 func (x *Exchange) SourceOfRest(h l7.Header) (Parent, *Pool, l7.Header) {
-	parent, now := x.AsParent(), x.Thread.Engine.View.Load()
-	if own := now.replacement(x.Pool()); own == nil || now.Candidates(now.serving(own)) == 0 {
+	parent, pool, now := x.AsParent(), x.Pool(), x.Thread.Engine.View.Load()
+	if own := now.replacement(pool); own == nil || now.Candidates(now.serving(own)) == 0 {
 		if to := x.movedPool(now); to != nil {
-			parent.poolsFrom = now
-			if now.guards != nil {
-				h = x.withoutUnverified(slices.Clone(h), now.guards.byPool[to.Name])
-			}
-			return parent, to, h
+			parent.poolsFrom, pool = now, to
 		}
 	}
-	return parent, x.Pool(), h
+	if now.guards != nil && (now.Snapshot != x.View.Snapshot || pool != x.Pool()) {
+		h = x.withoutGuardedAt(now, pool, slices.Clone(h))
+	}
+	return parent, pool, h
 }
 
 // movedPool returns the pool to which the request must follow its route, or nil if it stays. It stays if a filter has

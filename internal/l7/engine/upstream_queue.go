@@ -299,9 +299,10 @@ func (e *Endpoint) Waiters() int64 {
 	return n
 }
 
-// reselectQueued makes waiters pick another backend if theirs is out of service in v, or is no longer in its pool. Only a
-// new snapshot can remove a backend. reselectQueued also wakes the pools' queues, whose waiters may be able to use v's backends.
-func (en *Engine) reselectQueued(v *View, isNewSnapshot bool) {
+// reselectQueued makes waiters pick another backend if theirs is out of service in v, or is no longer in its pool. The
+// caller sets hasRemovals if v has a new snapshot, or a deleted pool has been closed. reselectQueued also wakes the pools'
+// queues, whose waiters may be able to use v's backends.
+func (en *Engine) reselectQueued(v *View, hasRemovals bool) {
 	excluded := map[terms.BackendID]bool{}
 	for _, pool := range v.Pools {
 		if t := en.Threads[0]; pool.queue.Count.Load() > 0 {
@@ -313,7 +314,7 @@ func (en *Engine) reselectQueued(v *View, isNewSnapshot bool) {
 			}
 		}
 	}
-	if len(excluded) == 0 && !isNewSnapshot {
+	if len(excluded) == 0 && !hasRemovals {
 		return
 	}
 	en.onEachThread(func(t *Thread) {

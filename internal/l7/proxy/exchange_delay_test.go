@@ -121,23 +121,23 @@ func TestNodesDelayRequestsByTheCountOfTheOwner(t *testing.T) {
 	}
 }
 
-func TestADelayedRequestAvoidsAPoolThatAReloadRemovedMeanwhile(t *testing.T) {
+func TestADelayedRequestSurvivesAReloadThatChangesItsPool(t *testing.T) {
 	t.Parallel()
 	const document = `
 listeners: { web: { bind: "127.0.0.1:1" } }
 routes: [ { filters: [%s], pool: %s } ]
 pools: { %[2]s: { protocol: %s, backends: [%q] } }
 `
-	const unavailable = "503 Service Unavailable: no_healthy_backend\n"
 	old := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nold")).addr
 	other := startOrigin(t, respondWith(ok)).addr
 	delay := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { s.Delay(time.Hour); return nil, nil }}
 	for _, filters := range []string{"delay", "delay, cache"} {
-		for _, c := range []struct{ name, pool, protocol, backend, status, body string }{
-			{"removed", "next", "http1", other, "503", unavailable},
-			{"another protocol", "app", "http2", old, "503", unavailable},
-			{"renamed", "next", "http1", old, "200", "old"},
-			{"another backend", "app", "http1", other, "200", "ok"},
+		for _, c := range []struct{ name, pool, protocol, backend, body string }{
+			{"removed", "next", "http1", other, "old"},
+			{"another protocol", "app", "http2", old, "old"},
+			{"another protocol and backend", "app", "http2", other, "old"},
+			{"renamed", "next", "http1", old, "old"},
+			{"another backend", "app", "http1", other, "ok"},
 		} {
 			t.Run(filters+", "+c.name, func(t *testing.T) {
 				o := labOptions{stock: true, filters: map[string]l7.Filter{"delay": delay}}
@@ -146,9 +146,10 @@ pools: { %[2]s: { protocol: %s, backends: [%q] } }
 				l.awaitDelayed(t, 1)
 				// The new filter keeps the request from following its route.
 				l.reload(fmt.Sprintf(document, filters+", request_id", c.pool, c.protocol, c.backend))
+				l.proxy.Stats() // closes the deleted pools that nobody needs
 				l.advance(time.Hour - time.Second)
 				l.outlast(time.Second)
-				client.response().want(t, c.status, c.body)
+				client.response().want(t, "200", c.body)
 			})
 		}
 	}

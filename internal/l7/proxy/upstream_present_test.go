@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -162,22 +163,137 @@ func TestAQueuedTCPClientFollowsItsListenerUnlessItWouldSkipAGuard(t *testing.T)
 	}
 }
 
-func TestTheBackendOfADeletedPoolGetsNothingNewUntilItReturns(t *testing.T) {
+// guardedGreen is a route that the requests for blue cannot follow.
+const guardedGreen = "{ filters: [request_id], pool: green }"
+
+func TestADeletedPoolServesTheRequestsThatCannotFollowAndIsNotEmptyBefore(t *testing.T) {
 	t.Parallel()
 	b := startBlueGreen(t)
-	for _, isBusy := range []bool{false, true} {
-		first := b.document("", "{ pool: blue }", "buffer: true, connections: { wait: 5m },")
-		l := startLab(t, labOptions{stock: true}, first)
-		if isBusy {
-			l.openTunnel()
-		}
-		client := l.beginUpload()
-		l.reload(b.withoutBlue("{ filters: [request_id], pool: green }"))
-		l.proxy.SetState(state.State{})
-		client.send("ab").response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
-		l.reload(first)
-		l.beginUpload().send("ab").response().want(t, "200", "blue")
+	l := startLab(t, labOptions{stock: true, threads: 2}, b.document("", "{ pool: blue }", "buffer: true,"))
+	clients := []*peer{l.beginUpload(), l.beginUpload(), l.beginUpload()}
+	l.reload(b.withoutBlue(guardedGreen))
+	l.reload(b.withoutBlue("{ match: { path: /x }, pool: green }, " + guardedGreen))
+	// This is the state during lbctl backend drain --wait.
+	l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "blue", Address: b.blue}: {Drain: true}}})
+	for i, client := range clients {
+		l.await(func() bool { return l.active() == len(clients)-i })
+		client.send("ab").response().want(t, "200", "blue")
 	}
+	l.await(func() bool { return l.active() == 0 })
+	l.dial().get("/").want(t, "200", "green")
+}
+
+func TestADeletedPoolServesItsQueues(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []string{"requests: 1", "per_backend: 1"} {
+		b := startBlueGreen(t)
+		l := startLab(t, labOptions{stock: true}, b.document("", "{ pool: blue }", "connections: { wait: 5m, "+limit+" },"))
+		tunnel := l.openTunnel()
+		client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+		l.await(func() bool { return l.queued() == 1 })
+		l.reload(b.withoutBlue(guardedGreen))
+		l.await(func() bool { return l.active() == 2 })
+		tunnel.Close()
+		client.response().want(t, "200", "blue")
+	}
+}
+
+func TestADeletedPoolServesTheClientsOfAQueuedFetch(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	l := startLab(t, labOptions{stock: true}, b.document("", "{ filters: [cache], pool: blue }", "connections: { requests: 1, wait: 5m },"))
+	tunnel := l.openTunnel()
+	client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	awaitQueued(l, 1)
+	l.reload(b.withoutBlue("{ filters: [request_id, cache], pool: green }"))
+	l.await(func() bool { return l.active() == 2 })
+	tunnel.Close()
+	client.response().want(t, "200", "blue")
+}
+
+func TestADeletedPoolKeepsItsFallback(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	l := startLab(t, labOptions{stock: true}, fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [pool: dead]
+pools: { dead: { buffer: true, fallback: blue, backends: [%q] }, blue: { backends: [%q] } }
+`, closedPort(t), b.blue))
+	client := l.beginUpload()
+	l.reload(b.withoutBlue(guardedGreen))
+	l.await(func() bool { return l.active() == 2 }) // it counts in both pools
+	client.send("ab").response().want(t, "200", "blue")
+}
+
+func TestABackendOfADeletedPoolGetsNothingOnceItMayHaveStopped(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	override := func(l *lab, a state.Admin) {
+		l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "blue", Address: b.blue}: a}})
+	}
+	for name, deploy := range map[string]func(*lab){
+		"drained before": func(l *lab) {
+			override(l, state.Admin{Drain: true})
+			l.reload(b.withoutBlue(guardedGreen))
+		},
+		"disabled afterwards": func(l *lab) {
+			l.reload(b.withoutBlue(guardedGreen))
+			override(l, state.Admin{Disable: true})
+		},
+		"empty because the request could follow": func(l *lab) {
+			l.reload(b.withoutBlue("{ pool: green }"))
+			l.await(func() bool { return l.active() == 0 })
+			l.reload(b.withoutBlue(guardedGreen))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			first := b.document("", "{ pool: blue }", "buffer: true, connections: { wait: 5m },")
+			l := startLab(t, labOptions{stock: true}, first)
+			client := l.beginUpload()
+			deploy(l)
+			l.await(func() bool { return l.active() == 0 })
+			l.proxy.SetState(state.State{})
+			client.send("ab").response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
+			l.reload(first)
+			l.beginUpload().send("ab").response().want(t, "200", "blue")
+		})
+	}
+}
+
+func TestTheBackendOfADeletedPoolGetsNoFieldThatItNowTrusts(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	b.blue = startBackend(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "user: ", r.Header.Get("Authorization")) })
+	o := labOptions{stock: true, filters: map[string]l7.Filter{
+		"user":  {Identity: []string{"authorization"}},
+		"delay": {Request: func(s *l7.Session) (*l7.Response, error) { s.Delay(time.Hour); return nil, nil }},
+	}}
+	for _, filters := range []string{"delay", "delay, cache"} {
+		l := startLab(t, o, b.document("", "{ filters: ["+filters+"], pool: blue }", ""))
+		client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: own\r\n\r\n")
+		l.awaitDelayed(t, 1)
+		l.reload(fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [{ filters: [user], pool: green }]
+pools: { green: { backends: [%q, %q] } }
+`, b.blue, b.green))
+		l.advance(time.Hour - time.Second)
+		l.outlast(time.Second)
+		client.response().want(t, "200", "user: ")
+	}
+}
+
+func TestADeletedPoolThatReturnsIsNotClosedLater(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	first := b.document("", "{ pool: blue }", "buffer: true,")
+	l := startLab(t, labOptions{stock: true}, first)
+	client := l.beginUpload()
+	l.reload(b.withoutBlue(guardedGreen))
+	l.reload(first)
+	client.send("ab").response().want(t, "200", "blue")
+	l.await(func() bool { return l.active() == 0 })
+	l.dial().get("/").want(t, "200", "blue")
 }
 
 func TestARequestObeysTheDrainsOfItsRenamedPool(t *testing.T) {
