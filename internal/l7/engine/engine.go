@@ -403,10 +403,13 @@ func (en *Engine) collect(ctx context.Context) {
 }
 
 // NewPacer returns a loop.Pacer for a periodic task that has little to do while the event loops are idle.
-func (en *Engine) NewPacer() *loop.Pacer {
+func (en *Engine) NewPacer() *loop.Pacer { return loop.NewPacer(en.Loops()) }
+
+// Loops returns the event loop of each thread.
+func (en *Engine) Loops() []*loop.Loop {
 	var loops []*loop.Loop
 	for _, t := range en.Threads {
 		loops = append(loops, t.Loop)
 	}
-	return loop.NewPacer(loops)
+	return loops
 }

@@ -125,13 +125,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 		p.filters.Run)
 }
 
-func (p *Proxy) watchLoops(context.Context) {
-	var loops []*loop.Loop
-	for _, t := range p.engine.Threads {
-		loops = append(loops, t.Loop)
-	}
-	loop.RunWatchdog(loops, p.engine.Log)
-}
+func (p *Proxy) watchLoops(context.Context) { loop.RunWatchdog(p.engine.Loops(), p.engine.Log) }
 
 // Prepare builds a configuration for Commit. files holds the contents of all files that cfg names, and gen is the
 // generation number. Prepare fails if a filter or file is invalid or a Start function fails. It never changes the
