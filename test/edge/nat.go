@@ -50,7 +50,9 @@ func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 			return s.drain(last, func(e l4test.Echo) bool { return e.Server.String() == "10.88.0.200:7001" },
 				"backend", "drain", "v4/10.88.0.200:7001")
 		}, nil},
-		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(f flows.Loss) bool { return f.Server.Port() == 7001 }},
+		{"a backend is removed", func() error { return s.apply(7002, 7003) }, nil},
+		{"its drain.timeout passes", func() error { return last.lbd.Ctl("backend", "drain", "v6/[fd88::200]:7001", "--wait") },
+			func(f flows.Loss) bool { return f.Server.Port() == 7001 }},
 		{"a node drains, ECMP omits it", func() error {
 			return errors.Join(s.spread(1, 2), s.drain(last, atLastNode, "node", "drain"))
 		}, nil},
