@@ -59,7 +59,7 @@ func (r *Reader) Unanswered() {
 		r.invalidate(url.Unanswered()) // first, so that each fetch either finds the note or is invalidated
 		r.invalidate(url)
 	})
-	if r.hasPassedAuthentication() {
+	if r.hasPassed(checksCredentials) {
 		r.invalidateFolders(204)
 	}
 }
@@ -99,7 +99,7 @@ func (r *Reader) invalidateFolders(status int) {
 	req := r.x.Session.Request
 	source, destination := httpcache.ChangesFolders(req.Method, urlpath.Raw(req.Target), status)
 	var urls [][]byte
-	if destination && r.hasPassedAuthentication() {
+	if destination && r.hasPassed(identifiesUsers) {
 		urls = r.destinations()
 	}
 	if source {
@@ -112,12 +112,19 @@ func (r *Reader) invalidateFolders(status int) {
 	}
 }
 
-// hasPassedAuthentication reports whether a filter before the cache has accepted the request's credentials. Authorizes
-// alone does not show that, because a list of addresses or a web application firewall admits anonymous clients.
-func (r *Reader) hasPassedAuthentication() bool {
+// hasPassed reports whether a filter of some kind has accepted the request before the cache. Authorizes alone says nothing
+// about the client, because a list of addresses or a web application firewall admits anonymous ones.
+func (r *Reader) hasPassed(isOfKind func(engine.Filter) bool) bool {
 	return slices.ContainsFunc(r.x.Filters()[:r.cache.filterIndex], func(f engine.Filter) bool {
-		return !f.Skipped && f.Authorizes && (f.ChecksAuthorization || f.Role().Has(config.Identifies))
+		return !f.Skipped && f.Authorizes && isOfKind(f)
 	})
+}
+
+func checksCredentials(f engine.Filter) bool { return f.ChecksAuthorization || f.Authenticates }
+
+// identifiesUsers is also true of a filter that only sets fields of Identity. Those may say as little as the client's country.
+func identifiesUsers(f engine.Filter) bool {
+	return f.ChecksAuthorization || f.Role().Has(config.Identifies)
 }
 
 // destinations returns the URLs under which the request's Destination may be stored.

@@ -20,23 +20,7 @@ func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 	if x.poolsFrom.Snapshot != x.View.Snapshot {
 		h = x.withoutGuardedIn(x.poolsFrom, h)
 	}
-	if now := x.Thread.Engine.View.Load(); now.Snapshot != x.poolsFrom.Snapshot && x.Pool() != nil {
-		h = x.withoutGuardedAt(now, x.Pool(), h)
-	}
 	return h
-}
-
-// withoutGuardedAt removes the fields that any backend of p or of its fallbacks trusts according to now. That view may
-// lack p, and yet list p's backends in another pool.
-func (x *Exchange) withoutGuardedAt(now *View, p *Pool, h l7.Header) l7.Header {
-	if now.guards == nil {
-		return h
-	}
-	v, p := x.backendsOf(p)
-	for address := range addressesOf(v.Snapshot, p.Name) {
-		h = x.withoutUnverified(h, now.guards.byAddress[address])
-	}
-	return x.withoutUnverified(h, now.guards.byPool[p.Name])
 }
 
 // withoutGuardedIn removes the fields that the backend trusts according to one configuration.

@@ -28,11 +28,12 @@ func TestWebDAVInvalidatesTheResponsesBelowAFolder(t *testing.T) {
 	pass := func(*l7.Session) (*l7.Response, error) { return nil, nil }
 	own := map[string]l7.Filter{
 		"firewall": {Authorizes: true, Request: pass},
+		"country":  {Authorizes: true, Identity: []string{"x-country"}, Request: pass},
 		"sign_in":  {Authorizes: true, Authenticates: true, Request: pass},
 		"password": stock.Extend(l7.Filter{Authorizes: true, Request: pass}, stock.Extras{ChecksAuthorization: true}),
 	}
 	const guards = `access: { deny: ["192.0.2.1/32"] }, firewall, { sign_in: {}, when: { header: { user: kim } } }, ` +
-		`{ password: {}, when: { header: { user: lee } } }, `
+		`{ password: {}, when: { header: { user: lee } } }, { country: {}, when: { header: { user: abroad } } }, `
 	const cache, rewrite = "cache: { ttl: 1h }", "rewrite: { prefix: /dav, to: /files }"
 	targets := []string{"/dav/a/", "/dav/a/x/y?z", "/dav/ab/x", "/dav/b/x"}
 	const source, destination = "/dav/a/ /dav/a/x/y?z", "/dav/b/x"
@@ -56,6 +57,7 @@ func TestWebDAVInvalidatesTheResponsesBelowAFolder(t *testing.T) {
 			{"MOVE /dav/a", "kim", 0, source + " " + destination},
 			{"DELETE /dav/a/", "lee", 0, source},
 			{"MOVE /dav/a", "nobody", 0, ""},
+			{"MOVE /dav/a", "abroad", 0, ""},
 			{"POST /dav/a", "kim", 201, ""},
 			{"DELETE /", "kim", 204, ""},
 		} {
