@@ -36,6 +36,9 @@ type Wait struct {
 func (x *Exchange) Suspend(w Wait) Ticket {
 	s, l := x.Thread.suspensions.Get(), x.Thread.Loop
 	s.Wait, s.x = w, x
+	if x.suspension == nil {
+		x.lastPool = x.Pool() // for countAtDeletedPools, which must not read the session during the wait
+	}
 	if freelist.Poison && (*s.place() != nil || w.ReadsBody && x.Upstream != nil) {
 		panic("a request that is busy cannot wait for " + w.For)
 	}

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"slices"
 	"time"
 )
 
@@ -9,28 +10,41 @@ import (
 // its new pool. Those that would skip a guard there cannot (see routeIn), so the deleted pool stays open for them, and
 // they count as active at each of its backends. When the last of them has gone, the backends get the flag load.drained.
 // So a backend that has been reported as empty still gets nothing afterwards.
+//
+// A backend is closed at once if it has begun to trust a field that these requests may carry; see guards.
 
 // keepDeletedPools updates en.kept after a reload has replaced the snapshot `before`, which may be nil. The caller holds
 // mu, and has updated en.removed.
 func (en *Engine) keepDeletedPools(before *Snapshot) {
-	for id := range en.kept {
-		if en.removed[id] == nil {
-			delete(en.kept, id)
-		}
-	}
 	if before == nil {
 		return
 	}
+	for id := range en.kept {
+		if en.removed[id] == nil || en.Snapshot.trustsMoreThan(before, id.Address) {
+			delete(en.kept, id)
+		}
+	}
 	for _, p := range before.Pools {
-		if en.Snapshot.counterpart(p) != nil {
+		isDeleted := en.Snapshot.counterpart(p) == nil
+		if !isDeleted && en.Snapshot.guards == nil {
 			continue
 		}
 		for _, b := range p.Members {
-			if l := en.removed[b.ID()]; l != nil && !l.drained.Load() {
+			if en.Snapshot.trustsMoreThan(before, b.Address) {
+				b.Load.hasGainedTrust = true
+			}
+			if isDeleted && en.removed[b.ID()] != nil && !b.Load.drained.Load() && !b.Load.hasGainedTrust {
 				en.kept[b.ID()] = 1
 			}
 		}
 	}
+}
+
+// trustsMoreThan reports whether the backend at an address trusts a field in s that it did not trust before.
+func (s *Snapshot) trustsMoreThan(before *Snapshot, address string) bool {
+	return s.guards != nil && slices.ContainsFunc(s.guards.byAddress[address], func(name string) bool {
+		return before.guards == nil || !slices.Contains(before.guards.byAddress[address], name)
+	})
 }
 
 // maxCountTime bounds the wait for the threads to count their requests. If a thread is blocked, the pools stay open.
@@ -95,7 +109,11 @@ func (t *Thread) countAtDeletedPools(v *View) map[string]int {
 		if !x.mayNeedOldPool(v) {
 			continue
 		}
-		if p := cmp.Or(x.history.fellBackFrom, x.lastPool); p != nil {
+		own := x.lastPool // as Suspend has left it
+		if x.suspension == nil {
+			own = x.Pool()
+		}
+		if p := cmp.Or(x.history.fellBackFrom, own); p != nil {
 			count(p, x.poolsFrom)
 		} else if x.Route != nil {
 			for _, s := range x.Route.Splits {

@@ -148,18 +148,19 @@ func (x *Exchange) nextBackends() (*View, *Pool) {
 // the request's own for as long as it has a backend, and then the one to which the route has moved. The other pool may
 // have another version, so the caller must compare validators.
 //
-// h holds the fields that were built when the request began. Since a reload, either pool may trust some of them; see guards.
+// h holds the fields that were built for the request's own pool. The other pool may trust some of them; see guards.
 func (x *Exchange) SourceOfRest(h l7.Header) (Parent, *Pool, l7.Header) {
-	parent, pool, now := x.AsParent(), x.Pool(), x.Thread.Engine.View.Load()
-	if own := now.replacement(pool); own == nil || now.Candidates(now.serving(own)) == 0 {
+	parent, now := x.AsParent(), x.Thread.Engine.View.Load()
+	if own := now.replacement(x.Pool()); own == nil || now.Candidates(now.serving(own)) == 0 {
 		if to := x.movedPool(now); to != nil {
-			parent.poolsFrom, pool = now, to
+			parent.poolsFrom = now
+			if now.guards != nil {
+				h = x.withoutUnverified(slices.Clone(h), now.guards.byPool[to.Name])
+			}
+			return parent, to, h
 		}
 	}
-	if now.guards != nil && (now.Snapshot != x.View.Snapshot || pool != x.Pool()) {
-		h = x.withoutGuardedAt(now, pool, slices.Clone(h))
-	}
-	return parent, pool, h
+	return parent, x.Pool(), h
 }
 
 // movedPool returns the pool to which the request must follow its route, or nil if it stays. It stays if a filter has

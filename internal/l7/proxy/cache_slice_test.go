@@ -227,9 +227,6 @@ func TestALongRangeOutlivesItsPool(t *testing.T) {
 			l.reload(b.withoutBlue(trusting + "{ filters: [request_id, cache], pool: green }"))
 			l.proxy.Stats() // closes the deleted pools that nobody needs
 		},
-		"deleted, and its backend is now guarded": func(l *lab, b blueGreen) {
-			l.reload(strings.Replace(b.withoutBlue("{ filters: [user, cache], pool: green }"), b.green, b.green+`", "`+b.blue, 1))
-		},
 		"drained": func(l *lab, b blueGreen) {
 			l.reload(b.document("", routes, ""))
 			l.proxy.SetState(state.State{Admin: map[terms.BackendID]state.Admin{{Pool: "blue", Address: b.blue}: {Drain: true}}})
@@ -241,10 +238,6 @@ func TestALongRangeOutlivesItsPool(t *testing.T) {
 				if r.Header.Get("Range") == slice(2) {
 					asked <- true
 					<-deployed
-				}
-				isLast := r.Header.Get("Range") == slice(len(body)/cachestore.SliceSize-1)
-				if isLast && strings.HasSuffix(name, "guarded") && r.Header.Get("Authorization") != "" {
-					t.Error("the old backend got the client's value of a field that it now trusts")
 				}
 				serve(w, r)
 			})

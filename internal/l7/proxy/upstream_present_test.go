@@ -260,27 +260,49 @@ func TestABackendOfADeletedPoolGetsNothingOnceItMayHaveStopped(t *testing.T) {
 	}
 }
 
-func TestTheBackendOfADeletedPoolGetsNoFieldThatItNowTrusts(t *testing.T) {
+func TestTheBackendOfADeletedPoolIsClosedIfItNowTrustsAField(t *testing.T) {
 	t.Parallel()
 	b := startBlueGreen(t)
-	b.blue = startBackend(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "user: ", r.Header.Get("Authorization")) })
-	o := labOptions{stock: true, filters: map[string]l7.Filter{
-		"user":  {Identity: []string{"authorization"}},
-		"delay": {Request: func(s *l7.Session) (*l7.Response, error) { s.Delay(time.Hour); return nil, nil }},
-	}}
-	for _, filters := range []string{"delay", "delay, cache"} {
-		l := startLab(t, o, b.document("", "{ filters: ["+filters+"], pool: blue }", ""))
-		client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: own\r\n\r\n")
-		l.awaitDelayed(t, 1)
-		l.reload(fmt.Sprintf(`
-listeners: { web: { bind: "127.0.0.1:1" } }
-routes: [{ filters: [user], pool: green }]
-pools: { green: { backends: [%q, %q] } }
-`, b.blue, b.green))
-		l.advance(time.Hour - time.Second)
-		l.outlast(time.Second)
-		client.response().want(t, "200", "user: ")
+	o := labOptions{stock: true, filters: map[string]l7.Filter{"user": {Identity: []string{"authorization"}}}}
+	const user = "{ filters: [user], pool: %s }"
+	guardedBlue := b.document("", fmt.Sprintf(user, "blue"), "buffer: true,")
+	joined := strings.Replace(b.withoutBlue(fmt.Sprintf(user, "green")), b.green, b.green+`", "`+b.blue, 1)
+	for name, reloads := range map[string][]string{
+		"by the same reload":   {joined},
+		"by a later reload":    {b.withoutBlue(guardedGreen), joined},
+		"by an earlier reload": {guardedBlue, b.withoutBlue(guardedGreen)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := startLab(t, o, b.document("", "{ pool: blue }", "buffer: true,"))
+			client := l.beginUpload()
+			for _, document := range reloads {
+				l.reload(document)
+			}
+			client.send("ab").response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
+		})
 	}
+	t.Run("it always did", func(t *testing.T) {
+		l := startLab(t, o, guardedBlue)
+		client := l.beginUpload()
+		l.reload(strings.Replace(joined, "[user]", "[user, request_id]", 1))
+		client.send("ab").response().want(t, "200", "blue")
+	})
+}
+
+func TestADeletedPoolServesARequestThatAFilterHasSentThere(t *testing.T) {
+	t.Parallel()
+	b := startBlueGreen(t)
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{
+		"choose": {Request: func(s *l7.Session) (*l7.Response, error) { s.Pool = s.PoolNamed("blue"); return nil, nil }},
+		"delay":  {Request: func(s *l7.Session) (*l7.Response, error) { s.Delay(time.Hour); return nil, nil }},
+	}}, b.document("", "{ filters: [choose, delay], pool: green }", ""))
+	client := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	l.awaitDelayed(t, 1)
+	l.reload(b.withoutBlue("{ pool: green }"))
+	l.proxy.Stats() // closes the deleted pools that nobody needs
+	l.advance(time.Hour - time.Second)
+	l.outlast(time.Second)
+	client.response().want(t, "200", "blue")
 }
 
 func TestADeletedPoolThatReturnsIsNotClosedLater(t *testing.T) {
