@@ -65,7 +65,7 @@ func main() {
 	rush := flag.Bool("rush", false, "instead: 100 upgrades of lbd in a minute, at half of the most it can serve")
 	soak := flag.Bool("soak", false, "instead: three nodes for a long time; the arguments are two Debian packages of different versions")
 	duration := flag.Duration("duration", 2*time.Hour, "of the soak")
-	results := flag.String("results", "bin/soak", "directory for the samples, the plot and the logs of the soak")
+	results := flag.String("results", "bin/soak", "directory for the samples, the plot, the heap profiles and the logs of the soak")
 	flag.Parse()
 	if *logTo != "" {
 		f, err := os.OpenFile(*logTo, os.O_CREATE|os.O_TRUNC|os.O_APPEND|os.O_WRONLY, 0o644) // the proxy appends, too

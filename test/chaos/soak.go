@@ -76,7 +76,7 @@ func runSoak(lbd string, packages []string, length time.Duration, isQuick bool, 
 
 	began := time.Now()
 	stopSampling := s.sample(began, length/240)
-	err = s.follow(began, length, rounds)
+	err = s.follow(began, length, rounds, results)
 	samples := stopSampling()
 	s.load.end()
 	ok = s.load.report(os.Stdout, time.Since(began))
@@ -100,7 +100,7 @@ func runSoak(lbd string, packages []string, length time.Duration, isQuick bool, 
 
 // follow runs the events in a random order, at even intervals. All quarters have the same order, because a process needs
 // about half an hour to reach its usual memory. An early upgrade in one quarter and a late one in another would look like a leak.
-func (s *soak) follow(began time.Time, length time.Duration, rounds int) error {
+func (s *soak) follow(began time.Time, length time.Duration, rounds int, results string) error {
 	events := s.events()
 	s.random.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
 	for quarter := range rounds {
@@ -113,8 +113,12 @@ func (s *soak) follow(began time.Time, length time.Duration, rounds int) error {
 			fmt.Printf("%s %8v  %-34s %5.1f s  %+v\n",
 				at.Format(time.TimeOnly), at.Sub(began).Round(time.Second), e.what, time.Since(at).Seconds(), s.load.sum())
 		}
+		time.Sleep(time.Until(began.Add(length * time.Duration(quarter+1) / time.Duration(rounds))))
+		steady := s.nodes[0] // it is never restarted
+		if err := steady.keepMemoryUse(filepath.Join(results, fmt.Sprint(steady.Name, "-quarter-", quarter+1))); err != nil {
+			return err
+		}
 	}
-	time.Sleep(time.Until(began.Add(length)))
 	return s.verifyNoRestart()
 }
 

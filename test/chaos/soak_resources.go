@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -73,17 +74,43 @@ func (n *node) measure() (resources, error) {
 			goroutines += count
 		}
 	}
-	processes, _ := filepath.Glob(n.Path("/proc/[0-9]*"))
-	for _, process := range processes {
-		if status, _ := os.ReadFile(process + "/status"); strings.HasPrefix(string(status), "Name:\tlbd") {
-			// Only private memory counts: the pages of files and of the cache have a bound, and become resident with use.
-			private += rig.ProcSize(process+"/status", "RssAnon")
-			open, _ := os.ReadDir(process + "/fd")
-			descriptors += float64(len(open))
-		}
+	for _, process := range n.processes() {
+		// Only private memory counts: the pages of files and of the cache have a bound, and become resident with use.
+		private += rig.ProcSize(process+"/status", "RssAnon")
+		open, _ := os.ReadDir(process + "/fd")
+		descriptors += float64(len(open))
 	}
 	entries, err := countEntries(n.Path("/sys/fs/bpf"))
 	return resources{float64(private) / (1 << 20), descriptors, goroutines, float64(entries)}, err
+}
+
+// keepMemoryUse writes what is needed to explain a growth of the node's memory, into three files with this prefix: the
+// private memory of each process, the metrics, and a heap profile of the first worker for "go tool pprof -diff_base".
+func (n *node) keepMemoryUse(prefix string) error {
+	var sizes []byte
+	for _, process := range n.processes() {
+		name, _ := os.ReadFile(process + "/comm")
+		sizes = fmt.Appendf(sizes, "%s\t%s\t%d KiB\n",
+			filepath.Base(process), bytes.TrimSpace(name), rig.ProcSize(process+"/status", "RssAnon")>>10)
+	}
+	metrics, err := n.Metrics()
+	if err != nil {
+		return err
+	}
+	if _, err := n.Shell("lbctl worker profile --kind heap --write /run/worker.heap"); err != nil {
+		return err
+	}
+	return errors.Join(os.WriteFile(prefix+".tsv", sizes, 0o644), os.WriteFile(prefix+".metrics", metrics, 0o644),
+		rig.Install(prefix+".heap", n.Path("/run/worker.heap")))
+}
+
+// processes returns the directories in /proc of the supervisor, the workers and the store.
+func (n *node) processes() []string {
+	all, _ := filepath.Glob(n.Path("/proc/[0-9]*"))
+	return slices.DeleteFunc(all, func(process string) bool {
+		name, _ := os.ReadFile(process + "/comm")
+		return !bytes.HasPrefix(name, []byte("lbd"))
+	})
 }
 
 // countEntries counts the keys of the pinned maps below a directory. Arrays have a fixed number, and are omitted.
