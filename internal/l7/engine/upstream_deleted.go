@@ -80,7 +80,8 @@ func (en *Engine) closeDeletedPools() {
 	}
 	before := len(en.kept)
 	for id := range en.kept {
-		if en.kept[id] = total[id.Pool]; en.kept[id] == 0 {
+		en.kept[id] = total[id.Pool]
+		if en.kept[id] == 0 {
 			en.removed[id].drained.Store(true)
 			delete(en.kept, id)
 		}
