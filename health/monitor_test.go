@@ -219,6 +219,10 @@ func TestStateSurvivesAReload(t *testing.T) {
 		m.Update([]Target{testTarget("a:1"), testTarget("b:1")})
 		after(10 * time.Second)
 		dialled := f.count("a:1")
+		for f.count("a:1") == dialled { // the intervals are random, so the reload follows a probe, when no other one is due
+			after(100 * time.Millisecond)
+		}
+		dialled++
 		m.Update([]Target{testTarget("a:1")})
 		after(time.Millisecond)
 		if got := m.Health(); got[testTarget("a:1").ID] != terms.Down || len(got) != 1 {
