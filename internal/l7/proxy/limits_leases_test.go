@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/clusterlimit"
+	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/testing/testenv"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -104,9 +104,7 @@ func TestARequestAboveTheRateOfTheClusterIsNotInFlight(t *testing.T) {
 	s.labs[2].await(func() bool { return s.inFlightAt(2, user) == 5 })
 }
 
-// It is not parallel, because all its steps must fit the 3 s in which nodes expect different views.
 func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
-	testenv.SkipIfShort(t)
 	s := startHolding(t, stock.Rate{InFlight: 10})
 	s.tell(0, s.nodes...)
 	user := s.userOf(2)
@@ -114,7 +112,7 @@ func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
 	s.tell(1, s.nodes[:2]...)
 	s.tell(2, s.nodes[2])
 	s.tell(2, s.nodes...)
-	held := s.hold(user, 0, 1)
+	held := s.hold(user, 1) // this node has never known the new owner, so only its renewals can reach it
 	for i := range 2 {
 		s.tell(i, s.nodes...)
 		held = append(held, s.hold(user, 0, 1, 2)...)
@@ -122,6 +120,7 @@ func TestANewOwnerCountsTheRequestsInFlight(t *testing.T) {
 	if len(held) != 10 {
 		t.Errorf("%d requests pass while a node joins, want 10", len(held))
 	}
+	s.labs[1].outlast(engine.SweepEvery)
 	s.labs[2].await(func() bool { return s.inFlightAt(2, user) == 10 })
 }
 
