@@ -95,6 +95,8 @@ type Engine struct {
 	// kept lists the removed backends whose deleted pool is still open, with the number of requests that need the pool;
 	// see upstream_deleted.go. The number is 1 until the threads have counted.
 	kept map[terms.BackendID]int
+	// deletedGuards is guards.byPool for the pools that have removed backends; see guardDeletedPools. Views share the map.
+	deletedGuards map[string][]string
 	// listedEndpoints is the number of leading entries in EndpointList that come from the configuration. The rest
 	// belong to backends that filters picked by address; see upstream_unlisted.go.
 	listedEndpoints int
@@ -182,6 +184,7 @@ func (en *Engine) Commit(s *Snapshot) {
 	en.retireEndpoints()
 	en.retireLoads(unchanged)
 	en.keepDeletedPools(before)
+	en.guardDeletedPools(before)
 	en.markDrained(unchanged)
 	en.replaceView(true)
 	en.forgetEmptyLoads()
@@ -329,6 +332,7 @@ func (en *Engine) replaceView(sameState bool, except ...string) {
 		en.Log.Error("cannot build the view", "err", err)
 		return
 	}
+	v.deletedGuards = en.deletedGuards
 	en.configureMonitors(v)
 	v.noteOutages(inputs.Old)
 	kept := len(en.kept)

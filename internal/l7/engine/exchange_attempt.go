@@ -385,7 +385,7 @@ func (x *Exchange) sendUpstream(p []byte) {
 	trailers := x.body.isComplete() && len(x.body.trailers) > 0
 	x.Upstream.SendBody(p, x.body.isComplete() && !trailers)
 	if trailers {
-		x.Upstream.SendTrailers(x.body.trailers)
+		x.Upstream.SendTrailers(x.trailersToSend())
 	}
 }
 

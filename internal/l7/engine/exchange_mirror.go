@@ -30,8 +30,8 @@ func (x *Exchange) mirrorHead() {
 	}
 	c.request = httpmsg.CloneRequest(&x.UpstreamRequest)
 	c.request.Header.Del("expect") // the copy is sent with its body, without a 100 in between
-	if x.View.guards != nil && x.kind == KindClient {
-		c.request.Header = x.withoutUnverified(c.request.Header, x.View.guards.byPool[c.pool.Name])
+	if x.kind == KindClient {
+		c.request.Header = x.withoutUnverified(c.request.Header, x.View.guards.ofPool(c.pool.Name))
 	}
 	if c.request.Body != nil {
 		c.body, c.request.Body = nil, nil

@@ -94,11 +94,9 @@ func (p *poolCall) start(name string, req *l7.Request) {
 		p.Done()
 		return
 	}
-	if guards := parent.view.guards; guards != nil {
-		for _, name := range guards.byPool[name] {
-			if from.repeatsClient(req.Header, name) {
-				req.Header.Del(name)
-			}
+	for _, field := range parent.view.guards.ofPool(name) {
+		if from.repeatsClient(req.Header, field) {
+			req.Header.Del(field)
 		}
 	}
 	req.Client, req.Local, req.Listener, req.Scheme, req.Version = c.Client, c.Local, from.listener, from.scheme, l7.HTTP11
@@ -112,10 +110,8 @@ func (p *poolCall) start(name string, req *l7.Request) {
 }
 
 // unverifiedFields returns the fields that some backend may trust, and that no filter has set or verified; see guards.
+// They are needed even if the request's configuration has no guards, because a reload may add some while the handler runs.
 func (x *Exchange) unverifiedFields() (all l7.Header) {
-	if x.View.guards == nil {
-		return nil
-	}
 	for _, f := range x.Session.Request.Header {
 		if httpfield.BelongsToClient(f.Name) && len(x.withoutUnverified(l7.Header{f}, []string{strings.ToLower(f.Name)})) == 0 {
 			all = append(all, f)

@@ -46,6 +46,14 @@ func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
 	return x.View.Cleaner.Trailers(h)
 }
 
+// trailersToSend returns the request's trailers, without the fields that a reload has reserved since the request began.
+func (x *Exchange) trailersToSend() l7.Header {
+	if now := x.Thread.Engine.View.Load(); now.Snapshot != x.View.Snapshot && x.kind == KindClient {
+		return now.Cleaner.Trailers(slices.Clone(x.body.trailers))
+	}
+	return x.body.trailers
+}
+
 func (x *Exchange) withoutOverwritten(f *Filter, h l7.Header) l7.Header {
 	var err error
 	defer x.recoverPanic(f, "Overwrites", &err) // if the filter panics, the result is nil, which drops all trailers

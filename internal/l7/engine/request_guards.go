@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -14,13 +15,69 @@ type guards struct {
 	byPool    map[string][]string // maps a pool name to the fields trusted by any backend in that pool or its fallbacks
 }
 
+// at returns the fields that the backend at an address trusts. g may be nil.
+func (g *guards) at(address string) []string {
+	if g == nil {
+		return nil
+	}
+	return g.byAddress[address]
+}
+
+// ofPool returns the fields that any backend of a pool trusts. g may be nil.
+func (g *guards) ofPool(name string) []string {
+	if g == nil {
+		return nil
+	}
+	return g.byPool[name]
+}
+
 // withoutGuarded removes, in place, the client-supplied fields that this attempt's backend would trust.
 func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 	h = x.withoutGuardedIn(x.View, h)
 	if x.poolsFrom.Snapshot != x.View.Snapshot {
 		h = x.withoutGuardedIn(x.poolsFrom, h)
 	}
+	if now := x.Thread.Engine.View.Load(); now.Snapshot != x.View.Snapshot {
+		h = x.withoutTrustedSince(now, h)
+	}
 	return h
+}
+
+// withoutTrustedSince removes the fields that the backend trusts because of a reload since the request began. A client
+// could otherwise hold a request with such a field, for example by a slow upload, until the backend trusts it.
+//
+// Only the head of a client's own request tells which values are the client's. So a fetch of the cache, a mirror and a
+// handler's call keep the head that they were given, like a request that has been sent.
+func (x *Exchange) withoutTrustedSince(now *View, h l7.Header) l7.Header {
+	h = slices.DeleteFunc(h, func(f l7.Field) bool { return now.Cleaner.IsIdentity(f.Name) && !x.View.Cleaner.IsIdentity(f.Name) })
+	p := x.Pool()
+	if x.Backend != nil {
+		p = x.Backend.Pool
+		h = x.withoutUnverified(h, now.guards.at(x.Backend.Address))
+	}
+	switch {
+	case p == nil:
+	case now.counterpart(p) == nil:
+		h = x.withoutUnverified(h, now.deletedGuards[p.Name])
+	case x.Backend == nil || x.Backend.isUnlisted():
+		h = x.withoutUnverified(h, now.guards.ofPool(p.Name))
+	}
+	return h
+}
+
+// guardDeletedPools updates en.deletedGuards after a reload has replaced the snapshot `before`, which may be nil. The
+// backends of a deleted pool go on trusting what they trusted at its deletion, and also what they have been given since
+// as members of other pools. The caller holds mu, and has updated en.removed.
+func (en *Engine) guardDeletedPools(before *Snapshot) {
+	if before == nil {
+		return
+	}
+	all := map[string][]string{}
+	for id := range en.removed {
+		names := slices.Concat(en.deletedGuards[id.Pool], before.guards.ofPool(id.Pool), en.Snapshot.guards.at(id.Address))
+		all[id.Pool] = httpfield.Union(all[id.Pool], names)
+	}
+	en.deletedGuards = all
 }
 
 // withoutGuardedIn removes the fields that the backend trusts according to one configuration.

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"cmp"
-	"slices"
 	"time"
 )
 
@@ -10,8 +9,6 @@ import (
 // its new pool. Those that would skip a guard there cannot (see routeIn), so the deleted pool stays open for them, and
 // they count as active at each of its backends. When the last of them has gone, the backends get the flag load.drained.
 // So a backend that has been reported as empty still gets nothing afterwards.
-//
-// A backend is closed at once if it has begun to trust a field that these requests may carry; see guards.
 
 // keepDeletedPools updates en.kept after a reload has replaced the snapshot `before`, which may be nil. The caller holds
 // mu, and has updated en.removed.
@@ -20,31 +17,20 @@ func (en *Engine) keepDeletedPools(before *Snapshot) {
 		return
 	}
 	for id := range en.kept {
-		if en.removed[id] == nil || en.Snapshot.trustsMoreThan(before, id.Address) {
+		if en.removed[id] == nil {
 			delete(en.kept, id)
 		}
 	}
 	for _, p := range before.Pools {
-		isDeleted := en.Snapshot.counterpart(p) == nil
-		if !isDeleted && en.Snapshot.guards == nil {
+		if en.Snapshot.counterpart(p) != nil {
 			continue
 		}
 		for _, b := range p.Members {
-			if en.Snapshot.trustsMoreThan(before, b.Address) {
-				b.Load.hasGainedTrust = true
-			}
-			if isDeleted && en.removed[b.ID()] != nil && !b.Load.drained.Load() && !b.Load.hasGainedTrust {
+			if en.removed[b.ID()] != nil && !b.Load.drained.Load() {
 				en.kept[b.ID()] = 1
 			}
 		}
 	}
-}
-
-// trustsMoreThan reports whether the backend at an address trusts a field in s that it did not trust before.
-func (s *Snapshot) trustsMoreThan(before *Snapshot, address string) bool {
-	return s.guards != nil && slices.ContainsFunc(s.guards.byAddress[address], func(name string) bool {
-		return before.guards == nil || !slices.Contains(before.guards.byAddress[address], name)
-	})
 }
 
 // maxCountTime bounds the wait for the threads to count their requests. If a thread is blocked, the pools stay open.

@@ -84,9 +84,6 @@ type load struct {
 	// was first picked for it.
 	Pending atomic.Int64
 	drained atomic.Bool // no new requests: an operator has drained the backend, or it is fenced (upstream_fence.go)
-	// hasGainedTrust is set once a reload has made the backend trust another field; see keepDeletedPools. It is guarded by
-	// Engine.mu.
-	hasGainedTrust bool
 	// lastCheckStatus is the loop time of the last response whose status is in Pool.checkStatuses, or 0 if there was
 	// none.
 	lastCheckStatus atomic.Int64

@@ -21,6 +21,7 @@ type View struct {
 	drainingListeners map[string]bool    // keyed by listener name; the value is true once the drain time is over
 	createdAt         time.Time
 	fenced            map[terms.BackendID]lb.Reason // Engine.fenced when the view was stored
+	deletedGuards     map[string][]string           // Engine.deletedGuards when the view was stored
 	disabled          map[terms.BackendID]bool      // state.State.Disabled
 	moved             map[terms.BackendID]bool      // see movedSessions
 	reweighAfter      time.Duration                 // time until a slow start next changes the weights, or 0 if none is in progress

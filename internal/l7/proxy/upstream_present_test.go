@@ -260,35 +260,6 @@ func TestABackendOfADeletedPoolGetsNothingOnceItMayHaveStopped(t *testing.T) {
 	}
 }
 
-func TestTheBackendOfADeletedPoolIsClosedIfItNowTrustsAField(t *testing.T) {
-	t.Parallel()
-	b := startBlueGreen(t)
-	o := labOptions{stock: true, filters: map[string]l7.Filter{"user": {Identity: []string{"authorization"}}}}
-	const user = "{ filters: [user], pool: %s }"
-	guardedBlue := b.document("", fmt.Sprintf(user, "blue"), "buffer: true,")
-	joined := strings.Replace(b.withoutBlue(fmt.Sprintf(user, "green")), b.green, b.green+`", "`+b.blue, 1)
-	for name, reloads := range map[string][]string{
-		"by the same reload":   {joined},
-		"by a later reload":    {b.withoutBlue(guardedGreen), joined},
-		"by an earlier reload": {guardedBlue, b.withoutBlue(guardedGreen)},
-	} {
-		t.Run(name, func(t *testing.T) {
-			l := startLab(t, o, b.document("", "{ pool: blue }", "buffer: true,"))
-			client := l.beginUpload()
-			for _, document := range reloads {
-				l.reload(document)
-			}
-			client.send("ab").response().want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
-		})
-	}
-	t.Run("it always did", func(t *testing.T) {
-		l := startLab(t, o, guardedBlue)
-		client := l.beginUpload()
-		l.reload(strings.Replace(joined, "[user]", "[user, request_id]", 1))
-		client.send("ab").response().want(t, "200", "blue")
-	})
-}
-
 func TestADeletedPoolServesARequestThatAFilterHasSentThere(t *testing.T) {
 	t.Parallel()
 	b := startBlueGreen(t)
