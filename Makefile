@@ -113,7 +113,7 @@ help: ## list the targets
 e2e: ## a suite that ends with a verdict: SUITE=name ARGS=flags; without SUITE, the list
 	@test/suite e2e "$(SUITE)" $(ARGS)
 
-release: ## as root: test this commit for a release, in about 100 minutes; ARGS=names runs only these suites
+release: ## as root: test this commit for a release, in about 2 hours; ARGS=names runs only these suites
 	@test/release $(ARGS)
 
 bench: ## a suite that ends with numbers: SUITE=name ARGS=flags; without SUITE, the list
