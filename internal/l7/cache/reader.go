@@ -190,7 +190,8 @@ func (r *Reader) prepare() *l7.Error {
 	if x.ChoosePool() == nil {
 		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
-	if r.cache.edits {
+	// If filters or guards change the head, the key, the variant and the caching rules all go by what the backend gets.
+	if r.cache.edits || x.HasGuards() {
 		if err := r.edit(); err != nil {
 			return err
 		}
@@ -279,7 +280,7 @@ func (r *Reader) miss(now time.Time) bool {
 		return r.pass(reason)
 	}
 	switch {
-	case r.x.UpdatePool(): // the route has moved while the request waited, and the key belongs to the old pool
+	case r.hasMoved():
 		return r.pass(httpcache.UncacheableBefore)
 	case r.failures > 1:
 		r.failWith(r.failure)
@@ -305,6 +306,14 @@ func (r *Reader) miss(now time.Time) bool {
 		return r.pass(httpcache.Full)
 	}
 	return r.lookUp()
+}
+
+// hasMoved updates the request's pool before a fetch, and reports whether the route has moved to another pool meanwhile.
+// The key then belongs to the old pool. The head is composed first, because a reload's new guards could otherwise remove
+// a field that is already in the key.
+func (r *Reader) hasMoved() bool {
+	r.compose()
+	return r.x.UpdatePool()
 }
 
 // unfetchedReason decides whether a request that missed may start a fetch. It returns httpcache.None if so, and
@@ -390,7 +399,7 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 		r.failWith(errNotStored)
 		return true
 	}
-	if r.x.UpdatePool() { // as in miss
+	if r.hasMoved() {
 		o.Release()
 		return r.pass(httpcache.UncacheableBefore)
 	}

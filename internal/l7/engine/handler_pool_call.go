@@ -80,9 +80,12 @@ func (p *poolCall) start(name string, req *l7.Request) {
 	c, t, from := p.from, p.from.thread, &p.from.caller
 	// A handler may run for hours, so it gets the current pools. But a reload must not fail a request in progress by
 	// removing its pool.
-	parent := from.parent
-	if current := t.Engine.View.Load(); current.ByName[name] != nil || c.exchange == nil {
+	parent, current := from.parent, t.Engine.View.Load()
+	guarded := current.guards.ofPool(name)
+	if current.ByName[name] != nil || c.exchange == nil {
 		parent.view = current
+	} else {
+		guarded = slices.Concat(parent.view.guards.ofPool(name), current.deletedGuards[name])
 	}
 	pool := parent.view.ByName[name]
 	if pool == nil {
@@ -94,7 +97,7 @@ func (p *poolCall) start(name string, req *l7.Request) {
 		p.Done()
 		return
 	}
-	for _, field := range parent.view.guards.ofPool(name) {
+	for _, field := range guarded {
 		if from.repeatsClient(req.Header, field) {
 			req.Header.Del(field)
 		}

@@ -31,38 +31,36 @@ func (g *guards) ofPool(name string) []string {
 	return g.byPool[name]
 }
 
+// HasGuards reports whether any backend trusts a field such as Authorization, which BuildUpstreamRequest may then remove.
+func (x *Exchange) HasGuards() bool { return x.View.guards != nil || x.poolsFrom.guards != nil }
+
 // withoutGuarded removes, in place, the client-supplied fields that this attempt's backend would trust.
 func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {
 	h = x.withoutGuardedIn(x.View, h)
 	if x.poolsFrom.Snapshot != x.View.Snapshot {
 		h = x.withoutGuardedIn(x.poolsFrom, h)
 	}
-	if now := x.Thread.Engine.View.Load(); now.Snapshot != x.View.Snapshot {
+	if now := x.Thread.Engine.View.Load(); now.Snapshot != x.View.Snapshot && x.Backend != nil {
 		h = x.withoutTrustedSince(now, h)
 	}
 	return h
 }
 
-// withoutTrustedSince removes the fields that the backend trusts because of a reload since the request began. A client
+// withoutTrustedSince removes the fields that x.Backend trusts because of a reload since the request began. A client
 // could otherwise hold a request with such a field, for example by a slow upload, until the backend trusts it.
 //
-// Only the head of a client's own request tells which values are the client's. So a fetch of the cache, a mirror and a
-// handler's call keep the head that they were given, like a request that has been sent.
+// It applies only to the attempts of a client's own request. The cache must send the fields from which it has made
+// its key, and the heads of mirrors and handlers no longer tell which values are the client's.
 func (x *Exchange) withoutTrustedSince(now *View, h l7.Header) l7.Header {
 	h = slices.DeleteFunc(h, func(f l7.Field) bool { return now.Cleaner.IsIdentity(f.Name) && !x.View.Cleaner.IsIdentity(f.Name) })
-	p := x.Pool()
-	if x.Backend != nil {
-		p = x.Backend.Pool
-		h = x.withoutUnverified(h, now.guards.at(x.Backend.Address))
-	}
+	b := x.Backend
 	switch {
-	case p == nil:
-	case now.counterpart(p) == nil:
-		h = x.withoutUnverified(h, now.deletedGuards[p.Name])
-	case x.Backend == nil || x.Backend.isUnlisted():
-		h = x.withoutUnverified(h, now.guards.ofPool(p.Name))
+	case now.counterpart(b.Pool) == nil:
+		h = x.withoutUnverified(h, now.deletedGuards[b.Pool.Name])
+	case b.isUnlisted():
+		h = x.withoutUnverified(h, now.guards.ofPool(b.Pool.Name))
 	}
-	return h
+	return x.withoutUnverified(h, now.guards.at(b.Address))
 }
 
 // guardDeletedPools updates en.deletedGuards after a reload has replaced the snapshot `before`, which may be nil. The

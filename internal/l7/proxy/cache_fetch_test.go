@@ -50,6 +50,16 @@ func (l *lab) waiting(n int) {
 	}
 }
 
+// waitingInCache returns the number of requests that wait for a fetch.
+func (l *lab) waitingInCache() (n float64) {
+	for _, x := range l.proxy.Stats().Samples {
+		if x.Name == "lbd_cache_waiting_requests" {
+			n += x.Value
+		}
+	}
+	return n
+}
+
 const asking = "GET / HTTP/1.1\r\nHost: a.example\r\n\r\n"
 
 // All clients that request an object while it is fetched get its bytes as they arrive.
@@ -344,23 +354,15 @@ func TestTheNumberOfRequestsThatWaitForAResponseIsCounted(t *testing.T) {
 	t.Parallel()
 	o := startStepped(t)
 	l := cached(t, labOptions{threads: 2}, []string{"cache"}, o.addr)
-	waiting := func() (n float64) {
-		for _, x := range l.proxy.Stats().Samples {
-			if x.Name == "lbd_cache_waiting_requests" {
-				n += x.Value
-			}
-		}
-		return n
-	}
 	clients := []*peer{l.dial().send(asking), l.dial().send(asking), l.dial().send(asking)}
 	<-o.requests
 	l.waiting(4)
-	l.await(func() bool { return waiting() == 3 }) // a request counts as active just before it begins to wait
+	l.await(func() bool { return l.waitingInCache() == 3 }) // a request counts as active just before it begins to wait
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 6\r\n\r\nabc"
 	for _, c := range clients {
 		c.head()
 	}
-	if n := waiting(); n != 0 {
+	if n := l.waitingInCache(); n != 0 {
 		t.Errorf("%v requests wait after the head, want 0", n)
 	}
 	o.say <- "end"
@@ -368,7 +370,7 @@ func TestTheNumberOfRequestsThatWaitForAResponseIsCounted(t *testing.T) {
 		c.body(6)
 	}
 	l.waiting(0)
-	if n := waiting(); n != 0 {
+	if n := l.waitingInCache(); n != 0 {
 		t.Errorf("%v requests wait after the end, want 0", n)
 	}
 }

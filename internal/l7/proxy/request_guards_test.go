@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/cirque-lb/lb/l7"
@@ -45,6 +46,11 @@ func (l *lab) beginUploadAsRoot() *peer {
 	return c
 }
 
+// withBlueInGuardedGreen deletes the pool blue, and adds its backend to green, behind the filter "user".
+func (b blueGreen) withBlueInGuardedGreen() string {
+	return strings.Replace(b.withoutBlue("{ filters: [user], pool: green }"), b.green, b.green+`", "`+b.blue, 1)
+}
+
 // These routes go in front of the others.
 const guardForBlue, unrelatedRoute = "{ match: { path: /user }, filters: [user], pool: blue }, ", "{ match: { path: /x }, pool: green }, "
 
@@ -83,7 +89,7 @@ func TestTheBackendOfADeletedPoolGetsNoFieldThatItNowTrusts(t *testing.T) {
 	b := startBlueGreen(t)
 	b.blue = startEchoOfUser(t)
 	deleted, guardedBlue := b.withoutBlue(guardedGreen), b.document("", "{ filters: [user], pool: blue }", "buffer: true,")
-	joined := strings.Replace(b.withoutBlue("{ filters: [user], pool: green }"), b.green, b.green+`", "`+b.blue, 1)
+	joined := b.withBlueInGuardedGreen()
 	for name, c := range map[string]struct {
 		reloads []string
 		want    string
@@ -129,8 +135,95 @@ func TestAHandlerDoesNotPassOnAFieldThatALaterReloadGuards(t *testing.T) {
 		r.Header.Del("Expect")
 		nethttp.Proxy("blue").ServeHTTP(w, r)
 	}))
-	l := startLab(t, o, b.document("", "{ filters: [handler] }", ""))
-	client := l.beginUploadAsRoot()
-	l.reload(b.document("", guardForBlue+"{ filters: [handler] }", ""))
-	client.send("ab").response().want(t, "200", "[|]")
+	const route = "{ filters: [handler], pool: blue }"
+	for name, document := range map[string]string{
+		"the pool stays":      b.document("", guardForBlue+route, ""),
+		"the pool is deleted": b.withBlueInGuardedGreen(),
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := startLab(t, o, b.document("", route, ""))
+			client := l.beginUploadAsRoot()
+			l.reload(document)
+			client.send("ab").response().want(t, "200", "[|]")
+		})
+	}
+}
+
+// loginAsAlice is a filter that passes the user on in a field.
+func loginAsAlice(field string) l7.Filter {
+	return l7.Filter{Identity: []string{field}, Request: func(s *l7.Session) (*l7.Response, error) {
+		s.Request.Header.Set(field, "alice")
+		return nil, nil
+	}}
+}
+
+// writeCacheable responds with the value of a field of the request.
+func writeCacheable(w http.ResponseWriter, r *http.Request, field, vary string) {
+	w.Header().Set("Cache-Control", "public, max-age=600")
+	w.Header().Set("Vary", vary)
+	fmt.Fprintf(w, "[%s]", r.Header.Get(field))
+}
+
+// A page that was fetched without a field must not be stored under a key that has the field.
+func TestAReloadThatGuardsAFieldOfTheCacheKeyStoresNoWrongPage(t *testing.T) {
+	t.Parallel()
+	const route = "{ filters: [%s cache: { key: { header: [%s] } }], pool: blue }"
+	for _, field := range []string{"x-user", "authorization"} {
+		asAlice := "GET / HTTP/1.1\r\nHost: a\r\n" + field + ": alice\r\n"
+		t.Run(field+", while the request waits in a filter", func(t *testing.T) {
+			b, waits, released := startBlueGreen(t), make(chan struct{}), make(chan struct{})
+			release := sync.OnceFunc(func() { close(released) })
+			defer release()
+			b.blue = startBackend(t, func(w http.ResponseWriter, r *http.Request) { writeCacheable(w, r, field, "X-Language") })
+			hold := l7.Filter{Blocking: true, Request: func(*l7.Session) (*l7.Response, error) {
+				close(waits)
+				<-released
+				return nil, nil
+			}}
+			o := labOptions{stock: true, filters: map[string]l7.Filter{"hold": hold, "login": loginAsAlice(field)}}
+			l := startLab(t, o, b.document("", fmt.Sprintf(route, "hold,", field), ""))
+			early := l.dial().send(asAlice + "\r\n")
+			<-waits
+			l.reload(b.document("", fmt.Sprintf(route, "login,", field), ""))
+			release()
+			early.response()
+			l.dial().get("/").want(t, "200", "[alice]")
+		})
+		t.Run(field+", while the request waits for another variant", func(t *testing.T) {
+			b, waits, released := startBlueGreen(t), make(chan struct{}), make(chan struct{})
+			release := sync.OnceFunc(func() { close(released) })
+			defer release()
+			b.blue = startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.Header.Get("X-Language") != "" {
+					close(waits)
+					<-released
+				}
+				writeCacheable(w, r, field, "X-Language")
+			})
+			o := labOptions{stock: true, filters: map[string]l7.Filter{"login": loginAsAlice(field)}}
+			l := startLab(t, o, b.document("", fmt.Sprintf(route, "", field), ""))
+			first := l.dial().send(asAlice + "X-Language: de\r\n\r\n")
+			<-waits
+			early := l.dial().send(asAlice + "\r\n")
+			l.await(func() bool { return l.waitingInCache() == 2 })
+			l.reload(b.document("", fmt.Sprintf(route, "login,", field), ""))
+			release()
+			first.response()
+			early.response()
+			l.dial().get("/").want(t, "200", "[alice]")
+		})
+	}
+}
+
+func TestAGuardedFieldFromTheClientSelectsNoStoredPage(t *testing.T) {
+	t.Parallel()
+	for cache, vary := range map[string]string{"cache": "Authorization", "cache: { key: { header: [authorization] } }": "X-Language"} {
+		b := startBlueGreen(t)
+		b.blue = startBackend(t, func(w http.ResponseWriter, r *http.Request) { writeCacheable(w, r, "authorization", vary) })
+		o := labOptions{stock: true, filters: map[string]l7.Filter{"login": loginAsAlice("authorization")}}
+		routes := fmt.Sprintf("{ match: { header: { x-session: s } }, filters: [login, %s], pool: blue }, { filters: [%[1]s], pool: blue }", cache)
+		l := startLab(t, o, b.document("", routes, ""))
+		l.dial().getWith("/", "X-Session: s\r\n").want(t, "200", "[alice]")
+		l.dial().getWith("/", "Authorization: alice\r\n").want(t, "200", "[]")
+	}
 }
