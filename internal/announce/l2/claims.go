@@ -326,6 +326,8 @@ func (c *claims) contest(vip netip.Addr, one *claim, now time.Time) {
 		}
 	case one.defers && !isRival, !now.Before(one.preemptAt), one.defers && !isHeld && c.rivals.watches[one.holder].isSilent(now):
 		one.dueAt, one.sent = now, probes
+	case one.state == steering.ClaimConflict && one.foreign != one.holderMAC && one.sent <= 1:
+		// A third host still answers for the VIP. A deferring node would forget it, and take the VIP once the rival lets go.
 	case isHeld && isRival:
 		c.deferUntil(one, probeAt)
 	}

@@ -351,3 +351,26 @@ func TestALateRepeatWaitsForTheFirstAnnouncementsOfADeafPeer(t *testing.T) {
 		}
 	}
 }
+
+// The foreign host may be a node whose name this one has copied. Its peers then look like rivals here.
+func TestARivalDoesNotMakeANodeForgetAForeignHost(t *testing.T) {
+	r := newTrial()
+	r.stand(Standing{Peers: map[string]Contact{"edge-2": Dead}}, r.now)
+	r.assigned(1, vip)
+	hearRival := func(host net.HardwareAddr) {
+		for range 8 {
+			r.hearHello(hello{from: "edge-2", asks: true, hears: true, holds: []uint32{keyOf(vip)}}, peer.String(), r.now)
+			r.run(helloEvery, host)
+		}
+	}
+	r.run(5*time.Second, foreign)
+	hearRival(foreign)
+	r.run(time.Minute, foreign)
+	if slices.ContainsFunc(r.frames, sentFrame.announces) {
+		t.Fatal("the node took the VIP from the foreign host after the rival had let go")
+	}
+	hearRival(nil)
+	if slices.ContainsFunc(r.frames, sentFrame.announces) {
+		t.Error("the node took the VIP from the rival after the foreign host had left")
+	}
+}
