@@ -46,7 +46,7 @@ lbctl prints a warning and the generation that this node runs.`,
 				return err
 			}
 			if d.Stale {
-				c.printError("lbctl: this node cannot read the store of the cluster, so generation %s may be outdated", d.Generation)
+				c.printError("lbctl: the store of the cluster is unreachable or behind, so generation %s may be outdated", d.Generation)
 			}
 			switch c.format {
 			case "json":

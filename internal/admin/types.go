@@ -325,7 +325,7 @@ func (s *Status) OnlyServing() string {
 type Document struct {
 	Generation string `json:"generation"`
 	Text       string `json:"text"`
-	Stale      bool   `json:"stale,omitempty"` // the node cannot read its cluster's store, and the store may have a newer generation
+	Stale      bool   `json:"stale,omitempty"` // the cluster's store is unreadable or behind, so there may be a newer generation
 }
 
 // ReleaseRequest undoes `lbctl config adopt`. Listeners, routes, pools and other objects then come from the

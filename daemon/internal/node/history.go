@@ -18,7 +18,7 @@ const historyHint = "`lbctl config history` lists the generations"
 type Text struct {
 	Generation Generation
 	Text       string
-	Stale      bool // the cluster's store is unreadable, and may hold a newer generation
+	Stale      bool // the cluster's store is unreadable or behind, so there may be a newer generation
 }
 
 // Document returns the text of a generation, or of the newest one if generation is "". In a cluster the newest text

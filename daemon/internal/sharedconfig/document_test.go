@@ -308,7 +308,7 @@ func TestADocumentOfAnEarlierIncarnationDoesNotOverrideAnEdit(t *testing.T) {
 	s.agree("a", "b")
 }
 
-func TestAnEditWaitsForANodeWithARevisionThatTheStoreHasLost(t *testing.T) {
+func TestReadsFailAndEditsWaitWhileANodeHasARevisionThatTheStoreHasLost(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, etcdtest.Start(t), 2)
 	restored, ahead := s.nodes[0], s.nodes[1]
@@ -316,6 +316,9 @@ func TestAnEditWaitsForANodeWithARevisionThatTheStoreHasLost(t *testing.T) {
 	lost := restored.mustAdd("a").Revision
 	lost.Generation.Counter++
 	ahead.set(func(l *Local) { *l = Local{Revision: lost, Text: []byte("a acknowledged")} })
+	if head, err := restored.Head(t.Context()); err == nil {
+		t.Errorf("the head is %q, which lacks an acknowledged edit", head.Text)
+	}
 	var editing sync.WaitGroup
 	defer editing.Wait()
 	before := restored.requests.Load()

@@ -289,11 +289,8 @@ func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error
 		e.r.Wake()
 		return "the store does not have the configuration of this node yet", nil
 	}
-	for _, p := range e.r.opts.Peers() {
-		// The store has lost the peer's revision, for example because a voter was restored from an old disk image.
-		if p.Alive && p.Runs.Compare(v.head.Revision) > 0 && !p.Runs.Unrelated(v.head.Revision) {
-			return "node " + p.Name + " has a newer configuration than the store, and has not reached it; check or stop that node", nil
-		}
+	if name := e.r.peerAhead(v); name != "" {
+		return "node " + name + " has a newer configuration than the store, and has not reached it; check or stop that node", nil
 	}
 	if name, err := e.r.unheard(ctx, v); name != "" || err != nil {
 		return "node " + name + " may have a newer configuration than the store, and has not reached it; check or stop that node", err

@@ -2,18 +2,26 @@ package sharedconfig
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Head returns the newest revision, which includes every edit that was acknowledged before the call.
+// Head returns the newest revision, which includes every edit that was acknowledged before the call. It fails while
+// a live node has yet to write such an edit back to a store that has lost it.
 func (r *Replica) Head(ctx context.Context) (Document, error) {
 	if err := r.checkQuorum(ctx); err != nil {
 		return Document{}, err
 	}
 	v, err := r.read(ctx)
-	return v.head, err
+	if err != nil {
+		return Document{}, err
+	}
+	if name := r.peerAhead(v); name != "" {
+		return Document{}, fmt.Errorf("node %s has a newer configuration than the store", name)
+	}
+	return v.head, nil
 }
 
 // History returns the last revisions, newest first.

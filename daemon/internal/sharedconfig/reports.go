@@ -107,6 +107,17 @@ func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	return all, nil
 }
 
+// peerAhead returns the name of a live node whose revision the store has lost, or "". That happens, for example, if a
+// voter was restored from an old disk image.
+func (r *Replica) peerAhead(v view) string {
+	for _, p := range r.opts.Peers() {
+		if p.Alive && p.Runs.Compare(v.head.Revision) > 0 && !p.Runs.Unrelated(v.head.Revision) {
+			return p.Name
+		}
+	}
+	return ""
+}
+
 // unheard looks for a live node that may have a newer shared configuration than the store. In a new or restored store,
 // that is possible until the node reports that it has seen the head. The result is the node's name, or "" if there is
 // none. Once an edit has been committed to this store, the result is always "".
