@@ -106,6 +106,9 @@ func (r *Reader) explain(i *inquiry) {
 	case err != nil:
 		i.out.Verdict = "the request fails before it reaches the cache: " + err.Error()
 		return
+	case r.losesField():
+		i.pass(httpcache.ProtectedBackend, httpcache.ProtectedBackend.Explain())
+		return
 	}
 	i.keys = append(i.keys, bytes.Clone(r.key))
 	for _, end := range r.thread.cache.IndexOf(r.x.View.Snapshot).KeyEnds {

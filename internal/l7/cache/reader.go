@@ -147,7 +147,26 @@ func (r *Reader) handle() bool {
 		r.x.Fail(err)
 		return true
 	}
+	if r.losesField() {
+		return r.pass(httpcache.ProtectedBackend)
+	}
 	return r.lookUp()
+}
+
+// losesField reports whether a guard would remove one of the client's fields from a fetch. The request must have its pool.
+//
+// No key is right for such a request. With the field in the key, a client could select the page of a user for whom a
+// filter sets that value. Without it, clients would share pages that differ by what a filter has derived from the field.
+func (r *Reader) losesField() bool {
+	if !r.x.HasGuards() {
+		return false
+	}
+	h := l7.Header(append(r.thread.fields[:0], r.x.Session.Request.Header...))
+	defer r.thread.recycleFields(h)
+	if s := r.cache.settings; s.DropsCookies != nil && len(s.Cookies) == 0 {
+		h.Del("cookie") // the cache drops all cookies anyway
+	}
+	return r.x.GuardsAny(h)
 }
 
 // bypassReason returns why a request bypasses the cache, or httpcache.None.
@@ -190,8 +209,7 @@ func (r *Reader) prepare() *l7.Error {
 	if x.ChoosePool() == nil {
 		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
-	// If filters or guards change the head, the key, the variant and the caching rules all go by what the backend gets.
-	if r.cache.edits || x.HasGuards() {
+	if r.cache.edits {
 		if err := r.edit(); err != nil {
 			return err
 		}

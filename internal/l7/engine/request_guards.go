@@ -31,8 +31,13 @@ func (g *guards) ofPool(name string) []string {
 	return g.byPool[name]
 }
 
-// HasGuards reports whether any backend trusts a field such as Authorization, which BuildUpstreamRequest may then remove.
-func (x *Exchange) HasGuards() bool { return x.View.guards != nil || x.poolsFrom.guards != nil }
+// HasGuards reports whether BuildUpstreamRequest may remove a field that a backend trusts, such as Authorization.
+func (x *Exchange) HasGuards() bool {
+	return x.kind == KindClient && (x.View.guards != nil || x.poolsFrom.guards != nil)
+}
+
+// GuardsAny reports whether BuildUpstreamRequest would now remove one of these fields of the client. It may overwrite them.
+func (x *Exchange) GuardsAny(h l7.Header) bool { return len(x.withoutGuarded(h)) < len(h) }
 
 // withoutGuarded removes, in place, the client-supplied fields that this attempt's backend would trust.
 func (x *Exchange) withoutGuarded(h l7.Header) l7.Header {

@@ -80,6 +80,7 @@ const (
 	Credentials              // the request is personal, and the response is only for anonymous requests
 	Signed                   // the request is signed, and the cache's changes to it would break the signature
 	Loop                     // the request may come from the fetch that it would wait for
+	ProtectedBackend         // the request has a field that a backend accepts only from a filter
 )
 
 var reasonNames = [...]string{
@@ -87,6 +88,7 @@ var reasonNames = [...]string{
 	Private: "private", Authorization: "authorization", SetCookie: "set_cookie", Vary: "vary", Encoding: "encoding",
 	NoLifetime: "no_lifetime", TooLarge: "too_large", Purged: "purged", Full: "full", UncacheableBefore: "uncacheable_before",
 	EventStream: "event_stream", Credentials: "credentials", Signed: "signed", Loop: "loop",
+	ProtectedBackend: "protected_backend",
 }
 
 // String returns the reason's name in lower case with underscores, "" for None.
@@ -119,6 +121,7 @@ var reasonTexts = [...]string{
 	Credentials:       "the request has cookies or credentials that are not in the key, and the response states no lifetime",
 	Signed:            "the request has a signature, so the backend has to get it unchanged",
 	Loop:              "the request has passed this proxy before (CDN-Loop), so it may come from the fetch that it would wait for",
+	ProtectedBackend:  "the request has a header that a backend accepts only from a filter, such as forward_auth with copy",
 }
 
 // Explain returns the rule behind the reason, for operators.

@@ -3,6 +3,7 @@ package proxy
 import (
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"strings"
 	"sync"
@@ -225,5 +226,66 @@ func TestAGuardedFieldFromTheClientSelectsNoStoredPage(t *testing.T) {
 		l := startLab(t, o, b.document("", routes, ""))
 		l.dial().getWith("/", "X-Session: s\r\n").want(t, "200", "[alice]")
 		l.dial().getWith("/", "Authorization: alice\r\n").want(t, "200", "[]")
+	}
+}
+
+// guardedOrigin has a route that protects the backend from field, and an open one with these filters. The filter "tenant"
+// derives X-Tenant from the field. The backend responds with both, and with these lines in its head.
+func guardedOrigin(t *testing.T, field, filters string, head http.Header) *lab {
+	b := startBlueGreen(t)
+	b.blue = startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+		maps.Copy(w.Header(), head)
+		fmt.Fprintf(w, "[%s|%s]", r.Header.Get("X-Tenant"), r.Header.Get(field))
+	})
+	tenant := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
+		s.Request.Header.Set("x-tenant", s.Request.Header.Get(field))
+		return nil, nil
+	}}
+	o := labOptions{stock: true, filters: map[string]l7.Filter{"login": loginAsAlice(field), "tenant": tenant}}
+	routes := "{ match: { path: /user }, filters: [login], pool: blue }, { filters: [" + filters + "], pool: blue }"
+	return startLab(t, o, b.document("", routes, ""))
+}
+
+// A filter may have made a request personal by reading a field, even if the backend does not get that field.
+func TestAGuardDoesNotMakeClientsShareAResponse(t *testing.T) {
+	t.Parallel()
+	const public = "public, max-age=600"
+	for _, field := range []string{"authorization", "cookie", "x-api-key", "origin"} {
+		for name, c := range map[string]struct {
+			filters string
+			head    http.Header
+		}{
+			"ttl":    {"cache: { ttl: 10m }", nil},
+			"edited": {"headers: { request: { set: { x-edge: a } } }, cache: { ttl: 10m }", nil},
+			"key":    {"cache: { key: { header: [authorization, x-api-key, origin], cookie: [id] } }", http.Header{"Cache-Control": {public}}},
+			"vary":   {"cache", http.Header{"Cache-Control": {public}, "Vary": {field}}},
+		} {
+			t.Run(field+", "+name, func(t *testing.T) {
+				l := guardedOrigin(t, field, "tenant, "+c.filters, c.head)
+				l.dial().getWith("/", field+": id=bob\r\n").want(t, "200", "[id=bob|]")
+				r := l.dial().getWith("/", field+": id=carol\r\n")
+				r.want(t, "200", "[id=carol|]")
+				r.has(t, "cache-status", "edge; fwd=bypass; detail=protected_backend")
+				l.dial().get("/").want(t, "200", "[|]")
+			})
+		}
+	}
+}
+
+func TestAGuardLeavesTheCacheToRequestsThatLoseNothing(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ field, filters, lines string }{
+		"without the field":       {"authorization", "cache: { ttl: 10m }", ""},
+		"with another credential": {"cookie", "cache", "Authorization: bob\r\n"},
+		"with cookies to drop":    {"cookie", "cache: { cookies: drop }", "Cookie: id=bob\r\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := guardedOrigin(t, c.field, c.filters, http.Header{"Cache-Control": {"public, max-age=600"}})
+			client := l.dial()
+			client.getWith("/", c.lines).want(t, "200", "[|]")
+			if status := field(client.getWith("/", c.lines).head, "cache-status"); !strings.Contains(status, "hit") {
+				t.Errorf("Cache-Status is %q, want a hit", status)
+			}
+		})
 	}
 }
