@@ -66,9 +66,7 @@ func TestThePreviousOwnerVerifiesItsSYNCookies(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
 	a, b, c := s.nodes[0], s.nodes[1], s.nodes[2]
-	for _, n := range s.nodes {
-		s.check(n.ns.Sysctl("net.ipv4.tcp_syncookies", "2")) // always, as in a SYN flood
-	}
+	s.check(a.ns.Sysctl("net.ipv4.tcp_syncookies", "2")) // always, as in a SYN flood
 	s.arriveAt(b)
 	s.steer(s.only(a))
 	answers := a.answers()

@@ -112,6 +112,9 @@ func (s *site) addNode(i int, pins string) {
 	name := fmt.Sprintf("edge-%d", i)
 	n := &node{site: s, ns: s.namespace(name), index: i}
 	s.connect(s.router, name, n.ns, i, s.mtu)
+	// Real hosts cannot verify each other's SYN cookies, but namespaces share the kernel's secret. In the sixth and seventh
+	// minute after a boot, when jiffies have just wrapped, even a listener that has sent no cookie would accept another node's.
+	s.check(n.ns.Sysctl("net.ipv4.tcp_syncookies", "0"))
 	n.member = steering.Member{Name: name, Boot: steering.BootID{byte(i)}, Address: prefix("10.0.%d.2/24", i).Addr(), Weight: slots}
 	n.options = l4.Options{
 		Mode: terms.FastpathNative, Required: true, Interfaces: []string{"eth0"}, Address: n.member.Address,
