@@ -224,3 +224,24 @@ func TestARepairedGroupKeepsItsPortAndTheOrderOfItsSlots(t *testing.T) {
 		}
 	}
 }
+
+// A connection inherits the options that its listening socket has during the handshake, which may precede the first worker.
+func TestConnectionsThatWaitForAWorkerSendWithoutDelay(t *testing.T) {
+	g := loopback(t, 1)
+	c, err := net.Dial("tcp", g.Actual.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := unix.SetNonblock(g.FDs[0], false); err != nil {
+		t.Fatal(err)
+	}
+	fd, _, err := unix.Accept4(g.FDs[0], unix.SOCK_CLOEXEC)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(fd)
+	if on, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY); err != nil || on == 0 {
+		t.Errorf("TCP_NODELAY is %d, with the error %v; want it set", on, err)
+	}
+}
