@@ -20,6 +20,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
 // Backlog is the length of the accept queue per slot. The kernel limits it to
@@ -219,8 +221,7 @@ func prepareSocket(fd, family int, name Endpoint, reuse bool) error {
 		// SO_REUSEADDR lets the bind succeed despite connections in TIME_WAIT. Set it only for TCP, because for UDP it
 		// would let other programs share the port.
 		errs = append(errs, set(unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
-		// Workers set TCP_NODELAY too, but a client that connects before they start would keep Nagle's algorithm for good.
-		errs = append(errs, set(unix.IPPROTO_TCP, unix.TCP_NODELAY, 1))
+		loop.PrepareListener(fd) // clients may connect before a worker has the socket
 	}
 	if reuse {
 		errs = append(errs, set(unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))

@@ -226,7 +226,7 @@ func TestARepairedGroupKeepsItsPortAndTheOrderOfItsSlots(t *testing.T) {
 }
 
 // A connection inherits the options that its listening socket has during the handshake, which may precede the first worker.
-func TestConnectionsThatWaitForAWorkerSendWithoutDelay(t *testing.T) {
+func TestConnectionsThatWaitForAWorkerHaveTheOptionsOfAllClients(t *testing.T) {
 	g := loopback(t, 1)
 	c, err := net.Dial("tcp", g.Actual.String())
 	if err != nil {
@@ -241,7 +241,14 @@ func TestConnectionsThatWaitForAWorkerSendWithoutDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(fd)
-	if on, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY); err != nil || on == 0 {
-		t.Errorf("TCP_NODELAY is %d, with the error %v; want it set", on, err)
+	for name, o := range map[string]struct{ level, option, most int }{
+		"TCP_NODELAY":       {unix.IPPROTO_TCP, unix.TCP_NODELAY, 1},
+		"SO_KEEPALIVE":      {unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1},
+		"TCP_KEEPIDLE":      {unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 120},
+		"TCP_NOTSENT_LOWAT": {unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, 128 << 10},
+	} {
+		if got, err := unix.GetsockoptInt(fd, o.level, o.option); err != nil || got <= 0 || got > o.most {
+			t.Errorf("%s is %d, with the error %v; want 1 to %d", name, got, err, o.most)
+		}
 	}
 }

@@ -36,6 +36,15 @@ type Listener struct {
 	pauses     atomic.Uint64 // counts the calls of pause
 }
 
+// PrepareListener sets the options that client connections need on their listening socket: TCP_NODELAY, keep-alive
+// probes, and a limit on unsent bytes. A connection inherits them during its handshake, not in accept(2), so whoever
+// opens the socket should call PrepareListener before listen(2). It has no effect on a Unix socket.
+func PrepareListener(fd int) {
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
+	KeepAlive(fd)
+	limitUnsent(fd, maxUnsent)
+}
+
 // Listen accepts connections from the listening socket fd. The loop takes ownership of fd, even if Listen fails.
 func (l *Loop) Listen(fd int, a Acceptor) (*Listener, error) {
 	if err := NonBlocking(fd); err != nil {

@@ -8,13 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxUnsent is the normal limit on the unsent bytes that the kernel buffers for a connection; see LimitUnsent. Peers
-// that read fast get a higher limit, because with this one their downloads would cost up to 1.4 times the CPU time.
+// maxUnsent is the normal limit on the unsent bytes that the kernel buffers for a connection. Without it, a peer
+// that does not read costs the kernel megabytes. Peers that read fast get a higher limit, because with this one their
+// downloads would cost up to 1.4 times the CPU time.
 const maxUnsent = 128 << 10
-
-// LimitUnsent limits the kernel's buffer to maxUnsent for all connections that listener
-// accepts. Without it a peer that does not read costs the kernel megabytes.
-func LimitUnsent(listener int) { limitUnsent(listener, maxUnsent) }
 
 // maxUnsentFile returns the limit on unsent bytes during SendFile. The kernel refers to the file's pages instead of
 // copying them, so the limit can be higher than maxUnsent, which saves wake-ups. Normally a file may fill the whole

@@ -35,13 +35,11 @@ type acceptor struct {
 func (t *Thread) listen(listener string, fd int) error {
 	a := &acceptor{thread: t}
 	a.setListener(listener)
-	loop.KeepAlive(fd)
+	loop.PrepareListener(fd) // in case the socket was opened without it
 	ln, err := t.Loop.Listen(fd, a)
 	if err != nil {
 		return fmt.Errorf("accept for listener %s: %w", listener, err)
 	}
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // accepted sockets inherit it; it has no effect on a unix socket
-	loop.LimitUnsent(fd)
 	a.ln = ln
 	t.listeners[fd] = a
 	return nil

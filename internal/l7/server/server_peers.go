@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
 // nodeSockets are the listening sockets for other nodes. Server.mu guards them.
@@ -66,6 +67,7 @@ func (srv *Server) ListenForNodes(bind netip.AddrPort) {
 func listenShared(bind netip.AddrPort, n int) (fds []int, err error) {
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
 		if failed := c.Control(func(fd uintptr) {
+			loop.PrepareListener(int(fd))
 			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
 		}); failed != nil {
 			return failed
