@@ -146,9 +146,13 @@ type ResolverFiles struct {
 // DrainRequest tells a worker to finish its connections and exit. A later request can only shorten the drain.
 type DrainRequest struct {
 	Milliseconds int64 `json:"ms"` // time allowed for idle connections and short requests
-	// Linger is how long all other connections may stay open, in ms. It has an effect only if it exceeds Milliseconds.
+	// Linger is how long all other connections may stay open, in ms. It is at least Milliseconds if other workers replace
+	// this one. It is 0 if lbd stops or evicts the worker.
 	Linger int64 `json:"linger_ms,omitempty"`
 }
+
+// HasSuccessors reports whether the worker can expect to hand over its connections.
+func (r DrainRequest) HasSuccessors() bool { return r.Linger > 0 }
 
 // DatagramSockets are the UDP sockets of a worker for one address.
 type DatagramSockets struct {

@@ -11,7 +11,7 @@ import (
 )
 
 // startHandover pairs each old worker with a new worker, which then receives the old worker's connections. If the
-// pairing fails, the old worker keeps its connections until they end.
+// pairing fails, the old worker waits for another receiver; see repeatHandover and pairIfAlone.
 func (sv *Supervisor) startHandover(old, fresh []*worker) {
 	if len(fresh) == 0 {
 		return
@@ -24,7 +24,7 @@ func (sv *Supervisor) startHandover(old, fresh []*worker) {
 			return nil
 		}
 		if err := sv.pair(from, to); err != nil {
-			sv.options.Log.Info("open connections stay with the old worker until they end", "worker", w.name(), "why", err)
+			sv.options.Log.Info("open connections stay with the old worker until another worker can receive them", "worker", w.name(), "why", err)
 		}
 		return nil
 	})

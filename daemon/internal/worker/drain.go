@@ -6,12 +6,21 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
+// minTimeoutToWait is the shortest drain that begins with a wait for a receiver. If none comes, a shorter drain would
+// have too little time left to close its connections in order.
+const minTimeoutToWait = 4 * peerTimeout
+
 // drainOn executes OpDrain. A supervisor also sends OpDrain to each adopted worker that is already draining.
 func (p *process) drainOn(r control.DrainRequest) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.markAttended()
-	p.beginDrain(time.Duration(r.Milliseconds)*time.Millisecond, time.Duration(r.Linger)*time.Millisecond)
+	timeout := time.Duration(r.Milliseconds) * time.Millisecond
+	// Normally the supervisor has just paired this worker. If the receiver died before that, wait for the next one.
+	if server, ok := p.server.(handoverServer); ok && r.HasSuccessors() && timeout >= minTimeoutToWait && !p.draining {
+		p.awaitReceiver(server)
+	}
+	p.beginDrain(timeout, time.Duration(r.Linger)*time.Millisecond)
 	return nil
 }
 

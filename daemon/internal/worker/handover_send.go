@@ -17,8 +17,8 @@ const (
 	// group is limited by proxy.Handover.Encode.
 	maxBatchBytes = 4 << 20
 	replyTimeout  = 10 * time.Second
-	// peerTimeout is how long the sender waits for a new receiver after the previous one has died. A short time is
-	// enough, because a running supervisor notices the death at once.
+	// peerTimeout is how long the sender waits for its first receiver, or for the next one after a failure. A short
+	// time is enough, because a running supervisor notices the death of a receiver at once.
 	peerTimeout = 3 * time.Second
 )
 
@@ -51,19 +51,24 @@ func (p *process) sendConnections(m control.Message) error {
 func (p *process) sendTo(server handoverServer, c *control.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.sender == nil {
-		p.sender = &connSender{process: p, server: server, wake: make(chan struct{}, 1), peers: make(chan *control.Conn, 1)}
-		// Tell the server that a handover is coming, so that the drain keeps the connections open. The receiver's
-		// formats are not known yet, so pass 0, which exports nothing for now.
-		server.Export(0, p.sender.enqueue)
-		go p.sender.run()
-	}
+	p.awaitReceiver(server)
 	select {
 	case unused := <-p.sender.peers:
 		unused.Close()
 	default:
 	}
 	p.sender.peers <- c
+}
+
+// awaitReceiver starts the sender, unless it runs. The drain then keeps the connections open while the sender waits for
+// a receiver, which it does for peerTimeout. The caller holds mu.
+func (p *process) awaitReceiver(server handoverServer) {
+	if p.sender != nil {
+		return
+	}
+	p.sender = &connSender{process: p, server: server, wake: make(chan struct{}, 1), peers: make(chan *control.Conn, 1)}
+	server.Export(0, p.sender.enqueue) // the receiver's formats are not known yet, and 0 exports nothing
+	go p.sender.run()
 }
 
 // run sends to one receiver after another, until none is left.

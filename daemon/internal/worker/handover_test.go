@@ -251,6 +251,48 @@ func TestABatchMovesToAnotherWorkerIfTheFirstOneDies(t *testing.T) {
 	until(t, "another worker has the connections", to.is(func() bool { return len(to.imported) == 40 }))
 }
 
+// drainingServer records whether an export was announced when its drain began.
+type drainingServer struct {
+	oneClient
+	*fakeHandoverServer
+	announced, spared bool
+}
+
+func (s *drainingServer) Export(reads proxy.Formats, give func(*proxy.Handover)) {
+	s.do(func() { s.announced = true })
+	s.fakeHandoverServer.Export(reads, give)
+}
+
+func (s *drainingServer) Drain(_, _ time.Time) { s.do(func() { s.spared = s.announced }) }
+
+// If the new worker dies before the supervisor has paired it, the old worker is drained without a receiver.
+func TestADrainSparesClientsIfAReceiverIsStillToCome(t *testing.T) {
+	for name, c := range map[string]struct {
+		request control.DrainRequest
+		spared  bool
+	}{
+		"upgrade":  {control.DrainRequest{Milliseconds: 60000, Linger: 60000}, true},
+		"shutdown": {control.DrainRequest{Milliseconds: 60000}, false},
+		"short":    {control.DrainRequest{Milliseconds: 4000, Linger: 60000}, false},
+	} {
+		from := &drainingServer{oneClient: oneClient{gone: make(chan struct{})}, fakeHandoverServer: new(fakeHandoverServer)}
+		from.waiting = append(from.waiting, newGroup(t, 7, 1))
+		p := &process{server: from, log: slog.New(slog.DiscardHandler), exit: make(chan int, 1), sockets: newSocketStore()}
+		if err := p.drainOn(c.request); err != nil {
+			t.Fatal(err)
+		}
+		if from.spared != c.spared {
+			t.Errorf("%s: the drain spares the clients: %v, want %v", name, from.spared, c.spared)
+		}
+		a, b := connPair(t)
+		to := new(fakeHandoverServer)
+		p.sendTo(from, a)
+		startReceiver(b, to)
+		until(t, "the late receiver has the connection", to.is(func() bool { return slices.Equal(to.imported, []uint32{7}) }))
+		close(from.gone)
+	}
+}
+
 func TestANewerReceiverReplacesTheCurrentOne(t *testing.T) {
 	a, b := connPair(t)
 	first, second := new(fakeHandoverServer), new(fakeHandoverServer)
