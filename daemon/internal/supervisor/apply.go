@@ -366,6 +366,7 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	sv.mu.Lock()
 	set := sv.current
 	closed := sv.setUpdate(&u, opened)
+	hasNewWorkers := slices.ContainsFunc(set.positions, func(s *position) bool { return s.worker != nil && s.worker.phase == starting })
 	sv.mu.Unlock()
 
 	if u.BeforeAccept != nil {
@@ -385,6 +386,9 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	})
 	sv.closeUnused(closed)
 	sv.assignNow(ctx)
+	if hasNewWorkers {
+		sv.run(sv.repeatHandover) // in the background, so that a stuck old worker does not delay the change
+	}
 	sv.restartMissing(set)
 	wake(sv.changed)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // startHandover pairs each old worker with a new worker, which then receives the old worker's connections. If the
-// pairing fails, the old worker waits for another receiver; see repeatHandover and pairIfAlone.
+// pairing fails, repeatHandover and pairIfAlone try again. HTTP clients that have begun to drain by then may be gone.
 func (sv *Supervisor) startHandover(old, fresh []*worker) {
 	if len(fresh) == 0 {
 		return
@@ -24,14 +24,14 @@ func (sv *Supervisor) startHandover(old, fresh []*worker) {
 			return nil
 		}
 		if err := sv.pair(from, to); err != nil {
-			sv.options.Log.Info("open connections stay with the old worker until another worker can receive them", "worker", w.name(), "why", err)
+			sv.options.Log.Info("an old worker has no receiver for its connections", "worker", w.name(), "why", err)
 		}
 		return nil
 	})
 }
 
 // repeatHandover pairs all draining workers again, because a worker that was receiving their connections may have
-// exited.
+// exited, or because they had no receiver until a worker started.
 func (sv *Supervisor) repeatHandover() {
 	sv.mu.Lock()
 	leaving := slices.Clone(sv.draining)

@@ -2,8 +2,10 @@ package supervisor
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -204,4 +206,36 @@ func TestOldSetsLeaveQUICSocketsForTheNextUpgrade(t *testing.T) {
 			t.Errorf("%d threads: %d workers end", threads, len(got))
 		}
 	}
+}
+
+// logWatcher is a log that records whether a line contained a text.
+type logWatcher struct {
+	text string
+	seen atomic.Bool
+}
+
+func (w *logWatcher) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), w.text) {
+		w.seen.Store(true)
+	}
+	return len(line), nil
+}
+
+// A supervisor that finds only an old worker has no receiver for its connections until the first configuration.
+func TestAnOldWorkerIsPairedWithTheWorkersThatAConfigurationStarts(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	s := startLingerSite(t)
+	s.leaveBehind("hold")
+	current := s.workers(s.current)[0]
+	s.Close()
+	killWorkers([]int{current.pid})
+	until(t, "the current worker has exited", current.gone)
+
+	// The workers of these tests cannot transfer connections, so each attempt to pair them leaves this error in the log.
+	attempt := &logWatcher{text: "this worker cannot transfer connections"}
+	sv := openSupervisor(t, s.dir, func(o *Options) { o.Log = slog.New(slog.NewTextHandler(attempt, nil)) })
+	apply(t, sv, update(1, s.document))
+	until(t, "the supervisor has tried to pair the old worker", attempt.seen.Load)
 }
