@@ -11,19 +11,29 @@
 #include "nat_owner.h"
 
 /*
+ * Returns a copy of the field at this offset of a socket, or NULL if it cannot be read. The verifier permits no
+ * arithmetic on the pointer, so this copies all bytes up to the field.
+ */
+INLINE const __u32 *socket_field(struct bpf_sock *sk, __u32 offset)
+{
+	struct scratch *s = this_scratch();
+
+	if (!s || offset > sizeof(s->socket) - sizeof(__u32) ||
+	    bpf_probe_read_kernel(s->socket, offset + sizeof(__u32), sk))
+		return NULL;
+	return &s->socket[offset / sizeof(__u32)];
+}
+
+/*
  * Whether a segment belongs to the connection in TIME_WAIT, because it repeats received
  * bytes. A newer connection with the same addresses and ports has higher sequence numbers,
  * and may be at a previous owner.
  */
 INLINE int is_repeated(struct bpf_sock *sk, const struct tcphdr *tcp)
 {
-	__u32 next = RCV_NXT / sizeof(__u32);
-	struct scratch *s = this_scratch();
+	const __u32 *next = socket_field(sk, FIELD_OFFSET(sock_common, skc_tw_rcv_nxt));
 
-	if (!s || next >= SOCK_COMMON / sizeof(__u32) ||
-	    bpf_probe_read_kernel(s->common, sizeof(s->common), sk))
-		return 1;
-	return s->common[next] - __builtin_bswap32(tcp->seq) < RETRANSMIT_WINDOW;
+	return !next || *next - __builtin_bswap32(tcp->seq) < RETRANSMIT_WINDOW;
 }
 
 /*
@@ -32,9 +42,20 @@ INLINE int is_repeated(struct bpf_sock *sk, const struct tcphdr *tcp)
  */
 INLINE int completes(struct bpf_sock *sk, const struct tcphdr *tcp)
 {
-	struct tcp_request_sock *request = bpf_skc_to_tcp_request_sock(sk);
+	const __u32 *sent = socket_field(sk, FIELD_OFFSET(tcp_request_sock, snt_isn));
 
-	return !request || !tcp->ack || __builtin_bswap32(tcp->ack_seq) == request->snt_isn + 1;
+	return !sent || !tcp->ack || __builtin_bswap32(tcp->ack_seq) == *sent + 1;
+}
+
+/*
+ * Whether a SYN repeats the one that began this half-open connection. A SYN with another sequence number begins a new
+ * connection from the same port. That one must go to the current owner, because this node may be unable to reply.
+ */
+INLINE int repeats_syn(struct bpf_sock *sk, const struct tcphdr *tcp)
+{
+	const __u32 *received = socket_field(sk, FIELD_OFFSET(tcp_request_sock, rcv_isn));
+
+	return !received || __builtin_bswap32(tcp->seq) == *received;
 }
 
 /*
@@ -47,7 +68,7 @@ INLINE int is_expected(struct bpf_sock *sk, const struct tcphdr *tcp)
 	__u32 near;
 
 	if (!known)
-		return completes(sk, tcp);
+		return sk->state != BPF_TCP_NEW_SYN_RECV || completes(sk, tcp);
 	near = RETRANSMIT_WINDOW + known->rcv_wnd;
 	return __builtin_bswap32(tcp->seq) - known->rcv_nxt + near < 2 * near;
 }
@@ -100,7 +121,7 @@ INLINE int has_socket(struct xdp_md *ctx, const struct packet *p)
 	}
 	found = sk->state != BPF_TCP_LISTEN;
 	if (unlikely(p->kind == KIND_SYN))
-		found = sk->state == BPF_TCP_NEW_SYN_RECV;
+		found = sk->state == BPF_TCP_NEW_SYN_RECV && tcp && repeats_syn(sk, tcp);
 	else if (sk->state == BPF_TCP_TIME_WAIT && tcp)
 		found = is_repeated(sk, tcp);
 	else if (sk->state == BPF_TCP_LISTEN && tcp)

@@ -39,17 +39,17 @@
 #define be32(x) ((__be32)__builtin_bswap32(x))
 
 /*
- * The programs read this field from sockets in TIME_WAIT. The loader finds its offset by BTF.
- * The helper skc_to_tcp_timewait_sock fails if a listener in a SOCKMAP accepted the connection:
- * it requires tcp_prot, and such a socket has the struct proto of the SOCKMAP.
+ * The programs read these fields from half-open sockets and from those in TIME_WAIT. The loader finds their offsets by
+ * BTF. The helpers skc_to_tcp_request_sock and skc_to_tcp_timewait_sock fail if the socket's listener is in a SOCKMAP:
+ * they require tcp_prot, and such a socket has the struct proto of the SOCKMAP.
  */
 struct sock_common { __u32 skc_tw_rcv_nxt; } __attribute__((preserve_access_index));
-#define RCV_NXT __builtin_preserve_field_info(((struct sock_common *)0)->skc_tw_rcv_nxt, 0)
-#define SOCK_COMMON 160	/* bytes; at least the size in every kernel */
+struct tcp_request_sock { __u32 rcv_isn, snt_isn; } __attribute__((preserve_access_index));
+#define FIELD_OFFSET(type, field) __builtin_preserve_field_info(((struct type *)0)->field, 0)
+#define SOCKET_PREFIX 512	/* bytes; in every kernel, these fields lie within it */
 
 /* The programs read these fields from connected sockets. */
 struct tcp_sock { __u32 rcv_nxt, rcv_wnd; } __attribute__((preserve_access_index));
-struct tcp_request_sock { __u32 snt_isn; } __attribute__((preserve_access_index));
 
 #define HELPER(type, name, id, ...) static type (*const name)(__VA_ARGS__) = (void *)(id)
 
@@ -80,7 +80,6 @@ HELPER(struct bpf_sock *, bpf_skc_lookup_tcp, BPF_FUNC_skc_lookup_tcp, void *ctx
 HELPER(long, bpf_probe_read_kernel, BPF_FUNC_probe_read_kernel, void *to, __u32 size,
        const void *from);
 HELPER(struct tcp_sock *, bpf_skc_to_tcp_sock, BPF_FUNC_skc_to_tcp_sock, void *sock);
-HELPER(struct tcp_request_sock *, bpf_skc_to_tcp_request_sock, BPF_FUNC_skc_to_tcp_request_sock, void *sock);
 HELPER(long, bpf_sk_release, BPF_FUNC_sk_release, void *sock);
 HELPER(long, bpf_tcp_check_syncookie, BPF_FUNC_tcp_check_syncookie, void *sock, void *ip,
        __u32 ip_size, struct tcphdr *tcp, __u32 tcp_size);

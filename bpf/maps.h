@@ -243,7 +243,7 @@ _Static_assert(sizeof(struct flow) == 80, "struct flow");
 struct scratch {
 	struct flow flow;
 	struct address sender;	/* sender of an agent's message; see search.h */
-	__u32 common[SOCK_COMMON / sizeof(__u32)];
+	__u32 socket[SOCKET_PREFIX / sizeof(__u32)];
 	struct bpf_fib_lookup route;
 };
 

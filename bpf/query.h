@@ -173,7 +173,7 @@ INLINE int has_cookie(struct bpf_sock *sk, struct segment *s)
 
 	if (!scratch)
 		return 0;
-	ip = scratch->common;
+	ip = scratch->socket;	/* free here, because no field of a socket is read */
 	if (is_ipv4(&s->dst))
 		write_outer_ip(ip, s->src.word[3], s->dst.word[3], IPPROTO_TCP, 0);
 	else

@@ -72,8 +72,10 @@ func TestASYNIsRepeatedAcrossAChangeOfOwner(t *testing.T) {
 	a, b := s.nodes[0], s.nodes[1]
 	s.arriveAt(b)
 	s.steer(s.only(a))
+	answers := a.answers()
 	syn := layers.TCP{SYN: true, Seq: 1000}
 	s.sendRaw(4001, syn)
+	synAck := s.synAck(answers)
 	s.await("half-open at edge-1", func() bool { return a.halfOpen() == 1 })
 	s.sendRaw(4001, syn) // no change: the same owner has the same connection
 	s.await("edge-1 receives it again", func() bool { return a.count(terms.XDPReceived) == 2 })
@@ -90,12 +92,43 @@ func TestASYNIsRepeatedAcrossAChangeOfOwner(t *testing.T) {
 		t.Errorf("across a change: %d and %d half-open", a.halfOpen(), b.halfOpen())
 	}
 
-	// The handshake's ACK was lost, so data arrives first. The half-open connection rejects
-	// it, because it lacks the server's sequence number, but the test only examines where
-	// it arrives.
-	s.sendRaw(4001, layers.TCP{ACK: true, PSH: true, Seq: 1001, Ack: 1})
-	s.await("edge-1 has the half-open connection", func() bool { return a.count(terms.XDPReceived) == 3 })
+	// The handshake's ACK was lost, so data arrives first.
+	s.sendRaw(4001, layers.TCP{ACK: true, PSH: true, Seq: 1001, Ack: synAck.Seq + 1})
+	s.await("edge-1 completes the handshake", func() bool { return a.count(terms.XDPReceived) == 3 && a.halfOpen() == 0 })
 	if n := a.count(terms.XDPConverging) + b.count(terms.XDPConverging); n != 0 {
 		t.Errorf("%d packets were held", n)
 	}
+}
+
+// A node that cannot reply collects half-open connections before it is withdrawn. Their clients give up, and use the ports again.
+func TestANewSYNFromThePortOfAHalfOpenConnectionGoesToTheNewOwner(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	s.arriveAt(b)
+	s.steer(s.only(a))
+	s.sendRaw(4001, layers.TCP{SYN: true, Seq: 1000})
+	s.await("half-open at edge-1", func() bool { return a.halfOpen() == 1 })
+
+	s.steer(s.only(b), s.only(a))
+	s.sendRaw(4001, layers.TCP{SYN: true, Seq: 200 << 20})
+	s.await("half-open at edge-2", func() bool { return b.halfOpen() == 1 })
+}
+
+// When the node returns, its stale half-open connection must not reset the connection that the other node has for that port.
+func TestAHalfOpenConnectionTakesOnlyTheAcknowledgementOfItsSYNACK(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	s.arriveAt(a)
+	s.steer(s.only(a))
+	answers := a.answers()
+	s.sendRaw(4001, layers.TCP{SYN: true, Seq: 1000})
+	synAck := s.synAck(answers)
+
+	s.steer(s.only(a), s.only(b))
+	s.sendRaw(4001, layers.TCP{ACK: true, Seq: 200 << 20, Ack: synAck.Seq + 1<<30})
+	s.await("edge-1 forwards the other connection's segment", func() bool { return a.count(terms.XDPForwarded) == 1 })
+	s.sendRaw(4001, layers.TCP{ACK: true, Seq: 1001, Ack: synAck.Seq + 1})
+	s.await("edge-1 takes its own", func() bool { return a.count(terms.XDPFound) == 1 && a.halfOpen() == 0 })
 }
