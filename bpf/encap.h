@@ -16,7 +16,7 @@
 
 #define HOPS 3			/* the most hops that a packet can list */
 #define PATH_VERSION 0x10	/* the lower four bits are flags */
-#define PATH_HALF_OPEN 0x01	/* a SYN: hops before the last one accept it only for a half-open connection */
+#define PATH_HALF_OPEN 0x01	/* a SYN: hops before the last one accept it only as a retransmission */
 #define SOURCE_PORTS 0xc000	/* the lower 14 bits are from the flow hash */
 #define OUTER_TTL 64
 

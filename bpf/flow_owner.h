@@ -38,13 +38,19 @@ INLINE int is_repeated(struct bpf_sock *sk, const struct tcphdr *tcp)
 
 /*
  * Whether a segment acknowledges the SYN-ACK that this half-open connection sent. If the SYN was retransmitted, the
- * client may have accepted another host's SYN-ACK instead.
+ * client may have accepted another host's SYN-ACK instead. An RST may acknowledge nothing, so its own sequence number
+ * must follow that of the SYN.
  */
 INLINE int completes(struct bpf_sock *sk, const struct tcphdr *tcp)
 {
-	const __u32 *sent = socket_field(sk, FIELD_OFFSET(tcp_request_sock, snt_isn));
+	const __u32 *isn;
 
-	return !sent || !tcp->ack || __builtin_bswap32(tcp->ack_seq) == *sent + 1;
+	if (!tcp->ack) {
+		isn = socket_field(sk, FIELD_OFFSET(tcp_request_sock, rcv_isn));
+		return !isn || __builtin_bswap32(tcp->seq) - *isn < RETRANSMIT_WINDOW;
+	}
+	isn = socket_field(sk, FIELD_OFFSET(tcp_request_sock, snt_isn));
+	return !isn || __builtin_bswap32(tcp->ack_seq) == *isn + 1;
 }
 
 /*

@@ -355,6 +355,8 @@ __attribute__((noinline)) int open_flow(__u32 number)
 INLINE void track(struct nat_entry *flow, const struct headers *h)
 {
 	if (!h->tuple.reply) {
+		if (h->flags & SYN && !flow->answered)
+			flow->acknowledged = h->seq + 1;
 		if (!flow->established && h->flags & ACK && flow->answered && h->ack - flow->syn_ack - 1 < NEAR) {
 			struct handshakes *counts = handshakes_at(&h->tuple.dst, 0);
 

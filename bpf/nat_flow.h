@@ -32,7 +32,7 @@ struct nat_entry {
 	__u32 ifindex;		/* interface on which the client's last packet arrived */
 	__u16 backend, life;	/* the backend's number and life counter */
 	__u32 syn_ack;		/* sequence number of the backend's SYN-ACK; for UDP, see port_state */
-	__u32 acknowledged;	/* last acknowledgement number of the backend */
+	__u32 acknowledged;	/* last acknowledgement number of the backend, or the one that the SYN awaits */
 	__u8 answered;		/* the backend sent a packet */
 	__u8 established;	/* the client acknowledged the SYN-ACK */
 	__u8 client_fin, backend_fin, client_reset, backend_reset;

@@ -22,7 +22,7 @@ INLINE int is_newer(const struct nat_entry *flow, __u16 seq)
 {
 	const __u16 near = RETRANSMIT_WINDOW >> 16;
 
-	if (!flow->syn_ack || (flow->established && !is_closed(flow)))
+	if (flow->established && !is_closed(flow))
 		return 0;
 	return (__u16)(seq - (flow->acknowledged >> 16) + near) >= 2 * near;
 }

@@ -129,6 +129,13 @@ func TestAHalfOpenConnectionTakesOnlyTheAcknowledgementOfItsSYNACK(t *testing.T)
 	s.steer(s.only(a), s.only(b))
 	s.sendRaw(4001, layers.TCP{ACK: true, Seq: 200 << 20, Ack: synAck.Seq + 1<<30})
 	s.await("edge-1 forwards the other connection's segment", func() bool { return a.count(terms.XDPForwarded) == 1 })
+	s.sendRaw(4001, layers.TCP{RST: true, Seq: 200 << 20})
+	s.await("edge-1 forwards the other connection's RST", func() bool { return a.count(terms.XDPForwarded) == 2 })
 	s.sendRaw(4001, layers.TCP{ACK: true, Seq: 1001, Ack: synAck.Seq + 1})
 	s.await("edge-1 takes its own", func() bool { return a.count(terms.XDPFound) == 1 && a.halfOpen() == 0 })
+
+	s.sendRaw(4002, layers.TCP{SYN: true, Seq: 1000})
+	s.await("another one is half-open", func() bool { return a.halfOpen() == 1 })
+	s.sendRaw(4002, layers.TCP{RST: true, Seq: 1001})
+	s.await("its own RST ends it", func() bool { return a.halfOpen() == 0 })
 }

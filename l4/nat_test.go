@@ -188,7 +188,11 @@ func TestAHalfOpenOrClosedNATFlowKeepsItsOwnSegmentsOnly(t *testing.T) {
 			t.Errorf("%s, sequence number %d: %s, want %s", state, seq, reason, want)
 		}
 	}
+	r.segment(40000, 0, "S", newer, 0)
+	expect("unanswered", newer+1, terms.XDPFound)
+	expect("unanswered", 0, terms.XDPConverging)
 	r.segment(40000, 0, "S", first, 0)
+	expect("unanswered, after another SYN", newer, terms.XDPConverging)
 	r.segment(0, 2000, "SA", 500, 0)
 	expect("half-open", 0, terms.XDPFound)
 	expect("half-open", newer, terms.XDPConverging)
