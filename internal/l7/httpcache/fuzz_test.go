@@ -116,6 +116,7 @@ func FuzzDate(f *testing.F) {
 func FuzzVary(f *testing.F) {
 	f.Add("Accept-Encoding, foo", "gzip;q=0, *, \"a, b\"")
 	f.Add("Accept-Language,,", "de, EN;q=0.5,")
+	f.Add("a-b, a_b", "c")
 	f.Fuzz(func(t *testing.T, vary, list string) {
 		names, ok := VaryNames([]h1.Field{{Name: "Vary", Value: vary}})
 		if !ok || strings.Contains(list, "\n") {
@@ -132,11 +133,14 @@ func FuzzVary(f *testing.F) {
 		if names != "" && strings.Count(key, "\n") != strings.Count(names, ",")+1 {
 			t.Errorf("key %q for the names %q", key, names)
 		}
-		for i, value := range strings.Split(strings.TrimSuffix(key, "\n"), "\n") {
-			request[i].Value = strings.TrimPrefix(value, "=")
-		}
-		if again := string(AppendVariant(nil, names, request)); names != "" && again != key {
-			t.Errorf("%q, then %q", key, again)
+		// A normalised value must have the same key again. Each field is tested alone, because the key of a request with
+		// both a-b and a_b also has the other spelling, which is no part of a value.
+		for _, field := range request {
+			key := string(AppendVariant(nil, field.Name, []h1.Field{field}))
+			field.Value = strings.TrimPrefix(strings.TrimSuffix(key, "\n"), "=")
+			if again := string(AppendVariant(nil, field.Name, []h1.Field{field})); again != key {
+				t.Errorf("%q, then %q", key, again)
+			}
 		}
 	})
 }
