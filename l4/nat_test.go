@@ -201,6 +201,12 @@ func TestAHalfOpenOrClosedNATFlowKeepsItsOwnSegmentsOnly(t *testing.T) {
 	r.segment(40000, 0, "R", 0, 0)
 	expect("closed", first, terms.XDPFound)
 	expect("closed", newer, terms.XDPConverging)
+
+	r.forget(40000)
+	source := r.segment(40000, 0, "S", newer, 0)
+	r.segment(0, source, "RA", 0, newer+1)
+	expect("refused", newer+1, terms.XDPFound)
+	expect("refused", 0, terms.XDPConverging)
 }
 
 func TestThePortOfAnExpiredNATFlowIsReusedWithoutASweep(t *testing.T) {
