@@ -99,7 +99,7 @@ func runSoak(lbd string, packages []string, length time.Duration, isQuick bool, 
 }
 
 // follow runs the events in a random order, at even intervals. All quarters have the same order, because a process needs
-// about half an hour to reach its usual memory. An early upgrade in one quarter and a late one in another would look like a leak.
+// up to an hour to reach its usual memory. An early upgrade in one quarter and a late one in another would look like a leak.
 func (s *soak) follow(began time.Time, length time.Duration, rounds int, results string) error {
 	events := s.events()
 	s.random.Shuffle(len(events), func(i, j int) { events[i], events[j] = events[j], events[i] })
