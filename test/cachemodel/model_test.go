@@ -46,30 +46,55 @@ func TestASharedCacheFollowsTheModelThroughUpgrades(t *testing.T) {
 	}
 }
 
-// The moment in which a new supervisor has not met its peer yet is usually too short for random traffic. Here it lasts,
-// because the supervisor of the peer is stopped.
-func TestAPostReachesAPeerThatTheNewSupervisorHasNotMet(t *testing.T) {
+// startPair starts two nodes, the second of which has just joined, and returns a client of theirs and its violations.
+func startPair(t *testing.T) (*client, *strings.Builder) {
 	dir := *programs
 	if dir == "" {
 		dir = testenv.Install(t, "lbd", "lbctl")
 	}
+	out := new(strings.Builder)
+	r := &run{plan: plan{nodes: 2}, site: newSite(2), out: out, violations: map[string]int{}}
+	backends, closeBackends, err := r.site.serve()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(closeBackends)
+	r.cluster, err = startCluster(dir, r.nodes, backends)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(r.cluster.stop)
+	return &client{run: r, random: rand.New(rand.NewPCG(1, 1))}, out
+}
+
+// A node is a member before gossip has brought its peers the address of its cache. It must not serve in between.
+func TestAPostReachesANodeThatHasJustJoined(t *testing.T) {
+	c, out := startPair(t)
+	for _, node := range []int{1, 0} {
+		c.visitPages(node, func(q request) {
+			c.get(q)
+			other := q
+			other.node = 1 - node
+			c.post(other)
+			c.get(q)
+		})
+	}
+	if c.total > 0 {
+		t.Errorf("%d violations:\n%s", c.total, out)
+	}
+}
+
+// The moment in which a new supervisor has not met its peer yet is usually too short for random traffic. Here it lasts,
+// because the supervisor of the peer is stopped.
+func TestAPostReachesAPeerThatTheNewSupervisorHasNotMet(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	var out strings.Builder
-	r := &run{plan: plan{nodes: 2}, site: newSite(2), out: &out, violations: map[string]int{}}
-	backends, closeBackends, err := r.site.serve()
-	must(err)
-	defer closeBackends()
-	r.cluster, err = startCluster(dir, r.nodes, backends)
-	must(err)
-	defer r.cluster.stop()
-	c := &client{run: r, random: rand.New(rand.NewPCG(1, 1))}
-	first, peer := r.cluster.nodes[0].Node(), r.cluster.nodes[1]
-	must(r.awaitSharing())
+	c, out := startPair(t)
+	first, peer := c.cluster.nodes[0].Node(), c.cluster.nodes[1]
 	c.visitPages(1, c.get)
 
 	must(syscall.Kill(peer.Pid, syscall.SIGSTOP))
@@ -81,7 +106,20 @@ func TestAPostReachesAPeerThatTheNewSupervisorHasNotMet(t *testing.T) {
 	c.visitPages(0, c.post)
 	isMember := time.Since(began) < 10*time.Second // later, the new supervisor rightly gives up on a silent peer
 	c.visitPages(1, c.get)
-	if r.total > 0 && isMember {
-		t.Errorf("%d violations:\n%s", r.total, &out)
+	if c.total > 0 && isMember {
+		t.Errorf("%d violations:\n%s", c.total, out)
 	}
 }
+
+// visitPages sends a node one request for each of the most popular resources whose origin has no faults.
+func (c *client) visitPages(node int, send func(request)) {
+	for _, page := range c.site.small[:40] {
+		q := c.plain(page)
+		q.node, q.protocol = node, http1
+		if !page.faulty {
+			send(q)
+		}
+	}
+}
+
+func (c *client) get(q request) { c.do(q) }

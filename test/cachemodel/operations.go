@@ -118,19 +118,6 @@ func (c *client) addCondition(q *request) {
 	}
 }
 
-// visitPages sends a node one request for each of the most popular resources whose origin has no faults.
-func (c *client) visitPages(node int, send func(request)) {
-	for _, page := range c.site.small[:40] {
-		q := c.plain(page)
-		q.node, q.protocol = node, http1
-		if !page.faulty {
-			send(q)
-		}
-	}
-}
-
-func (c *client) get(q request) { c.do(q) }
-
 // post changes the resource of a request. Once lbd has responded, it may serve no older version.
 func (c *client) post(q request) {
 	q.method = http.MethodPost

@@ -1,18 +1,14 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"maps"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
 // A plan describes a run. The seed and the number of an operation determine its requests. The order of
@@ -61,9 +57,6 @@ func (p plan) execute(out io.Writer) (violations int, err error) {
 		return 0, err
 	}
 	defer r.cluster.stop()
-	if err := r.awaitSharing(); err != nil {
-		return 0, err
-	}
 	r.began = time.Now()
 	var clients, supervisor sync.WaitGroup
 	ended := make(chan struct{})
@@ -83,32 +76,6 @@ func (p plan) execute(out io.Writer) (violations int, err error) {
 	r.printProgress()
 	fmt.Fprintf(out, "%d operations: %d violations\n", r.done.Load(), r.total)
 	return r.total, nil
-}
-
-// awaitSharing waits until a POST to any node reaches all others. A purge succeeds as soon as the nodes are members, but
-// a POST only once gossip has also brought the address of each node's cache. That can take another round of gossip.
-func (r *run) awaitSharing() error {
-	if r.nodes == 1 {
-		return nil
-	}
-	return rig.Until(context.Background(), patience, func() error {
-		var out strings.Builder
-		trial := &run{plan: r.plan, site: r.site, cluster: r.cluster, out: &out, violations: map[string]int{}}
-		c := &client{run: trial, random: rand.New(rand.NewPCG(1, 1))}
-		for from := range r.nodes {
-			for to := range r.nodes {
-				if from != to {
-					c.visitPages(to, c.get)
-					c.visitPages(from, c.post)
-					c.visitPages(to, c.get)
-				}
-			}
-		}
-		if trial.total > 0 {
-			return fmt.Errorf("wait until the nodes share their cache: %s", &out)
-		}
-		return nil
-	})
 }
 
 // work executes operations until the run has ended.

@@ -154,9 +154,10 @@ type Node struct {
 	pinned         pinnedFlows
 	// upcoming is usually nil. It is set while a configuration that changes the overrides in force is about to be
 	// applied, because the workers must receive those overrides before they receive the configuration.
-	upcoming     *running
-	loadWarnings []string // problems found in data_dir at startup
-	disk         diskState
+	upcoming         *running
+	awaitsCachePeers bool     // see runAwaitCachePeers
+	loadWarnings     []string // problems found in data_dir at startup
+	disk             diskState
 }
 
 // Reload is the result of the last attempt to read the file.
@@ -297,12 +298,14 @@ func (n *Node) Run(ctx context.Context) error {
 		n.opts.Calls.Handle(banTopic, n.replyBan)
 		n.opts.Calls.Handle(checkTopic, n.replyCheck)
 		n.opts.Calls.Handle(shiftTopic, n.replyShift)
+		n.opts.Calls.Handle(knowsCacheTopic, n.replyKnowsCache)
 	}
 	if n.opts.State.lacking != nil {
 		return n.config.fetchCurrent(ctx)
 	}
 	n.catchUp(ctx)
-	n.opts.Supervisor.Hold(n.replica != nil && !n.hasAdopted())
+	n.awaitsCachePeers = n.booted.Cache.Share && n.opts.Calls != nil && !n.hasAdopted()
+	n.opts.Supervisor.Hold(n.awaitsCachePeers || n.replica != nil && !n.hasAdopted())
 	if err := n.config.boot(ctx); err != nil {
 		return err
 	}
@@ -314,6 +317,9 @@ func (n *Node) Run(ctx context.Context) error {
 	n.reconcile()
 	close(n.serving)
 	n.config.start(ctx)
+	if n.awaitsCachePeers {
+		n.group.Go(func() { n.runAwaitCachePeers(ctx) })
+	}
 	n.group.Go(func() { n.runSavePrimaries(ctx) })
 	if n.opts.Events != "" {
 		n.group.Go(func() { n.runCopyEvents(ctx) })

@@ -87,7 +87,7 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	waits := unsure && now.Before(until) || c.outdated != "" && slices.ContainsFunc(n.opts.Cluster.Peers(), serves)
 	if !waits {
 		c.holdUntil = time.Time{}
-		n.opts.Supervisor.Hold(false)
+		n.opts.Supervisor.Hold(n.awaitsCachePeers)
 	}
 }
 

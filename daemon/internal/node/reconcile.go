@@ -127,6 +127,7 @@ func (n *Node) observe() plan.Observed {
 	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
 	n.live.observe(f.Sockets, n.opts.Now())
 	f.SlotsGone, f.AwaitsSharedConfig = n.live.gone, !n.freshness.holdUntil.IsZero()
+	f.AwaitsCachePeers = n.awaitsCachePeers
 	f.WasReady = n.applied != nil && n.applied.Ready
 	f.Starting = n.firstChecks.mayWait(n.opts.Now())
 	return f
@@ -219,8 +220,8 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 			!slices.Equal(d.Steering.VIPs, n.applied.Steering.VIPs) || !slices.Equal(d.Withdrawn, n.applied.Withdrawn) {
 			n.publishVIPs(d)
 		}
-		if shares := d.SharesCache(); first || shares != n.applied.SharesCache() {
-			n.publishCache(shares)
+		if first || d.SharesCache != n.applied.SharesCache {
+			n.publishCache(d.SharesCache)
 		}
 		n.reportLocalOnly(d.Steering.LocalOnly)
 		n.updateVIPHistory(d.Steering)

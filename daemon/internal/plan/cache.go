@@ -25,8 +25,3 @@ func cacheSharing(f Observed) *state.CacheSharing {
 	}
 	return s
 }
-
-// SharesCache reports whether other nodes can use this node's cache and rate limits. The node tells its peers by
-// publishing a gossip record. It waits until it is ready, because peers could miss a record published earlier, and
-// gossip would not repeat the record soon.
-func (d *Desired) SharesCache() bool { return d.Ready && !d.Stalled && d.State.Cache != nil }

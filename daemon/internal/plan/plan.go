@@ -52,6 +52,7 @@ type Observed struct {
 	WasReady  bool // the previous result of Derive was ready
 	// AwaitsSharedConfig is set briefly after startup, while the cluster may have a newer shared configuration.
 	AwaitsSharedConfig bool
+	AwaitsCachePeers   bool // the node is starting, and some peers may not send it their invalidations yet
 	Starting           bool // the node has not been ready yet, and may still wait for its first health check results
 	Clustered          bool
 	Epochs             []steering.Epoch
@@ -103,6 +104,10 @@ type Desired struct {
 	Withdrawn    []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
 	Notes        []string
 
+	// SharesCache is set if other nodes can use this node's cache and rate limits. The node tells them with a gossip
+	// record. It does so as late as it can, because peers that have not met it yet would drop the record.
+	SharesCache bool
+
 	Assignment steering.Assignment // VIPs for which this node replies to ARP and neighbour discovery
 	Neighbour  Neighbour           // the ARP and neighbour discovery state to publish
 	Routers    *config.BGPSettings // nil if BGP is not configured
@@ -124,6 +129,8 @@ func Derive(f Observed) Desired {
 	// worker. Package readiness asks the peers, and withdraws this node if they are doing better.
 	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
 	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsSharedConfig
+	d.SharesCache = d.Ready && !d.Stalled && d.State.Cache != nil
+	d.Ready = d.Ready && !f.AwaitsCachePeers
 	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
 		d.Ready, d.AwaitsChecks = false, true
 	}
