@@ -74,7 +74,7 @@ func (n *Node) runAwaitCachePeers(ctx context.Context) {
 	}
 	bounded, cancel := context.WithTimeout(ctx, cachePeersTime)
 	defer cancel()
-	for {
+	for n.Snapshot().sharesCache { // a node without listeners publishes no address, so no peer could confirm it
 		answers := n.askForChecks(bounded, knowsCacheTopic, n.booted.Node.Name)
 		i := slices.IndexFunc(answers, func(p api.CheckProgress) bool { return p.State != api.CheckPassed })
 		if i < 0 {

@@ -69,6 +69,7 @@ type Snapshot struct {
 	Notes    []string      // chosen modes, and limitations of this host
 
 	abortedFlows map[terms.BackendID]int // see Node.abortedFlows
+	sharesCache  bool                    // see plan.Desired
 }
 
 // DrainStatus is the state of this node's drain.
@@ -96,7 +97,7 @@ func (n *Node) publish(d plan.Desired) {
 		EmptyListeners:  drainsThat(n.listenerDrains, (*listenerDrain).isEmpty),
 		ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
 		VIPs:            d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
-		Readiness: n.observed.readiness, Servable: d.Servable, abortedFlows: n.abortedFlows(),
+		Readiness: n.observed.readiness, Servable: d.Servable, abortedFlows: n.abortedFlows(), sharesCache: d.SharesCache,
 	}
 	s.SharedGeneration = cmp.Or(n.running.revision.Generation, n.running.revision.Inherited)
 	if s.Serving {
