@@ -24,6 +24,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		golden.JSON[banRequest]("call-"+banTopic+".json"),
 		golden.JSON[terms.BackendID]("call-"+checkTopic+".json"),
 		golden.JSON[shift]("call-"+shiftTopic+".json"),
+		golden.JSON[string]("call-"+knowsCacheTopic+".json"),
 		golden.JSON[api.CheckProgress]("reply-"+checkTopic+".json"),
 		golden.JSON[pieceRequest]("call-"+pieceTopic+".json"),
 		golden.JSON[proposal]("call-"+rehearseTopic+".json"),

@@ -79,6 +79,9 @@ log: # The daemon's log level, and the access log
   format: json # Format of the access log: json or combined
   fields: { agent: "{header.user-agent}" } # Extra fields in the JSON access log
   redact: [default, pin] # Query parameters whose values are masked in logs; `*` matches any text
+  mask_clients: # Log only the network of each client, without a port: 192.0.2.77 becomes 192.0.2.0
+    ipv4: 24 # Leading bits to keep of an IPv4 address, also if a translator (NAT64) presents it in 64:ff9b::/96
+    ipv6: 48 # Leading bits to keep of an IPv6 address
 
 trace: # Distributed tracing of HTTP requests with OpenTelemetry
   to: "https://otel.internal:4318" # URL of an OpenTelemetry collector that receives OTLP over HTTP
@@ -180,7 +183,7 @@ listeners: # Addresses on which lbd accepts connections, by name
       client_ca: /etc/lbd/clients.pem # PEM file with CAs for client certificates
       client_auth: required # Whether clients must present a certificate: required or optional
       client_crl: /etc/lbd/clients.crl # File with the revocation lists of the CAs in `client_ca`, in PEM or DER
-      client_usage_exempt: [partner.example] # DNS names whose client certificates may have the usage serverAuth in place of clientAuth, which public CAs no longer issue
+      client_usage_exempt: [partner.example] # DNS names whose client certificates may have the usage serverAuth in place of clientAuth
       strict_sni: false # Reject handshakes whose server name (SNI) matches no certificate
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
       allow_cbc: false # Also accept the TLS 1.2 cipher suites with AES-CBC and SHA-1, which old clients need and security scans report
@@ -218,7 +221,7 @@ listeners: # Addresses on which lbd accepts connections, by name
     idle_timeout: 1h # Time after which a `tcp` or `tls` connection is closed if no data flows in either direction
 
 routes: # Rules that assign HTTP requests to pools
-  - name: api # Name of the route in logs, metrics and problem reports
+  - name: api # Name of the route in logs, metrics, problem reports and lbctl
     match: # Conditions on the request; all of them must hold
       listener: [web, tls] # The request must arrive at one of these listeners
       client: # The client's address must be in one of these networks
@@ -242,6 +245,7 @@ routes: # Rules that assign HTTP requests to pools
           header: { x-probe: "1" } # Request headers, all of which must match
           query: { probe: "1" } # Query parameters that the request must match, by name
           cookie: { probe: "~^(1|yes)$" } # Cookies that the request must match, by name
+    log: all # Which requests the access log lists: all or failures
     filters: # Filters, applied to requests in this order and to responses in reverse order
       - request_id: # Give each request an ID, which is sent to the backend and the client, and appears in the access log
           header: x-request-id # Header that carries the ID, both in the request to the backend and in the response
@@ -254,9 +258,9 @@ routes: # Rules that assign HTTP requests to pools
           allow: ["10.0.0.0/8"] # Networks whose requests are allowed
           deny: ["10.6.0.0/16"] # Networks whose requests get a 403
       - rate_limit: # Limit the request rate and the number of concurrent requests
-          per_second: 50 # Average number of requests per second
+          rate: 600/m # Average number of requests per second, minute or hour, such as `5/s`, `10/m` or `100/h`
           burst: 100 # Number of requests that may arrive at once without exceeding the rate limit
-          wait: 2s # Maximum time for which lbd delays a request that exceeds `per_second` and `burst`
+          wait: 2s # Maximum time for which lbd delays a request that exceeds the rate and `burst`
           in_flight: 20 # Maximum number of concurrent requests
           by: client # Which requests share a limit
           over: node # Where requests are counted: node or cluster
@@ -264,6 +268,8 @@ routes: # Rules that assign HTTP requests to pools
           dry_run: false # Do not reject or delay requests over the limit
         when: { method: [POST, PUT] } # Apply the filter in this list item only to requests that match these conditions
         unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter in this list item for requests that match these conditions
+      - rate_limit:
+          per_second: 50 # The rate as a number of requests per second, which may be a fraction
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
           users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names and their password hashes, as `lbctl password` prints them
