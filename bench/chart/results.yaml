@@ -12,20 +12,20 @@
   detail: that backend takes five times as long; one run
   unit: ms
   command: make bench SUITE=incident
-  measured: commit bd557a24, on two cores of an AMD EPYC with Linux 7.3
+  measured: commit f8faef3b, on two cores of an AMD EPYC with Linux 7.3
   bars:
-    - { name: Cirque, value: 137 }
-    - { name: nginx, value: 281 }
-    - { name: HAProxy, value: 314 }
+    - { name: Cirque, value: 144 }
+    - { name: nginx, value: 308 }
+    - { name: HAProxy, value: 297 }
 - title: Time until a page shows its main image
   detail: Chromium on a mobile link; median of 3 rounds
   unit: ms
   command: make bench SUITE=wan ARGS="-only 'main picture in Chromium, HTTP/2'"
-  measured: commit bd557a24, on two cores of an AMD EPYC with Linux 7.3
+  measured: commit f8faef3b, on two cores of an AMD EPYC with Linux 7.3
   bars:
-    - { name: Cirque, value: 1028, range: [1008, 1046] }
-    - { name: nginx, value: 2375, range: [2368, 2396] }
-    - { name: HAProxy, value: 3599, range: [3592, 3621] }
+    - { name: Cirque, value: 1032, range: [1028, 1055] }
+    - { name: nginx, value: 2371, range: [2334, 3102] }
+    - { name: HAProxy, value: 3606, range: [3593, 3610] }
 - title: CPU time per HTTP/1 request
   detail: 1 KiB responses on a busy proxy; median of 9 rounds
   unit: µs
