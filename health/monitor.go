@@ -518,7 +518,7 @@ func (m *Monitor) Reports() []api.HealthReport {
 			ID: t.ID, Health: t.state.health, Since: t.since, UpSince: t.upSince, Reason: t.reason, Streak: t.state.streak,
 			Last: slices.Clone(t.results), Checks: t.probes, Fails: t.fails, ByPeers: !t.probing,
 			Disputed: t.probing && t.state.health.Fails() && t.peers.up > 0 && t.peers.down == 0,
-			PeersUp:  t.peers.up, PeersDown: t.peers.down,
+			PeersUp:  t.peers.up, PeersDown: t.peers.down, Recovering: t.isRecovering(),
 		})
 	}
 	slices.SortFunc(reports, func(a, b api.HealthReport) int {

@@ -26,8 +26,9 @@ const peersLag = 5 * time.Second
 
 // recheck is the demand that a target pass its check again. Its cause is empty if there is no such demand.
 type recheck struct {
-	cause workerstate.Recheck
-	since time.Time // only a probe that begins after this time meets the demand
+	cause  workerstate.Recheck
+	since  time.Time // only a probe that begins after this time meets the demand
+	failed bool      // such a probe has failed
 }
 
 // RequirePass makes a backend pass its check again, and probes it at once. Rechecks lists the backend until it is up and
@@ -65,7 +66,7 @@ func (m *Monitor) find(id terms.BackendID) *target {
 func (m *Monitor) requirePass(t *target, cause workerstate.Recheck, now time.Time) {
 	m.hurried[t] = now.Add(recheckTime)
 	if t.recheck.cause == "" || cause == workerstate.BeforeUse {
-		t.recheck, m.rechecking[t] = recheck{cause, now}, true
+		t.recheck, m.rechecking[t] = recheck{cause: cause, since: now}, true
 		m.rechecksChanged()
 	}
 }
@@ -81,6 +82,11 @@ func (m *Monitor) endRecheck(t *target) {
 		t.ownProbesUntil = end
 	}
 	m.rechecksChanged()
+}
+
+// isRecovering reports whether a target is down only because of probes from before its return to service.
+func (t *target) isRecovering() bool {
+	return t.state.health == terms.Down && t.recheck.cause == workerstate.BeforeUse && !t.recheck.failed
 }
 
 // probeSoon moves a target's next probe forward, but keeps minInterval after its last one.
@@ -113,6 +119,9 @@ func (m *Monitor) updateRecheck(t *target, from terms.Health, r api.CheckResult)
 		m.requirePass(t, workerstate.BeforeUse, r.Time)
 	case from != terms.Down && t.refusedAt.Equal(r.Time) && !t.Check.IsUDP():
 		m.requirePass(t, workerstate.AfterRefusal, r.Time)
+	}
+	if t.recheck.cause != "" && !r.OK && !r.Time.Before(t.recheck.since) {
+		t.recheck.failed = true
 	}
 }
 

@@ -47,6 +47,37 @@ func TestAProbeFromBeforeAnUndrainDoesNotCount(t *testing.T) {
 	})
 }
 
+// A deploy stops a drained backend for long enough to be found down, and undrains it as soon as it listens again.
+func TestAnUndrainedBackendRecoversUntilAProbeFails(t *testing.T) {
+	for _, status := range []int{200, 503} {
+		run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+			a := testTarget("a:1")
+			a.Check.Rise = 100
+			f.set("a:1", 200)
+			f.set("b:1", 200)
+			m.Update([]Target{a, testTarget("b:1")})
+			expect := func(when string, want bool) {
+				t.Helper()
+				if r := m.Reports()[0]; r.Health != terms.Down || r.Recovering != want {
+					t.Errorf("status %d, %s: %v, recovering %t", status, when, r.Health, r.Recovering)
+				}
+			}
+			after(time.Second)
+			f.set("a:1", 503)
+			after(time.Minute)
+			expect("before the undrain", false)
+			f.set("a:1", status)
+			m.RequirePass(a.ID, workerstate.BeforeUse)
+			expect("before the first probe", true)
+			after(time.Second)
+			expect("after some probes", status == 200)
+			f.set("a:1", 200)
+			after(5 * time.Second)
+			expect("after more passes than the monitor keeps results", status == 200)
+		})
+	}
+}
+
 func TestRechecksShareABoundedRateAndEnd(t *testing.T) {
 	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
 		var all []Target

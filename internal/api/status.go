@@ -87,6 +87,9 @@ type HealthReport struct {
 	// UpSince until Since.
 	UpSince time.Time
 
+	// Recovering is set for a backend that is still down, but has failed no probe since it was returned to service.
+	Recovering bool
+
 	ByPeers            bool // other nodes check the backend, and this node uses their results
 	Disputed           bool // this node finds the backend down or busy, but all other reporting nodes find it up
 	PeersUp, PeersDown int  // how many other nodes recently found the backend up, and how many down

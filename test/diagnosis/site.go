@@ -239,7 +239,7 @@ func (s *site) deploy(number int) error {
 		return err
 	}
 	s.backends[i].Close()
-	time.Sleep(time.Second)
+	time.Sleep([]time.Duration{5 * time.Second, time.Second}[number%2]) // after the longer time, the checks have found it down
 	err := errors.Join(s.startBackend(i), s.asked().Ctl("backend", "undrain", id))
 	for node := 0; i == shopServers-1 && node < len(lan.Nodes) && err == nil; node++ {
 		s.version = number

@@ -213,6 +213,19 @@ func checkText(c *config.Check) string {
 	return fmt.Sprintf("%s every %s", what, c.Interval)
 }
 
+// withoutRecovering omits the backends that are down only until they have passed enough probes, as at the end of a
+// deploy. The reports can be newer than the backends' health, so a backend that is up by now is omitted too. One that
+// is down for a service stays, because the report of its pool's check says nothing about that path.
+func withoutRecovering(backends []admin.Backend, reports []api.HealthReport) []admin.Backend {
+	recovers := map[terms.BackendID]bool{}
+	for _, r := range reports {
+		recovers[r.ID] = r.Recovering || r.Health == terms.Up
+	}
+	return slices.DeleteFunc(slices.Clone(backends), func(b admin.Backend) bool {
+		return b.Health == terms.Down.String() && b.DownFor == nil && recovers[terms.BackendID{Pool: b.Pool, Address: b.Address}]
+	})
+}
+
 // backendProblems lists pools that cannot serve and backends that are down or busy. Drained, disabled and standby
 // backends are not reported.
 func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Backend) []api.Problem {

@@ -134,6 +134,25 @@ func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
 	}
 }
 
+func TestABackendThatRecoversFromADeployIsNoProblem(t *testing.T) {
+	for _, r := range []api.HealthReport{
+		{ID: first, Health: terms.Down, Recovering: true, Disputed: true},
+		{ID: first, Health: terms.Up}, // it has recovered since the snapshot was taken
+	} {
+		if got := statusOf(snapshot(t), stats.Stats{}, []api.HealthReport{r}, nil); len(got.Problems) > 0 {
+			t.Errorf("report %+v: problems %+v", r, got.Problems)
+		}
+	}
+}
+
+// The backend passes the check of its pool, but its agent does not run.
+func TestABackendThatIsDownOnlyForAServiceDoesNotCountAsRecovering(t *testing.T) {
+	down := admin.Backend{Pool: first.Pool, Address: first.Address, Health: terms.Down.String(), DownFor: []string{"dns"}}
+	if got := withoutRecovering([]admin.Backend{down}, []api.HealthReport{{ID: first, Health: terms.Up}}); len(got) != 1 {
+		t.Error("the status omits its problem")
+	}
+}
+
 // A drained backend is no problem, and a pool without a usable backend is one.
 func TestOrdersAreNoProblemsButAnEmptyPoolIs(t *testing.T) {
 	s := snapshot(t)

@@ -31,7 +31,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 	if !s.SharedGeneration.IsZero() {
 		out.SharedGeneration = s.SharedGeneration.String()
 	}
-	out.Problems = append(out.Problems, backendProblems(s.Config, out.Pools, backends)...)
+	out.Problems = append(out.Problems, backendProblems(s.Config, out.Pools, withoutRecovering(backends, reports))...)
 	out.Problems = append(out.Problems, primaryProblems(s.Config, backends)...)
 	out.Problems = append(out.Problems, probeProblems(reports)...)
 	addPaths(&out, backends, reports)
