@@ -53,7 +53,9 @@ func startLabH3(t testing.TB, o labOptions, document string) *labH3 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	runOnLoop(l.lab, func() { l.proxy.server.Timeouts.Handshake = 2 * patience }) // quic-go measures this one
+	timeouts := server.DefaultClientTimeouts
+	timeouts.Handshake = 2 * patience // quic-go measures this one
+	l.lab.setTimeouts(timeouts)
 	if err := l.proxy.AcceptDatagrams(0, "web", fd, server.ConnectionIDs{Secret: []byte("of all labs")}); err != nil {
 		t.Fatal(err)
 	}

@@ -396,9 +396,11 @@ const ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 func (p *peer) closeWrite() { p.Conn.(*net.TCPConn).CloseWrite() }
 
-// setTimeouts changes the timeouts of a lab with one thread.
+// setTimeouts changes the timeouts of a lab without clients. All threads read them, and the race detector does not see
+// that a client connects only afterwards, so each thread takes a turn before setTimeouts returns.
 func (l *lab) setTimeouts(to server.ClientTimeouts) {
 	runOnLoop(l, func() { l.proxy.server.SetTimeouts(to) })
+	l.finishTurn()
 }
 
 // exchangeOf returns the exchange that contains a stock filter's session as its first field.
