@@ -277,7 +277,7 @@ func TestADrainSparesClientsIfAReceiverIsStillToCome(t *testing.T) {
 	} {
 		from := &drainingServer{oneClient: oneClient{gone: make(chan struct{})}, fakeHandoverServer: new(fakeHandoverServer)}
 		from.waiting = append(from.waiting, newGroup(t, 7, 1))
-		p := &process{server: from, log: slog.New(slog.DiscardHandler), exit: make(chan int, 1), sockets: newSocketStore()}
+		p := &process{server: from, log: slog.New(slog.DiscardHandler), exit: make(chan int, 1), sockets: newSocketSet()}
 		if err := p.drainOn(c.request); err != nil {
 			t.Fatal(err)
 		}

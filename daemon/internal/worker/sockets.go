@@ -11,9 +11,9 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// socketStore holds a worker's descriptors for all of the node's listening sockets. An event loop that accepts on a
+// socketSet holds a worker's descriptors for all of the node's listening sockets. An event loop that accepts on a
 // socket gets its own duplicate of the descriptor.
-type socketStore struct {
+type socketSet struct {
 	stored    map[control.SocketName]int
 	running   map[control.SocketName]accepting
 	listeners map[netip.AddrPort]string // maps an address to its listener's name
@@ -26,12 +26,12 @@ type accepting struct {
 	fd       int // owned by the proxy
 }
 
-func newSocketStore() socketStore {
-	return socketStore{map[control.SocketName]int{}, map[control.SocketName]accepting{}, map[netip.AddrPort]string{}}
+func newSocketSet() socketSet {
+	return socketSet{map[control.SocketName]int{}, map[control.SocketName]accepting{}, map[netip.AddrPort]string{}}
 }
 
 // add stores a socket. If the name is already stored, it closes fd instead.
-func (s *socketStore) add(name control.SocketName, fd int) {
+func (s *socketSet) add(name control.SocketName, fd int) {
 	if _, twice := s.stored[name]; twice {
 		unix.Close(fd)
 		return
@@ -39,7 +39,7 @@ func (s *socketStore) add(name control.SocketName, fd int) {
 	s.stored[name] = fd
 }
 
-func (s *socketStore) drop(server Server, name control.SocketName) {
+func (s *socketSet) drop(server Server, name control.SocketName) {
 	if a, ok := s.running[name]; ok {
 		server.StopAccept(a.listener, a.fd)
 		delete(s.running, name)
@@ -51,7 +51,7 @@ func (s *socketStore) drop(server Server, name control.SocketName) {
 }
 
 // closeAll closes the stored sockets. The proxy closes the sockets on which event loops accept.
-func (s *socketStore) closeAll() {
+func (s *socketSet) closeAll() {
 	clear(s.running)
 	for name, fd := range s.stored {
 		unix.Close(fd)
@@ -60,7 +60,7 @@ func (s *socketStore) closeAll() {
 }
 
 // list returns all sockets in a stable order.
-func (s *socketStore) list() (names []control.SocketName, fds []int) {
+func (s *socketSet) list() (names []control.SocketName, fds []int) {
 	for name := range s.stored {
 		names = append(names, name)
 	}
@@ -77,7 +77,7 @@ func (s *socketStore) list() (names []control.SocketName, fds []int) {
 }
 
 // wanted returns the sockets to accept on. threads maps each slot to its thread.
-func (s *socketStore) wanted(threads map[int]int) map[control.SocketName]accepting {
+func (s *socketSet) wanted(threads map[int]int) map[control.SocketName]accepting {
 	out := map[control.SocketName]accepting{}
 	for name := range s.stored {
 		listener, configured := s.listeners[name.Bind]
@@ -90,7 +90,7 @@ func (s *socketStore) wanted(threads map[int]int) map[control.SocketName]accepti
 
 // acceptOn makes the server accept on exactly the given sockets. It starts accepting on the new ones before it stops
 // accepting on the old ones.
-func (s *socketStore) acceptOn(server Server, want map[control.SocketName]accepting) error {
+func (s *socketSet) acceptOn(server Server, want map[control.SocketName]accepting) error {
 	var errs []error
 	var stop []accepting
 	for name, now := range s.running {

@@ -159,7 +159,7 @@ type process struct {
 	overdue       *time.Timer   // fires exitGrace after drainDeadline
 	unattended    chan struct{} // closed when the next supervisor adopts the worker; nil while a supervisor is attached
 	terminated    bool          // the worker has received SIGTERM
-	sockets       socketStore
+	sockets       socketSet
 	assigned      []control.SlotThread
 	datagrams     map[netip.AddrPort]datagramGroup // keyed by configured address
 	serving       *control.PackedConfig
@@ -270,7 +270,7 @@ func (pr Program) newIdle(id arguments, stderr *os.File) *process {
 	log := journal.New(stderr, level).With("worker", id.name(), "pid", os.Getpid())
 	return &process{
 		program: pr, args: id, log: log, level: level, started: time.Now(), exit: make(chan int, 4),
-		drain: 30 * time.Second, sockets: newSocketStore(),
+		drain: 30 * time.Second, sockets: newSocketSet(),
 	}
 }
 

@@ -23,7 +23,7 @@ func TestARepeatedDrainCutsNoConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := oneClient{gone: make(chan struct{})}
-	p := &process{server: server, log: slog.New(slog.DiscardHandler), exit: make(chan int, 4), drain: time.Hour, sockets: newSocketStore()}
+	p := &process{server: server, log: slog.New(slog.DiscardHandler), exit: make(chan int, 4), drain: time.Hour, sockets: newSocketSet()}
 	term, ended := make(chan os.Signal), make(chan int, 1)
 	go func() { ended <- p.run(socket, term) }()
 	for n := range 3 { // the worker receives the third signal only after it has executed the second
@@ -44,7 +44,7 @@ func TestARepeatedDrainCutsNoConnection(t *testing.T) {
 func TestATimeoutOfZeroLeavesNoTimeToDrain(t *testing.T) {
 
 	p := &process{
-		level: new(slog.LevelVar), sockets: newSocketStore(), drain: time.Hour,
+		level: new(slog.LevelVar), sockets: newSocketSet(), drain: time.Hour,
 		built: &built{control.PackedConfig{Generation: 1}, &config.Config{}, func() {}},
 	}
 	if err := p.commit(control.CommitRequest{Generation: 1}); err != nil || p.drainTimeout() != 0 {
@@ -54,7 +54,7 @@ func TestATimeoutOfZeroLeavesNoTimeToDrain(t *testing.T) {
 
 func TestADocumentIsParsedOnceWhileOnlyFilesChange(t *testing.T) {
 	parsed := 0
-	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(),
+	p := &process{level: new(slog.LevelVar), sockets: newSocketSet(),
 		program: Program{Parse: func(file string, text []byte, _ *config.Config) (*config.Config, error) {
 			parsed++
 			return config.Parse(text, config.Options{File: file})
@@ -91,7 +91,7 @@ func (s oneClient) Finish(time.Time, time.Duration) {}
 func (s oneClient) Flush()                          {}
 
 func TestAWorkerUsesTheConfiguredLogLevel(t *testing.T) {
-	p := &process{level: new(slog.LevelVar), sockets: newSocketStore()}
+	p := &process{level: new(slog.LevelVar), sockets: newSocketSet()}
 	for generation, level := range map[uint64]slog.Level{1: slog.LevelError, 2: slog.LevelDebug} {
 		c := &config.Config{Log: config.LogSettings{Level: level.String()}}
 		p.built = &built{control.PackedConfig{Generation: generation}, c, func() {}}
