@@ -23,7 +23,7 @@ import (
 func TestAPartitionOfAnyLengthHealsSoon(t *testing.T) {
 	testenv.SkipIfShort(t)
 	const bound = 10 * time.Second
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed()
 	t.Logf("seed %d", seed)
 	poll.OneProcessor(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -80,7 +80,7 @@ func TestAMemberThatReturnsGetsTheEpochsAtOnce(t *testing.T) {
 // dead one. New connections fail until then if their rows lead to the dead node.
 func TestADeadNodeIsSoonNoMember(t *testing.T) {
 	const bound = 2200 * time.Millisecond // 1.75 s to detect it, and the gossip about it
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed()
 	t.Logf("seed %d", seed)
 	poll.OneProcessor(t)
 	synctest.Test(t, func(t *testing.T) {

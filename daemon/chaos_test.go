@@ -24,7 +24,7 @@ import (
 func TestASupervisorMayDieAtAnyMoment(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed()
 	random := rand.New(rand.NewPCG(seed, 0))
 	t.Logf("seed %d", seed)
 	s := newSite(t)

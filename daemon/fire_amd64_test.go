@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -30,7 +29,7 @@ var fire = flag.Int("fire", 9, "of so many system calls of a change one is inter
 func TestUnderFireAtAnySystemCallStateIsOldOrNew(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestLbdKeepsAcknowledgedChangesWhenItIsKilledDuringAChange")
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed()
 	random := rand.New(rand.NewPCG(seed, 0))
 	t.Logf("seed %d", seed)
 	s := newSite(t)
@@ -96,7 +95,9 @@ func TestUnderFireAtAnySystemCallStateIsOldOrNew(t *testing.T) {
 func TestUnderFireAtItsFirstStartNothingIsInTheWayOfTheNext(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestAKillAtAnyStepOfASaveLosesNothing")
-	random := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), 0))
+	seed := testenv.Seed()
+	random := rand.New(rand.NewPCG(seed, 0))
+	t.Logf("seed %d", seed)
 	for _, action := range []string{traceKill, traceTear, strconv.Itoa(int(unix.EIO))} {
 		met, served := 0, 0
 		for n, more := 1+random.IntN(*fire), true; more; n += *fire {

@@ -234,7 +234,7 @@ func (l *ledger) compare(when string) (open bool) {
 // all. -kills 1000 takes a long time.
 func TestLbdKeepsAcknowledgedChangesWhenItIsKilledDuringAChange(t *testing.T) {
 	t.Parallel()
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed()
 	random := mathrand.New(mathrand.NewPCG(seed, 0))
 	t.Logf("seed %d", seed)
 	s := newSite(t)

@@ -52,7 +52,7 @@ var (
 // store, which is external.
 func TestPartitionsHeal(t *testing.T) {
 	t.Parallel()
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed()
 	t.Logf("seed %d", seed)
 	w := newWorld(t, *partitionNodes, rand.New(rand.NewPCG(seed, 0)))
 	w.begin()

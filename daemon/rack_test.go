@@ -347,7 +347,7 @@ func (h *host) kinds(kind string) map[string]string {
 func TestDaemonsOfARackHeal(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestPartitionsHeal")
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed()
 	t.Logf("seed %d", seed)
 	r, key := newRack(t, *partitionNodes, rand.New(rand.NewPCG(seed, 0)))
 	for _, h := range r.hosts {

@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"regexp"
@@ -74,5 +75,15 @@ func TestSuitesTakeTheirSeedFromTheGate(t *testing.T) {
 		if !strings.Contains(line, "testenv.Seed()") && !strings.Contains(line, "grep") {
 			t.Errorf("the default is not testenv.Seed() in: %s", line)
 		}
+	}
+}
+
+// The gate also runs all tests, so the same holds for them.
+func TestTestsTakeTheirSeedFromTheGate(t *testing.T) {
+	t.Parallel()
+	const ownSeed = `(\bseed :?= (.*, )?|NewPCG\()(uint64\(time\.Now|rand\.Uint64\()`
+	out, err := exec.Command("grep", "-rnE", "--include=*_test.go", "--exclude-dir=.git", ownSeed, ".").Output()
+	if exit, _ := errors.AsType[*exec.ExitError](err); exit == nil || exit.ExitCode() != 1 { // 1: no line matches
+		t.Errorf("call testenv.Seed() in these lines (error: %v):\n%s", err, out)
 	}
 }

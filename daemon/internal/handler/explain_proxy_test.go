@@ -15,6 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // One proxy passes through all configurations and states, because balance: first depends on the earlier ones.
@@ -30,7 +31,7 @@ func TestExplainMarksTheBackendsThatTheProxyUses(t *testing.T) {
 	}
 	client := &http.Client{Transport: new(http.Transport)}
 	defer client.CloseIdleConnections()
-	seed := rand.Uint64()
+	seed := testenv.Seed()
 	r := rand.New(rand.NewPCG(seed, 0))
 	p := proxytest.Start(t, nil, randomPools(r, addresses))
 	for range 60 {

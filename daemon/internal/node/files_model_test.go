@@ -19,7 +19,7 @@ func TestFilesAreInForceOrTheCommandFails(t *testing.T) {
 		return fmt.Sprintf("listeners: { web: { bind: \":80\" } }\nroutes: [{ name: v%d, match: { client: { file: a.lst } }, respond: { status: 403 } }]\n", version)
 	}
 	contents := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "<html>", ""}
-	dir, seed := t.TempDir(), rand.Uint64()
+	dir, seed := t.TempDir(), testenv.Seed()
 	synctest.Test(t, func(t *testing.T) {
 		l := &lab{t: t, dir: dir, file: filepath.Join(dir, "lbd.yaml"), diary: &diary{}}
 		l.finder = &fakeDiscovery{diary: l.diary}

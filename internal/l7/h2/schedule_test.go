@@ -8,12 +8,14 @@ import (
 	"testing"
 
 	"golang.org/x/net/http2"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestFramesFollowTheModelOfPriorities(t *testing.T) {
 	t.Parallel()
-	for range 50 {
-		seed := rand.Uint64()
+	first := testenv.Seed()
+	for seed := first; seed < first+50; seed++ {
 		if problem := runSchedule(t, seed, func(*State) {}); problem != "" {
 			t.Fatalf("seed %d: %s", seed, problem)
 		}

@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func randomExpression(r *rand.Rand, depth int) string {
@@ -18,7 +20,7 @@ func randomExpression(r *rand.Rand, depth int) string {
 }
 
 func TestAMatcherAgreesWithPackageRegexp(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testenv.Seed()
 	r, pieces := rand.New(rand.NewPCG(seed, 0)), []string{"a", "a", "b", "b", "k", "K", "/", "7", "\n", "é", "\u212a", "\xff"}
 	const expressions = 5000
 	automata := 0

@@ -38,6 +38,7 @@ type shuttle struct {
 	reloads   *reloads // nil: the configuration stays
 	panics    panicCounter
 	rounds    atomic.Int64    // how often a proxy has become empty
+	lastSeed  atomic.Uint64   // of the newest request's script
 	tamper    func(*Handover) // plants a fault
 	ctx       context.Context // ends at the first violation
 	fail      context.CancelCauseFunc
@@ -64,6 +65,7 @@ pools:
 
 func startShuttle(t *testing.T) *shuttle {
 	s := &shuttle{t: t, authority: newAuthority("ca"), wanted: map[string][2]int{}}
+	s.lastSeed.Store(testenv.Seed())
 	s.ctx, s.fail = context.WithCancelCause(t.Context())
 	var err error
 	s.log, err = os.OpenFile(t.TempDir()+"/access.log", os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600)
@@ -203,8 +205,8 @@ func (f readerFunc) Read([]byte) (int, error) { f(); return 0, io.EOF }
 
 // request runs one script as a client.
 func (s *shuttle) request(client *http.Client, base string) error {
-	seed := rand.Uint64()
-	c, target := scriptOf(seed), fmt.Sprintf("/%s?%d", []string{"h1", "h1s", "h2", "h2s"}[rand.N(4)], seed)
+	seed := s.lastSeed.Add(1)
+	c, target := scriptOf(seed), fmt.Sprintf("/%s?%d", []string{"h1", "h1s", "h2", "h2s"}[seed%4], seed)
 	var up io.Reader = bytes.NewReader(c.up)
 	if half := len(c.up) / 2; c.waitAt == 0 {
 		up = io.MultiReader(bytes.NewReader(c.up[:half]), readerFunc(s.awaitMove), bytes.NewReader(c.up[half:]))
