@@ -3,11 +3,11 @@
 - title: Reconnects during 50 upgrades
   detail: 59 clients; nginx and HAProxy are reloaded; one run
   command: make e2e SUITE=handover
-  measured: see "Connections through upgrades" in test/results.md
+  measured: commit eb3337d8; see "Connections through upgrades" in test/results.md
   bars:
     - { name: Cirque, value: 0 }
-    - { name: nginx, value: 605 }
-    - { name: HAProxy, value: 623 }
+    - { name: nginx, value: 608 }
+    - { name: HAProxy, value: 608 }
 - title: p99 latency when one of six backends is slow
   detail: that backend takes five times as long; one run
   unit: ms
