@@ -384,12 +384,7 @@ func TestDrainsEndHTTP3ConnectionsWithoutLosingRequests(t *testing.T) {
 
 // setTimeouts changes the timeouts for HTTP/3.
 func (l *labH3) setTimeouts(change func(*server.TimeoutsH3)) {
-	done := make(chan bool)
-	l.proxy.server.Threads[0].Loop.Post(func() {
-		change(&l.proxy.server.Threads[0].H3.Timeouts)
-		close(done)
-	})
-	<-done
+	runOnLoop(l.lab, func() { change(&l.proxy.server.Threads[0].H3.Timeouts) })
 }
 
 func TestRequestsWhoseStreamEndsLateHaveNoBody(t *testing.T) {
