@@ -275,7 +275,7 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 	}
 }
 
-// TestSharingMultipliesTheMemory measures what docs/decisions says about cache.share: 1 000
+// TestSharingMultipliesTheMemory compares the hit ratio with and without cache.share: 1 000
 // objects of 80 KiB, and 3 nodes with 32 MiB each.
 func TestSharingMultipliesTheMemory(t *testing.T) {
 	t.Parallel()

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var longEpochs = flag.Int("epochs", 60, "how many epochs TestALongLife goes through; 10000 for the numbers in docs/decisions")
+var longEpochs = flag.Int("epochs", 60, "how many epochs TestALongLife goes through")
 
 // A changingCluster is a cluster that changes: nodes join, leave, drain, reboot and get other
 // weights. No name or address is used twice.

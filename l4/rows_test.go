@@ -239,7 +239,7 @@ func BenchmarkOwners(b *testing.B) {
 }
 
 // How evenly rows are shared, and how many a change of one member moves, for the cluster
-// sizes in docs/decisions.
+// sizes in docs/internals/steering.md.
 func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for _, c := range []struct {

@@ -25,7 +25,7 @@ import (
 //     fail. So a crawler that reaches missing pages, or leaves just as a botnet arrives, is no outage either.
 //
 // A quiet or bursty place needs more time for this evidence, so the rule tries windows from 10 s to 10 minutes.
-// docs/decisions/0109-outages.md has the simulations behind the constants.
+// rule_outages_test.go has the simulations behind the constants, and docs/internals/status.md the reasons.
 
 // KindOutage is the api.Problem.Kind of an outage.
 const KindOutage = "outage"

@@ -16,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// A reload is all or nothing: either the whole file takes effect, or nothing changes (docs/decisions/0088).
+// A reload is all or nothing: either the whole file takes effect, or nothing changes (docs/internals/changes.md#reloads).
 
 // Reload reads the file again, for SIGHUP and `lbctl config reload`.
 //

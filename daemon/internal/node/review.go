@@ -20,7 +20,7 @@ import (
 )
 
 // A valid configuration can still be a mistake, so every change is reviewed. The review reports what looks suspicious
-// in the result (notes), and what works now but would break (harm). See docs/decisions/0105.
+// in the result (notes), and what works now but would break (harm). See docs/internals/changes.md#known-harm.
 
 const (
 	staleCopyHint = "update or remove this copy, or send it with `lbctl config put`"

@@ -11,7 +11,8 @@ import (
 )
 
 // This file keeps session tickets small when client certificates are used. By default, crypto/tls stores in the ticket
-// both the certificates that the client sent and every verified chain up to a CA. See decision 95.
+// both the certificates that the client sent and every verified chain up to a CA. wolfSSL stores a
+// ticket of more than 1536 bytes, and then cannot connect again.
 
 // maxTicket is the size of the largest ticket, in bytes. With a larger one, wolfSSL 5.5 cannot connect again.
 const maxTicket = 1536
