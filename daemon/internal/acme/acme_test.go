@@ -85,7 +85,7 @@ func TestRecordsAreEncryptedAgainAfterAKeyRotation(t *testing.T) {
 }
 
 // newRackWithRenewal returns a rack with one node, and its certificate, which an order can replace. Pebble cannot find
-// one whose serial number begins with a set bit (findings/pebble-replaces-serial.sh), so the rack then begins anew.
+// one whose serial number begins with a set bit, so the rack then begins anew.
 func newRackWithRenewal(t *testing.T) (*rack, certificate) {
 	t.Helper()
 	for range 20 {

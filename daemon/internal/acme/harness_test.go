@@ -252,8 +252,8 @@ func (r *rack) serving() bool {
 	return true
 }
 
-// orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first
-// (findings/pebble-replaces-serial.sh).
+// orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first,
+// because Pebble cannot find a certificate whose serial number begins with a set bit.
 func (r *rack) orders() int { return r.ca.Log.Count("Added order ") }
 
 // fakeCluster is a cluster in memory.

@@ -65,7 +65,7 @@ func decodeLowerHex(dst []byte, s string) bool {
 }
 
 // AppendTo appends the value of traceparent. It sets no flag other than "sampled" (section 3.2.2.5.2), because some
-// receivers discard a field with other flags. See findings/traces-of-python-end-at-java-and-go.sh.
+// receivers, such as Brave and older OpenTelemetry for Go, discard a field with other flags.
 func (c TraceContext) AppendTo(dst []byte) []byte {
 	dst = hex.AppendEncode(append(dst, "00-"...), c.Trace[:])
 	dst = hex.AppendEncode(append(dst, '-'), c.Span[:])

@@ -7,7 +7,7 @@ import (
 )
 
 // In TLS 1.3, OpenSSL rejects a server's certificate with an unencrypted alert. crypto/tls tries to decrypt that
-// record, and reports "bad record MAC" (findings/go-hides-the-alerts-of-openssl.sh). So Wire keeps the last bytes of a
+// record, and reports "bad record MAC". So Wire keeps the last bytes of a
 // handshake, to recover the real alert.
 
 const (

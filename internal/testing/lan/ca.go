@@ -110,8 +110,8 @@ func (c *CA) Write(p []byte) (int, error) {
 	return c.log.Write(p)
 }
 
-// Orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first
-// (findings/pebble-replaces-serial.sh).
+// Orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first,
+// because Pebble cannot find a certificate whose serial number begins with a set bit.
 func (c *CA) Orders() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -54,7 +54,7 @@ func ngtcp2Options(v visit) (options, evidence string) {
 		evidence = "path is ECN capable"
 	case v.keepsSession:
 		options = "--session-file=session --tp-file=parameters --token-file=token --wait-for-ticket"
-	case v.version != 0: // with v2 first, see findings/quic-go-offers-a-version-that-ngtcp2-rejects.sh
+	case v.version != 0: // v1 comes first, because ngtcp2 fails the handshake with quic-go after it has negotiated v2
 		options = fmt.Sprintf("--version=%#x --preferred-versions=v1,v2", v.version)
 	}
 	return options +
