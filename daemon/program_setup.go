@@ -176,7 +176,7 @@ func (p *program) located(err error) error {
 // another build. Its filters then refer to Go functions in that build, so parseAdopted does not check them.
 func (p *program) parseAdopted(file string, text []byte) (*config.Config, error) {
 	if p.compiled != nil && !p.compiled.Owns(text) {
-		return config.Parse(text, config.Options{File: file})
+		return config.Parse(text, config.Options{File: file, Stored: true})
 	}
 	return p.parseAfter(file, text, nil)
 }

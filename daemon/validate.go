@@ -45,6 +45,9 @@ func newValidate() *cobra.Command {
 		if err != nil {
 			return err
 		}
+		if refusals := thisProgram.originOf(*file).Refusals(cfg, files); refusals != nil {
+			return refusals
+		}
 		problems, secrets := supervisor.CheckFolders(cfg)
 		absent, err := checkFolders(cfg, problems, *skipMissing)
 		if err != nil {
@@ -157,6 +160,7 @@ func contentsOf(c *config.Config) string {
 }
 
 // parseAfter parses a text with the filters of this program. The text may share routes with a previous configuration.
+// It is the text of the workers, which an earlier build has written if an upgrade is in progress.
 func (p *program) parseAfter(file string, text []byte, previous *config.Config) (*config.Config, error) {
-	return config.Parse(text, config.Options{File: file, Filters: stock.Check(p.filters), Previous: previous})
+	return config.Parse(text, config.Options{File: file, Filters: stock.Check(p.filters), Previous: previous, Stored: true})
 }

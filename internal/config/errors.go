@@ -30,6 +30,12 @@ type Error struct {
 	before int // number of characters in the line before Excerpt
 }
 
+// Refusal returns the error for a fault that a released build accepted, and that only a new edit must not have. The status
+// shows its message and hint, so they must not contain secrets.
+func Refusal(code, file, hint, format string, args ...any) *Error {
+	return &Error{Code: code, File: file, Message: fmt.Sprintf(format, args...), Hint: hint, Fatal: true}
+}
+
 // Error returns the position, code and message, followed by the line with a caret below the position.
 func (e *Error) Error() string {
 	var b strings.Builder

@@ -9,8 +9,8 @@ import (
 
 // This file has the advice for keys and values that come from the configurations of other proxies.
 
-// keyHints holds hints for keys that come from other proxies or from earlier versions of lbd. An entry with a path,
-// such as "pools.*.server", takes precedence over a bare key such as "server", which applies everywhere.
+// keyHints holds hints for keys that come from other proxies. An entry with a path, such as "pools.*.server", takes
+// precedence over a bare key such as "server", which applies everywhere.
 var keyHints = map[string]string{
 	"server":                             "write the addresses under listeners, and the rules for requests under routes",
 	"servers":                            "write the addresses under listeners, the rules under routes, and the backends under pools",
@@ -26,10 +26,6 @@ var keyHints = map[string]string{
 	"listeners.*.ssl":                    "write protocol: https, and tls: { certificates: [{ cert: FILE, key: FILE }] }",
 	"listeners.*.mode":                   "write protocol: http, https, tcp or tls",
 	"pools.*.mode":                       "write protocol: http1, http2 or grpc",
-	"forward":                            "write proxy_headers",
-	"protect.misses_per_second":          "write unknown_flows_per_second",
-	"pools.*.connections.warm":           "write min_idle",
-	"services.*.flow_timeout":            "remove it: connections keep their backend until they end",
 	"services.*.persistence_timeout":     "write affinity: client, and affinity_timeout",
 	"server_name":                        "write match: { host: NAME } in a route",
 	"server_names":                       "write match: { host: NAME } in a route",
@@ -275,6 +271,7 @@ const noUnlimited = "lbd has no unlimited timeouts; write a long one, such as "
 // valueHints suggests replacements for invalid values. At is the key's path, and Text is a regular expression for the
 // value. The hint can use the expression's first group as $1.
 var valueHints = []struct{ At, Text, write string }{
+	{"listeners.*.early_hints", `h2`, "write navigations, or remove the key"},
 	{"listeners.*.protocol", `udp`, "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},
 	{"listeners.*.protocol", `(?i)(ssl|tls.+)`, "write https or tls to terminate TLS here, or tcp to pass it through"},
 	{"listeners.*.protocol", `(?i)(http/?[12](\.[01])?|h2c?|grpc|wss?|websocket)`,

@@ -28,6 +28,16 @@ type Options struct {
 	// Previous is an earlier result that was parsed with the same Filters, or nil. Routes, pools and certificates whose
 	// text is unchanged are reused from Previous. Reuse saves time and memory, and does not change the result.
 	Previous *Config
+	// Stored says that an earlier build may have stored the document, or the objects of ParseWith. Migrate then applies after
+	// the variables are expanded, because a variable may hold a retired value.
+	Stored bool
+}
+
+func (o Options) migrated(text []byte) []byte {
+	if o.Stored {
+		return Migrate(text)
+	}
+	return text
 }
 
 // objectSections are the sections that `lbctl config adopt` moves to the shared configuration. The other sections are
@@ -51,7 +61,7 @@ func settingsBeside(objects []byte) func(key string) bool {
 // with all problems. Parse is safe for concurrent use.
 func Parse(data []byte, o Options) (*Config, error) {
 	x := newSubstitution(o.Lookup)
-	data = x.expand(o.File, data)
+	data = o.migrated(x.expand(o.File, data))
 	return x.finish(parseBy(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) }))
 }
 
@@ -63,7 +73,7 @@ func Parse(data []byte, o Options) (*Config, error) {
 func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	applies := settingsBeside(objects)
 	x := newSubstitution(o.Lookup)
-	settings, objects = x.expand(o.File, parts(o.File, settings)[0].text), x.expand(o.Objects, objects)
+	settings, objects = x.expand(o.File, parts(o.File, settings)[0].text), o.migrated(x.expand(o.Objects, objects))
 	return x.finish(parseBy(o, func(p *parse) {
 		p.read(p.config, part{o.File, settings}, func(key string) section {
 			if applies(key) {

@@ -132,11 +132,8 @@ func TestNewcomersReadWhatToWrite(t *testing.T) {
 		{"filter", "buffering", "write buffer: true in the pool"},
 		{"", "worker_processes: auto", "write workers: { processes: 2 }"},
 		{"", "log: debug", "write log: { level: debug }"},
-		{"", "forward: { via: edge }", "write proxy_headers"},
-		{"", "protect: { misses_per_second: 10 }", "write unknown_flows_per_second"},
 		{"", "services: { dns: { persistence_timeout: 10m, bind: \"192.0.2.1:53\", pool: app } }\nfastpath: { interfaces: [eth0] }",
 			"write affinity: client, and affinity_timeout"},
-		{"pool", "connections: { warm: 2 }, backends: []", "write min_idle"},
 		{"", "trusted: private_ranges", `write ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"]`},
 	} {
 		_, err := Parse([]byte(strings.Replace(in[c.in], "%", c.text, 1)), Options{Host: testHost, Filters: filters})

@@ -160,10 +160,11 @@ func (s Dir) List() []state.Generation {
 	return all
 }
 
-// Read returns one generation of the history.
+// Read returns one generation of the history, with its texts brought up to date.
 func (s Dir) Read(g state.Generation) (Record, error) {
 	var r Record
 	err := readSealed(s.record(g), &r)
+	r.Settings, r.Objects = string(config.Migrate([]byte(r.Settings))), string(config.Migrate([]byte(r.Objects)))
 	return r, err
 }
 

@@ -45,10 +45,10 @@ func (lc *Lifecycle) BackupObjects() api.Draft {
 // RestoreObjects installs a result of BackupObjects as the shared configuration, even if the configuration file also
 // defines objects.
 func (lc *Lifecycle) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
-	d.Name = "the backup"
+	d.Name, d.Text = "the backup", config.Migrate(d.Text)
 	return lc.change(ctx,
 		edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
-			next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
+			restores: true, next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
 }
 
 // BackupOverrides returns the overrides of this node.

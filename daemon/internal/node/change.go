@@ -34,6 +34,7 @@ type edit struct {
 	alone        bool         // this node applies the edit by itself, because there is no store
 	adopts       bool         // moves the objects from the file to the shared configuration
 	replaces     bool         // overwrites the shared configuration instead of modifying it
+	restores     bool         // brings back a stored text, which may have refusals
 	decided      bool         // skip the review, because this carries out an earlier decision, such as a revert
 	onlyBackends bool         // review only what happens to the backends
 	command      string       // identifies the edit when a request is retried; defaults to action
@@ -310,6 +311,9 @@ func (lc *Lifecycle) followRunning() { lc.follow(lc.current().listed) }
 // preview returns the configuration that an edit would produce, and the differences from the configuration `now`.
 func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running, api.ChangeResult, error) {
 	then, err := lc.build(ctx, now, e)
+	if err == nil {
+		err = e.checkRefusals(now, then)
+	}
 	if err != nil {
 		lc.rejected(e, err)
 		return then, api.ChangeResult{}, err

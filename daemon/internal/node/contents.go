@@ -177,6 +177,7 @@ func (lc *Lifecycle) withContents(r, last running, contents map[string][]byte) r
 	if lc.issuer != nil {
 		maps.Copy(contents, lc.issuer.Files(r.listed))
 	}
+	r.refusals = lc.origin.Refusals(r.listed, contents)
 	return r.withContents(last, contents)
 }
 

@@ -156,6 +156,7 @@ func (lc *Lifecycle) report(s *Snapshot) {
 	}
 	s.Reload = lc.reload
 	s.Problems = append(s.Problems, lc.reloadProblems(s.running, s.Serving)...)
+	s.Problems = append(s.Problems, s.running.refusalProblems()...)
 	for _, line := range lc.badFiles {
 		add("files", line, "fix the file; lbd reads it again when it changes")
 	}

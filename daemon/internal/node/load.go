@@ -240,6 +240,7 @@ func (s *State) CanFallBack() bool { return s.isEdited() }
 // the last generation instead.
 func (s *State) FallBack(why error) (err error) {
 	s.source.settings, s.rejected, s.lacking = []byte(s.current.Settings), why, nil
+	s.source.fallback = s.source.settings
 	s.config, err = s.loadFirst(&s.source)
 	if err != nil {
 		return errors.Join(why, fmt.Errorf("generation %s, which ran last, is also invalid: %w", s.current.Generation, err))

@@ -44,6 +44,7 @@ type lab struct {
 	node    *Node
 	state   *State
 	stop    func()
+	strict  []func(*config.Config, map[string][]byte) config.Errors // Origin.Refuse
 }
 
 func TestNodeFollowsTheTranscripts(t *testing.T) {
@@ -117,6 +118,12 @@ func (l *lab) command(name string, args []string, body string) string {
 		os.RemoveAll(filepath.Join(l.dir, args[0]))
 	case "start", "start-alone", "start-cluster":
 		return l.start(name)
+	case "stricter-build":
+		l.strict = append(l.strict, refuseLargePoolsAndColumns)
+	case "stored-as": // replaces a word in the saved generation
+		l.storeAs(args[0], args[1])
+	case "restore":
+		return l.applied(l.node.Config().RestoreObjects(ctx, api.Draft{Text: []byte(body)}, options))
 	case "halt":
 		l.halt()
 	case "reload":
@@ -311,7 +318,7 @@ func (l *lab) start(how string) string {
 		l.cluster = newFakeCluster(l.diary)
 	}
 	l.cluster.epochs = nil
-	state, err := Load(Origin{File: l.file})
+	state, err := Load(Origin{File: l.file, Refuse: l.strict})
 	if err != nil {
 		return failure(err)
 	}

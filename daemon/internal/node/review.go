@@ -143,11 +143,17 @@ func without(notes, existing config.Errors) config.Errors {
 func harmfulFiles(now, then running, at time.Time) map[string]string {
 	all := map[string]string{}
 	invalid := without(then.invalidCertificates(at), now.invalidCertificates(at))
-	for _, h := range slices.Concat(lostHosts(now, then, at), invalid, emptiedLists(now, then)) {
+	add := func(h *config.Error, hint string) {
 		_, shared := then.sharedFile(h.File)
 		if content := then.contents[h.File]; !shared && content != nil && !bytes.Equal(content, now.contents[h.File]) {
-			all[h.File] = h.Message + " (" + h.Hint + ", or run `lbctl config reload --force`)"
+			all[h.File] = h.Message + " (" + hint + ")"
 		}
+	}
+	for _, h := range slices.Concat(lostHosts(now, then, at), invalid, emptiedLists(now, then)) {
+		add(h, h.Hint+", or run `lbctl config reload --force`")
+	}
+	for _, h := range newRefusals(now, then) {
+		add(h, h.Hint)
 	}
 	return all
 }

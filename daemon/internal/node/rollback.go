@@ -47,7 +47,7 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 		return api.ChangeResult{}, err
 	}
 	return lc.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true,
-		endsTrial: a.Confirm == 0, replaces: true, next: func(now running) (source, error) {
+		endsTrial: a.Confirm == 0, replaces: true, restores: true, next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
 			}
@@ -108,7 +108,7 @@ func (lc *Lifecycle) savedSets(yield func(*sharedfiles.Set) bool) {
 // the change.
 func (lc *Lifecycle) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true, onlyBackends: true,
-		next: func(now running) (source, error) {
+		restores: true, next: func(now running) (source, error) {
 			if now.trial == nil {
 				return source{}, fail(Conflict, "", "the change was confirmed or reverted in the meantime")
 			}
@@ -151,7 +151,7 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 	}
 	name := all[i].Generation.String()
 	return lc.change(ctx, edit{action: "rollback to " + name, command: "rollback " + to,
-		ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, replaces: true,
+		ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, replaces: true, restores: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)

@@ -29,6 +29,7 @@ type running struct {
 	certs       []api.Certificate            // certificates in the files
 	uncertified []routedHost                 // hosts that have a route but no certificate
 	badFiles    error                        // why some files keep their previous contents; set together with filesRead
+	refusals    config.Errors                // faults that only a new edit must not have
 	blankGrants []string                     // files that grant access, but are empty
 	isSaved     bool                         // the contents are those from before this process started
 	since       time.Time

@@ -45,6 +45,8 @@ type source struct {
 	// superseded is set if the node has run a later revision, but could not save it. That revision may have withdrawn
 	// access, so the files of this one admit nobody.
 	superseded bool
+	// fallback is the saved text that the node started with in place of its file, or nil.
+	fallback []byte
 
 	// An edit sets the following fields, and preview consumes them.
 	sent map[string]api.File // replacements for files in shared; nil leaves the set unchanged
@@ -122,6 +124,7 @@ func (s source) parse(filters map[string]func(config.Node) error, previous *conf
 func (s source) parseLoaded(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
 	o := config.Options{
 		File: s.file, Objects: cmp.Or(s.edited, sharedConfigName), Filters: filters, Previous: previous, Notes: new(config.Errors),
+		Stored: s.isStored(),
 	}
 	if !s.compiled {
 		o.Lookup = s.variables.Lookup
@@ -130,6 +133,14 @@ func (s source) parseLoaded(filters map[string]func(config.Node) error, previous
 		return config.ParseWith(s.settings, s.objects, o)
 	}
 	return config.Parse(s.settings, o)
+}
+
+// isStored reports whether the objects come from storage, and not from the operator's file or draft.
+func (s source) isStored() bool {
+	if s.owner == datadir.OwnedShared {
+		return !s.onlySent
+	}
+	return s.fallback != nil && bytes.Equal(s.settings, s.fallback)
 }
 
 // variablesChanged reports whether node.variables_file has been edited, or has become unreadable, since r was parsed.

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // keys is a cluster's key prefix in the store. The keys below it are:
@@ -237,7 +238,7 @@ func encode(v any) string {
 	return string(text)
 }
 
-// text returns the text of a revision.
+// text returns the text of a revision, which an earlier build may have written.
 func (r *Replica) text(ctx context.Context, c *clientv3.Client, e Entry) ([]byte, error) {
 	if d := r.newest.Load(); d != nil && d.Sum == e.Sum {
 		return d.Text, nil
@@ -258,7 +259,8 @@ func (r *Replica) text(ctx context.Context, c *clientv3.Client, e Entry) ([]byte
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", e.Generation, err)
 	}
-	return io.ReadAll(io.LimitReader(unpacked, maxText))
+	text, err := io.ReadAll(io.LimitReader(unpacked, maxText))
+	return config.Migrate(text), err
 }
 
 func (r *Replica) pieces(ctx context.Context, c *clientv3.Client, e Entry, o ...clientv3.OpOption) (packed []byte, err error) {
