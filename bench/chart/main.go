@@ -20,7 +20,7 @@ const resultsFile, chartFile = "bench/chart/results.yaml", "docs/images/measurem
 // comparison is one group of bars. In each of them, less is better.
 type comparison struct {
 	Title, Detail, Unit string
-	Command, Measured   string // how to repeat the run, and its build and machine; not drawn
+	Command, Measured   string // how to repeat the run, and its machine; not drawn
 	Bars                []bar
 }
 

@@ -3,7 +3,7 @@
 - title: Reconnects during 50 upgrades
   detail: 59 clients; nginx and HAProxy are reloaded; one run
   command: make e2e SUITE=handover
-  measured: commit eb3337d8; see "Connections through upgrades" in test/results.md
+  measured: see "Connections through upgrades" in bench/README.md
   bars:
     - { name: Cirque, value: 0 }
     - { name: nginx, value: 608 }
@@ -12,7 +12,7 @@
   detail: that backend takes five times as long; one run
   unit: ms
   command: make bench SUITE=incident
-  measured: commit f8faef3b, on two cores of an AMD EPYC with Linux 7.3
+  measured: on two cores of an AMD EPYC with Linux 7.3
   bars:
     - { name: Cirque, value: 144 }
     - { name: nginx, value: 308 }
@@ -21,7 +21,7 @@
   detail: Chromium on a mobile link; median of 3 rounds
   unit: ms
   command: make bench SUITE=wan ARGS="-only 'main picture in Chromium, HTTP/2'"
-  measured: commit f8faef3b, on two cores of an AMD EPYC with Linux 7.3
+  measured: on two cores of an AMD EPYC with Linux 7.3
   bars:
     - { name: Cirque, value: 1032, range: [1028, 1055] }
     - { name: nginx, value: 2371, range: [2334, 3102] }
@@ -30,7 +30,7 @@
   detail: 1 KiB responses on a busy proxy; median of 9 rounds
   unit: µs
   command: make bench SUITE=l7 ARGS="-only '64 connections' -rounds 9 -length 2s"
-  measured: commit 38f5caa5 beside nginx 1.30.6, HAProxy 3.2.26 and Pingora 0.9.1, on two cores of an AMD EPYC with Linux 7.3
+  measured: beside nginx 1.30.6, HAProxy 3.2.26 and Pingora 0.9.1, on two cores of an AMD EPYC with Linux 7.3
   bars:
     - { name: Cirque, value: 15.9, range: [14.5, 23.5] }
     - { name: nginx, value: 16.9, range: [15.2, 25.5] }
