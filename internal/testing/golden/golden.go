@@ -7,7 +7,8 @@
 //		golden.Check(t, golden.JSON[[]entry]("data-"+savedFile), golden.Stable("kinds.json", kinds))
 //	}
 //
-// The files are in testdata/formats/VERSION. GOLDEN=VERSION writes those that are missing. Nothing replaces a file.
+// The files are in testdata/formats/COMMIT, named after the build that wrote them. GOLDEN=COMMIT writes those that are
+// missing there, and GOLDEN=next those of new formats. Nothing replaces a file.
 package golden
 
 import (
@@ -26,6 +27,9 @@ import (
 // Dir has a directory for each release.
 const Dir = "testdata/formats"
 
+// Next is the directory for the formats that no release has yet.
+const Next = "next"
+
 // A Format is one kind of golden file.
 type Format struct {
 	Name  string
@@ -38,13 +42,15 @@ func Check(t *testing.T, formats ...Format) {
 	t.Helper()
 	if release := os.Getenv("GOLDEN"); release != "" {
 		for _, f := range formats {
-			add(t, filepath.Join(Dir, release, f.Name), f)
+			if known, _ := filepath.Glob(filepath.Join(Dir, "*", f.Name)); release != Next || known == nil {
+				add(t, filepath.Join(Dir, release, f.Name), f)
+			}
 		}
 	}
 	paths, _ := filepath.Glob(filepath.Join(Dir, "*", "*")) // the pattern is valid
 	for _, f := range formats {
 		if !slices.ContainsFunc(paths, func(path string) bool { return filepath.Base(path) == f.Name }) {
-			t.Errorf("the format %s has no golden file; run this test with GOLDEN=VERSION, the version of the next release", f.Name)
+			t.Errorf("the format %s has no golden file; run this test with GOLDEN=%s", f.Name, Next)
 		}
 	}
 	for _, path := range paths {
