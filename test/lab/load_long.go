@@ -2,16 +2,13 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"math/rand/v2"
 	"net"
-	"net/http"
 	"net/netip"
 	"time"
 
 	"golang.org/x/net/websocket"
 
-	"github.com/cirque-lb/lb/internal/testing/l4test"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -61,10 +58,4 @@ func (l *load) runNAT(ctx context.Context, kind string) {
 	if f := l.dial(ctx, kind, 0, natOf(l.target)); f != nil {
 		l.chat(ctx, f)
 	}
-}
-
-func echoWebSocket(ws *websocket.Conn) {
-	ws.PayloadType = websocket.BinaryFrame
-	r := ws.Request()
-	l4test.EchoStream(ws, fmt.Sprint(r.Context().Value(http.LocalAddrContextKey)), r.RemoteAddr)
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/net/websocket"
+
+	"github.com/cirque-lb/lb/internal/testing/flows"
 )
 
 const tick = 200 * time.Millisecond // between two lines of /stream
@@ -36,7 +38,7 @@ func origin(name string) http.Handler {
 	mux.HandleFunc("/whoami", func(w http.ResponseWriter, r *http.Request) { whoami(w, r, name) })
 	mux.HandleFunc("/slow", func(w http.ResponseWriter, r *http.Request) { tickSlowly(w, r, name) })
 	mux.HandleFunc("/stream", func(w http.ResponseWriter, r *http.Request) { tickForever(w, r, name) })
-	mux.Handle("/echo", websocket.Handler(echoWebSocket))
+	mux.Handle("/echo", websocket.Handler(flows.EchoWebSocket))
 	return mux
 }
 

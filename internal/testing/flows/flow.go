@@ -30,6 +30,8 @@ type Client struct {
 	TLS         *tls.Config
 	NoKeepAlive bool // TCP sends no probes, which would refresh the timers of the nodes
 
+	WebSocket string // the URL of a WebSocket whose backend is EchoWebSocket, or ""
+
 	Host   string        // the Host field of HTTP requests
 	Size   int           // bytes per echo; 8 by default
 	Repeat time.Duration // see l4test.Echo; by default, a lost datagram ends its flow
@@ -78,6 +80,9 @@ func (c Client) Dial(ctx context.Context) (*Flow, error) {
 	})
 	if err == nil && c.TLS != nil {
 		f.Conn = tls.Client(f.Conn, c.TLS)
+	}
+	if err == nil && c.WebSocket != "" {
+		err = f.openWebSocket()
 	}
 	f.in = bufio.NewReader(f)
 	return f, err
