@@ -229,7 +229,8 @@ type RouteTimeout struct {
 	// requests for event streams. Calls to a `grpc` pool may then wait for `tunnel`.
 	Request time.Duration `yaml:"request" default:"60s" range:"1ms..24h"`
 	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
-	// still be retried and `retry.on` contains `timeout`. Default: same as `request`.
+	// still be retried and `retry.on` contains `timeout`. If you omit the key, lbd waits for `request`, and then retries
+	// only reads.
 	Attempt time.Duration `yaml:"attempt" range:"1ms..24h"`
 	// Longest pause in a request or response body, by its sender or its reader. If you omit the key, a reader can pause
 	// for 60s, and the sender of a response of unknown length, such as an event stream, for 10m.

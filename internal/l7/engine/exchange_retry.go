@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -186,6 +187,9 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	case l7.FailedRefused, l7.FailedGoaway:
 		return on.refused
 	case l7.FailedNoResponse:
+		if e.Sent && errors.Is(e.Err, syscall.ETIMEDOUT) && !x.mayRunTwiceAtOnce() {
+			return false // the kernel has given up, but the backend may only be cut off
+		}
 		// A reused connection that breaks was probably just being closed as idle, so the same backend is worth another
 		// try. But if a new connection is reset, a retry helps only at another backend.
 		return on.reset && (!e.Sent || x.isIdempotent() && (x.connectionReused || !x.interimSent && x.hasUntriedBackend()))
@@ -278,7 +282,7 @@ func (t *Thread) retryUnanswered(down map[terms.BackendID]bool) {
 // retryElsewhere replaces an attempt that is still waiting for a response from a backend that is down. If a retry is
 // not safe, or no backend is up, it returns false and the attempt continues.
 func (x *Exchange) retryElsewhere() bool {
-	if x.wait != waitResponseHead || x.suspension != nil || x.interimSent || x.kind == KindPeerCall || !x.isIdempotent() {
+	if x.wait != waitResponseHead || x.suspension != nil || x.interimSent || x.kind == KindPeerCall || !x.mayRunTwiceAtOnce() {
 		return false
 	}
 	v, p := x.nextBackends()
@@ -301,7 +305,14 @@ func (x *Exchange) replaceAttempt(e *l7.Error) {
 // mayRetryTimeout reports whether the request can be repeated because its response is late. The retry needs another
 // backend, because the same backend would not be faster.
 func (x *Exchange) mayRetryTimeout() bool {
-	return x.hasUntriedBackend() && !x.interimSent && x.isIdempotent()
+	return x.hasUntriedBackend() && !x.interimSent && x.mayRunTwiceAtOnce()
+}
+
+// mayRunTwiceAtOnce reports whether the request may be repeated while a backend may still be working on it. The first
+// copy of a write could complete after the client's next write, and undo that. A route accepts this risk by setting
+// timeout.attempt.
+func (x *Exchange) mayRunTwiceAtOnce() bool {
+	return x.isIdempotent() && (!x.isWrite() || x.Timeout.Attempt > 0)
 }
 
 // responseTimeouts returns how long to wait for the response head, and how much longer to wait if no retry is possible
