@@ -27,6 +27,7 @@ type clientH2 struct {
 	limits    *config.PoolLimits
 
 	serverName string // see connectionScope
+	user       connectionUser
 
 	conn             *h2.Conn     // nil until connected
 	settingsReceived bool         // the backend's SETTINGS arrived
@@ -83,10 +84,11 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
 	}
-	c, err := find(b.Endpoint, &b.Pool.Config.Connections, b.Endpoint.serverNameOf(x.Session.Request))
+	c, err := find(x, b.Endpoint, &b.Pool.Config.Connections, b.Endpoint.serverNameOf(x.Session.Request))
 	if err != nil {
 		return nil, false, err
 	}
+	c.assignTo(x)
 	r := c.newRequest(x)
 	if c.settingsReceived {
 		t.Counts.Reuses.Add(1)
@@ -97,17 +99,18 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 	return r, c.settingsReceived, nil
 }
 
-// connectionH2 returns a connection to e with room for one more request, and opens one if there is none. For
-// serverName, see connectionScope.
-func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
+// connectionH2 returns a connection to e with room for x, and opens one if there is none. x is nil if
+// no request waits. For serverName, see connectionScope.
+func (t *Thread) connectionH2(x *Exchange, e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
 	g := t.groupH2(e)
-	// full is a connection that already has many streams, or that the backend is not reading. It is used only if no new
-	// connection may be opened.
+	// full is a connection that already has many streams, that the backend is not reading, or that should be left to
+	// another client. It is used only if no new connection may be opened.
 	var full *clientH2
+	separates := x != nil && e.separatesClients(t.Loop.Now())
 	for _, c := range g.conns {
 		switch {
 		case c.serverName != serverName, c.freeStreams() <= 0:
-		case c.settingsReceived && (c.conn.Blocked() || c.conn.Streams() >= maxSharedStreams):
+		case c.settingsReceived && (c.conn.Blocked() || c.conn.Streams() >= maxSharedStreams), separates && !c.suits(x):
 			full = c
 		default:
 			return c, nil
@@ -308,7 +311,7 @@ func (c *clientH2) failConnect(e *l7.Error) {
 // streamEnded updates the connection after a stream has ended.
 func (c *clientH2) streamEnded() {
 	if c.conn.Streams() == 0 {
-		if c.Solo {
+		if c.Solo || c.isSpent() {
 			c.conn.Drain()
 			c.scheduleFlush()
 		}
@@ -324,6 +327,7 @@ func (c *clientH2) Received(p []byte) {
 	}
 	c.lastReceived = c.thread.Loop.Now()
 	err := c.conn.Receive(p, c.lastReceived)
+	c.noteCalm()
 	switch {
 	case c.settingsReceived:
 		c.learnRequestLimit()

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 
@@ -49,20 +50,21 @@ func (r *RequestH2) enqueue() {
 
 // reassign moves a waiting request to another connection.
 func (r *RequestH2) reassign() {
-	to, err := r.Client.thread.connectionH2(r.Client.endpoint, r.Client.limits, r.Client.serverName)
-	switch {
-	case err != nil:
+	to, err := r.Client.thread.connectionH2(r.exchange, r.Client.endpoint, r.Client.limits, r.Client.serverName)
+	if err != nil {
 		r.awaitsConn = false
 		r.failLater(err)
-	case to.settingsReceived:
-		r.Client = to
-		r.awaitsConn = false
-		r.reserve()
-		r.exchange.connected()
-	default:
-		r.Client = to
-		r.enqueue()
+		return
 	}
+	to.assignTo(r.exchange)
+	r.Client = to
+	if !to.settingsReceived {
+		r.enqueue()
+		return
+	}
+	r.awaitsConn = false
+	r.reserve()
+	r.exchange.connected()
 }
 
 func (r *RequestH2) reserve() {
@@ -258,6 +260,7 @@ func (c *clientH2) removePending(r *RequestH2) {
 func (r *RequestH2) resetStream(code h2.ErrCode) {
 	if r.stream != nil {
 		r.Client.conn.Reset(r.stream, code)
+		r.Client.user.cancelled = true
 		r.unlink()
 		r.Client.scheduleFlush()
 	}
@@ -311,6 +314,9 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 	case !r.headReceived:
 		e.Failure = l7.FailedNoResponse
 		e.Sent = r.Client.readByPeer == 0 || r.Client.readByPeer > r.requestOffset
+	}
+	if code, ok := r.Client.conn.GoawayCode(); ok && (stream == nil || !stream.Unprocessed) {
+		e.Err = fmt.Errorf("%w, after GOAWAY %s", e.Err, code)
 	}
 	return e
 }

@@ -17,7 +17,7 @@ import (
 // end the next backend's connections.
 
 // dialSoloH2 opens a connection to e for one request.
-func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
+func (t *Thread) dialSoloH2(_ *Exchange, e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
 	t.evictH2(e, limits, serverName)
 	if e.atLimit(limits) {
 		return nil, ErrorFull()

@@ -77,7 +77,8 @@ type Endpoint struct {
 	// lastGoawayRequests is how many requests were processed on the last HTTP/2 connection that the backend ended with
 	// GOAWAY.
 	lastGoawayRequests atomic.Int32
-	longestAccepted    headLimit // see h2_client_solo.go
+	longestAccepted    headLimit    // see h2_client_solo.go
+	separateUntil      atomic.Int64 // a loop time; see h2_client_separate.go
 	// requestLimit is the number of requests after which the backend ends an HTTP/2 connection. 0 means unknown or no
 	// limit.
 	requestLimit atomic.Int32

@@ -246,7 +246,7 @@ func (t *Thread) probe(b *Backend, client picker) bool {
 	var err *l7.Error
 	switch {
 	case b.Endpoint.Key.Protocol != config.HTTP1:
-		_, err = t.connectionH2(b.Endpoint, limits, "")
+		_, err = t.connectionH2(nil, b.Endpoint, limits, "")
 	case !b.Endpoint.atLimit(limits):
 		err = t.dialIdle(b.Endpoint, limits)
 	}

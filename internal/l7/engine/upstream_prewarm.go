@@ -69,6 +69,6 @@ func (c *ClientH1) prewarmDone(now time.Duration) bool {
 // PrewarmH2 opens an HTTP/2 connection to e, unless the thread has one.
 func (t *Thread) PrewarmH2(e *Endpoint, limits *config.PoolLimits) {
 	if g := t.H2.groups[e]; g == nil || len(g.conns) == 0 {
-		_, _ = t.connectionH2(e, limits, "") // ignore errors; the next sweep or request tries again
+		_, _ = t.connectionH2(nil, e, limits, "") // ignore errors; the next sweep or request tries again
 	}
 }

@@ -59,6 +59,7 @@ type Conn struct {
 	settingsAcked  bool // the peer has acknowledged our SETTINGS
 	peerConnect    bool
 	goawayReceived bool
+	goawayCode     *ErrCode // nil until this process has received a GOAWAY
 	peerStreams    uint32
 	peerWindow     uint32
 	peerHeaderList uint32 // maximum size of a header list, in bytes

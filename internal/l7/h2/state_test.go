@@ -24,7 +24,8 @@ var fieldDecisions = map[reflect.Type]struct{ equal, converted, dropped string }
 		converted: "config streams started partialFrame data decoder budget output outputWritten encoder senders resetStreams " +
 			"resetCount lastAccepted prioritized earlyPriorities",
 		// see CanExport
-		dropped: "spares handler now err finished retired block section transportFailed allowance lastData batch hasExpired",
+		dropped: "spares handler now err finished retired block section transportFailed allowance lastData batch hasExpired " +
+			"goawayCode",
 	},
 	reflect.TypeFor[Stream](): {
 		equal:     "id recvWindow recvTarget recvCredit pausedBytes length received sendWindow sent priority",
