@@ -367,7 +367,11 @@ func (x *Exchange) RejectSilently(req *l7.Request, e *l7.Error) {
 // RequestBody receives a piece of the body. The last one has end set, and may be empty.
 // If the connection is a tunnel, end reports the client's FIN.
 func (x *Exchange) RequestBody(p []byte, end bool) {
-	if x.Finished || x.suspension != nil && x.suspension.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end}) {
+	if x.Finished {
+		return
+	}
+	if x.suspension != nil {
+		x.deferRequestBody(p, end)
 		return
 	}
 	x.BytesIn += int64(len(p))

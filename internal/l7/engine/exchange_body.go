@@ -133,3 +133,33 @@ func (x *Exchange) mayBufferMore() bool {
 	hidesFIN := x.queued != nil && x.Session.Request.Version < l7.HTTP20
 	return hidesFIN && x.body.reserve(&x.Thread.Engine.Memory, x.client)
 }
+
+// deferRequestBody keeps a piece of the body until the request's wait is over.
+func (x *Exchange) deferRequestBody(p []byte, end bool) {
+	x.suspension.deferEvent(deferredEvent{kind: eventRequestBody, data: p, end: end})
+	x.body.deferred += len(p)
+	if !end {
+		x.limitDeferredBody()
+	}
+}
+
+// limitDeferredBody pauses or resumes the client of a suspended request.
+func (x *Exchange) limitDeferredBody() {
+	if !x.mayDeferMore() {
+		x.pauseRequestBody()
+	} else if x.body.paused {
+		x.resumeClient()
+	}
+}
+
+// mayDeferMore reports whether a suspended request reads on. Once the head has been sent, little room is needed: the FIN
+// only has to be seen before the last piece leaves its filter.
+func (x *Exchange) mayDeferMore() bool {
+	switch {
+	case !x.suspension.readsAhead || x.body.spool != nil:
+		return false
+	case x.requestHeadSent:
+		return x.Upstream != nil && x.Upstream.Buffered()+x.body.deferred < HighWater
+	}
+	return x.body.reserve(&x.Thread.Engine.Memory, x.client)
+}

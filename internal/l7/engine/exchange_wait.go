@@ -23,7 +23,8 @@ type Wait struct {
 	// before the request goes on or ends, with OutcomeServed, outcomeTimeout or outcomeGone.
 	Ended func(x *Exchange, outcome string)
 	// ReadsBody lets the request's body arrive meanwhile, so that even an HTTP/1 client is seen to leave. Use it for a wait
-	// between the Request phases and a backend. Any other wait pauses the client and the backend, and defers their events.
+	// between the Request phases and a backend. Any other wait defers the events of the client and the backend, and pauses
+	// both, except to read an upload ahead; see limitDeferredBody.
 	ReadsBody bool
 	// Hurry is for work that must not outlive its request. If it is set, neither the deadline nor a client that leaves ends
 	// the wait, which therefore needs a bound of its own. Hurry is called when the client has left.
@@ -54,6 +55,7 @@ func (x *Exchange) Suspend(w Wait) Ticket {
 			x.resumeRequestBody()
 		}
 	} else if !x.Finished {
+		s.readsAhead = x.kind == KindClient && x.Session.Response == nil && x.Session.Request.Version < l7.HTTP20 && x.isWrite()
 		x.pauseBothSides()
 	}
 	return Ticket{s, s.serial}
@@ -83,6 +85,8 @@ type suspension struct {
 	serial uint64 `recycle:"keep"`
 	timer  loop.Timer
 	events []deferredEvent
+
+	readsAhead bool // the request is an HTTP/1 write that has no response yet
 }
 
 // Reset clears s for reuse, which invalidates its ticket.
@@ -127,6 +131,9 @@ func (s *suspension) end(outcome string) {
 // resume calls then, and replays the deferred events. If the client has left, the request ends instead.
 func (s *suspension) resume(outcome string, then func(*Exchange)) {
 	x, serial, events, readsBody := s.x, s.x.Serial, s.events, s.ReadsBody
+	if s.readsAhead && !x.Finished {
+		x.pauseRequestBody() // as after any wait, so that the time does not count against the client
+	}
 	s.end(outcome)
 	find := func(k eventKind) int {
 		return slices.IndexFunc(events, func(e deferredEvent) bool { return e.kind == k })
@@ -154,8 +161,8 @@ func (x *Exchange) proceed(step func(*Exchange)) {
 	}
 }
 
-// deferEvent queues e unless s is nil, and reports whether it did. The queue is bounded, because the client and the
-// backend are paused: new events come only from bytes that the proxy had already read.
+// deferEvent queues e unless s is nil, and reports whether it did. The queue is bounded, because the backend is
+// paused, and limitDeferredBody pauses the client.
 func (s *suspension) deferEvent(e deferredEvent) bool {
 	if s == nil {
 		return false
@@ -218,7 +225,7 @@ func (x *Exchange) Offload(running *fairshare.Counter, limit int, work func(cont
 }
 
 func (x *Exchange) pauseBothSides() {
-	x.pauseRequestBody()
+	x.limitDeferredBody()
 	if x.Upstream != nil {
 		x.Upstream.PauseBody()
 		x.responsePaused = true
@@ -258,6 +265,7 @@ func (x *Exchange) replay(e deferredEvent) {
 	}
 	switch e.kind {
 	case eventRequestBody:
+		x.body.deferred -= len(e.data)
 		x.RequestBody(e.data, e.end)
 	case eventRequestTrailers:
 		x.RequestTrailers(e.header)

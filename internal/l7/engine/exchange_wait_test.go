@@ -187,6 +187,7 @@ func TestAWaitResumesOnlyTheSidesWhoseReceiversHaveRoom(t *testing.T) {
 	r := newWaitRig(t)
 	for _, buffered := range []int{HighWater - 1, HighWater, HighWater + 1} {
 		x := r.attempt()
+		x.Session.Request.Version = l7.HTTP20
 		client, backend := x.Downstream.(*rigClient), x.Upstream.(*rigBackend)
 		ticket := x.Suspend(Wait{})
 		expect(t, "both are paused", client.paused && backend.paused, true)
@@ -196,11 +197,42 @@ func TestAWaitResumesOnlyTheSidesWhoseReceiversHaveRoom(t *testing.T) {
 		expect(t, "the backend stays paused", backend.paused, buffered > HighWater)
 
 		x = r.request()
+		x.Session.Request.Version = l7.HTTP20
 		ticket = x.Suspend(Wait{})
 		x.RequestBody(make([]byte, buffered), false)
 		ticket.Resume(func(*Exchange) {})
 		expect(t, "without a backend, the client stays paused", x.body.isPaused(), buffered >= HighWater)
 	}
+}
+
+func TestAWaitingUploadIsReadAheadWithinItsClientsShare(t *testing.T) {
+	r := newWaitRig(t)
+	const limit = 64 << 20
+	r.thread.Engine.Memory.Limit.Store(limit)
+	fill := func(x *Exchange) (n int) {
+		for ; !x.body.isPaused() && n < limit; n += 1024 {
+			x.RequestBody(make([]byte, 1024), false)
+		}
+		return n
+	}
+	first, second := r.request(), r.request()
+	ticket := first.Suspend(Wait{})
+	share := fill(first)
+	expect(t, "the share is larger than a buffer, but bounded", share > 2*HighWater && share < limit/2, true)
+	ticket.Resume(func(x *Exchange) { x.Suspend(Wait{}) })
+	expect(t, "read in the next wait", fill(first), 0)
+	second.Suspend(Wait{})
+	expect(t, "read for the client's second upload", fill(second), HighWater+1024)
+	first.ClientGone(io.EOF)
+	second.ClientGone(io.EOF)
+	r.expect("done, done")
+
+	x := r.request()
+	x.Suspend(Wait{})
+	expect(t, "read after the others have left", fill(x), share)
+	x = r.attempt()
+	x.Suspend(Wait{})
+	expect(t, "read behind a head that was sent", fill(x), HighWater)
 }
 
 func TestAQueuedRequestReadsItsBodyAndAwaitsABlockingPhase(t *testing.T) {

@@ -25,6 +25,7 @@ type requestBody struct {
 	trailers l7.Header
 
 	released int           // how many bytes were held for the Request phases
+	deferred int           // how many bytes wait among the events of a suspension
 	reserved int64         // the bytes beyond HighWater that count in the client's share
 	max      int64         // the smallest Filter.MaxBody so far; 0 means no limit
 	deadline time.Duration // the loop time by which the next piece must arrive, or 0
@@ -147,13 +148,14 @@ func (b *requestBody) freeData(l *loop.Loop) {
 	}
 }
 
-// reserve charges the bytes beyond HighWater to a client's share, and reports whether they fit.
+// reserve charges the bytes beyond HighWater to a client's share, and reports whether they fit. The charge never
+// shrinks, because bytes that have moved on to a filter or a backend's connection still take memory.
 func (b *requestBody) reserve(m *memlimit.Watcher, client netip.Addr) bool {
-	need := int64(max(0, len(b.data)-HighWater))
-	if need != b.reserved {
+	need := int64(max(0, len(b.data)+b.deferred-HighWater))
+	if need > b.reserved {
 		b.reserved = m.ReserveBody(fairshare.Site(client), b.reserved, need)
 	}
-	return b.reserved == need
+	return b.reserved >= need
 }
 
 // unreserve gives back what reserve has charged.
