@@ -43,7 +43,7 @@ func (s *site) drainBackend(i int, drain bool) error {
 }
 
 // A draining backend gets no new requests. Its open requests and proxied connections are
-// counted and can finish until drain.timeout. Then lbd closes the rest, and only those of
+// counted and can finish until drain.timeout and drain.linger. Then lbd closes the rest, and only those of
 // this backend.
 func TestABackendDrainsToItsDeadline(t *testing.T) {
 	t.Parallel()
@@ -69,8 +69,9 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 		s.until("all are in progress", func() bool { return int(s.backend(0).Active+s.backend(1).Active) == n })
 		return int(s.backend(0).Active)
 	}
+	requests := await(6)
 	var first []net.Conn // the TCP connections of the first backend
-	for total, had := 6, await(6); len(first) < 3 || s.backend(1).Active == 0; {
+	for total, had := 6, requests; len(first) < 3 || s.backend(1).Active == 0; {
 		c := open(raw, "", 1)
 		total++
 		if await(total) > had {
@@ -79,6 +80,9 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 		if total == 100 {
 			t.Fatalf("the first backend has %d of %d", had, total)
 		}
+	}
+	if requests == 0 {
+		t.Fatal("the first backend has no request")
 	}
 	before := s.backend(0).Active
 	id := "app/" + s.pool[0]
@@ -97,12 +101,15 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 	s.until("those that finish are counted down", func() bool { return s.backend(0).Active == before-2 })
 	others := s.backend(1).Active
 	s.shortenDrain(0)
+	s.until("only the requests outlast drain.timeout", func() bool { return int(s.backend(0).Active) == requests })
+	s.replaceInFile("drain: { timeout:", "drain: { linger: 0s, timeout:")
+	s.ctl(0, "config", "reload")
 	s.until("the remaining requests are aborted", func() bool { b := s.backend(0); return b.Active == 0 && b.State == "drained" })
 	if b := s.backend(1); b.Active != others {
 		t.Errorf("the other backend has %d in progress, %d before", b.Active, others)
 	}
 	s.until("an event reports it", func() bool { return slices.Contains(s.eventKinds(id), "backend.empty") })
-	if want := []string{"backend.drain", "backend.drain-overdue", "backend.empty"}; !slices.Equal(s.eventKinds(id), want) {
+	if want := []string{"backend.drain", "backend.drain-overdue", "backend.drain-overdue", "backend.empty"}; !slices.Equal(s.eventKinds(id), want) {
 		t.Errorf("events %v, want %v", s.eventKinds(id), want)
 	}
 	if err := s.drainBackend(0, false); err != nil {

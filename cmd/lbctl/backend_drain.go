@@ -20,9 +20,10 @@ exits with code 4. Unreachable nodes cause a warning; they apply the drain when 
 are back.
 
 Sticky sessions continue for the pool's sticky.drain_timeout, then their clients move to
-other backends, and their WebSockets are closed. After that, requests in progress can
-finish until drain.timeout; any that remain are aborted, and --wait says how many. The
-drain survives restarts and reloads, and ends when the backend is removed and empty.
+other backends, and their WebSockets are closed. After that, tunnels, TCP connections,
+and event or gRPC streams have drain.timeout to end, and --wait says how many were closed.
+Other requests have drain.linger; if one is aborted, --wait exits with code 8. The drain
+survives restarts and reloads, and ends when the backend is removed and empty.
 
 To drain the last usable backend of a pool, you need --force. You do not need it if
 the traffic can go to the pool's fallback, or to another pool in the route's split.`
@@ -39,7 +40,7 @@ func (c *ctl) backendDrain() *cobra.Command {
 // drainableBackend describes the drain of a backend. node points to the value of --node.
 func (c *ctl) drainableBackend(node *string) drainable {
 	var unreachable []string // nodes that were unreachable at the last progress check
-	var aborted int
+	var aborted, unfinished int
 	return drainable{
 		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend, forcible: true,
 		drain: "Stop new requests to a backend; those in progress can finish", long: backendDrainHelp,
@@ -47,9 +48,9 @@ func (c *ctl) drainableBackend(node *string) drainable {
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
 		qualify: func(predicate string) string {
 			if len(unreachable) > 0 {
-				return "has no requests from the reachable nodes; it may have some from " + words.SomeOf(unreachable) + abortedText(aborted)
+				return "has no requests from the reachable nodes; it may have some from " + words.SomeOf(unreachable) + closedText(aborted-unfinished)
 			}
-			return predicate + onNode(*node) + abortedText(aborted)
+			return predicate + onNode(*node) + closedText(aborted-unfinished)
 		},
 		send: func(ctx context.Context, id string, drain bool, a api.ChangeOptions) (any, string, error) {
 			backend, err := backendID(id)
@@ -66,27 +67,38 @@ func (c *ctl) drainableBackend(node *string) drainable {
 			}
 			var left string
 			left, unreachable, err = drainLeft(id, *node, all)
-			aborted = max(aborted, abortedOn(*node, all))
+			sum := abortedOn(*node, all)
+			aborted, unfinished = max(aborted, sum.Aborted), max(unfinished, sum.Unfinished)
 			return left, left == "", err
+		},
+		loss: func() string {
+			if unfinished == 0 {
+				return ""
+			}
+			return "the drain aborted " + words.Plural(unfinished, "unfinished request")
 		},
 	}
 }
 
-// abortedOn returns how many requests a drain has aborted on one node, or on all nodes if `only` is empty.
-func abortedOn(only string, all []api.DrainProgress) (n int) {
+// abortedOn adds up what a drain has aborted on one node, or on all nodes if `only` is empty.
+func abortedOn(only string, all []api.DrainProgress) (sum api.DrainProgress) {
 	for _, p := range all {
 		if (only == "" || p.Node == only) && (p.State == api.DrainBusy || p.State == api.DrainEmpty) {
-			n += p.Aborted
+			sum.Aborted += p.Aborted
+			sum.Unfinished += p.Unfinished
 		}
 	}
-	return n
+	return sum
 }
 
-func abortedText(n int) string {
-	if n == 0 {
+func closedText(n int) string {
+	switch {
+	case n <= 0:
 		return ""
+	case n == 1:
+		return "; the drain closed 1 connection or stream"
 	}
-	return "; the drain aborted " + words.Plural(n, "request")
+	return fmt.Sprintf("; the drain closed %d connections or streams", n)
 }
 
 // drainLeft describes what a drain is still waiting for, or returns "" if the drain is over. It covers all nodes,

@@ -32,6 +32,9 @@ type drainable struct {
 	// qualify, if not nil, rewords a result such as "is empty", for example to say that some nodes were unreachable.
 	qualify func(predicate string) string
 
+	// loss, if not nil, describes the requests that a completed drain has cut short, or returns "".
+	loss func() string
+
 	// report builds the output of a completed `drain --wait`: a value for JSON or YAML, and a text for people. If
 	// report is nil, the value is the override that was sent, and the text is like "NAME is empty".
 	report func(name string) (result any, text string)
@@ -134,6 +137,10 @@ func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied
 	if late := (timeout{}); errors.As(err, &late) {
 		return timeout{fmt.Errorf("%w; draining continues; %s`lbctl %s undrain %s` cancels it",
 			late.error, strings.ReplaceAll(d.abort, "NAME", name), d.noun, name)}
+	}
+	if err == nil && d.loss != nil && d.loss() != "" {
+		c.printError("lbctl: %s %s, but %s; it stays drained until `lbctl %s undrain %[1]s`", name, d.empty, d.loss(), d.noun)
+		return degraded{}
 	}
 	return err
 }

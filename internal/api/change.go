@@ -33,6 +33,9 @@ type File struct {
 	Content []byte `json:"content"`
 	// ByPut is set in the shared configuration if `lbctl config put` wrote the file last.
 	ByPut bool `json:"-"`
+	// Earlier is set in the shared configuration if the node that follows the file wrote it last. It has digests of the
+	// contents that this node has replaced.
+	Earlier [][8]byte `json:"-"`
 }
 
 // MaxSharedBytes limits the total size of the files in a shared configuration.
@@ -58,8 +61,10 @@ type ChangeResult struct {
 	Changes    []Difference     `json:"changes,omitempty"`
 	// File is the configuration file that a command for a backend has edited, or would edit without DryRun.
 	File string `json:"file,omitempty"`
-	// Unfollowed is set by an adoption. It lists the files that lbd no longer reads from the disk, because it uses shared
-	// copies. Each element holds the arguments of one `lbctl config put`, as NAME or NAME=PATH.
+	// Followed is set by an adoption. It lists the files whose changes on this node's disk reach all nodes.
+	Followed []string `json:"followed,omitempty"`
+	// Unfollowed is set by an adoption. It lists the other shared files, whose copies on this node's disk have no
+	// effect. Each element holds the arguments of one `lbctl config put`, as NAME or NAME=PATH.
 	Unfollowed [][]string `json:"unfollowed,omitempty"`
 	// Notes are the remarks that `lbd validate` would print for the new configuration.
 	Notes []*config.Error `json:"notes,omitempty"`
@@ -199,6 +204,8 @@ type DrainProgress struct {
 	Uncounted bool `json:"uncounted,omitempty"`
 	// Aborted counts the requests, tunnels and flows that the drain has ended by force.
 	Aborted int `json:"aborted,omitempty"`
+	// Unfinished is the part of Aborted that were ordinary requests, not tunnels, streams, TCP connections or flows.
+	Unfinished int `json:"unfinished,omitempty"`
 }
 
 // The values of DrainProgress.State.

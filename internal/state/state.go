@@ -19,7 +19,10 @@ const QuietTime = 5 * time.Second
 type Admin struct {
 	Drain bool      `json:"drain,omitempty"` // no new requests; current ones finish
 	Since time.Time `json:"since,omitzero"`  // start of the drain
-	Cut   bool      `json:"cut,omitempty"`   // drain.timeout has passed, so current requests are aborted
+	Cut   bool      `json:"cut,omitempty"`   // drain.linger has passed, so current requests are aborted
+	// CutStreams is set once drain.timeout has passed. It ends what may never end by itself: tunnels, TCP connections, flows,
+	// and event or gRPC streams.
+	CutStreams bool `json:"cut_streams,omitempty"`
 	// KeepSessions is set while the drain has lasted less than sticky.drain_timeout. The backend then still gets the
 	// requests of its sticky sessions.
 	KeepSessions bool `json:"keep_sessions,omitempty"`
@@ -41,6 +44,12 @@ func (a Admin) Excludes() bool { return Backend{Weight: 1, Admin: a}.Verdict().I
 // EndsSessions reports whether the override ends the backend's existing sticky sessions. Setting the weight to 0 does
 // not end them; it only prevents new sessions.
 func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessions }
+
+// EndsRequests reports whether the override aborts all of the backend's current requests.
+func (a Admin) EndsRequests() bool { return a.Disable || a.Cut }
+
+// EndsStreams reports whether the override ends at least what CutStreams ends.
+func (a Admin) EndsStreams() bool { return a.CutStreams || a.EndsRequests() }
 
 // Recheck says why a backend has to pass its check again, although it is not down. The empty value means that it need not.
 type Recheck string
@@ -113,15 +122,15 @@ func (s *State) MayWrite(id terms.BackendID) bool {
 	return !isListed || slices.Contains(writers, id.Address)
 }
 
-// Disabled returns the backends whose current requests must be aborted because of an override.
-func (s *State) Disabled() map[terms.BackendID]bool {
-	disabled := map[terms.BackendID]bool{}
+// Ending returns the overrides that end some or all of their backend's current requests.
+func (s *State) Ending() map[terms.BackendID]Admin {
+	ending := map[terms.BackendID]Admin{}
 	for id, a := range s.Admin {
-		if a.Disable || a.Cut {
-			disabled[id] = true
+		if a.EndsStreams() {
+			ending[id] = a
 		}
 	}
-	return disabled
+	return ending
 }
 
 // CacheSharing describes the nodes that share one HTTP cache (cache.share). The supervisor

@@ -67,8 +67,10 @@ type BackendLoad struct {
 	Reasons map[lb.Reason]uint64 `json:"reasons,omitempty"` // failures by reason; must not be modified
 	Waiting int                  `json:"waiting,omitempty"` // queued requests that have selected this backend
 	// Aborted counts the requests and connections that an override has ended since the backend's last drain began.
-	Aborted  int `json:"aborted,omitempty"`
-	NATFlows int `json:"-"` // the part of Active that the fast path forwards
+	Aborted int `json:"aborted,omitempty"`
+	// Unfinished is the part of Aborted that were ordinary requests, which the drain should have let finish.
+	Unfinished int `json:"unfinished,omitempty"`
+	NATFlows   int `json:"-"` // the part of Active that the fast path forwards
 	// Slowness is how many times slower than expected the backend responds, or 0 if it is not slow. The balancer
 	// compares the backend with its own past and with the majority of its pool.
 	Slowness int `json:"slowness,omitempty"`
@@ -87,7 +89,7 @@ type BackendLoad struct {
 func (l *BackendLoad) Add(o BackendLoad) {
 	l.Active, l.Connections, l.Requests, l.Failures = l.Active+o.Active, l.Connections+o.Connections, l.Requests+
 		o.Requests, l.Failures+o.Failures
-	l.Aborted, l.NATFlows = l.Aborted+o.Aborted, l.NATFlows+o.NATFlows
+	l.Aborted, l.Unfinished, l.NATFlows = l.Aborted+o.Aborted, l.Unfinished+o.Unfinished, l.NATFlows+o.NATFlows
 	l.Connected, l.Unconnected = l.Connected+o.Connected, l.Unconnected+o.Unconnected
 	l.Latency, l.Waiting, l.Slowness = l.Latency.Add(o.Latency), l.Waiting+o.Waiting, max(l.Slowness, o.Slowness)
 	if o.Ejected != nil && (l.Ejected == nil || o.Ejected.Until.After(l.Ejected.Until)) {

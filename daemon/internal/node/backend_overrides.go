@@ -167,10 +167,10 @@ func (n *Node) countDrained(ctx context.Context) (none override.Counts, _ error)
 	if err := n.awaitOverrides(ctx); err != nil || len(overrides) == 0 && n.removals.recent.isEmpty() {
 		return none, err
 	}
-	busy, aborted := map[terms.BackendID]int{}, map[terms.BackendID]int{}
+	busy, aborted, unfinished := map[terms.BackendID]int{}, map[terms.BackendID]int{}, map[terms.BackendID]int{}
 	maps.Copy(aborted, now.abortedFlows)
 	for id, a := range overrides {
-		forwards := a.Drain && !a.Cut && !a.Since.IsZero() && hasUncountedFlows(now.Config, id)
+		forwards := a.Drain && !a.EndsStreams() && !a.Since.IsZero() && hasUncountedFlows(now.Config, id)
 		if (a.KeepSessions || forwards) && !a.Disable {
 			busy[id] = 0
 		}
@@ -182,6 +182,9 @@ func (n *Node) countDrained(ctx context.Context) (none override.Counts, _ error)
 		if b.Aborted > 0 {
 			aborted[b.ID] += b.Aborted
 		}
+		if b.Unfinished > 0 {
+			unfinished[b.ID] += b.Unfinished
+		}
 	}
 	names := namedBackends(now.Config)
 	maps.Copy(names, n.removals.recent.named(n.backends.State().Backends, now.Config))
@@ -192,6 +195,9 @@ func (n *Node) countDrained(ctx context.Context) (none override.Counts, _ error)
 		if aborted[id] > 0 {
 			aborted[name] += aborted[id]
 		}
+		if unfinished[id] > 0 {
+			unfinished[name] += unfinished[id]
+		}
 	}
-	return override.Counts{Busy: busy, Aborted: aborted}, nil
+	return override.Counts{Busy: busy, Aborted: aborted, Unfinished: unfinished}, nil
 }

@@ -19,6 +19,7 @@ type drain struct {
 	started time.Time // as saved in the override; a different start means a new drain
 	since   time.Time // the same moment as `started`, on this process's monotonic clock
 	overdue bool      // drain.timeout has passed, so the workers close the remaining connections
+	cut     bool      // drain.linger has passed too, so a backend's ordinary requests are aborted
 	empty   bool      // no connections or requests remain
 
 	keepsSessions bool          // the backend still gets the requests of its sticky sessions
@@ -28,25 +29,31 @@ type drain struct {
 
 func (d *drain) state() *drain     { return d }
 func (d *drain) isOverdue() bool   { return d.overdue }
+func (d *drain) isCut() bool       { return d.cut }
 func (d *drain) isEmpty() bool     { return d.empty }
 func (d *drain) hasSessions() bool { return d.keepsSessions }
 
 // expire updates d.overdue, and reports whether the value changed.
 func (n *Node) expire(d *drain) bool {
-	timeout := d.sessionTime + n.running.config.Drain.Timeout
-	if d.overdue || n.opts.Now().Sub(d.since) < timeout {
+	rest := "connections are closed"
+	if d.object == "backend" {
+		rest = "tunnels and streams are closed"
+	}
+	return n.passDeadline(d, &d.overdue, n.running.config.Drain.Timeout, rest)
+}
+
+// passDeadline sets *passed once the drain has lasted longer than limit, and reports whether this call did so. rest says
+// what then happens.
+func (n *Node) passDeadline(d *drain, passed *bool, limit time.Duration, rest string) bool {
+	limit += d.sessionTime
+	if *passed || n.opts.Now().Sub(d.since) < limit {
 		return false
 	}
-	d.overdue = true
-	// If the drain was already overdue when this supervisor started, the previous supervisor has already reported the
-	// timeout.
-	if !d.empty && n.started.Sub(d.since) <= timeout {
-		rest := "connections are closed"
-		if d.object == "backend" {
-			rest = "requests are aborted"
-		}
+	*passed = true
+	// If the deadline had passed when this supervisor started, the previous supervisor has already reported it.
+	if !d.empty && n.started.Sub(d.since) <= limit {
 		n.event(terms.Event{Kind: d.object + ".drain-overdue", Subject: d.subject, Reason: lb.Draining,
-			Detail: fmt.Sprintf("after %s; the remaining %s", timeout, rest)})
+			Detail: fmt.Sprintf("after %s; the remaining %s", limit, rest)})
 	}
 	return true
 }

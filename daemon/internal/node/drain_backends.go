@@ -16,11 +16,12 @@ func (n *Node) tickBackendDrains() bool {
 	if len(n.overrides.Backends) == 0 && len(n.backendDrains) == 0 {
 		return false
 	}
-	changed := n.updateBackendDrains()
+	changed, limits := n.updateBackendDrains(), n.running.config.Drain
 	for id, d := range n.backendDrains {
 		d.sessionTime = sessionTime(n.running.config, id)
 		changed = n.endSessions(d) || changed
 		changed = n.expire(d) || changed
+		changed = n.passDeadline(d, &d.cut, max(limits.Timeout, limits.Linger), "requests are aborted") || changed
 	}
 	return changed
 }

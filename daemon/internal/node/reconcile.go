@@ -84,6 +84,7 @@ func (n *Node) observe() plan.Observed {
 		Leaving: n.nodeDrain.leaving, Overdue: n.nodeDrain.overdue, WithdrawingListeners: n.withdrawingListeners(),
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue),
 		OverdueBackends:  drainsThat(n.backendDrains, (*drain).isOverdue),
+		CutBackends:      drainsThat(n.backendDrains, (*drain).isCut),
 		SessionBackends:  drainsThat(n.backendDrains, (*drain).hasSessions),
 		LeavingBackends:  n.removals.leaving(),
 		Sockets:          n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),

@@ -257,7 +257,7 @@ func TestProgressAddsUpTheNodesThatHaveConfirmed(t *testing.T) {
 	c, a, b, z := three(t)
 	check := func(want string) {
 		t.Helper()
-		if got := strings.ReplaceAll(fmt.Sprint(a.Progress(t.Context(), first)), " false 0", ""); got != want {
+		if got := strings.ReplaceAll(fmt.Sprint(a.Progress(t.Context(), first)), " false 0 0", ""); got != want {
 			t.Fatalf("the progress is %s, want %s", got, want)
 		}
 	}

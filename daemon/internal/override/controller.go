@@ -66,6 +66,8 @@ type Counts struct {
 	Busy map[terms.BackendID]int
 	// Aborted has the requests that each backend's last drain has aborted, if there were any.
 	Aborted map[terms.BackendID]int
+	// Unfinished has the part of Aborted that were ordinary requests.
+	Unfinished map[terms.BackendID]int
 }
 
 // Controller holds a node's backend overrides, saves them to disk, and exchanges them with the cluster.

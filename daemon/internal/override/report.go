@@ -24,7 +24,8 @@ type report struct {
 	More    bool                    `json:"more,omitempty"`   // Busy is incomplete
 	Absent  []terms.BackendID       `json:"absent,omitempty"` // backends that have marks but are not in the node's configuration
 
-	Aborted map[terms.BackendID]int `json:"aborted,omitempty"` // see Counts
+	Aborted    map[terms.BackendID]int `json:"aborted,omitempty"`    // see Counts
+	Unfinished map[terms.BackendID]int `json:"unfinished,omitempty"` // see Counts
 }
 
 // peer is another node that has not left the cluster.
@@ -55,7 +56,8 @@ func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
 }
 
 func newReport(r replica, counts Counts) report {
-	out := report{Applied: map[string]uint64{}, Busy: fittingCounts(counts.Busy), Aborted: fittingCounts(counts.Aborted)}
+	out := report{Applied: map[string]uint64{}, Busy: fittingCounts(counts.Busy), Aborted: fittingCounts(counts.Aborted),
+		Unfinished: fittingCounts(counts.Unfinished)}
 	for name, w := range r.Table.Writers {
 		out.Applied[name] = w.Last
 	}
@@ -133,7 +135,7 @@ func (c *Controller) Progress(ctx context.Context, id terms.BackendID) []api.Dra
 	s, self := c.State(), peer{name: c.opts.Node, alive: true}
 	if counts, err := c.opts.Count(ctx); err == nil {
 		self.report = newReport(s.replica, Counts{})
-		self.report.Busy, self.report.Aborted = counts.Busy, counts.Aborted
+		self.report.Busy, self.report.Aborted, self.report.Unfinished = counts.Busy, counts.Aborted, counts.Unfinished
 	}
 	t := s.replica.Table
 	t.Marks = slices.DeleteFunc(slices.Clone(t.Marks), func(m mark) bool { return m.ID != id || m.Kind == weight })
@@ -155,7 +157,7 @@ func (t table) progress(p peer, id terms.BackendID) api.DrainProgress {
 		confirmed = confirmed && t.received(dot{name, last})
 	}
 	active, busy := p.report.Busy[id]
-	out := api.DrainProgress{Node: p.name, State: api.DrainEmpty, Aborted: p.report.Aborted[id]}
+	out := api.DrainProgress{Node: p.name, State: api.DrainEmpty, Aborted: p.report.Aborted[id], Unfinished: p.report.Unfinished[id]}
 	switch {
 	case !p.alive:
 		out.State = api.DrainUnreachable

@@ -38,7 +38,9 @@ type Observed struct {
 	OverdueListeners     map[string]bool // listeners whose drain has exceeded drain.timeout
 	WithdrawingListeners map[string]bool // listeners drained so recently that some peers may not know it yet
 	OverdueBackends      map[terms.BackendID]bool
+	CutBackends          map[terms.BackendID]bool // overdue backends whose drain has also exceeded drain.linger
 	SessionBackends      map[terms.BackendID]bool // drained backends that keep their sticky sessions
+	ReadOnly             map[string][]string      // addresses of the databases that accept no writes, by pool; see NextPrimaries
 	// LeavingBackends lists, by service name, the backends that have left a NAT service but keep their flows for now.
 	LeavingBackends map[string][]steering.SteeredBackend
 
@@ -430,7 +432,7 @@ func (f *Observed) backendOverrides() map[terms.BackendID]state.Admin {
 	overrides = maps.Clone(overrides)
 	for id, a := range overrides {
 		if a.Drain {
-			a.Cut, a.KeepSessions = f.OverdueBackends[id], f.SessionBackends[id]
+			a.CutStreams, a.Cut, a.KeepSessions = f.OverdueBackends[id], f.CutBackends[id], f.SessionBackends[id]
 			overrides[id] = a
 		}
 	}

@@ -79,7 +79,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		}
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
-			TakesNew: up && reachable(b) && !verdict.IsExcluded() && !yields, KeepsFlows: keeps && !override.Disable && !override.Cut,
+			TakesNew: up && reachable(b) && !verdict.IsExcluded() && !yields, KeepsFlows: keeps && !override.EndsStreams(),
 			KeepsClients: up && reachable(b) && verdict == state.ZeroWeight && s.Affinity == "client",
 		}
 		if s.IsNAT() && !s.Bind.IsRange() {

@@ -121,7 +121,7 @@ func retireInto(retired *stats.Stats, last stats.Stats) {
 		}
 	}
 	for _, b := range last.Backends {
-		b.Active, b.Connections, b.Waiting, b.Slowness, b.Aborted, b.Ejected = 0, 0, 0, 0, 0, nil
+		b.Active, b.Connections, b.Waiting, b.Slowness, b.Aborted, b.Unfinished, b.Ejected = 0, 0, 0, 0, 0, 0, nil
 		s.backend(b)
 	}
 	if len(s.stats.Canaries) > stats.MaxCanaryOutcomes {

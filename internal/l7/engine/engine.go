@@ -286,7 +286,7 @@ func (en *Engine) SetState(s state.State) {
 		s.SessionKey = en.state.SessionKey
 	}
 	en.slowStarts.addRestored(&en.state, &s, time.Now())
-	was := en.state.Disabled()
+	was := en.state.Ending()
 	en.closeUnused(&en.state, &s)
 	en.resetAborted(&en.state, &s)
 	down := newlyDown(&en.state, &s)
@@ -307,11 +307,11 @@ func (en *Engine) SetState(s state.State) {
 		en.onEachThread(func(t *Thread) { t.retryUnanswered(down) })
 	}
 
-	if v := en.View.Load(); v != nil && len(v.disabled)+len(v.moved) > 0 {
-		newly := maps.Clone(v.disabled)
-		maps.DeleteFunc(newly, func(id terms.BackendID, _ bool) bool { return was[id] })
+	if v := en.View.Load(); v != nil && len(v.ending)+len(v.moved) > 0 {
+		newly := maps.Clone(v.ending)
+		maps.DeleteFunc(newly, func(id terms.BackendID, _ state.Admin) bool { return was[id].EndsStreams() })
 		en.onEachThread(func(t *Thread) {
-			t.closeBackendRequests(v.disabled, v.moved)
+			t.closeBackendRequests(v)
 			t.closeDials(newly)
 		})
 	}

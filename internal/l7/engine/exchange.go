@@ -465,6 +465,9 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 	x.respondedAt = x.Thread.Loop.Now()
 	x.Session.Response = res
 	if x.Backend != nil || x.handler != nil { // otherwise the response came from a Responder or a Folder
+		if !end && x.Backend != nil && x.Backend.Load.drained.Load() {
+			x.endLateStream()
+		}
 		x.readsAhead = !end && x.Backend != nil && x.mayReadAhead(res)
 		if x.Responder != nil {
 			x.Responder.Observe(res) // do this first, because a Response phase may fail or the client may leave

@@ -258,8 +258,8 @@ func (t *Thread) CloseForbidden(arrived []*Backend) {
 	if slices.ContainsFunc(arrived, func(b *Backend) bool { return v.fenced[b.ID()] != "" }) {
 		t.closeFenced(v.fenced)
 	}
-	if slices.ContainsFunc(arrived, func(b *Backend) bool { return v.disabled[b.ID()] || v.moved[b.ID()] }) {
-		t.closeBackendRequests(v.disabled, v.moved)
-		t.closeDials(v.disabled)
+	if slices.ContainsFunc(arrived, func(b *Backend) bool { return v.ending[b.ID()].EndsStreams() || v.moved[b.ID()] }) {
+		t.closeBackendRequests(v)
+		t.closeDials(v.ending)
 	}
 }

@@ -31,7 +31,8 @@ func CollectMetrics(en *Engine) stats.Stats {
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: id, Active: active,
 			Connections: open[id.Address], Requests: l.Requests.Load(), Failures: l.Failures.Total(), Reasons: l.Failures.Counts(),
 			Waiting: int(l.Pending.Load()), Slowness: l.slowness(),
-			Connected: l.connected.Load(), Unconnected: l.unconnected.Load(), Aborted: int(l.aborted.Load()),
+			Connected: l.connected.Load(), Unconnected: l.unconnected.Load(),
+			Aborted: int(l.aborted.Load()), Unfinished: int(l.unfinished.Load()),
 			Latency: l.FirstByteTimes(), Ejected: en.ejected[id], Serves: serving[id]})
 	}
 	s.Overloads = en.overloads(s.Backends)

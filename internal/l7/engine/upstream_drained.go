@@ -2,11 +2,13 @@ package engine
 
 import (
 	"errors"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/grpc"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
@@ -66,21 +68,59 @@ func (x *Exchange) pickUndrained() *Backend {
 	return nil
 }
 
-// closeBackendRequests ends the attempts at backends that an operator disabled, or whose
-// drain time is over. At the backends in `moved`, whose sticky sessions have moved, it ends only the tunnels. A visitor
-// would otherwise have a WebSocket at one backend, and send requests to another.
-func (t *Thread) closeBackendRequests(disabled, moved map[terms.BackendID]bool) {
+// closeBackendRequests ends the attempts at backends that an operator has disabled, or whose drain has run out of time for
+// them. At the backends in v.moved, whose sticky sessions have moved, it ends only the tunnels. A visitor would otherwise
+// have a WebSocket at one backend, and send requests to another.
+func (t *Thread) closeBackendRequests(v *View) {
 	for i := len(t.Active) - 1; i >= 0; i-- {
 		if i >= len(t.Active) {
 			continue
 		}
 		x := t.Active[i]
-		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && !x.QueueEntry.isInPoolQueue() &&
-			(disabled[b.ID()] || moved[b.ID()] && x.response.isTunnel()) {
-			b.Load.aborted.Add(1)
-			x.failAttempt(x.errorDisabled())
+		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && !x.QueueEntry.isInPoolQueue() {
+			x.endIfOverridden(v)
 		}
 	}
+}
+
+func (x *Exchange) endIfOverridden(v *View) {
+	b := x.Backend
+	switch a := v.ending[b.ID()]; {
+	case a.Disable, a.EndsStreams() && x.isEndless(), v.moved[b.ID()] && x.response.isTunnel():
+	case a.Cut:
+		b.Load.unfinished.Add(1)
+	default:
+		return
+	}
+	b.Load.aborted.Add(1)
+	x.failAttempt(x.errorDisabled())
+}
+
+// endLateStream handles a response head from a drained backend. Only now may the request turn out to be a stream, whose
+// time is already over.
+func (x *Exchange) endLateStream() {
+	t, serial := x.Thread, x.Serial
+	t.Loop.Post(func() {
+		if x.Serial == serial && x.Backend != nil && x.Upstream != nil {
+			x.endIfOverridden(t.Engine.View.Load())
+		}
+	})
+}
+
+// isEndless reports whether the request is a tunnel, an event stream or a gRPC stream, whose clients expect to reconnect.
+// A gRPC call that has been sent whole and has no response yet may be a unary write, so it does not count.
+func (x *Exchange) isEndless() bool {
+	req, res := x.Session.Request, x.Session.Response
+	switch {
+	case x.response.isTunnel():
+		return true
+	case res != nil:
+		isEventStream := strings.HasPrefix(strings.ToLower(res.Header.Get("content-type")), eventStream)
+		return res.Status == 101 || res.Length < 0 && (isEventStream || grpc.IsCall(req))
+	case grpc.IsCall(req):
+		return req.Length < 0 && !x.body.ended
+	}
+	return !x.isWrite() && strings.Contains(req.Header.Get("accept"), eventStream) // its head may come with the first event
 }
 
 // resetAborted restarts the count of aborted requests at each backend whose drain begins. The caller holds mu.
@@ -88,6 +128,7 @@ func (en *Engine) resetAborted(before, now *state.State) {
 	for id, a := range now.Admin {
 		if l := en.Loads[id]; l != nil && a.Drain && !before.Admin[id].Drain {
 			l.aborted.Store(0)
+			l.unfinished.Store(0)
 		}
 	}
 }

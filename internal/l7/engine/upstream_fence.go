@@ -47,7 +47,7 @@ func (en *Engine) storeAndFence(v *View) {
 	}
 	en.View.Store(v)
 	for id, l := range en.removed {
-		if en.kept[id] == 0 || v.disabled[id] {
+		if en.kept[id] == 0 || v.ending[id].EndsRequests() {
 			delete(en.kept, id)
 			l.drained.Store(true)
 		}
@@ -83,6 +83,10 @@ func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 		case reason == lb.BackendDown && x.retryElsewhere():
 		case reason == lb.BackendDown || x.response.isTunnel() || !x.requestHeadSent || !x.body.isComplete() ||
 			x.Session.Request.Upgrade != "":
+			if reason == lb.BackendStandby && !x.isEndless() {
+				x.Backend.Load.aborted.Add(1)
+				x.Backend.Load.unfinished.Add(1) // the switch may be the effect of a drain
+			}
 			x.failAttempt(&l7.Error{Status: 502, Reason: reason, Sent: x.requestHeadSent})
 		}
 	}

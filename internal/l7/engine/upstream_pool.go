@@ -98,7 +98,7 @@ type load struct {
 	Stats  balance.Stats
 	telemetry.Backend
 	connected, unconnected atomic.Uint64 // see stats.BackendLoad
-	aborted                atomic.Int64  // see stats.BackendLoad
+	aborted, unfinished    atomic.Int32  // see stats.BackendLoad
 }
 
 func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }

@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
+	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -24,13 +25,13 @@ type Dial interface {
 	Fence(reason lb.Reason)
 }
 
-// closeDials ends the TCP connections and handed-over tunnels to backends that were just disabled.
-func (t *Thread) closeDials(disabled map[terms.BackendID]bool) {
-	if len(disabled) == 0 {
+// closeDials ends the TCP connections and handed-over tunnels to backends whose override has just ended them.
+func (t *Thread) closeDials(ending map[terms.BackendID]state.Admin) {
+	if len(ending) == 0 {
 		return
 	}
 	for d := range t.Dials {
-		if b := d.Target(); b != nil && !d.Entry().isInPoolQueue() && disabled[b.ID()] {
+		if b := d.Target(); b != nil && !d.Entry().isInPoolQueue() && ending[b.ID()].EndsStreams() {
 			b.Load.aborted.Add(1)
 			d.Abort(lb.Draining)
 		}

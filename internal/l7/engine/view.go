@@ -21,11 +21,11 @@ type View struct {
 	Draining, Leaving bool               // as in state.State
 	drainingListeners map[string]bool    // keyed by listener name; the value is true once the drain time is over
 	createdAt         time.Time
-	fenced            map[terms.BackendID]lb.Reason // Engine.fenced when the view was stored
-	deletedGuards     map[string][]string           // Engine.deletedGuards when the view was stored
-	disabled          map[terms.BackendID]bool      // state.State.Disabled
-	moved             map[terms.BackendID]bool      // see movedSessions
-	reweighAfter      time.Duration                 // time until a slow start next changes the weights, or 0 if none is in progress
+	fenced            map[terms.BackendID]lb.Reason   // Engine.fenced when the view was stored
+	deletedGuards     map[string][]string             // Engine.deletedGuards when the view was stored
+	ending            map[terms.BackendID]state.Admin // state.State.Ending
+	moved             map[terms.BackendID]bool        // see movedSessions
+	reweighAfter      time.Duration                   // time until a slow start next changes the weights, or 0 if none is in progress
 	// sessionTokens returns the result of indexTokens, which it computes at its first call.
 	sessionTokens func() map[sessionToken]bool
 }
@@ -33,7 +33,7 @@ type View struct {
 // NewView combines a configuration with the state of its backends. It fails if the balancer of a pool cannot be built.
 func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, Leaving: o.State.Leaving, drainingListeners: o.State.Listeners, createdAt: o.Now}
-	v.canarySplits, v.disabled = s.splitsFor(o.State.Canaries), o.State.Disabled()
+	v.canarySplits, v.ending = s.splitsFor(o.State.Canaries), o.State.Ending()
 	v.moved, v.sessionTokens = s.movedSessions(o.State.Admin), sync.OnceValue(v.indexTokens)
 	for _, pool := range s.Pools {
 		p := viewSource{config: pool.Config, members: pool.Members, state: pool.poolState}
