@@ -84,13 +84,17 @@ func probeDatabase(conn net.Conn, t Target) (detail string, err error) {
 	name := "redis"
 	switch c := t.Check; {
 	case c.MySQL != nil:
-		name = "mysql"
-		detail, err = database.MySQL(conn, c.MySQL, startTLS)
+		check := *c.MySQL
+		name, check.Role = "mysql", t.role()
+		detail, err = database.MySQL(conn, &check, startTLS)
 	case c.Postgres != nil:
-		name = "postgres"
-		detail, err = database.Postgres(conn, c.Postgres, startTLS)
+		check := *c.Postgres
+		name, check.Role = "postgres", t.role()
+		detail, err = database.Postgres(conn, &check, startTLS)
 	default:
-		detail, err = database.Redis(conn, c.Redis)
+		check := *c.Redis
+		check.Role = t.role()
+		detail, err = database.Redis(conn, &check)
 	}
 	if secure != nil {
 		defer secure.Close() // send close_notify, or PostgreSQL logs the disconnection
@@ -104,4 +108,15 @@ func probeDatabase(conn net.Conn, t Target) (detail string, err error) {
 		return "", err
 	}
 	return detail, nil
+}
+
+// asksRole reports whether the target is a database with `balance: first` whose check accepts any role. The role still
+// decides whether it keeps the pool's clients.
+func (t Target) asksRole() bool { return t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "" }
+
+func (t Target) role() config.DatabaseRole {
+	if t.asksRole() {
+		return database.AskRole
+	}
+	return t.Check.Role()
 }

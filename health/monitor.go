@@ -35,6 +35,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cirque-lb/lb/health/internal/database"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -88,8 +89,8 @@ type Options struct {
 	// Changed is called for each change, in order and one at a time. Probes continue during the call, and Changed may
 	// call the Monitor's methods. If Changed is nil, changes are not reported.
 	Changed func(Change)
-	// RechecksChanged is called when the result of Monitor.Rechecks may have changed. It must not block or call the
-	// Monitor, and may be nil.
+	// RechecksChanged is called when the result of Monitor.Rechecks or Monitor.ReadOnly may have changed. It must not
+	// block or call the Monitor, and may be nil.
 	RechecksChanged func()
 	MaxProbes       int // limit on concurrent probes; default 256
 	// Served reports whether a backend has recently answered a real request with a status that the check expects. The
@@ -213,6 +214,8 @@ type target struct {
 	// relievedAt is the start of the frozenAfter timeout. That timeout runs while this backend is busy and answers no
 	// probes, provided that another backend can take its traffic. At other times relievedAt is zero.
 	relievedAt time.Time
+
+	readOnly bool // the last probe that passed has found a replica; see Target.asksRole
 
 	recheck recheck
 	// Until ownProbesUntil, this node probes the target itself instead of relying on its peers.
@@ -405,6 +408,10 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	}
 	if len(t.results) > 0 && r.Detail == t.results[0].Detail {
 		r.Detail = t.results[0].Detail // keep one copy of the text
+	}
+	if readOnly := r.Detail == database.ReadOnly; r.OK && readOnly != t.readOnly {
+		t.readOnly = readOnly
+		m.rechecksChanged()
 	}
 	t.results = slices.Insert(t.results[:min(len(t.results), maxResults-1)], 0, r)
 	from := t.state.health

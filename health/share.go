@@ -166,7 +166,7 @@ func (m *Monitor) assignProbers(targets iter.Seq[*target]) {
 	for t := range targets {
 		sums[t.ID.Pool] += t.hash // adding makes the digest independent of the targets' order
 		t.probers = nil
-		t.assigned = len(s.nodes) <= allProbeLimit || t.isPath()
+		t.assigned = len(s.nodes) <= allProbeLimit || t.isPath() || t.asksRole() // gossip does not carry the role
 		if !t.assigned {
 			t.probers = rendezvous(s.nodes, t.hash)
 			t.assigned = slices.Contains(t.probers, s.self)

@@ -69,7 +69,7 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 		if t.state.health == terms.Down && !t.ByRole && !t.isPath() && !m.hasLive(t.ID.Pool) {
 			rise = 1
 		}
-	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
+	case r.Refusal == api.Full && t.asksRole():
 		// The database has no free connections, which would normally make it busy. But `balance: first` would then send
 		// the writes to the next backend. That may be a standby, because this check does not test the role. So count
 		// the database as up.

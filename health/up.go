@@ -20,6 +20,19 @@ func (m *Monitor) Up(pool string) (up []terms.BackendID) {
 	return up
 }
 
+// ReadOnly returns the addresses of a pool's databases that accept no writes, if the pool has `balance: first` and its
+// check accepts any role.
+func (m *Monitor) ReadOnly(pool string) (addresses []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, t := range m.byPool[pool] {
+		if t.readOnly {
+			addresses = append(addresses, t.ID.Address)
+		}
+	}
+	return addresses
+}
+
 // upSets maps each pool to the addresses of its backends that are up.
 type upSets = map[string]workerstate.AddressSet
 

@@ -31,8 +31,8 @@ type Pool struct {
 	// Load-balancing algorithm. `ewma` uses the backends in turn, but avoids busy, slow and failing ones. `maglev` and
 	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for pools in which only one backend may serve
 	// at a time, such as a database's primary. It uses only the first healthy backend in the list, with backups last.
-	// When lbd switches to another backend, it closes the connections to the others. If the check requires the role
-	// `primary`, the current backend stays in use as long as it passes the check.
+	// When lbd switches to another backend, it closes the connections to the others. With a `mysql`, `postgres` or
+	// `redis` check, the current backend stays in use as long as it passes the check and is not read-only.
 	Balance string `yaml:"balance" default:"ewma" one:"ewma|round_robin|least_request|random|maglev|ring_hash|first"`
 	// Key for consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `yaml:"hash"`

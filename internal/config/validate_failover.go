@@ -15,9 +15,11 @@ func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 // could have the wrong role, such as a replica in a pool meant for the primary database.
 func (p *Pool) AwaitsCheck() bool { return p.Check != nil && (p.OneAtATime() || p.Check.Role() != "") }
 
-// KeepsPrimary reports whether the current backend stays in use as long as it passes the check, regardless of its
-// position in the list.
-func (p *Pool) KeepsPrimary() bool { return p.OneAtATime() && p.Check.Role() == Primary }
+// KeepsPrimary reports whether the current backend stays in use as long as it passes the check and accepts writes,
+// regardless of its position in the list.
+func (p *Pool) KeepsPrimary() bool {
+	return p.OneAtATime() && p.Check != nil && p.Check.IsDatabase() && p.Check.Role() != Replica
+}
 
 // IsDatabase reports whether the check uses the protocol of a database.
 func (c *Check) IsDatabase() bool { return c.MySQL != nil || c.Postgres != nil || c.Redis != nil }

@@ -309,6 +309,8 @@ func (m *fakeMonitor) Results() (map[terms.BackendID]terms.Health, map[string]st
 
 func (m *fakeMonitor) RequirePass(terms.BackendID, state.Recheck) {}
 
+func (m *fakeMonitor) ReadOnly(string) []string { return nil }
+
 func (m *fakeMonitor) Rechecks() map[terms.BackendID]state.Recheck { return nil }
 
 // Verify lets all targets pass that the test has not set to fail.

@@ -5,6 +5,7 @@ import (
 	"maps"
 
 	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -35,6 +36,9 @@ func (n *Node) loadPrimaries() (warning string) {
 func (n *Node) updatePrimaries(f plan.Observed) plan.Primaries {
 	p := &n.primaries
 	f.Primaries = p.current
+	if n.opts.Monitor != nil {
+		f.ReadOnly = n.readOnlyBackends(f.Config)
+	}
 	next := plan.NextPrimaries(f, n.primariesOfPeers())
 	if n.opts.Cluster != nil && !maps.Equal(next, p.published) {
 		p.published = next
@@ -57,6 +61,16 @@ func (n *Node) updatePrimaries(f plan.Observed) plan.Primaries {
 	p.unsaved <- next
 	p.current = next
 	return next
+}
+
+func (n *Node) readOnlyBackends(c *config.Config) map[string][]string {
+	all := map[string][]string{}
+	for _, p := range c.Pools {
+		if p.KeepsPrimary() {
+			all[p.Name] = n.opts.Monitor.ReadOnly(p.Name)
+		}
+	}
+	return all
 }
 
 func (n *Node) primariesOfPeers() (all []plan.Primaries) {

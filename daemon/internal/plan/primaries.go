@@ -12,6 +12,8 @@ import (
 // An old primary database that restarts after a failover still claims to be the primary. When that database is demoted,
 // any writes that it accepted are discarded. No health check can tell the old primary from the newly elected one. The
 // nodes therefore remember which primary they use, and replace that primary only when it fails the check on all nodes.
+//
+// A check for any role also passes a standby. A standby has no writes to lose, so it gives way to the pool's first choice.
 
 // Primary is the backend to which one node sends a pool's writes.
 type Primary struct {
@@ -37,16 +39,23 @@ func NextPrimaries(f Observed, peers []Primaries) Primaries {
 		if !p.KeepsPrimary() {
 			continue
 		}
-		if primary := nextPrimary(p, s.BackendsOf(p), f.Primaries[p.Name], peers); primary.Address != "" {
+		if primary := nextPrimary(p, s.BackendsOf(p), f.ReadOnly[p.Name], f.Primaries[p.Name], peers); primary.Address != "" {
 			next[p.Name] = primary
 		}
 	}
 	return next
 }
 
-func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Primaries) Primary {
+func nextPrimary(p *config.Pool, facts []state.Backend, readOnly []string, own Primary, peers []Primaries) Primary {
 	passes := func(i int) bool { return i >= 0 && facts[i].Health == terms.Up && facts[i].Verdict() == state.Usable }
-	own.Passes = passes(own.indexIn(p))
+	first := -1 // the pool's first choice, if that passes the check
+	if selected := state.Select(state.PolicyOf(p), facts).Selected; len(selected) > 0 && passes(selected[0]) {
+		first = selected[0]
+	}
+	givesWay := func(i int) bool {
+		return i >= 0 && first >= 0 && i != first && slices.Contains(readOnly, p.Backends[i].Address)
+	}
+	own.Passes = passes(own.indexIn(p)) && !givesWay(own.indexIn(p))
 	claims := []Primary{own}
 	for _, peer := range peers {
 		claims = append(claims, peer[p.Name])
@@ -59,11 +68,10 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	//   - It is usable on this node. That includes a primary that still awaits its first check result.
 	//   - It is only busy, and Primary.Contested is set.
 	//
-	// Otherwise switch to the pool's first choice, if that backend passes the check.
-	if stays := best.Passes || i >= 0 && (facts[i].Verdict() == state.Usable || contested && facts[i].Verdict() == state.Busy); !stays {
-		if first := state.Select(state.PolicyOf(p), facts).Selected; len(first) > 0 && passes(first[0]) {
-			i, term = first[0], max(term, own.Term)+1
-		}
+	// None of them counts on a node where the primary gives way.
+	holds := i >= 0 && !givesWay(i) && (facts[i].Verdict() == state.Usable || contested && facts[i].Verdict() == state.Busy)
+	if !best.Passes && !holds && first >= 0 {
+		i, term = first, max(term, own.Term)+1
 	}
 	if i < 0 {
 		// No backend qualifies. Keep the previous primary, because discovery may list it again.
@@ -75,7 +83,8 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 			contested = contested || other != i && passes(other)
 		}
 	}
-	return Primary{Address: p.Backends[i].Address, Name: p.Backends[i].Name, Term: term, Passes: passes(i), Contested: contested}
+	return Primary{Address: p.Backends[i].Address, Name: p.Backends[i].Name, Term: term, Passes: passes(i) && !givesWay(i),
+		Contested: contested}
 }
 
 // strongest picks one of the primaries that the nodes have chosen (their claims). It prefers the backend that passes

@@ -109,6 +109,40 @@ func TestABusyPrimaryYieldsToASuccessorButNotToItsPredecessor(t *testing.T) {
 	}
 }
 
+func TestADatabaseOfAnyRoleKeepsItsClientsWhileItIsWritable(t *testing.T) {
+	t.Parallel()
+	// Each step has the state of both backends: up, down, or up and read-only.
+	for steps, want := range map[string]string{
+		"uu du uu":    "b:1",
+		"uu dr du uu": "b:1",
+		"ur dr ur":    "a:1",
+		"uu du uu ur": "a:1",
+		"uu du ru":    "b:1",
+		"ru":          "a:1",
+	} {
+		nodes := make([]Observed, 3)
+		for step := range strings.FieldsSeq(steps) {
+			for round := range 3 * len(nodes) {
+				f := &nodes[round%len(nodes)]
+				f.Config, f.Health, f.ReadOnly = databasePool("a:1", "b:1"), map[terms.BackendID]terms.Health{}, map[string][]string{}
+				f.Config.Pools[0].Check.Redis.Role = "any"
+				for i, b := range f.Config.Pools[0].Backends {
+					f.Health[b.ID("db")] = map[byte]terms.Health{'u': terms.Up, 'r': terms.Up, 'd': terms.Down}[step[i]]
+					if step[i] == 'r' {
+						f.ReadOnly["db"] = append(f.ReadOnly["db"], b.Address)
+					}
+				}
+				f.Primaries = NextPrimaries(*f, []Primaries{nodes[(round+1)%3].Primaries, nodes[(round+2)%3].Primaries})
+			}
+		}
+		for _, f := range nodes {
+			if s := WorkerState(f); !slices.Equal(s.Writers["db"], []string{want}) {
+				t.Errorf("%s: the writers are %v, want %s", steps, s.Writers, want)
+			}
+		}
+	}
+}
+
 func TestAPrimaryFollowsItsNameTheMajorityAndTheOperator(t *testing.T) {
 	t.Parallel()
 	serves := Primaries{"db": {Address: "b:1", Term: 1, Passes: true}}

@@ -25,6 +25,13 @@ type StartTLS func() (net.Conn, error)
 // ErrRole reports a working server in the wrong role, such as a replica when the check requires a primary.
 var ErrRole = errors.New("wrong role")
 
+// AskRole is a role that every server passes, like `any`. But the check asks for the role, and its detail is ReadOnly if
+// the server says that it is a replica.
+const AskRole config.DatabaseRole = "ask"
+
+// ReadOnly is the detail of a check with AskRole that has found a replica.
+const ReadOnly = "accepts clients, but is read-only"
+
 // FullError reports a server that works, but is at a limit and rejects further clients.
 type FullError struct{ error }
 
@@ -72,8 +79,13 @@ func (s *session) read(n int) ([]byte, error) {
 }
 
 // compareRole is the last step of a check, after the login. It verifies that the server has the wanted role, and calls
-// isPrimary only if a particular role is required.
+// isPrimary only if the role matters.
 func compareRole(want config.DatabaseRole, isPrimary func() (bool, error)) (detail string, err error) {
+	if want == AskRole {
+		if primary, err := isPrimary(); err == nil && !primary { // the user may lack the right to ask
+			return ReadOnly, nil
+		}
+	}
 	if want != config.Primary && want != config.Replica {
 		return "accepts clients", nil
 	}

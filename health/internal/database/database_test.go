@@ -83,6 +83,9 @@ var dialogues = []struct {
 	{"mysql, a primary", mysqlCheck("primary", false), native + mysqlOK + readOnly("0"), "primary", "read_only" + mysqlQuit},
 	{"mysql, a replica", mysqlCheck("primary", false), native + mysqlOK +
 		readOnly("ON"), "wrong role: replica, expected primary", mysqlQuit},
+	{"mysql, asked and writable", mysqlCheck(AskRole, false), native + mysqlOK + readOnly("0"), "accepts clients", "read_only"},
+	{"mysql, asked and read-only", mysqlCheck(AskRole, false), native + mysqlOK + readOnly("1"), ReadOnly, mysqlQuit},
+	{"redis, may not ask", redisCheck(AskRole), "+OK\r\n+PONG\r\n-NOPERM\r\n", "accepts clients", "INFO"},
 	{"mysql, rejected", mysqlCheck("any", false), native + mysqlDenied, "error 1045: " + mysqlErrors[1045], ""},
 	{"mysql, blocked", mysqlCheck("any", false), packet(0, "\xff\x69\x04Host"), "error 1129: " + mysqlErrors[1129], ""},
 	{"mysql, a cached password", mysqlCheck("any", false), sha2 + packet(2, "\x01\x03") + mysqlOK, "accepts clients",
