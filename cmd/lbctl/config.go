@@ -32,7 +32,10 @@ func (c *ctl) configShow() *cobra.Command {
 		Use: "show [GENERATION]", Short: "Print the configuration of listeners, routes, pools and services", Args: cobra.MaximumNArgs(1),
 		Long: `Print the listeners, routes, pools and services as YAML. In a cluster, this is the newest
 generation in the store, the one that --if-match is compared with. Without a quorum,
-lbctl prints a warning and the generation that this node runs.`,
+lbctl prints a warning and the generation that this node runs.
+
+The newest shared configuration ends with a comment that names its generation. Keep the
+comment, so that lbctl config apply does not undo later changes.`,
 		ValidArgsFunction: c.completeGeneration,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
@@ -54,6 +57,15 @@ lbctl prints a warning and the generation that this node runs.`,
 			case "name":
 				_, err = fmt.Fprintln(c.out, d.Generation)
 			default: // the text is YAML already
+				if generation == "" {
+					status, err := c.client().Status(ctx)
+					if err != nil {
+						return err
+					}
+					if status.Owner == "shared" {
+						d.Text = withBase(d)
+					}
+				}
 				_, err = io.WriteString(verbatim(c.out), d.Text)
 			}
 			return err
@@ -75,7 +87,7 @@ func (c *ctl) configDiff() *cobra.Command {
 there are any, and 0 if there are none.`}
 	fromFile(cmd, &file)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		d, err := c.readDraft(cmd, file)
+		d, _, err := c.readDraft(cmd, file)
 		if err != nil {
 			return err
 		}
@@ -105,6 +117,9 @@ the running configuration stays unchanged.
 If the node takes these sections from its configuration file (see lbctl config
 adopt), edit that file and run lbctl config reload instead.
 
+If FILE comes from lbctl config show, and somebody else has changed the text since, the
+command fails with code 5. --if-match or --force replaces that check.
+
 FILE can be this node's whole configuration file. Its other settings take effect only
 with the next reload.
 
@@ -123,14 +138,14 @@ lbd restarts in between.`,
 	fromFile(cmd, &file)
 	confirmFlags(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		d, err := c.readDraft(cmd, file)
+		d, base, err := c.readDraft(cmd, file)
 		if err != nil {
 			return err
 		}
 		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
-			return api.Apply(ctx, d, a)
+			return applyOn(ctx, api, base, d, a)
 		})
 	}
 	return cmd
@@ -269,8 +284,8 @@ lbctl. To switch a node back, run lbctl config release.
 
 The command copies the sections listeners, routes, pools, services, acme and protect
 from the file to data_dir. It also copies the certificates, lists and pages that they
-refer to. lbd then no longer follows these files on disk, so a certificate that certbot
-renews needs lbctl config put. The command lists the files; --dry-run shows them first.
+refer to. This node follows those files, and shares their changes, such as a renewal by
+certbot. It stops following a file once somebody replaces it with lbctl config put or apply.
 
 The node's own settings still come from the file. If you leave the copied sections in
 the file, a reload fails when they differ from the shared configuration.
@@ -392,6 +407,9 @@ func (c *ctl) showApplied(a api.ChangeResult) error {
 		fmt.Fprintf(c.out, "Generation %s is running.\n", a.Generation)
 	}
 	c.showNodes(a.Nodes)
+	if len(a.Followed) > 0 {
+		fmt.Fprintf(c.out, "This node shares later changes of %s.\n", cell(words.SomeOf(a.Followed)))
+	}
 	c.showUnfollowed(a)
 	if t := a.Trial; t != nil {
 		fmt.Fprintf(c.out, "lbd reverts to generation %s in %s unless you run: lbctl config confirm\n",
@@ -400,17 +418,12 @@ func (c *ctl) showApplied(a api.ChangeResult) error {
 	return nil
 }
 
-// showUnfollowed tells the operator how to replace the files that an adoption has copied.
+// showUnfollowed tells the operator how to replace the shared files that this node does not follow.
 func (c *ctl) showUnfollowed(a api.ChangeResult) {
 	if len(a.Unfollowed) == 0 {
 		return
 	}
-	stops := "no longer follows"
-	if a.DryRun {
-		stops = "would stop following"
-	}
-	fmt.Fprintf(c.out, "lbd %s the files below on disk, and uses shared copies.\n"+
-		"After you change one, run its command. For certbot, use a --deploy-hook:\n", stops)
+	fmt.Fprintln(c.out, "This node does not follow the files below. After you change one, run its command:")
 	for _, arguments := range a.Unfollowed {
 		line := "  lbctl config put"
 		for _, argument := range arguments {

@@ -49,17 +49,24 @@ new certificate together with its key. If the command fails, no file has changed
 		}}, &a)
 }
 
-// readDraft reads a configuration and the files that it refers to. It asks lbd which files those are, because that
+// readDraft reads a configuration and the files that it refers to.
+func (c *ctl) readDraft(cmd *cobra.Command, file string) (api.Draft, editBase, error) {
+	content, err := c.read(file)
+	if err != nil {
+		return api.Draft{}, editBase{}, err
+	}
+	text, base := cutBase(string(content))
+	d, err := c.draftOf(cmd, file, []byte(text))
+	return d, base, err
+}
+
+// draftOf adds to a configuration the files that it refers to. It asks lbd which files those are, because that
 // depends on the filters compiled into lbd. If lbctl cannot read a file, lbd keeps its current copy.
 //
 // lbctl does not trust the answer, because a compromised node could ask for any of the user's files. It sends a file
 // only if the configuration text names it. lbd also suggests a directory in which to look for files, but lbctl ignores
 // that if lbd runs on another host.
-func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
-	text, err := c.read(file)
-	if err != nil {
-		return d, err
-	}
+func (c *ctl) draftOf(cmd *cobra.Command, file string, text []byte) (d api.Draft, err error) {
 	d.Name = file
 	ctx, cancel := withTimeout(cmd)
 	defer cancel()

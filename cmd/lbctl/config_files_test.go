@@ -51,7 +51,7 @@ routes:
 	defer stop()
 	c, cmd := &ctl{address: "ssh://edge-1", remote: admin.Dial("lbd.sock"), errs: io.Discard}, new(cobra.Command)
 	cmd.SetContext(t.Context())
-	d, err := c.readDraft(cmd, "site.yaml")
+	d, _, err := c.readDraft(cmd, "site.yaml")
 	if got := slices.Sorted(maps.Keys(d.Files)); err != nil || !slices.Equal(got, names[:3]) {
 		t.Errorf("lbctl sends %v (%v), want %v", got, err, names[:3])
 	}
