@@ -577,13 +577,14 @@ type ProxyHeaderSettings struct {
 // DrainSettings bounds how long open connections continue.
 type DrainSettings struct {
 	// Time that open connections get to finish after a shutdown or a drain begins. It does not limit connections on
-	// other nodes.
+	// other nodes. In a backend's drain, it ends only tunnels, TCP connections, flows, and event or gRPC streams.
 	// From 0s to 24h. Default: 30s.
 	Timeout *time.Duration `key:"timeout"`
 	// How long an old worker keeps serving the connections that cannot move to a new worker. The time starts with an
 	// upgrade or `lbctl worker drain`, and is never shorter than `timeout`. The oldest workers exit earlier if more
 	// than 3 sets of old workers are still running, for example after 4 upgrades in quick succession. They also exit
-	// earlier if all workers together use more memory than `limits.memory` times `workers.processes`.
+	// earlier if all workers together use more memory than `limits.memory` times `workers.processes`. A draining
+	// backend has the same time to finish its ordinary requests.
 	// From 0s to 24h. Default: 1h.
 	Linger *time.Duration `key:"linger"`
 }
@@ -817,8 +818,8 @@ type Pool struct {
 	// Load-balancing algorithm. `ewma` uses the backends in turn, but avoids busy, slow and failing ones. `maglev` and
 	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for pools in which only one backend may serve
 	// at a time, such as a database's primary. It uses only the first healthy backend in the list, with backups last.
-	// When lbd switches to another backend, it closes the connections to the others. If the check requires the role
-	// `primary`, the current backend stays in use as long as it passes the check.
+	// When lbd switches to another backend, it closes the connections to the others. With a `mysql`, `postgres` or
+	// `redis` check, the current backend stays in use as long as it passes the check and is not read-only.
 	// Values: ewma, round_robin, least_request, random, maglev, ring_hash, first. Default: ewma.
 	Balance string `key:"balance"`
 	// Key for consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
@@ -1134,7 +1135,8 @@ type RouteTimeout struct {
 	// From 1ms to 24h. Default: 60s.
 	Request time.Duration `key:"request"`
 	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
-	// still be retried and `retry.on` contains `timeout`. Default: same as `request`.
+	// still be retried and `retry.on` contains `timeout`. If you omit the key, lbd waits for `request`, and then retries
+	// only reads.
 	// From 1ms to 24h.
 	Attempt time.Duration `key:"attempt"`
 	// Longest pause in a request or response body, by its sender or its reader. If you omit the key, a reader can pause

@@ -139,12 +139,13 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.renew("second.example")
-	if out := one.ctl(3, "config", "reload"); !strings.Contains(out, "lbctl config put") {
-		t.Errorf("a reload ignores the renewed certificate: %s", out)
+	for _, h := range r.hosts {
+		h.until("the renewal is shared", func() bool {
+			status, err := h.api().Status(t.Context())
+			return err == nil && status.Generation == "2@edge-1"
+		})
 	}
-	one.ctl(3, "config", "put", s.live+"/fullchain.pem")
-	s.allRespond("after a certificate without its key", "first.example 403")
-	printed := one.ctl(0, "config", "put", s.live+"/fullchain.pem", s.live+"/privkey.pem")
+	s.allRespond("when edge-1 has followed a renewal", "second.example 403")
 	one.ctl(0, "config", "reload")
 	os.RemoveAll(s.live)
 	s.allRespond("after a renewal", "second.example 403")
@@ -157,7 +158,7 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out := s.edit(one, 5, one.ctl(0, "config", "show")); !strings.Contains(out, "older than the one in use") {
+	if out := s.edit(one, 0, one.ctl(0, "config", "show"), "--if-match", "1@edge-1"); !strings.Contains(out, "this copy is outdated") {
 		t.Errorf("the edit does not report the outdated files: %s", out)
 	}
 	one.ctl(0, "config", "reload")
@@ -166,8 +167,13 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	s.edit(two, 0, objects+"protect: { block: [10.77.0.254/32] }")
 	s.allRespond("with a block", "error")
 	s.renew("third.example")
-	one.ctl(0, "config", "put", s.live+"/fullchain.pem", s.live+"/privkey.pem")
-	os.RemoveAll(s.live)
+	elsewhere := s.live + ".new"
+	if err := os.Rename(s.live, elsewhere); err != nil {
+		t.Fatal(err)
+	}
+	cert := s.live + "/fullchain.pem=" + elsewhere + "/fullchain.pem"
+	one.ctl(3, "config", "put", cert)
+	printed := one.ctl(0, "config", "put", cert, s.live+"/privkey.pem="+elsewhere+"/privkey.pem")
 	two.ctl(0, "config", "rollback")
 	s.allRespond("after a rollback", "third.example 403")
 

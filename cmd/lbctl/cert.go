@@ -59,7 +59,7 @@ func certTable(all []api.Certificate) *table {
 func renewalText(x api.Certificate) string {
 	switch r := x.Renewal; {
 	case x.Shared:
-		return "by config put"
+		return "as a shared file"
 	case r == nil:
 		return ""
 	case r.Error != "":
@@ -114,7 +114,7 @@ func (c *ctl) explainCert(x api.Certificate) error {
 		x.Issuer, x.NotAfter.UTC().Format(time.DateTime), left(x.NotAfter.Sub(now())))}
 	switch r := x.Renewal; {
 	case x.Shared:
-		lines = append(lines, "from a shared copy of "+x.File+"; lbd ignores the file on disk, so renew it with `lbctl config put`")
+		lines = append(lines, "from a shared copy of "+x.File+"; renew it on the node that follows the file, or with `lbctl config put`")
 	case r == nil:
 		lines = append(lines, "from the file "+x.File+"; replace the file to renew it")
 	default:

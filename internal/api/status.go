@@ -200,7 +200,7 @@ type Certificate struct {
 	NotBefore time.Time `json:"not_before"`
 	NotAfter  time.Time `json:"not_after"`
 	File      string    `json:"file"`
-	Shared    bool      `json:"shared,omitempty"`  // lbd ignores File on disk; `lbctl config put` replaces its shared copy
+	Shared    bool      `json:"shared,omitempty"`  // lbd uses the shared configuration's copy of File
 	Renewal   *Renewal  `json:"renewal,omitempty"` // nil if the certificate comes from a file
 	Nodes     []string  `json:"nodes,omitempty"`   // in a cluster's list, the nodes that have the certificate; nil means all
 }

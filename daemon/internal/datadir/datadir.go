@@ -65,6 +65,8 @@ type Record struct {
 	// Shared identifies the set of files that the shared configuration refers to. Pass it to ReadShared.
 	Shared     string `json:"shared,omitempty"`
 	SharedData []byte `json:"-"` // content of those files, which Commit saves separately
+	// SharedReplaced is set by ReplaceShared. While the generation is current, no other one then refers to its set.
+	SharedReplaced bool `json:"shared_replaced,omitempty"`
 }
 
 // Overrides are the operator overrides of this node.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/state"
 )
 
 // The files that a shared configuration refers to are stored separately from the Records, because most generations
@@ -47,6 +48,27 @@ func (s Dir) keepShared(id string, data []byte) error {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return syncDir(s.shared())
+}
+
+// ReplaceShared gives the current generation g another set of shared files, so that the change takes no place in the
+// history. digest is the new Record.Files.
+func (s Dir) ReplaceShared(g state.Generation, digest, id string, data []byte) error {
+	old, err := s.Read(g)
+	if err != nil {
+		return err
+	}
+	if err := s.keepShared(id, data); err != nil {
+		return err
+	}
+	r := old
+	r.Files, r.Shared, r.SharedReplaced = digest, id, true
+	if err := s.keep(r); err != nil {
+		return err
+	}
+	if old.SharedReplaced && old.Shared != id {
+		os.Remove(filepath.Join(s.shared(), old.Shared)) // if this fails, keepShared removes it in time
+	}
+	return nil
 }
 
 // DiscardShared moves a damaged set of shared files out of the way, so that the next commit writes it again.

@@ -35,6 +35,7 @@ type edit struct {
 	adopts       bool         // moves the objects from the file to the shared configuration
 	replaces     bool         // overwrites the shared configuration instead of modifying it
 	restores     bool         // brings back a stored text, which may have refusals
+	updates      bool         // shares a change of followed files, which takes no place in the history
 	decided      bool         // skip the review, because this carries out an earlier decision, such as a revert
 	onlyBackends bool         // review only what happens to the backends
 	command      string       // identifies the edit when a request is retried; defaults to action
@@ -270,7 +271,12 @@ func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, err
 		return done, nil
 	}
 	then.generation = lc.next(now.generation)
-	if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner || then.shared.ID() != now.shared.ID()) {
+	if e.updates {
+		then.generation, then.since = now.generation, now.since
+		e.commit = func() error {
+			return lc.dataDir.ReplaceShared(then.generation, then.filesDigest, then.shared.ID(), then.shared.Bytes())
+		}
+	} else if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner || then.shared.ID() != now.shared.ID()) {
 		// This edit is made without a store, so it gets no revision number. Record its local generation instead. If the
 		// cluster later creates a store, this configuration may become the first revision.
 		then.revision = state.Revision{Inherited: then.generation, Adoption: min(now.revision.Adoption, 1)}
@@ -553,8 +559,8 @@ func (lc *Lifecycle) rejected(e edit, err error) {
 		// This node has failed to apply a revision from the cluster. The status already shows that; see api.Drift.
 		return
 	}
-	if e.action == poolsAction {
-		return // the caller reports the error, because it knows the Go fields
+	if e.action == poolsAction || e.updates {
+		return // the caller reports the error, because it knows the Go fields or the files
 	}
 	lc.host.event(terms.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
 	if e.action != reloadAction || e.DryRun {

@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// With a shared configuration, lbd uses the shared version of each file and ignores the copy on the node's disk. The
-// two can differ for two reasons. Either someone has edited the copy and wrongly expects an effect, or `lbctl config
+// With a shared configuration, lbd uses the shared version of each file and ignores the copy on the node's disk, unless
+// the node follows it (followed_files.go). The two can differ for two reasons. Either someone has edited the copy and wrongly expects an effect, or `lbctl config
 // put` on another node has updated the shared file. lbd does not guess the reason from the modification time. The
 // status lists every copy that differs. It raises a problem only if lbd saw the copy being edited, or if the copy is a
 // renewal of the shared certificate.

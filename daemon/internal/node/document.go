@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -27,7 +28,7 @@ const (
 func ownedByFile(file string) error {
 	return fail(OwnedByFile,
 		"either edit that file and run `lbctl config reload`, on every node; or run `lbctl config adopt` once, "+
-			"after which lbctl changes all nodes together, and renewed certificate files need `lbctl config put`",
+			"after which lbctl changes all nodes together",
 		"listeners, routes, pools and services are configured in %s", file)
 }
 
@@ -75,17 +76,21 @@ func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
-	return lc.change(ctx,
+	var outdated config.Errors
+	done, err := lc.change(ctx,
 		edit{action: applyAction, command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a,
 			confirmable: true, replaces: true,
 			next: func(now running) (source, error) {
 				if now.owner == datadir.OwnedFile {
 					return source{}, ownedByFile(now.file)
 				}
-				next := now.source.withDraft(d)
-				next.onlySent, next.asWritten = true, whole.config
+				draft, notes := now.withoutOutdated(d)
+				next := now.source.withDraft(draft)
+				next.onlySent, next.asWritten, outdated = true, whole.config, notes
 				return next, nil
 			}})
+	done.Notes = append(done.Notes, outdated...)
+	return done, err
 }
 
 // withDraft returns a copy of s whose shared configuration is replaced by the draft's text and files.
@@ -107,6 +112,7 @@ func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, e
 			if whole.text != nil {
 				next.settings = whole.text
 			}
+			objects, _ = now.withoutOutdated(objects)
 			next = next.withDraft(objects)
 			next.onlySent, next.asWritten = true, whole.config
 			return next, err
@@ -123,24 +129,26 @@ func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.Change
 	if err := lc.checkAdoption(); err != nil { // check early, before a store is created
 		return api.ChangeResult{}, err
 	}
-	before := lc.current()
+	var supplied map[string]api.File // nil unless this node's objects become the shared configuration
 	e := edit{action: adoptAction, ChangeOptions: a, adopts: true, decided: true, next: func(now running) (source, error) {
+		supplied = nil
 		if now.owner == datadir.OwnedShared {
 			return now.source, nil
 		}
-		return now.source.withDraft(api.Draft{
-			Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable(),
-		}), lc.checkAdoption()
+		supplied = now.shareable()
+		return now.source.withDraft(api.Draft{Text: config.Objects(now.settings), Name: now.edited, Files: supplied}), lc.checkAdoption()
 	}}
 	done, err := lc.change(ctx, e)
 	if err != nil {
 		return done, err
 	}
-	if now := lc.current(); now.owner == datadir.OwnedShared {
-		done.Unfollowed = now.putArguments(now.shared.Files())
-	} else { // a dry run, or this node has yet to apply the revision
-		done.Unfollowed = before.putArguments(before.shareable())
+	if supplied != nil && !a.DryRun {
+		lc.followOnly(ctx, supplied)
 	}
+	now, followed := lc.current(), lc.following.current().with(supplied)
+	others := maps.Clone(now.shared.Files())
+	maps.DeleteFunc(others, func(name string, _ api.File) bool { return followed[name] != "" })
+	done.Followed, done.Unfollowed = slices.Sorted(maps.Keys(followed)), now.putArguments(others)
 	return done, nil
 }
 
@@ -170,7 +178,7 @@ func (lc *Lifecycle) peerHoldsSharedConfig() bool {
 // only in the shared configuration is lost in a release. Release therefore fails if the file differs from the running
 // configuration, unless discard is set.
 func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
-	return lc.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
+	done, err := lc.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedFile {
 			return now.source, nil
 		}
@@ -179,6 +187,10 @@ func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOpti
 		next.settings, err = lc.readSettings(now, datadir.OwnedFile)
 		return next, err
 	}})
+	if err == nil && !a.DryRun {
+		lc.followOnly(ctx, nil)
+	}
+	return done, err
 }
 
 // EditBackend changes one backend in the text of the shared configuration, or in the file of a single node. It preserves

@@ -152,7 +152,8 @@ func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 	defer lc.collector.EndChange()
 	now := lc.current()
 	then, refused := lc.withFiles(now, now)
-	copies := now.compareDisk(lc.diskCopies)
+	copies, followed := now.compareDisk(lc.diskCopies), lc.following.current()
+	maps.DeleteFunc(copies.differing, func(name string, _ diskCopy) bool { return followed.supplied(now.shared, name) })
 	lc.host.doUnlessStopped(func() { lc.diskCopies = copies })
 	if renewed := differing(now.contents, then.contents); len(renewed) > 0 {
 		if _, err := lc.switchTo(ctx, then, edit{action: "renew", ChangeOptions: api.ChangeOptions{By: "lbd"}}); err != nil {

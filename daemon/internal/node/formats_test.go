@@ -19,6 +19,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		gossiptest.Format(vipsTopic),
 		gossiptest.Format(primariesTopic),
 		golden.JSON[plan.Primaries]("data-"+primariesFile),
+		golden.JSON[followedFiles]("data-"+followedFile),
 		golden.JSON[[]terms.Event]("data-"+eventsCopy),
 		golden.JSON[savedVIPHistory]("run-vips.json"),
 		golden.JSON[banRequest]("call-"+banTopic+".json"),

@@ -54,6 +54,7 @@ type Lifecycle struct {
 	group       sync.WaitGroup
 	dryRuns     dryRuns
 	fileReloads fileReloads
+	following   following
 	unsaved     atomic.Pointer[datadir.Record] // the running generation, while data_dir lacks it
 
 	filesChanged chan struct{}       // wakes runSaveFiles
@@ -111,6 +112,7 @@ func newLifecycle(h host, o Options) *Lifecycle {
 		workers: o.Supervisor, finder: o.Discovery, issuer: o.Certificates, calls: o.Calls, cluster: o.Cluster, store: o.Store,
 		filesChanged: make(chan struct{}, 1),
 	}
+	lc.loadFollowed()
 	if lc.store != nil {
 		lc.openReplica(o.Cluster.FileSecrets)
 	}
@@ -130,6 +132,7 @@ func (lc *Lifecycle) start(ctx context.Context) {
 	lc.group.Go(func() { lc.runFiles(ctx) })
 	if lc.origin.Compiled == nil {
 		lc.group.Go(func() { lc.runEdits(ctx) })
+		lc.group.Go(func() { lc.runFollowedFiles(ctx) })
 	}
 	lc.group.Go(func() { lc.runSaveFiles(ctx) })
 	if lc.replica != nil {
@@ -159,6 +162,9 @@ func (lc *Lifecycle) report(s *Snapshot) {
 	s.Problems = append(s.Problems, s.running.refusalProblems()...)
 	for _, line := range lc.badFiles {
 		add("files", line, "fix the file; lbd reads it again when it changes")
+	}
+	for _, line := range lc.following.troubles {
+		add("files", line, "fix the cause; lbd tries again by itself")
 	}
 	if names := s.running.blankGrants; len(names) > 0 {
 		add("files", "an empty file admits nobody: "+someFiles(names), "fill the file, or "+emptyHint)

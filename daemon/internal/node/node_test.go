@@ -410,6 +410,9 @@ func (l *lab) applied(a api.ChangeResult, err error) string {
 	if a.File != "" {
 		text += "  in " + a.File + "\n"
 	}
+	if len(a.Followed) > 0 {
+		text += "  follows " + strings.Join(a.Followed, " ") + "\n"
+	}
 	for _, arguments := range a.Unfollowed {
 		text += "  put " + strings.Join(arguments, " ") + "\n"
 	}

@@ -24,6 +24,9 @@ import (
 // The caller then starts a new supervisor, which calls State.ReloadedBy. If the new processes fail, State.Revoke
 // restores the old settings.
 func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
+	if !a.DryRun && a.Match == "" {
+		lc.followFiles(ctx, func(string) bool { return true }) // notInForce reports a file that could not be shared
+	}
 	return lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
 		next = now.source
 		// Always pass OwnedFile, even with a shared configuration. It makes an unreadable included file an error, and

@@ -25,9 +25,9 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	}
 	var took time.Duration
 	q := sharedconfig.Request{ID: e.Request, By: e.By, Action: e.action, Command: cmp.Or(e.command, e.action),
-		Adopts: e.adopts, DryRun: e.DryRun}
+		Adopts: e.adopts, Updates: e.updates, DryRun: e.DryRun}
 	if e.Match != "" {
-		q.Outdated = func(head sharedconfig.Entry) bool { return e.Match != head.Generation.String() }
+		q.Outdated = func(head sharedconfig.Entry) bool { return !head.Continues(e.Match) }
 	}
 	// In a dry run, ask the peers only after Edit has returned, so that other edits need not wait for their answers.
 	var askPeers func() []api.NodeResult
@@ -80,6 +80,13 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 	now := lc.current()
 	if now.revision.Compare(a.Head.Revision) > 0 {
 		return api.ChangeResult{}, a.Retry()
+	}
+	// Updates of followed files do not make an edit outdated.
+	if now.trial == nil && now.owner == datadir.OwnedShared && a.Head.Continues(e.Match) {
+		e.Match = a.Head.Generation.String()
+	}
+	if g := e.safetyCheck; g != nil && now.trial == nil && a.Head.Continues(g.base.String()) {
+		g.base = a.Head.Generation
 	}
 	base, err := lc.baseOf(ctx, e, now, a.Head)
 	if err != nil {

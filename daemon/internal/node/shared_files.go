@@ -161,7 +161,7 @@ func (r *running) sealFiles() error {
 	files := map[string]api.File{}
 	for name := range r.listed.SharedFiles(r.contents) {
 		if f, ok := r.sharedFile(name); ok {
-			files[name] = api.File{Content: r.contents[name], ByPut: f.ByPut}
+			files[name] = api.File{Content: r.contents[name], ByPut: f.ByPut, Earlier: f.Earlier}
 		}
 	}
 	r.sent = nil

@@ -33,6 +33,7 @@ type Request struct {
 	By, Action string
 	Command    string // includes all arguments; must be the same when the ID is repeated
 	Adopts     bool   // create the store if there is none
+	Updates    bool   // lbd itself shares changed files, which takes no place in the history; see updates.go
 	DryRun     bool   // does not commit, so needs neither a store nor a turn in the queue
 	// Outdated is optional. It reports whether the edit is bound to fail on the given head revision, for example
 	// because the caller expects a different generation. Such an edit skips the queue, so that it fails at once.
@@ -422,8 +423,11 @@ func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	if a.ticket != "" {
 		more = append(more, clientv3.OpDelete(a.ticket))
 	}
-	a.err = a.r.write(context.WithoutCancel(ctx), a.view,
-		Document{Entry{Revision: a.Next, By: q.By, Action: q.Action}, text}, a.Files, more...)
+	e := Entry{Revision: a.Next, By: q.By, Action: q.Action, AfterUpdate: q.Updates || a.Head.AfterUpdate}
+	if q.Updates {
+		e.Edited = cmp.Or(a.Head.Edited, a.Head.Generation)
+	}
+	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{e, text}, a.Files, more...)
 	return a.err
 }
 

@@ -310,12 +310,16 @@ func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfi
 			return err
 		}
 	}
-	ops := append(r.keys.prune(d.Entry, len(packed)), pieces[len(pieces)-1],
+	oldest, err := r.oldestKept(ctx, d.Entry, min(max(keptBytes/len(packed), 2), keptTexts))
+	if err != nil {
+		return err
+	}
+	ops := append(r.keys.prune(d.Entry, oldest), pieces[len(pieces)-1],
 		clientv3.OpPut(r.keys.head(), encode(headValue{d.Entry, len(v.queue) > 1 || r.waiting.Load() > 0})),
 		clientv3.OpPut(r.keys.numbered("log", d.Generation.Counter), encode(d.Entry)))
 	// Cache the revision before committing it, so that its text is already here when the watch reports it.
 	r.newest.Store(&d)
-	return r.swap(ctx, v, slices.Concat(ops, oldFiles, more)...)
+	return r.swap(ctx, v, slices.Concat(ops, oldFiles, r.keys.dropUpdate(v.head.Entry, d.Entry), more)...)
 }
 
 // swap executes ops in a transaction, provided that the head and the lock have not changed since v.
@@ -336,17 +340,15 @@ func (r *Replica) swap(ctx context.Context, v view, ops ...clientv3.Op) error {
 //   - old texts, log entries and receipts, to limit the store's size;
 //   - pieces of text written by competing edits that lost to e;
 //   - revisions numbered higher than e, left over from an earlier incarnation of the store.
-func (k keys) prune(e Entry, packedBytes int) []clientv3.Op {
+func (k keys) prune(e Entry, oldest keptFrom) []clientv3.Op {
 	n := e.Generation.Counter
 	between := func(from, to string) clientv3.Op { return clientv3.OpDelete(from, clientv3.WithRange(to)) }
 	end := func(kind string) string { return clientv3.GetPrefixRangeEnd(string(k) + kind + "/") }
-	older := func(kind string, newest, kept uint64) clientv3.Op {
-		return between(string(k)+kind+"/", k.numbered(kind, max(newest+1, kept)-kept))
-	}
+	before := func(kind string, n uint64) clientv3.Op { return between(string(k)+kind+"/", k.numbered(kind, n)) }
 	return []clientv3.Op{
-		older("text", n, uint64(min(max(keptBytes/packedBytes, 2), keptTexts))),
-		older("log", n, keptEntries),
-		older("request", n/keptEntries, 2),
+		before("text", oldest.text),
+		before("log", oldest.log),
+		before("request", firstOfLast(2, n/keptEntries)),
 		between(k.numbered("text", n), k.text(e)),
 		between(clientv3.GetPrefixRangeEnd(k.text(e)), end("text")),
 		between(k.numbered("log", n+1), end("log")),

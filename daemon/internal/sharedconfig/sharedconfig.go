@@ -50,6 +50,10 @@ type Entry struct {
 	Sum     string    `json:"sum"`               // digest of the compressed text
 	Files   string    `json:"files,omitempty"`   // ID of the revision's sharedfiles.Set; empty if there are no files
 	Offered bool      `json:"offered,omitempty"` // copied from a node's disk, rather than created by an edit
+	// Edited is set if the revision is an update (see Request.Updates). It names the last revision that was none.
+	Edited state.Generation `json:"edited,omitzero"`
+	// AfterUpdate is set if this or an earlier revision is an update, so that revision numbers do not count the edits.
+	AfterUpdate bool `json:"after_update,omitempty"`
 }
 
 // Document is a revision with its text.

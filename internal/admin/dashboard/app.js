@@ -440,7 +440,7 @@ function showCertificates(all, clock) {
     const end = Date.parse(c.not_after), isPlaceholder = c.renewal && !c.renewal.issued;
     const isDue = end - clock < Math.min((end - Date.parse(c.not_before)) / 6, 30 * 86400e3);
     const left = isPlaceholder ? ["not issued", "bad"] : end <= clock ? ["expired", "bad"] : [timeSpan(end - clock), isDue ? "warn" : "good"];
-    const renewal = c.shared ? "by lbctl config put, not by its file" : !c.renewal ? "by its file" : c.renewal.error ? ["failed: " + c.renewal.error, "bad"] : "by ACME " + (c.renewal.next || "").slice(0, 10);
+    const renewal = c.shared ? "as a shared file" : !c.renewal ? "by its file" : c.renewal.error ? ["failed: " + c.renewal.error, "bad"] : "by ACME " + (c.renewal.next || "").slice(0, 10);
     const user = (c.pool ? "pool " + c.pool : "listener " + c.listener) + (c.nodes ? " on " + c.nodes.join(", ") : "");
     return [(c.names || []).join(", ") || c.subject, user, c.issuer, isPlaceholder ? "-" : c.not_after.slice(0, 10), left, renewal];
   }));
