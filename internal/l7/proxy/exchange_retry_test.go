@@ -42,13 +42,14 @@ func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 		want                 string // the responses to two requests; the slow one has its turn among them
 	}{
 		{"GET", "timeout: { request: 60s }", get, false, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
-		{"DELETE", "timeout: { request: 60s }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", false,
+		{"DELETE without timeout.attempt", "timeout: { request: 60s }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", false, "200, 504"},
+		{"DELETE", "timeout: { attempt: 60s }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", false,
 			"200 DELETE / HTTP/1.1|, 200 DELETE / HTTP/1.1|"},
-		{"PUT with a buffered body", "timeout: { request: 60s }", with("PUT", small), false, "200 PUT / HTTP/1.1|" +
+		{"PUT with a buffered body", "timeout: { attempt: 60s }", with("PUT", small), false, "200 PUT / HTTP/1.1|" +
 			small + ", 200 PUT / HTTP/1.1|" + small},
-		{"PUT with a body that is too large to buffer", "timeout: { request: 60s }", with("PUT", big), false, "200, 504"},
+		{"PUT with a body that is too large to buffer", "timeout: { attempt: 60s, request: 60s }", with("PUT", big), false, "200, 504"},
 		{"POST", "timeout: { request: 60s }", with("POST", "ab"), false, "200, 504"},
-		{"POST with retry.methods", "timeout: { request: 60s }, retry: { methods: [POST] }", with("POST", "ab"),
+		{"POST with retry.methods", "timeout: { attempt: 60s }, retry: { methods: [POST] }", with("POST", "ab"),
 			false, "200 POST / HTTP/1.1|ab, 200 POST / HTTP/1.1|ab"},
 		{"GET without retry.methods", "timeout: { request: 60s }, retry: { methods: [POST] }", get, false, "200, 504"},
 		{"a single attempt", "timeout: { request: 60s }, retry: { attempts: 1 }", get, false, "200, 504"},
@@ -204,10 +205,11 @@ func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
 		route string
 		twice bool // every call is answered
 	}{
-		"a listed method":                   {"timeout: { request: 1s }, retry: { methods: [POST] }", true},
-		"a method that is not listed":       {"timeout: { request: 1s }", false},
-		"within the deadline of the client": {"timeout: { attempt: 1s }, retry: { methods: [POST] }", true},
-		"after the deadline of the client":  {"timeout: { attempt: 50s }, retry: { methods: [POST] }", false},
+		"a listed method":                    {"timeout: { attempt: 1s }, retry: { methods: [POST] }", true},
+		"a listed method without an attempt": {"timeout: { request: 1s }, retry: { methods: [POST] }", false},
+		"a method that is not listed":        {"timeout: { request: 1s }", false},
+		"within the deadline of the client":  {"timeout: { attempt: 1s }, retry: { methods: [POST] }", true},
+		"after the deadline of the client":   {"timeout: { attempt: 50s }, retry: { methods: [POST] }", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
