@@ -109,7 +109,8 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 		t.Errorf("the other backend has %d in progress, %d before", b.Active, others)
 	}
 	s.until("an event reports it", func() bool { return slices.Contains(s.eventKinds(id), "backend.empty") })
-	if want := []string{"backend.drain", "backend.drain-overdue", "backend.drain-overdue", "backend.empty"}; !slices.Equal(s.eventKinds(id), want) {
+	want := []string{"backend.drain", "backend.drain-overdue", "backend.drain-overdue", "backend.empty"}
+	if !slices.Equal(s.eventKinds(id), want) {
 		t.Errorf("events %v, want %v", s.eventKinds(id), want)
 	}
 	if err := s.drainBackend(0, false); err != nil {

@@ -48,7 +48,8 @@ func (c *ctl) drainableBackend(node *string) drainable {
 		abort: "`lbctl backend disable NAME` aborts the remaining requests, ",
 		qualify: func(predicate string) string {
 			if len(unreachable) > 0 {
-				return "has no requests from the reachable nodes; it may have some from " + words.SomeOf(unreachable) + closedText(aborted-unfinished)
+				return "has no requests from the reachable nodes; it may have some from " + words.SomeOf(unreachable) +
+					closedText(aborted-unfinished)
 			}
 			return predicate + onNode(*node) + closedText(aborted-unfinished)
 		},

@@ -67,7 +67,8 @@ func TestADrainEndsStreamsFirstAndCountsTheRequestsThatItCuts(t *testing.T) {
 	start("GET", "", events)
 	start("GET", "Accept: text/event-stream\r\n", "")
 	start("GET", "Connection: upgrade\r\nUpgrade: chat\r\n", "HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: chat\r\n\r\n")
-	start("POST", "Content-Type: application/grpc-web\r\nContent-Length: 0\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
+	start("POST", "Content-Type: application/grpc-web\r\nContent-Length: 0\r\n",
+		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
 	start("GET", "", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
 	start("PUT", "Content-Length: 5\r\n", "")
 	call, callBackend := start("POST", "Content-Type: application/grpc-web\r\nContent-Length: 0\r\n", "")
