@@ -1,6 +1,6 @@
 // Command faults breaks one of three nodes in each way in which a host fails while its daemon lives, and measures for how long
 // new connections fail. The broken node is the one that replies to ARP for the VIP, or one to which that node forwards packets.
-// All timeouts and checks have their defaults.
+// All timeouts and checks have their defaults, and a fault must not last much longer than the documents say.
 //
 //	client -- router -- public --+-- eth0 of each node
 //	                    private -+-- eth1: gossip and tunnels
@@ -49,6 +49,7 @@ func main() {
 // fault is a way to break a node, and to repair it.
 type fault struct {
 	name, reason string // reason: part of the problem in the status
+	documented   time.Duration
 	set          func(s *site, node string, broken bool) error
 }
 
@@ -66,20 +67,36 @@ func switched(onNode bool, program, cause, end string) func(*site, string, bool)
 	}
 }
 
+// For so long, new connections fail according to docs/concepts/failures.md.
+const (
+	noCarrierOrRoute = 700 * time.Millisecond
+	noXDP            = 1000 * time.Millisecond
+	noGateway        = 2600 * time.Millisecond
+	noHeartbeats     = 2200 * time.Millisecond
+	noBackend        = 3400 * time.Millisecond
+	noHandshake      = 4100 * time.Millisecond
+)
+
+// limit leaves room for a slow machine.
+func (f fault) limit() time.Duration { return 2*f.documented + 3*time.Second }
+
 var faults = []fault{
-	{"the tunnel's port is filtered", "does not reply to the heartbeats",
+	{"the tunnel's port is filtered", "does not reply to the heartbeats", noHeartbeats,
 		filtered(lan.PrivatePort("NODE"), "egress", "dport 6080 0xffff")},
-	{"XDP cannot attach", "another XDP program", (*site).occupyXDP},
-	{"the public link fails", "eth0 has no link", switched(false, "ip", "link set NODE down", "link set NODE up")},
-	{"the public port drops all frames", "does not respond on eth0",
+	{"XDP cannot attach", "another XDP program", noXDP, (*site).occupyXDP},
+	{"the public link fails", "eth0 has no link", noCarrierOrRoute, switched(false, "ip", "link set NODE down", "link set NODE up")},
+	{"the public port drops all frames", "does not respond on eth0", noGateway,
 		switched(false, "ip", "link set NODE nomaster", "link set NODE master br0")},
-	{"the default route is removed", "no default route", switched(true, "ip", "route del default", "route add default via "+gateway)},
-	{"the link to the backends fails", "no backend of the pool", switched(false, "ip", "link set NODE-back down", "link set NODE-back up")},
-	{"the backends' port drops all frames", "no backend of the pool",
+	{"the default route is removed", "no default route", noCarrierOrRoute,
+		switched(true, "ip", "route del default", "route add default via "+gateway)},
+	{"the link to the backends fails", "no backend of the pool", noCarrierOrRoute,
+		switched(false, "ip", "link set NODE-back down", "link set NODE-back up")},
+	{"the backends' port drops all frames", "no backend of the pool", noBackend,
 		switched(false, "ip", "link set NODE-back nomaster", "link set NODE-back master back")},
-	{"a firewall drops a checked port", "no backend of the pool app", filtered("NODE-back", "ingress", "dport 8080 0xffff")},
-	{"a firewall drops an unchecked port", "no backend of the pool unchecked", filtered("NODE-back", "ingress", "dport 8081 0xffff")},
-	{"the public port may not send from the VIP", "no handshake at", filtered("NODE", "ingress", "src "+vip)},
+	{"a firewall drops a checked port", "no backend of the pool app", noBackend, filtered("NODE-back", "ingress", "dport 8080 0xffff")},
+	{"a firewall drops an unchecked port", "no backend of the pool unchecked", noBackend,
+		filtered("NODE-back", "ingress", "dport 8081 0xffff")},
+	{"the public port may not send from the VIP", "no handshake at", noHandshake, filtered("NODE", "ingress", "src "+vip)},
 }
 
 func run(ctx context.Context, lbd, lbctl, only string) error {
@@ -102,6 +119,9 @@ func run(ctx context.Context, lbd, lbctl, only string) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
+	}
+	if count == 0 {
+		return fmt.Errorf("no fault has %q in its name", only)
 	}
 	fmt.Printf("%d faults: new connections failed for at most %.1f s, and none when the node returned\n", count, longest.Seconds())
 	return nil
@@ -134,6 +154,10 @@ func (s *site) try(ctx context.Context, f fault) (time.Duration, error) {
 	first, last := span(lost)
 	failing := last.Sub(first)
 	fmt.Printf("%-36s %3d connections failed within %.1f s\n    %s\n", f.name, len(lost), failing.Seconds(), line)
+	if failing > f.limit() {
+		return failing, fmt.Errorf("new connections failed for %.1f s; %v are documented, and the limit is %v",
+			failing.Seconds(), f.documented, f.limit())
+	}
 	if err := errors.Join(f.set(s, node, false), rig.Until(ctx, patience, s.ready), awaitQuiet(ctx, clients)); err != nil {
 		return failing, err
 	}

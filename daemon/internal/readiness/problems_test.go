@@ -14,13 +14,13 @@ func TestAPeerNamesRepeatedCrashesAndTheLastCauseOfAWithdrawal(t *testing.T) {
 	for _, c := range []struct {
 		crashes            int
 		stalled, withdrawn bool
-		want               string
+		want               string // "" means no problem
 	}{
-		{2, false, false, "[]"},
+		{2, false, false, ""},
 		{3, false, false, "has workers that crash repeatedly: at least 3 times"},
 		{4, true, true, "its workers accept no connections"},
 		{4, false, true, "its last fault was that its workers accept no connections"},
-		{0, false, false, "[]"},
+		{0, false, false, ""},
 	} {
 		var s State
 		for range 4 {
@@ -30,7 +30,7 @@ func TestAPeerNamesRepeatedCrashesAndTheLastCauseOfAWithdrawal(t *testing.T) {
 			ofB, s, _ = b.step(input{results: map[Check]result{workersCheck: {passed: now}},
 				peers: map[string]peer{"a": {report: ofA, weighted: true}}}, now)
 		}
-		if ofA.Withdrawn != c.withdrawn || !strings.Contains(fmt.Sprint(s.Problems), c.want) {
+		if ofA.Withdrawn != c.withdrawn || (len(s.Problems) == 0) != (c.want == "") || !strings.Contains(fmt.Sprint(s.Problems), c.want) {
 			t.Errorf("%+v: the peer has the state %+v", c, s)
 		}
 	}

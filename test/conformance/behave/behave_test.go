@@ -65,12 +65,12 @@ func TestBehaviours(t *testing.T) {
 		if b.noOrigin && !testing.Short() {
 			got := make(chan string, 1)
 			waiting[b.name] = got
-			go func() { got <- b.do(w) }()
+			go func() { got <- b.timed(w) }()
 		}
 	}
 	for _, b := range all() {
 		t.Run(b.name, func(t *testing.T) {
-			if b.slow && testing.Short() {
+			if b.timeout > 0 && testing.Short() {
 				t.Skip("waits for a timeout")
 			}
 			var got string

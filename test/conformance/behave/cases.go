@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // behaviour is a test case with its permitted outcomes.
@@ -14,14 +15,34 @@ type behaviour struct {
 	do func(*world) string
 	// want has the correct outcomes, with that of Cirque first. A "*" matches any text.
 	want     []string
-	slow     bool // waits for a timeout
-	noOrigin bool // slow, and sends the origin nothing
-	only     bool // needs routes that only the configuration of lbd has
+	timeout  time.Duration // lbd's timeout for which the case waits, as documented or configured; 0 if it waits for none
+	retries  bool          // each of the requests of several may meet the timeout, or none of them
+	noOrigin bool          // waits for a timeout, and sends the origin nothing
+	only     bool          // needs routes that only the configuration of lbd has
 }
 
 // all has the behaviours by section.
 func all() []behaviour {
 	return slices.Concat(requestCases(), upgradeCases(), upstreamCases(), tlsCases(), grpcCases(), h2Cases())
+}
+
+// timed provokes the behaviour. If lbd's timeout ends it too early or too late, the outcome says so.
+func (b *behaviour) timed(w *world) string {
+	began := time.Now()
+	got := b.do(w)
+	if took := time.Since(began); w.second && !b.isInTime(took) {
+		return fmt.Sprintf("after %v with a timeout of %v: %s", took.Round(time.Millisecond), b.timeout, got)
+	}
+	return got
+}
+
+// isInTime leaves room for the ticks of the event loop, and for a slow machine.
+func (b *behaviour) isInTime(took time.Duration) bool {
+	earliest, due := b.timeout*3/4, b.timeout
+	if b.retries {
+		earliest, due = 0, severalRequests*b.timeout
+	}
+	return b.timeout == 0 || took >= earliest && took <= due*5/4+2*time.Second
 }
 
 // met returns the index in want of the outcome, or -1.

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"strings"
+	"time"
 )
 
 const get = "GET /x HTTP/1.1\r\nHost: a\r\n"
@@ -88,7 +89,7 @@ func refusals() []behaviour {
 		{name: "300 fields", do: raw(get + strings.Repeat("X: a\r\n", 300) + "\r\n"), want: append(onlyStatus("431"), "400 close, up 0")},
 		{name: "unknown Expect", do: raw(post + "Expect: 200-ok\r\nContent-Length: 2\r\n\r\nab"), want: []string{"417 close, up 0"}},
 		{
-			name: "a head that never ends", slow: true, noOrigin: true, do: dribble,
+			name: "a head that never ends", timeout: 10 * time.Second, noOrigin: true, do: dribble,
 			want: []string{"408 close at a total deadline", "- close at a total deadline"},
 		},
 		{name: "FIN behind the request", origin: answersLate, do: halfClosedPlain, want: []string{"- close", "200 close"}},

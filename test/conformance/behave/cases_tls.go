@@ -35,7 +35,8 @@ func clientTLSCases() []behaviour {
 		{name: "a handshake byte by byte", do: dripped, want: []string{"200"}},
 		{name: "clear text to the port of TLS", do: clearText, want: []string{"400 close", "- close"}},
 		{name: "garbage to the port of TLS", do: garbage, want: []string{"close"}},
-		{name: "a handshake that never goes on", slow: true, noOrigin: true, do: silentHandshake, want: []string{"close in time"}},
+		{name: "a handshake that never goes on", timeout: 10 * time.Second, noOrigin: true, do: silentHandshake,
+			want: []string{"close in time"}},
 		{name: "close_notify behind the request", origin: answersLate, do: halfClosed, want: []string{"-", "200"}},
 		{name: "a request's body cut off without close_notify", origin: readsHeadFirst, do: cutOff, want: []string{"up 1 cut", "up 0"}},
 		{name: "1 MiB in both directions", do: largeTLS, want: []string{"200 the same"}},
@@ -79,7 +80,7 @@ func backendTLSCases() []behaviour {
 			do:   toOrigin(raw502("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"), status), want: []string{"502 ", "503 "},
 		},
 		{name: "a backend that closes within the handshake", do: toOrigin(raw502(""), status), want: []string{"502 ", "503 "}},
-		{name: "a backend that is silent within the handshake", slow: true, do: toOrigin(func(*originTLS) func(net.Conn) {
+		{name: "a backend that is silent within the handshake", timeout: time.Second, do: toOrigin(func(*originTLS) func(net.Conn) {
 			return func(c net.Conn) { io.Copy(io.Discard, c) }
 		}, status), want: []string{"504 ", "503 ", "502 "}},
 		{name: "a backend that wants our certificate", do: toOrigin(func(o *originTLS) func(net.Conn) {
@@ -141,7 +142,7 @@ func proxyCases() []behaviour {
 		{name: "a PROXY header is missing", do: closes(get + "\r\n"), want: refused},
 		{name: "a PROXY header that is not valid", do: closes("PROXY TCP4 192.0.2.1 198.51.100.2 12345\r\n" + get + "\r\n"), want: refused},
 		{name: "a PROXY header from who must not send one", do: raw(line + get + "\r\n"), want: []string{"400 close, up 0"}},
-		{name: "a PROXY header that never ends", slow: true, noOrigin: true, do: lateHeader, want: []string{"close in time"}},
+		{name: "a PROXY header that never ends", timeout: 10 * time.Second, noOrigin: true, do: lateHeader, want: []string{"close in time"}},
 	}
 }
 

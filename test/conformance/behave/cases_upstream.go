@@ -110,28 +110,29 @@ func upstreamCases() []behaviour {
 			do: several("POST /two/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"},
 		},
 		{
-			name: "connect timeout, another host", only: true, slow: true,
+			name: "connect timeout, another host", only: true, timeout: 300 * time.Millisecond, retries: true,
 			do: several("GET /both/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"},
 		},
 		{
-			name: "no response in time, another host", only: true, slow: true,
+			name: "no response in time, another host", only: true, timeout: 300 * time.Millisecond, retries: true,
 			do: several("GET /late/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"},
 		},
 		{
-			name: "no response in time, PUT, another host", only: true, slow: true,
+			name: "no response in time, PUT, another host", only: true, timeout: 300 * time.Millisecond, retries: true,
 			do: several("PUT /late/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"},
 		},
 		{
-			name: "no response in time, POST that may come twice", only: true, slow: true,
+			name: "no response in time, POST that may come twice", only: true, timeout: 300 * time.Millisecond, retries: true,
 			do: several("POST /latecall/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"},
 		},
 		{name: "connect refused", only: true, do: down("GET /none/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"502 ", "503 "}},
 		{
-			name: "connect timeout", only: true, slow: true, do: down("GET /hang/ HTTP/1.1\r\nHost: a\r\n\r\n", status),
+			name: "connect timeout", only: true, timeout: 300 * time.Millisecond,
+			do:   down("GET /hang/ HTTP/1.1\r\nHost: a\r\n\r\n", status),
 			want: []string{"504 "},
 		},
 		{
-			name: "no response in time", only: true, slow: true, origin: thinking,
+			name: "no response in time", only: true, timeout: 500 * time.Millisecond, origin: thinking,
 			do: down("GET /slow/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"504 "},
 		},
 	}
@@ -153,12 +154,14 @@ func attempts(bytes string) func(*world) string {
 	}
 }
 
+const severalRequests = 4
+
 // several repeats a request, so that each backend gets at least one.
 func several(bytes string) func(*world) string {
 	return func(w *world) string {
 		return w.client(func(c *conn) string {
 			var said []string
-			for range 4 {
+			for range severalRequests {
 				m := c.say(bytes).response("GET")
 				said = append(said, m.said())
 			}

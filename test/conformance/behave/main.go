@@ -25,6 +25,10 @@ func main() {
 	flag.Parse()
 	rig.EndOnInterrupt()
 	chosen = slices.DeleteFunc(all(), func(b behaviour) bool { return !strings.Contains(b.name, *only) })
+	if len(chosen) == 0 {
+		fmt.Fprintf(os.Stderr, "behave: no behaviour has %q in its name\n", *only)
+		os.Exit(1)
+	}
 	if err := comparePeers(*peer); err != nil {
 		fmt.Fprintln(os.Stderr, "behave:", err)
 		os.Exit(1)
@@ -49,7 +53,7 @@ func (w *world) run(b *behaviour) string {
 		return "skipped: needs our lab's routes"
 	}
 	w.begin(b.origin)
-	got := b.do(w)
+	got := b.timed(w)
 	// A request whose client has left may still be on its way to the origin, which counts those of the next case.
 	if got == "-" || strings.HasPrefix(got, "- close") ||
 		slices.ContainsFunc(b.want, func(want string) bool { return strings.Contains(want, "up *") }) {
@@ -93,6 +97,9 @@ func report(names []string, outcomes [][]string) error {
 		held = append(held, fmt.Sprintf("%s %d of %d%s", name, asked[k]-wrong[k], asked[k], skipped(len(chosen)-asked[k])))
 	}
 	fmt.Printf("\nheld: %s\n", strings.Join(held, "; "))
+	if asked[0] == 0 {
+		return fmt.Errorf("all behaviours were skipped for %s", names[0])
+	}
 	if wrong[0] > 0 {
 		return fmt.Errorf("%s differs in %d of %d", names[0], wrong[0], len(chosen))
 	}
