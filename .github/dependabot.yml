@@ -14,6 +14,12 @@ updates:
       modules: { patterns: ["*"] }
       vulnerable-modules: { applies-to: security-updates, patterns: ["*"] }
     commit-message: { prefix: all }
+  - package-ecosystem: npm
+    directory: /.ci/linters
+    schedule: { interval: monthly }
+    groups:
+      linters: { patterns: ["*"] }
+    commit-message: { prefix: ci }
   - package-ecosystem: github-actions
     directory: /
     schedule: { interval: monthly }

@@ -12,10 +12,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [test, container, check, kernel, lab, race, thorough]
+        part: [test, container, check, lint, kernel, lab, upgrade, race, thorough]
         go: ["1.26", "1.27"]
         exclude:
           - { part: check, go: "1.27" } # two versions of gofmt can disagree, so only the version in go.mod decides
+          - { part: lint, go: "1.27" }
     name: ${{ matrix.part }}, Go ${{ matrix.go }}
     runs-on: ubuntu-latest
     timeout-minutes: 60
@@ -23,6 +24,7 @@ jobs:
     container: { image: "golang:${{ matrix.go }}-bookworm", options: --privileged --init }
     steps:
       - uses: actions/checkout@v4
+        with: { fetch-depth: 0 } # the linters, the golden files and the upgrades need the released commits
       - run: git config --system --add safe.directory "$PWD" # not --global, because the part "test" has its own HOME
       - run: .ci/run ${{ matrix.part }}
   examples: # the example modules build on the root module, so a change of its go.mod can leave them untidy

@@ -25,6 +25,7 @@ jobs:
     container: { image: "golang:1.26-bookworm", options: --privileged --init }
     steps:
       - uses: actions/checkout@v4
+        with: { fetch-depth: 0 } # the suites ci and upgrade need the released commits
       - run: git config --system --add safe.directory "$PWD" # not --global, because .ci/run changes HOME
       - run: test/suite e2e packages ${{ matrix.suite }} | xargs .ci/install
       - if: matrix.suite == 'databases' # Debian has no MinIO
