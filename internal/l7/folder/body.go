@@ -61,9 +61,16 @@ func (d *download) nextPiece() []byte {
 func (d *download) readOffLoop(offset int64, n int) {
 	l, s, serial := d.thread.Loop, d.source, d.serial
 	piece := l.Buffer(n)[:n]
+	sum, sent := &d.file.sums[d.coding], d.sent
+	isLast := int64(n) == d.parts[d.next].Length && (d.next == len(d.parts)-1 || d.parts[d.next+1].Length == 0)
 	d.isReading = true
 	d.disk.submit(func() {
 		err := s.read(piece, offset)
+		if isLast {
+			err = s.finish(err, sum, sent, piece)
+		} else if errors.Is(err, errGrown) {
+			err = nil // the last piece decides
+		}
 		l.Post(func() {
 			defer l.Recycle(piece)
 			switch {
@@ -85,6 +92,9 @@ func (d *download) forward(piece []byte) {
 	if p.text != nil {
 		p.text = nil
 	} else {
+		if d.source != nil && d.file.sums[d.coding].Load() == nil {
+			d.sent.add(piece)
+		}
 		if d.canSendFile(len(piece)) {
 			d.file.copied.Add(int64(len(piece)))
 		}

@@ -41,6 +41,7 @@ type download struct {
 	response  l7.Response
 	parts     []part // the body is parts[next:]
 	next      int
+	sent      checksum // of the parts' bytes from source, as far as they were sent; unused once the file has its own
 	isPaused  bool
 	isReading bool
 }

@@ -2,11 +2,10 @@ package folder
 
 import (
 	"cmp"
-	"errors"
-	"io"
 	"io/fs"
 	"os"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -33,8 +32,16 @@ func versionOf(info fs.FileInfo) version {
 	return version{st.Dev, st.Ino, uint64(st.Nlink), st.Size, st.Mtim, st.Ctim}
 }
 
-// hasFixedTime reports whether the time is before 2000. Nix and buildpacks give such a time to every release.
-func (v *version) hasFixedTime() bool { return v.modified.Sec < 946684800 }
+// hasFixedTime reports whether a build tool gives this time to every release: Nix and buildpacks one before 2000, Bazel the
+// first moment of that year in some time zone, and hatchling 2 February 2020.
+func (v *version) hasFixedTime() bool {
+	const secondOfJanuary2000, hatchling = 946771200, 1580601600
+	return v.modified.Sec < secondOfJanuary2000 || v.modified.Sec == hatchling
+}
+
+// maxHashed is the size up to which a file's ETag comes from its content, whatever its time. Any reproducible build can
+// give all releases one time, and a page that names hashed scripts keeps its size.
+const maxHashed = 64 << 10
 
 // file describes one version of a file.
 type file struct {
@@ -44,7 +51,8 @@ type file struct {
 	lastModified [len(codings)]string // "" if the time is fixed
 	isYoung      bool                 // it or a copy was found in the second of its last change, which another version may get too
 
-	tags    atomic.Pointer[tags] // nil until a file with a fixed time has been hashed
+	tags    atomic.Pointer[tags]                   // nil until a small file, or one with a fixed time, has been hashed
+	sums    [len(codings)]atomic.Pointer[checksum] // of each whole file on the disk, once it has been read
 	bodies  [len(codings)]atomic.Pointer[[]byte]
 	checked atomic.Int64 // the loop time at which this was last known to be the current version
 	users   atomic.Int32 // goroutines that may be adding to it
@@ -72,8 +80,12 @@ func (f *file) newTags(text string, isYoung bool) *tags {
 	return all
 }
 
-func (f *file) tagsByTime(isYoung bool) *tags {
-	return f.newTags(f.versions[plain].text(isYoung), isYoung)
+// youngTags returns the tags that f had while it was young. It must have its tags.
+func (f *file) youngTags() *tags {
+	if f.size() <= maxHashed {
+		return f.newTags(strings.Trim(f.tags.Load()[plain], `"`), true)
+	}
+	return f.newTags(f.versions[plain].text(true), true)
 }
 
 func newFile(k key, versions [len(codings)]version, now time.Time) *file {
@@ -91,7 +103,9 @@ func newFile(k key, versions [len(codings)]version, now time.Time) *file {
 			f.lastModified[i] = f.lastModified[plain]
 		}
 	}
-	f.tags.Store(f.tagsByTime(f.isYoung))
+	if f.size() > maxHashed {
+		f.tags.Store(f.newTags(versions[plain].text(f.isYoung), f.isYoung))
+	}
 	return f
 }
 
@@ -134,36 +148,4 @@ func (w *wish) codingOf(f *file) int {
 		return w.coding
 	}
 	return best
-}
-
-var errChanged = errors.New("the file has changed while it was read; deploy by renaming new files into place")
-
-// source is an open regular file. Its methods may wait for the disk.
-type source struct {
-	*os.File
-	version
-}
-
-// read fills p, and then checks that all bytes read so far belong to the version that was opened.
-func (s *source) read(p []byte, offset int64) error {
-	if _, err := s.ReadAt(p, offset); errors.Is(err, io.EOF) {
-		return errChanged
-	} else if err != nil {
-		return err
-	}
-	return s.verify()
-}
-
-func (s *source) verify() error {
-	info, err := s.Stat()
-	if err != nil {
-		return err
-	}
-	now := versionOf(info)
-	// The ctime also moves when a deploy unlinks the file or sets its owner, so it counts only where nothing else helps.
-	isRewritten := s.hasFixedTime() && now.changed != s.changed && now.links == s.links
-	if now.size != s.size || now.modified != s.modified || isRewritten {
-		return errChanged
-	}
-	return nil
 }

@@ -1,13 +1,13 @@
 // Package folder serves files from a route's folder, so that a site needs no second server for its style sheets and
 // images. A request passes through these files:
 //
-//	names.go      lists the names under which the file may exist
+//	names.go      lists the names under which the file may exist; scripts.go leaves scripts to the route's pool
 //	download.go   finds a busy file in memory (memory.go), or asks the disk; then checks the guards of its name
 //	disk.go       runs the calls that may wait for a disk on goroutines, with separate bounds for each folder
 //	lookup.go     opens the file there, and hashes or compresses it once; root.go keeps links inside the folder
 //	copies.go     opens the compressed copies beside the file, and skips those that browsers cannot decode
 //	head.go       evaluates conditions and ranges, by the rules of package httpcache
-//	body.go       sends the bytes, and fails if the file has changed meanwhile; snapshot.go lets it use sendfile
+//	body.go       sends the bytes, and fails if source.go finds that they have changed; snapshot.go lets it use sendfile
 //
 // The daemon's package folders decides what a worker may read.
 package folder

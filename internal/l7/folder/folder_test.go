@@ -193,7 +193,7 @@ routes:
 func TestCompressedCopiesHaveTheirOwnTagsAndNoRanges(t *testing.T) {
 	s := start(t, `mkdir www; cd www; seq 9999 >a.js; printf beside >a.js.br; printf stale >a.js.gz
 touch -d @1700000000.5 *; touch -d @1600000000 a.js.gz`, "routes: [{ filters: [compress], files: { folder: DIR/www, precompressed: true } }]")
-	const tag = `"6553f100-bef8`
+	const tag = `"bef8-3943788d363e6302`
 	for range 3 {
 		s.expect("GET /a.js", "Accept-Encoding: gzip, br", 200, "<beside>")
 		s.expect("GET /a.js", "", 200, "\n9999\n>") // net/http asks for gzip, and decodes it

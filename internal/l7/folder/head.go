@@ -29,12 +29,13 @@ func (d *download) respond() {
 	if f.lastModified[d.coding] != "" {
 		h.Add("Last-Modified", f.lastModified[d.coding])
 	}
-	if d.name == d.Fallback {
-		// The site's next release may replace the scripts that this page refers to, or add the missing file.
+	if d.name == d.Fallback || !d.isRedirected && isPage(f.mediaType) {
+		// The site's next release may replace the scripts that this page refers to, or add the missing file. Without this
+		// field, browsers would use the page unasked for a tenth of its age.
 		h.Add("Cache-Control", "no-cache")
-		if d.try.isFallback {
-			h.Add("Vary", "Sec-Fetch-Dest")
-		}
+	}
+	if d.name == d.Fallback && d.try.isFallback {
+		h.Add("Vary", "Sec-Fetch-Dest")
 	}
 	varies := d.varies(f)
 	if varies {
@@ -63,6 +64,10 @@ func (d *download) respond() {
 	d.begin(answer.Status)
 }
 
+func isPage(mediaType string) bool {
+	return strings.HasPrefix(mediaType, "text/html") || mediaType == "application/xhtml+xml"
+}
+
 // evaluate applies the request's conditions and ranges, and returns the ETag for the response.
 func (d *download) evaluate(length int64) (_ httpcache.Answer, tag string) {
 	f, req := d.file, d.request
@@ -77,7 +82,7 @@ func (d *download) evaluate(length int64) (_ httpcache.Answer, tag string) {
 		o.Modified = max(v.modified.Sec, f.versions[d.coding].modified.Sec)
 		// A client that got this version when it was young may go on using that tag.
 		if mentions(req.Header, ".") {
-			if young := f.tagsByTime(true); mentions(req.Header, strings.TrimSuffix(young[plain], `"`)) {
+			if young := f.youngTags(); mentions(req.Header, strings.TrimSuffix(young[plain], `"`)) {
 				own = young
 			}
 		}
@@ -144,6 +149,9 @@ func (d *download) begin(status int) {
 	res.Status, res.Version = status, l7.HTTP11
 	for _, p := range d.parts {
 		res.Length += int64(len(p.text)) + p.Length
+		if d.source != nil {
+			d.sent.ranges = append(d.sent.ranges, p.ByteRange)
+		}
 	}
 	if status == 304 {
 		res.Length = -1

@@ -8,9 +8,11 @@ import (
 	"errors"
 	"io"
 	"path"
+	"strconv"
 	"syscall"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
@@ -51,6 +53,7 @@ type lookup struct {
 
 	content
 	unhashed *source // the original, if it still needs a hash
+	original []byte  // its bytes, if the hash has read them
 	err      error
 
 	download *download // belongs to the loop; nil once the request has ended
@@ -167,6 +170,14 @@ func (l *lookup) enter(g *fairshare.Gate, wait time.Duration) bool {
 }
 
 func (l *lookup) hash() error {
+	if f := l.file; f.size() <= maxHashed {
+		l.original = make([]byte, f.size())
+		err := l.unhashed.read(l.original, 0)
+		if err == nil { // a cryptographic hash would cost a rarely requested file more than its response
+			f.tags.Store(f.newTags(strconv.FormatInt(f.size(), 16)+"-"+strconv.FormatUint(xxhash.Sum64(l.original), 16), f.isYoung))
+		}
+		return err
+	}
 	if l.file.size() > maxKept {
 		if !l.enter(l.disk.hashing, hashWait) {
 			return errBusy
@@ -220,7 +231,9 @@ func (l *lookup) encode() error {
 func (l *lookup) load() error {
 	s := l.disk.service
 	body, err := l.readWhole()
-	if err != nil {
+	if errors.Is(err, errGrown) {
+		body = nil // a download can tell whether the file has only grown
+	} else if err != nil {
 		return err
 	}
 	if body != nil && (!needsPin(body) || s.memory.pin(l.file, l.owner)) {
@@ -229,6 +242,9 @@ func (l *lookup) load() error {
 	}
 	if !l.file.isOnDisk(l.coding) {
 		l.coding = plain
+	}
+	if err := l.source.noteEnd(); err != nil {
+		return err
 	}
 	if !s.open.Acquire(l.owner, s.maxOpen()) {
 		return errBusy
@@ -248,8 +264,11 @@ func (l *lookup) readWhole() ([]byte, error) {
 	if !keeps && size > minPiece {
 		return nil, nil
 	}
-	body := make([]byte, size)
-	err := l.source.read(body, 0)
+	body, err := l.original, error(nil)
+	if body == nil || l.source != l.unhashed {
+		body = make([]byte, size)
+		err = l.source.read(body, 0)
+	}
 	isKept := keeps && err == nil && kept.CompareAndSwap(nil, &body)
 	if keeps && !isKept {
 		m.grow(l.file, -size)

@@ -136,6 +136,9 @@ func (st *stage) appendCandidates(all []candidate, req *l7.Request) []candidate 
 		if c.isIndex {
 			c.name = path.Join(c.name, st.Index)
 		}
+		if st.hasPool && !c.isHidden && (isScript(c.name) || t.isFallback && isScript(rest)) {
+			continue
+		}
 		all = append(all, c)
 	}
 	return all

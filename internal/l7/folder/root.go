@@ -132,7 +132,7 @@ func openIn(r *os.Root, name string) (*source, error) {
 	switch {
 	case err != nil:
 	case info.Mode().IsRegular():
-		return &source{f, versionOf(info)}, nil
+		return &source{File: f, version: versionOf(info)}, nil
 	case info.IsDir():
 		err = syscall.EISDIR
 	default:

@@ -102,3 +102,27 @@ func (s *site) await(path, want string) {
 		}
 	}
 }
+
+func TestAFolderBesideAPoolSendsNoScript(t *testing.T) {
+	t.Parallel()
+	s := start(t, "mkdir www; for f in index.php a.php.bak a.css; do printf source >www/$f; done",
+		"routes: [{ files: { folder: DIR/www, index: index.php, try: ['{path}.php'] }, pool: app }]")
+	for _, path := range []string{"/", "/index", "/index.php", "/index.%70hp", "/a.php.bak"} {
+		s.expect("GET "+path, "", 200, "<backend>")
+	}
+	s.expect("GET /a.css", "", 200, "<source>")
+}
+
+func TestADeployShowsAtOnceEvenWithTheSameSizeAndTime(t *testing.T) {
+	t.Parallel()
+	const deploy = "mkdir -p www; printf %s >next; touch -d 2024-01-01 next; mv next www/index.html; touch www/a.css"
+	s := start(t, fmt.Sprintf(deploy, "one"), "routes: [{ files: DIR/www }]")
+	tag := s.expect("GET /", "", 200, "Cache-Control:[no-cache]").Get("Etag")
+	s.expect("GET /", "If-None-Match: "+tag, 304, "Cache-Control:[no-cache]")
+	if h := s.expect("GET /a.css", "", 200, ""); h.Get("Cache-Control") != "" {
+		t.Errorf("a style sheet has %v", h)
+	}
+	s.sh(fmt.Sprintf(deploy, "two"))
+	s.await("/", "two")
+	s.expect("GET /", "If-None-Match: "+tag, 200, "<two>")
+}

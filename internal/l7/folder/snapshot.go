@@ -5,6 +5,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/l7/httpcache"
 )
 
 // A file itself is never passed to sendfile. The loop could wait for the disk. And sockets would refer to the file's
@@ -36,7 +38,7 @@ func (l *lookup) considerSnapshot() {
 		m.grow(f, -cost)
 		return
 	}
-	s := &source{os.NewFile(uintptr(fd), f.name), l.source.version}
+	s := &source{File: os.NewFile(uintptr(fd), f.name), version: l.source.version}
 	f.users.Add(1)
 	l.disk.submit(func() {
 		defer f.users.Add(-1)
@@ -54,7 +56,10 @@ func (m *memory) takeSnapshot(f *file, s *source, length int64) bool {
 		return false
 	}
 	snapshot := os.NewFile(uintptr(fd), f.name)
-	err = s.copyTo(fd, length)
+	whole := &checksum{ranges: []httpcache.ByteRange{{Length: s.size}}}
+	if err = s.copyTo(fd, length, whole); err == nil {
+		f.sums[plain].Store(whole) // downloads cannot sum what they send from the snapshot
+	}
 	m.mu.Lock()
 	isKept := err == nil && m.files[f.key] == f && f.snapshot.CompareAndSwap(nil, snapshot)
 	m.mu.Unlock()
@@ -64,9 +69,9 @@ func (m *memory) takeSnapshot(f *file, s *source, length int64) bool {
 	return isKept
 }
 
-// copyTo fills a memory file, whose length is a multiple of hugePage. Huge pages make sendfile cheaper, and the kernel
-// grants them only to an aligned mapping.
-func (s *source) copyTo(fd int, length int64) error {
+// copyTo fills a memory file, whose length is a multiple of hugePage, and adds the bytes to sum. Huge pages make sendfile
+// cheaper, and the kernel grants them only to an aligned mapping.
+func (s *source) copyTo(fd int, length int64, sum *checksum) error {
 	if err := unix.Ftruncate(fd, length); err != nil {
 		return err
 	}
@@ -86,7 +91,9 @@ func (s *source) copyTo(fd int, length int64) error {
 		}
 	}
 	_ = unix.Madvise(p, unix.MADV_COLLAPSE) // needs Linux 6.1; small pages work too
-	return s.read(p[:s.size], 0)
+	err = s.read(p[:s.size], 0)
+	sum.add(p[:s.size])
+	return err
 }
 
 func (d *download) canSendFile(n int) bool {
