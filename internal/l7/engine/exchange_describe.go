@@ -21,6 +21,7 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	keep := func(text string) string { return strings.Clone(text[:min(len(text), maxDescribed)]) }
 	req := x.Session.Request
 	path, _, _ := strings.Cut(req.Target, "?")
+	path, _, _ = strings.Cut(path, ";") // a parameter may be a session ID
 	r.Method, r.Host, r.Path = keep(req.Method), keep(req.Host), keep(path)
 	switch {
 	case x.suspension != nil, x.queued != nil:

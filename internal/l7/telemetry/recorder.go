@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/stats"
@@ -65,7 +64,7 @@ func (f *Recorder) Begin(s *l7.Session) uint64 {
 	le.PutUint64(r[16:], ^uint64(0))
 	le.PutUint16(r[24:], 0)
 	text := r[recordText:recordText]
-	for i, part := range [...]string{s.Request.Method, s.Request.Listener, s.Route.Name, pathOf(s.Request.Target)} {
+	for i, part := range [...]string{s.Request.Method, s.Request.Listener, s.Route.Name, withoutParameters(s.Request.Target)} {
 		text = append(text, part[:min(len(part), cap(text)-len(text), 48)]...)
 		r[32+i] = byte(len(text))
 	}
@@ -94,12 +93,6 @@ func (f *Recorder) End(number uint64, status int, took time.Duration) {
 func (f *Recorder) record(number uint64) []byte {
 	at := recorderHeader + int(number%RecordsPerThread)*recordLength
 	return f.mem[at : at+recordLength : at+recordLength]
-}
-
-// pathOf returns the target without its query, which may contain secrets.
-func pathOf(target string) string {
-	path, _, _ := strings.Cut(target, "?")
-	return path
 }
 
 // ReadRecorder reads a recorder after its process has ended. It returns the last requests of all threads, newest first,

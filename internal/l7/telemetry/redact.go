@@ -1,6 +1,7 @@
 package telemetry
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"unsafe"
@@ -9,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// This file masks the secrets in the queries of URLs before they reach a log.
+// This file masks the secrets in URLs before they reach a log.
 //
 // A Redactor never changes, and may be used concurrently. Start at Redactor.Text.
 
@@ -19,8 +20,9 @@ const mask = "REDACTED"
 // defaultSecrets are the parameter names that "default" stands for in log.redact. They cover OAuth, SAML, CAS, signed
 // URLs and common APIs. docs/reference/log.md lists them.
 var defaultSecrets = []string{
-	"*token*", "*passw*", "*secret*", "*signature*", "*credential*", "*key", "*assertion", "*jwt", "*sessionid",
-	"auth", "authorization", "code", "code_verifier", "otp", "pass", "pwd", "samlresponse", "session", "session_id", "sig", "ticket",
+	"*token*", "*passw*", "*secret*", "*signature*", "*credential*", "*key", "*assertion", "*jwt",
+	"*session", "*sessionid", "*session_id", "*sessid", "aspsessionid*", "cfid", "sid", "*_sid",
+	"auth", "authorization", "code", "code_verifier", "otp", "pass", "pwd", "samlresponse", "sig", "ticket",
 }
 
 // Redactor selects the parameters whose values are secret. The zero value selects none.
@@ -34,15 +36,63 @@ func NewRedactor(patterns []string) Redactor {
 	return Redactor{httpfield.NewGlobs(patterns)}
 }
 
-// Text returns text with the secrets in its URL queries masked. If there are secrets, the result is built at the end of
-// *memory, and is valid until that buffer is overwritten. Otherwise nothing is copied.
+// Text returns text with the secrets in its URLs masked. If there are secrets, the result is built at the end of *memory,
+// and is valid until that buffer is overwritten. Otherwise nothing is copied.
+func (n Redactor) Text(memory *[]byte, text string) string {
+	if n.list == nil {
+		return text
+	}
+	hasHost := strings.Contains(text, "://") || strings.Contains(text, "%2F%2F") || strings.Contains(text, "%2f%2f")
+	if hasHost && (strings.Contains(text, "@") || strings.Contains(text, "%40")) {
+		text = maskGroups(memory, text, urlPassword, nil)
+	}
+	if strings.Contains(text, "/(") {
+		text = maskGroups(memory, text, cookielessSession, nil)
+	}
+	if strings.Contains(text, ";") && strings.Contains(text, "=") {
+		text = maskGroups(memory, text, pathParameter, n.isSecret)
+	}
+	return n.queries(memory, text)
+}
+
+// The last group of each expression is the secret. URLs that are nested in a query have their punctuation escaped.
+var (
+	urlPassword = regexp.MustCompile(`(?i)(?::|%3A)(?:/|%2F){2}[^\s/?#&@]*?(?::|%3A)([^\s/?#]+)(?:@|%40)`)
+	// ASP.NET puts the session and the login ticket into a segment such as /(S(id)F(ticket))/.
+	cookielessSession = regexp.MustCompile(`/\(((?:[A-Z]\([^()/]*\))+)\)`)
+	pathParameter     = regexp.MustCompile(`;([^\s;/?=&]+)=([^\s;/?&#"]+)`) // as in /cart;jsessionid=1
+)
+
+// maskGroups masks the last group in each match of an expression. If isSecret is not nil, it selects matches by their
+// first group.
+func maskGroups(memory *[]byte, text string, re *regexp.Regexp, isSecret func(name string) bool) string {
+	out, copied := *memory, 0
+	for _, at := range re.FindAllStringSubmatchIndex(text, -1) {
+		if isSecret == nil || isSecret(text[at[2]:at[3]]) {
+			out, copied = append(append(out, text[copied:at[len(at)-2]]...), mask...), at[len(at)-1]
+		}
+	}
+	return withRest(memory, out, text, copied)
+}
+
+// withRest completes a masked text. out is *memory with the masked form of text[:copied] appended.
+func withRest(memory *[]byte, out []byte, text string, copied int) string {
+	if copied == 0 {
+		return text
+	}
+	from := len(*memory)
+	*memory = append(out, text[copied:]...)
+	return unsafe.String(&(*memory)[from], len(*memory)-from)
+}
+
+// queries masks the secret parameters in queries.
 //
 // Everything from a "?" to the end of the line counts as a query. A parameter may begin after "?", "&", ";" or "#".
 // Escaped characters count too, so the token in next=%2Fa%3Ftoken%3D1 is found. A secret value is masked up to the next
 // "&" or white space.
-func (n Redactor) Text(memory *[]byte, text string) string {
+func (n Redactor) queries(memory *[]byte, text string) string {
 	at := strings.IndexByte(text, '?')
-	if at < 0 || n.list == nil {
+	if at < 0 {
 		return text
 	}
 	out, copied := *memory, 0
@@ -66,12 +116,7 @@ func (n Redactor) Text(memory *[]byte, text string) string {
 			name = -1
 		}
 	}
-	if copied == 0 {
-		return text
-	}
-	from := len(*memory)
-	*memory = append(out, text[copied:]...)
-	return unsafe.String(&(*memory)[from], len(*memory)-from)
+	return withRest(memory, out, text, copied)
 }
 
 func lengthOfValue(text string) int {

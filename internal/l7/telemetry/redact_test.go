@@ -19,13 +19,29 @@ func TestTextMasksTheValuesOfSecretParameters(t *testing.T) {
 		"/a?user%5Bpass%5D=1&sig[]=2&pin=3":     "/a?user%5Bpass%5D=X&sig[]=X&pin=X",
 		"/a?next=%2Fb%3Fc%3D1%26sig%3D2&d=3":    "/a?next=%2Fb%3Fc%3D1%26sig%3DX&d=3",
 		"/a?b=%0A&sig=1":                        "/a?b=%0A&sig=X",
-		"GET /?a b&sig=1 HTTP/1.1\r\nA: ;sig=2": "GET /?a b&sig=X HTTP/1.1\r\nA: ;sig=2",
+		"GET /?a b&sig=1 HTTP/1.1\r\nA: &sig=2": "GET /?a b&sig=X HTTP/1.1\r\nA: &sig=2",
 		"/?a\nReferer: /?sig=1\r\n":             "/?a\nReferer: /?sig=X\r\n",
 	} {
 		memory := []byte("earlier")
 		want = strings.NewReplacer("=X", "="+mask, "%3DX", "%3D"+mask).Replace(want)
 		if got := NewRedactor([]string{"default", "pin"}).Text(&memory, text); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestTextMasksSessionsInPathsAndPasswordsInURLs(t *testing.T) {
+	for text, want := range map[string]string{ // # stands for the mask
+		"/cart;jsessionid=1/a;b=2?PHPSESSID=3&sid=4&side=5": "/cart;jsessionid=#/a;b=2?PHPSESSID=#&sid=#&side=5",
+		"/(S(abc)F(def))/a.aspx":                            "/(#)/a.aspx",
+		"https://al:p@ss@a.example:8443/@bob":               "https://al:#@a.example:8443/@bob",
+		"/a?url=ftp%3A%2F%2Fal%3Apw%40b.example":            "/a?url=ftp%3A%2F%2Fal%3A#%40b.example",
+		"https://a.example:8443/@bob/(1)":                   "https://a.example:8443/@bob/(1)",
+		"text/html;q=0.9; key=1":                            "text/html;q=0.9; key=1",
+	} {
+		memory := []byte("earlier")
+		if got := NewRedactor([]string{"default"}).Text(&memory, text); got != strings.ReplaceAll(want, "#", mask) {
+			t.Errorf("%q: got %q", text, got)
 		}
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/grpc"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -42,7 +41,7 @@ func AppendServerSpan(dst []byte, span Span, host string, o *Record, e *l7.Error
 	dst = appendSpanName(dst, req.Method, pattern)
 	dst = appendAttribute(dst, "http.route", pattern)
 	dst = appendAttribute(dst, "url.scheme", s.Scheme())
-	dst = appendAttribute(dst, "url.path", urlpath.Raw(req.Target))
+	dst = appendAttribute(dst, "url.path", withoutParameters(req.Target))
 	dst = appendAttribute(dst, "server.address", host)
 	dst = appendAddressAttribute(dst, "client.address", s.Client())
 	dst = appendAttribute(dst, "network.protocol.version", spanVersion(req.Version))
