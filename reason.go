@@ -36,6 +36,7 @@ const (
 	Misdirected     Reason = "misdirected"
 	RateLimited     Reason = "rate_limited"     // 429: a rate limit is exceeded
 	AccessDenied    Reason = "access_denied"    // 403: the client's address is not allowed
+	NeedsHTTPS      Reason = "needs_https"      // 308 or 403: a plain listener got a request that needs credentials or a client certificate
 	CORSRejected    Reason = "cors_rejected"    // 403: a preflight request asks for an origin, method or header that is not allowed
 	Unauthorized    Reason = "unauthorized"     // 401: no credentials, or wrong ones
 	Overload        Reason = "overload"         // 503: a pool has no free connection, or another limit of lbd is reached

@@ -108,9 +108,13 @@ func (Body) FilterName() string { return "body" }
 type Cache struct {
 	// How long a response stays fresh if its headers specify no lifetime. With 0, such a response is stored only if it
 	// has `Cache-Control: public`. This lifetime applies only to successes and permanent redirects, not to errors such as
-	// 404. Nor does it apply to event streams, or to requests with cookies or credentials that are not in `key`.
+	// 404. Nor does it apply to event streams, or to requests with cookies, credentials or unknown headers that are in
+	// neither `key` nor `harmless`.
 	// From 0s to 720h.
 	TTL time.Duration `key:"ttl"`
+	// Request headers that name no user and do not change the response, so that `ttl` applies to requests that have them;
+	// `*` matches any text. lbd already knows those of browsers, tracing and the large CDNs.
+	Harmless []string `key:"harmless"`
 	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
 	// that date, but at most a day.
 	Heuristic bool `key:"heuristic"`
@@ -315,8 +319,8 @@ type RateLimit struct {
 	// own limit. With `header:NAME`, each value of that header has its own limit. With `route`, all requests on the
 	// route share one limit. With a text that contains placeholders, such as `{query.key|client}`, each expanded value
 	// has its own limit. Spaces, separators and the authentication scheme (such as `Bearer`) are ignored when values
-	// are compared. A request that repeats the header with a different value gets a 400. All requests without a value
-	// share one limit; use `when` to exempt them.
+	// are compared. A request that repeats the header with a different value gets a 400. Requests that lack a value
+	// count by their client's address; use `when` to exempt them.
 	// Default: client.
 	By string `key:"by"`
 	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
@@ -517,8 +521,8 @@ type LogSettings struct {
 	// Extra fields in the JSON access log. Each value is a text with placeholders, such as `agent:
 	// "{header.user-agent}"`.
 	Fields map[string]string `key:"fields"`
-	// Query parameters whose values are masked in logs; `*` matches any text. The entry `default` stands for the usual
-	// names of secrets, such as `*token*`, `*passw*`, `*key` and `code`. `[]` masks nothing.
+	// Query and path parameters whose values are masked in logs; `*` matches any text. The entry `default` stands for the
+	// usual names of secrets, such as `*token*`, `*passw*`, `*key` and `code`. Passwords in URLs are masked too. `[]` masks nothing.
 	// Default: default.
 	Redact []string `key:"redact"`
 	// Log only the network of each client, without a port: 192.0.2.77 becomes 192.0.2.0. Default: whole addresses.
@@ -568,9 +572,10 @@ type ProxyHeaderSettings struct {
 	Port bool `key:"port"`
 	// Name of this proxy in the Via header of requests and responses. Default: no Via header.
 	Via string `key:"via"`
-	// Keep request headers whose names contain an underscore, such as gRPC metadata. They are removed by default
-	// because CGI backends read `x_user` as `x-user`, so a client could forge a header that a filter sets. Names that
-	// resemble the proxy's own headers, such as `x_forwarded_for`, are always removed.
+	// Keep request headers whose names contain an underscore, such as gRPC metadata. CGI backends read `x_user` as
+	// `x-user`, so lbd still removes such a header if the request also has the spelling with dashes, or if lbd or a filter
+	// sets, removes or trusts that. Default: they are kept, unless they come from a trusted proxy, which may have
+	// removed only the spelling with dashes.
 	Underscores bool `key:"underscores"`
 }
 
@@ -656,9 +661,13 @@ type AdminSettings struct {
 	// a separate socket for its members, such as lbd-deploy.sock, in the directory of the admin socket.
 	// Default: lbd-deploy.
 	DeployGroup string `key:"deploy_group"`
-	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. On a
-	// loopback address, the server accepts only requests whose Host is an IP address or localhost. Default: off.
+	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. The
+	// dashboard, and on a loopback address every page, needs a Host that is an IP address, localhost, this host's name or
+	// one of `names`. Default: off.
 	HTTP string `key:"http"`
+	// Further host names under which `http` serves the dashboard. Other names are rejected, so that no web page can read
+	// the dashboard through an operator's browser by DNS rebinding.
+	Names []string `key:"names"`
 }
 
 // ACMESettings selects the CA from which lbd obtains certificates by ACME (RFC 8555).

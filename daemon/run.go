@@ -353,6 +353,9 @@ func (d *daemon) runAdmin(ctx context.Context) {
 		d.run("deploy socket", func() error { return admin.ServeDeploy(ctx, d.deploy, served, o) })
 	}
 	if d.http != nil {
+		o := o
+		bound, _, _ := net.SplitHostPort(d.config.Admin.HTTP)
+		o.Names = append([]string{d.config.Node.Name, bound}, d.config.Admin.Names...)
 		d.run("admin.http", func() error { return admin.ServeHTTP(ctx, d.http, served, o) })
 	}
 }

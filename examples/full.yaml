@@ -78,7 +78,7 @@ log: # The daemon's log level, and the access log
   facility: local3 # Syslog facility: user, daemon, local0, local1, local2, local3, local4, local5, local6 or local7
   format: json # Format of the access log: json or combined
   fields: { agent: "{header.user-agent}" } # Extra fields in the JSON access log
-  redact: [default, pin] # Query parameters whose values are masked in logs; `*` matches any text
+  redact: [default, pin] # Query and path parameters whose values are masked in logs; `*` matches any text
   mask_clients: # Log only the network of each client, without a port: 192.0.2.77 becomes 192.0.2.0
     ipv4: 24 # Leading bits to keep of an IPv4 address, also if a translator (NAT64) presents it in 64:ff9b::/96
     ipv6: 48 # Leading bits to keep of an IPv6 address
@@ -103,7 +103,7 @@ proxy_headers: # Headers, in addition to X-Forwarded-*, that tell backends about
   real_ip: true # Set X-Real-IP to the client's address
   port: true # Set X-Forwarded-Port to the port to which the client connected
   via: edge # Name of this proxy in the Via header of requests and responses
-  underscores: false # Keep request headers whose names contain an underscore, such as gRPC metadata
+  underscores: true # Keep request headers whose names contain an underscore, such as gRPC metadata
 
 drain: # Graceful shutdown of connections
   timeout: 30s # Time that open connections get to finish after a shutdown or a drain begins
@@ -133,6 +133,7 @@ admin: # Admin API, metrics and dashboard
   deploy_group: lbd-deploy # Group whose members may read the state, drain backends and override their weights
   read_only_socket: /run/lbd/lbd-ro.sock # Unix socket with read-only access for every user of the host, or `off`
   http: "127.0.0.1:9900" # Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`
+  names: [lb.example] # Further host names under which `http` serves the dashboard
 
 acme: # How lbd obtains and renews certificates from a CA
   email: ops@shop.example # Email address for the CA's notices about the account
@@ -301,6 +302,7 @@ routes: # Rules that assign HTTP requests to pools
       - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
       - cache: # Store responses and reuse them for later requests (HTTP cache)
           ttl: 10m # How long a response stays fresh if its headers specify no lifetime
+          harmless: [x-app-version] # Request headers that name no user and do not change the response, so that `ttl` applies to requests that have them; `*` matches any text
           heuristic: false # If a response states no lifetime, derive one from Last-Modified
           stale: # When the cache may serve stale responses
             revalidate: 30s # How long after its expiry a response is still served while the cache fetches a new one

@@ -1,5 +1,4 @@
-# gRPC: HTTP/2 to clients and backends, gRPC's own health checks. Metadata with an
-# underscore in its name (tenant_id) is dropped without: proxy_headers: { underscores: true }
+# gRPC: HTTP/2 to clients and backends, gRPC's own health checks.
 admin: { http: "127.0.0.1:9900" } # the dashboard, /metrics, /healthz, /readyz
 log: { access: "off" }
 listeners:

@@ -2,7 +2,6 @@
 listeners:
   s3: { bind: ":9000", filters: &real-ip [headers: { request: { set: { x-real-ip: "{client}" } } }] }
   console: { bind: ":9001", filters: *real-ip }
-proxy_headers: { underscores: true } # clients sign headers such as x-amz-meta-my_key
 routes:
   - { match: { listener: s3 }, pool: s3 }
   - pool: console

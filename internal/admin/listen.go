@@ -102,7 +102,7 @@ func ServeReadOnly(ctx context.Context, l net.Listener, c Control, o Options) er
 
 // ServeHTTP serves admin.http until ctx ends.
 func ServeHTTP(ctx context.Context, l net.Listener, c Control, o Options) error {
-	return serve(ctx, l, &http.Server{Handler: rejectOtherSites(l.Addr(), ReadOnly(c, o)), WriteTimeout: readTime}, o.Log)
+	return serve(ctx, l, &http.Server{Handler: rejectOtherSites(l.Addr(), o.Names, ReadOnly(c, o)), WriteTimeout: readTime}, o.Log)
 }
 
 func serve(ctx context.Context, l net.Listener, s *http.Server, log *slog.Logger) error {

@@ -96,6 +96,7 @@ var helps = map[string]string{
 	"lbd_cache_reasons_total":           "Responses that were not stored in the cache, by reason.",
 	"lbd_cache_requests_total":          "Requests on routes with a cache, by result.",
 	"lbd_cache_response_bytes_total":    "Response body bytes sent on routes with a cache, by result.",
+	stats.CacheUnknownHeader:            "1 while a request header that lbd does not know costs a route most of its cache hits.",
 	"lbd_cache_variants_replaced_total": "Fresh responses that were removed because their URL had 32 variants.",
 	"lbd_cache_waiting_requests":        "Requests that are waiting for the cache to fetch a response.",
 	"lbd_connections":                   "Open client connections by listener.",

@@ -1,29 +1,36 @@
 package admin
 
 import (
+	"cmp"
+	"context"
 	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
+	"os"
+	"slices"
 	"strings"
+	"sync"
+	"time"
 )
 
 // rejectOtherSites stops other sites' web pages from reading admin.http through an operator's browser. The browser can
 // reach addresses that those sites cannot reach themselves.
 //
-// On a loopback address, the Host must be an IP address or localhost. This stops DNS rebinding, in which a site makes
-// its own name resolve to 127.0.0.1: the browser then still sends that name as the Host. On other addresses, host names
-// are legitimate and cannot be checked. On every address, a request that a browser marks as cross-origin is rejected,
-// unless the user followed a link.
-func rejectOtherSites(bind net.Addr, next http.Handler) http.Handler {
+// The Host must be an IP address or one of the node's names. This stops DNS rebinding, in which a site makes its own name
+// resolve to the node's address: the browser then still sends that name as the Host. Monitoring systems use names of
+// their own, so their pages are exempt, except on a loopback address. On every address, a request that a browser marks as
+// cross-origin is rejected, unless the user followed a link.
+func rejectOtherSites(bind net.Addr, names []string, next http.Handler) http.Handler {
 	a, tcp := bind.(*net.TCPAddr)
 	local := tcp && a.IP.IsLoopback()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isExempt := !local && slices.Contains([]string{"/metrics", "/healthz", "/readyz"}, r.URL.Path)
 		switch {
-		case local && !isLocalName(r.Host):
+		case !isExempt && !isOwnName(r.Host, names):
 			WriteError(w, &Error{Status: http.StatusMisdirectedRequest, Code: CodeRequest,
-				Detail: "this address accepts only requests for localhost and IP addresses, not for other host names",
-				Hint:   "use http://" + bind.String() + "/; a proxy in front of lbd must set the Host header to this address"})
+				Detail: "this page is served only under an IP address, localhost, the host's own name, and the names in admin.names",
+				Hint:   "use the node's address, or add this name to admin.names"})
 		case fromOtherOrigin(r):
 			WriteError(w, &Error{Status: http.StatusForbidden, Code: CodeRequest, Detail: "requests from other web sites are not allowed"})
 		default:
@@ -32,9 +39,9 @@ func rejectOtherSites(bind net.Addr, next http.Handler) http.Handler {
 	})
 }
 
-// isLocalName reports whether the value of a Host field is an IP address or localhost, with or without a port. A
+// isOwnName reports whether the value of a Host field is an IP address or a name of this node, with or without a port. A
 // missing Host is accepted too, because only HTTP/1.0 clients omit it, and browsers do not use HTTP/1.0.
-func isLocalName(host string) bool {
+func isOwnName(host string, names []string) bool {
 	if host == "" {
 		return true
 	}
@@ -43,8 +50,24 @@ func isLocalName(host string) bool {
 	}
 	host = strings.TrimSuffix(strings.TrimPrefix(host, "["), "]")
 	_, err := netip.ParseAddr(host)
-	return err == nil || strings.EqualFold(strings.TrimSuffix(host, "."), "localhost")
+	is := func(name string) bool {
+		return strings.EqualFold(strings.TrimSuffix(host, "."), strings.TrimSuffix(name, "."))
+	}
+	return err == nil || is("localhost") || slices.ContainsFunc(names, is) || slices.ContainsFunc(hostNames(), is)
 }
+
+// hostNames returns the names that hostname prints without an option, with -s and with -f.
+var hostNames = sync.OnceValue(func() []string {
+	name, err := os.Hostname()
+	if err != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	short, _, _ := strings.Cut(name, ".")
+	full, _ := net.DefaultResolver.LookupCNAME(ctx, name) // many hosts have no such name
+	return []string{name, short, cmp.Or(full, name)}
+})
 
 // fromOtherOrigin reports whether a browser made the request for a page of another origin. The answer comes from the
 // Fetch Metadata headers, or from Origin if the browser sends no Fetch Metadata to this address.

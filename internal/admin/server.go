@@ -110,6 +110,7 @@ type Options struct {
 	Log     *slog.Logger // defaults to slog.Default()
 	Audit   *AuditLog    // if nil, changes are written only to Log
 	Cluster Cluster      // nil on a standalone node
+	Names   []string     // further host names under which ServeHTTP serves the dashboard
 }
 
 func newAPI(c Control, o Options, of access) *endpointServer {

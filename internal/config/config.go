@@ -231,8 +231,8 @@ type LogSettings struct {
 	// Extra fields in the JSON access log. Each value is a text with placeholders, such as `agent:
 	// "{header.user-agent}"`.
 	Fields map[string]string `yaml:"fields" range:"0..32"`
-	// Query parameters whose values are masked in logs; `*` matches any text. The entry `default` stands for the usual
-	// names of secrets, such as `*token*`, `*passw*`, `*key` and `code`. `[]` masks nothing.
+	// Query and path parameters whose values are masked in logs; `*` matches any text. The entry `default` stands for the
+	// usual names of secrets, such as `*token*`, `*passw*`, `*key` and `code`. Passwords in URLs are masked too. `[]` masks nothing.
 	Redact []string `yaml:"redact" default:"default" range:"0..100"`
 	// Log only the network of each client, without a port: 192.0.2.77 becomes 192.0.2.0. Default: whole addresses.
 	MaskClients *ClientMask `yaml:"mask_clients"`
@@ -269,10 +269,13 @@ type ProxyHeaderSettings struct {
 	Port bool `yaml:"port"`
 	// Name of this proxy in the Via header of requests and responses. Default: no Via header.
 	Via string `yaml:"via"`
-	// Keep request headers whose names contain an underscore, such as gRPC metadata. They are removed by default
-	// because CGI backends read `x_user` as `x-user`, so a client could forge a header that a filter sets. Names that
-	// resemble the proxy's own headers, such as `x_forwarded_for`, are always removed.
+	// Keep request headers whose names contain an underscore, such as gRPC metadata. CGI backends read `x_user` as
+	// `x-user`, so lbd still removes such a header if the request also has the spelling with dashes, or if lbd or a filter
+	// sets, removes or trusts that. Default: they are kept, unless they come from a trusted proxy, which may have
+	// removed only the spelling with dashes.
 	Underscores bool `yaml:"underscores"`
+
+	DefaultUnderscores bool `yaml:"-"` // set if the document omits the key
 }
 
 // DrainSettings bounds how long open connections continue.
@@ -355,9 +358,13 @@ type AdminSettings struct {
 	// Group whose members may read the state, drain backends and override their weights. If the group exists, lbd opens
 	// a separate socket for its members, such as lbd-deploy.sock, in the directory of the admin socket.
 	DeployGroup string `yaml:"deploy_group" default:"lbd-deploy"`
-	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. On a
-	// loopback address, the server accepts only requests whose Host is an IP address or localhost. Default: off.
+	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. The
+	// dashboard, and on a loopback address every page, needs a Host that is an IP address, localhost, this host's name or
+	// one of `names`. Default: off.
 	HTTP string `yaml:"http"`
+	// Further host names under which `http` serves the dashboard. Other names are rejected, so that no web page can read
+	// the dashboard through an operator's browser by DNS rebinding.
+	Names []string `yaml:"names" range:"0..100"`
 }
 
 // Bytes is a size, written as 64KiB, 1MiB or 500.

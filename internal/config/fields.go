@@ -7,9 +7,10 @@ import "strings"
 var owned = [...]string{"x-forwarded-", "content-length", "transfer-encoding", "keep-alive",
 	"proxy-connection", "proxy-authorization", "http2-settings"}
 
-// Keeps reports whether a request header with this name is kept. Only names with an underscore are ever removed.
+// Keeps reports whether the parsers keep a request header with this name. Only names with an underscore are ever removed.
+// clientip.Cleaner then removes those that imitate another header.
 func (f *ProxyHeaderSettings) Keeps(name string) bool {
-	return !strings.Contains(name, "_") || f.Underscores && !readsLikeOwned(name)
+	return !strings.Contains(name, "_") || (f.Underscores || f.DefaultUnderscores) && !readsLikeOwned(name)
 }
 
 // readsLikeOwned reports whether a CGI backend would mistake name for one of the proxy's own headers. For example, CGI

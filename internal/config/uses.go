@@ -116,6 +116,7 @@ const (
 	SelectsPool                      // it may select a pool that the program adds later, so its route needs none
 	Handles                          // it serves requests in place of a pool
 	BlocksUpstream                   // its Upstream phase may block, so a cache cannot run it to build a key
+	Authenticates                    // it asks clients for credentials
 )
 
 // Has reports whether r includes one of the roles in other.

@@ -140,6 +140,12 @@ func (v *validator) node() {
 	if c.Admin.HTTP != "" {
 		v.hostPort(&c.Admin.HTTP)
 	}
+	for i, name := range c.Admin.Names {
+		if !isDNSName(name) {
+			v.errorf(&c.Admin.Names[i], CodeName, "write a name such as lb.example, without a port", "%q is not a host name", name)
+		}
+	}
+	c.ProxyHeaders.DefaultUnderscores = !v.has(&c.ProxyHeaders.Underscores)
 	if h := &c.ProxyHeaders; h.ForwardedBy && !h.Forwarded {
 		v.errorf(&h.ForwardedBy, CodeText, "add forwarded: true", "forwarded_by has no effect without the header Forwarded")
 	}

@@ -250,7 +250,7 @@ func (v *validator) arrives(at Node, code, name string) {
 		v.errorNode(at, code, "", "header %q is not compared as a header; match: { host: NAME } compares it", name)
 	case isHopByHop(name):
 		v.errorNode(at, code, "", "header %q is hop-by-hop, so it is never compared", name)
-	case v.config.ProxyHeaders.Keeps(name):
+	case name == plain, v.config.ProxyHeaders.Keeps(name) && (v.config.ProxyHeaders.Underscores || len(v.config.Trusted.From) == 0):
 	case readsLikeOwned(name):
 		v.errorNode(at, code, "write "+plain, "header %q is always dropped from requests: some backends would read it as %s", name, plain)
 	default:

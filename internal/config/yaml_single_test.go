@@ -20,6 +20,7 @@ var singles = map[string]string{
 	"cluster.join":                             `{ cluster: { bind: "127.0.0.1:7946", join: %s } } | "10.0.0.1:7946"`,
 	"cluster.store.url":                        `{ cluster: { bind: "127.0.0.1:7946", store: { url: %s } } } | "http://10.0.0.5:2379"`,
 	"cache.disk":                               `{ cache: { disk: %s } } | { file: /srv/cache, size: 1GiB }`,
+	"admin.names":                              `{ admin: { names: %s } } | lb.example`,
 	"log.redact":                               `{ log: { redact: %s } } | pin`,
 	"trusted.from":                             `{ trusted: { from: %s } } | { file: cdn.lst }`,
 	"trusted":                                  `{ trusted: %s } | 10.0.0.0/8`,

@@ -37,6 +37,9 @@ func (s *Sample) Label(name string) string {
 // Other is the catch-all name. Once the limit on distinct names is reached, further names are counted under it.
 const Other = "(other)"
 
+// CacheUnknownHeader is the name of the gauge for a request header that costs a route most of its cache hits.
+const CacheUnknownHeader = "lbd_cache_unknown_header"
+
 // IsError reports whether a value of the label code_class counts as an error.
 func IsError(codeClass string) bool { return codeClass == "5xx" || codeClass == "none" }
 

@@ -36,8 +36,9 @@ type request struct {
 	node, link     int
 	protocol       protocol
 	user, language int
-	isSticky       bool // it has lbd's sticky cookie, once lbd has set one
-	sharesName     bool // the user's cookie has the same name as the sticky one
+	isSticky       bool   // it has lbd's sticky cookie, once lbd has set one
+	sharesName     bool   // the user's cookie has the same name as the sticky one
+	userField      string // the header that names the user in place of a cookie, or ""
 	header         http.Header
 	held           int64 // the version that a condition names
 
@@ -62,6 +63,9 @@ func (c *client) do(q request) (_ *exchange, good bool) {
 	serial := c.serial.Add(1)
 	if cookies := c.cookies(&q, serial); cookies != "" {
 		q.header.Set("Cookie", cookies)
+	}
+	if q.user != 0 && q.userField != "" {
+		q.header.Set(q.userField, fmt.Sprint(q.user))
 	}
 	if q.language != 0 {
 		q.header.Set("Accept-Language", fmt.Sprint("x-", q.language))
@@ -95,7 +99,7 @@ func (c *client) cookies(q *request, serial int64) string {
 	if sticky, isSet := c.sticky.Load().(string); isSet && q.isSticky {
 		all = append(all, sticky)
 	}
-	if q.user != 0 {
+	if q.user != 0 && q.userField == "" {
 		prefix := "sid="
 		if q.sharesName {
 			prefix = stickyPrefix

@@ -57,6 +57,9 @@ func (c *client) randomRequest(r *resource) request {
 	q.user, q.language = pick(c.random, 0, 0, 0, 1, 2, 3), c.random.IntN(3)
 	if r.policy.usesTTL() {
 		q.isSticky, q.sharesName = one(2), one(2)
+		if one(2) {
+			q.userField = pick(c.random, userFields...)
+		}
 	}
 	if one(50) {
 		q.language = c.random.IntN(50) // more variants than the cache keeps

@@ -113,8 +113,17 @@ func (b backend) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // tooEarly is a request field that makes the backend respond with 404, as if the resource did not exist yet.
 const tooEarly = "X-Too-Early"
 
-// userOf returns the user from a cookie of any name whose value is "USER.SERIAL", or 0 for a stranger.
+// userFields are headers by which applications tell their users apart, and whose names do not betray it.
+var userFields = []string{"X-Tenant-Id", "X-Scope-OrgID", "Accept-Profile"}
+
+// userOf returns the user from one of userFields, or from a cookie of any name whose value is "USER.SERIAL". It returns 0
+// for a stranger.
 func userOf(req *http.Request) int {
+	for _, name := range userFields {
+		if user, err := strconv.Atoi(req.Header.Get(name)); err == nil {
+			return user
+		}
+	}
 	for _, c := range req.Cookies() {
 		if number, _, found := strings.Cut(c.Value, "."); found {
 			user, _ := strconv.Atoi(number)

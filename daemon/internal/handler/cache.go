@@ -3,6 +3,7 @@ package handler
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/admin"
@@ -41,6 +42,18 @@ func cacheOf(samples []stats.Sample) admin.Cache {
 		return cmp.Or(cmp.Compare(b.Requests, a.Requests), cmp.Compare(a.Reason, b.Reason))
 	})
 	return out
+}
+
+// unknownHeaderNotes names the request headers that cost a route most of its hits. Any client can send such a header, so
+// it is no problem that could raise an alert.
+func unknownHeaderNotes(samples []stats.Sample) (notes []string) {
+	for _, x := range samples {
+		if x.Name == stats.CacheUnknownHeader {
+			notes = append(notes, fmt.Sprintf("the cache of route %s loses most hits to the request header %s, which may name a user; "+
+				"list it in the filter's key.header, or in harmless if the responses do not depend on it", x.Label("route"), x.Label("header")))
+		}
+	}
+	return notes
 }
 
 // cacheTraffic adds up the requests by listener and pool.

@@ -250,8 +250,8 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	if u.Scheme == "tls" {
 		u.Scheme = "https"
 	}
-	defer e.dropped(q) // deferred, because it appends to the verdict that is set below
 	r := e.request(u, q, l)
+	defer e.dropped(q, r) // deferred, because it appends to the verdict that is set below
 	found, err := proxy.Explain(e.s.Config, e.s.Files(), r)
 	if err != nil {
 		return nil, err
@@ -281,9 +281,9 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 
 // dropped lists the header fields that lbd removes before filters and backends see the
 // request.
-func (e *explanation) dropped(q admin.ExplainRequest) {
+func (e *explanation) dropped(q admin.ExplainRequest, cleaned *l7.Request) {
 	for _, name := range slices.Sorted(maps.Keys(q.Header)) {
-		if !e.s.Config.ProxyHeaders.Keeps(name) {
+		if strings.Contains(name, "_") && !slices.ContainsFunc(cleaned.Header, func(f l7.Field) bool { return f.Name == name }) {
 			e.out.Verdict += fmt.Sprintf("; the header %s is removed because its name has an underscore", name)
 		}
 	}
@@ -389,6 +389,8 @@ func (e *explanation) routes(found *proxy.Explanation, r *l7.Request) {
 			e.out.Route = i + 1
 		case e.out.Route > 0:
 			v.Why = "not checked, because an earlier route matches"
+		case found.Mismatches[i] == "" && found.Refused != nil && found.Refused.Reason == lb.NeedsHTTPS:
+			v.Why = "matches, but needs HTTPS"
 		case found.Mismatches[i] == "":
 			v.Why = "matches one interpretation of the path"
 		default:

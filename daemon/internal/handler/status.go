@@ -35,6 +35,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 	out.Problems = append(out.Problems, primaryProblems(s.Config, backends)...)
 	out.Problems = append(out.Problems, probeProblems(reports)...)
 	addPaths(&out, backends, reports)
+	out.Notes = append(slices.Clip(out.Notes), unknownHeaderNotes(stats.Samples)...)
 	if out.Notes == nil {
 		out.Notes = []string{}
 	}

@@ -1,6 +1,5 @@
-// Package bypass finds requests that get around a password or a closed route. The first matching route wins, and a prefix
-// ends at a slash. So a file can look as if it protected /admin, while /admin.json or /admin/x.png reaches the same backends
-// by another route.
+// Package bypass finds requests that get around a password or a closed route. The first matching route wins. So a file
+// can look as if it protected /admin, while /admin/x.png reaches the same backends by an earlier route for images.
 //
 //	notes, err := bypass.Find(configuration, files, builders)
 //
@@ -51,7 +50,7 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 	s.otherPaths()
 	guards := guardsOf(c)
 	// The first pass runs the cheap tests on all guards. The second pass compares each guard with the other routes.
-	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition},
+	for _, pass := range [][]func(*guard){{s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition},
 		{s.earlierRoutes, s.rewrites, s.otherFolders}} {
 		for _, g := range guards {
 			for _, try := range pass {

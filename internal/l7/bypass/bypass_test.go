@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -48,40 +47,28 @@ func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 	for routes, want := range map[string]string{
 		"match: { host: a.example, path: /v1/ }, pool: other; match: { host: a.example, path: /v2/ }, pool: other; OPEN": `http://a.example/other reaches pool "app" by the route on line 4`,
 		"match: { path: ~^/in/a }, DENY; filters: [rewrite: { prefix: /, to: /in/ }], OPEN":                              "as /in/a ",
-		"match: { path: /admin }, AUTH; OPEN":                                                                         `GET http://any.example/admin.json reaches pool "app" by the route on line 3, without this basic_auth`,
-		"match: { path: /.env }, respond: { status: 404 }; OPEN":                                                      "/.env.json reaches",
-		"match: { path: /admin/ }, AUTH; OPEN":                                                                        "/admin reaches",
-		"match: { path: [=/admin, /admin/] }, DENY; OPEN":                                                             "/ADMIN/ reaches",
-		"match: { path: /admin }, AUTH; match: { host: a.example }, OPEN":                                             "http://a.example/admin.json",
-		"match: { path: /admin }, AUTH; split: { other: 1, app: 1 }":                                                  `pool "app"`,
-		"match: { path: /a }, AUTH; filters: [access: { deny: 10.0.0.0/8 }], OPEN":                                    "/a.json",
-		"match: { path: /a, not: { client: 10.0.0.0/8 } }, DENY; OPEN":                                                "/a.json",
-		`match: { path: '~\.png$' }, OPEN; match: { path: ~^/in/ }, AUTH`:                                             "/in/x.png reaches",
-		"match: { path: '~^/[^/]+/logo$' }, OPEN; match: { path: ~^/in/ }, AUTH":                                      "/in/logo reaches",
-		`match: { path: /files }, pool: other; match: { path: '~/\.git' }, DENY`:                                      `/files/.git reaches pool "other" by the route on line 2, although this route rejects it`,
-		"match: { header: { upgrade: ws } }, OPEN; match: { path: ~^/a }, AUTH":                                       `/a with "upgrade: ws"`,
-		"match: { query: { v: '~^[0-9]+$' } }, OPEN; match: { path: ~^/a }, AUTH":                                     "/a?v=1 ",
-		"match: { host: a.example }, OPEN; match: { path: ~^/a }, AUTH":                                               "http://a.example/a ",
-		"match: { path: /api }, OPEN; match: { client: { file: /bad.lst } }, DENY":                                    "/api from 192.0.2.66",
-		"match: { path: /api }, OPEN; match: { method: DELETE }, DENY":                                                "DELETE http://any.example/api ",
-		"match: { method: [POST, PUT] }, AUTH; OPEN":                                                                  "DELETE http",
-		"match: { path: =/a, method: GET }, DENY; OPEN":                                                               "HEAD http",
-		"match: { path: /a, method: GET }, OPEN; OPEN":                                                                "DELETE http://any.example/a ",
-		"match: { path: /a, client: 10.0.0.0/8 }, OPEN; OPEN":                                                         "GET http://any.example/a reaches",
-		"match: { host: a.example }, AUTH; OPEN":                                                                      "http://any.example/ ",
-		"match: { listener: web }, AUTH; OPEN":                                                                        "http://any.example:81/ ",
-		"match: { path: ~^/a/ }, AUTH; filters: [rewrite: { prefix: /b, to: /a }], OPEN":                              `/b/a/ reaches pool "app" as /a/a/`,
-		"match: { path: ~^/a/ }, DENY; match: { path: /api }, filters: [rewrite: { prefix: /api, to: / }], OPEN":      "/api/a/ reaches",
-		"match: { path: ~^/a/ }, AUTH; filters: [rewrite: { regex: '^/old/(.*)$', to: /$1 }], OPEN":                   "/old/a/ reaches",
-		"match: { path: ~^/a/ }, AUTH; match: { path: '~^/u/(.+)' }, filters: [rewrite: { to: '/a/{1}' }], OPEN":      "as /a/x",
-		"match: { host: a.example }, AUTH; match: { host: b.example }, filters: [rewrite: { host: a.example }], OPEN": "as a.example/",
-		"match: { host: app.* }, AUTH; OPEN":                                                                          "http://any.example/ ",
-		`match: { host: '~^pr-\d+\.', path: /a }, AUTH; match: { host: '~\.x$' }, OPEN`:                               "http://pr-1.x/a.json",
-		"filters: [{ PASSWORD, when: { path: /a } }], OPEN":                                                           "/a.json reaches pool \"app\" by the route on line 2",
-		"filters: [{ PASSWORD, when: { method: POST } }], OPEN":                                                       "DELETE http",
-		"match: { path: /a }, filters: [{ PASSWORD, unless: { client: 10.0.0.0/8 } }], OPEN; OPEN":                    "/a.json",
-		"match: { path: /a }, AUTH; filters: [{ PASSWORD, unless: { path: '~json$' } }], OPEN":                        "/a.json",
-		"filters: [{ PASSWORD, when: { path: ~^/a/ } }, rewrite: { prefix: /api, to: / }], OPEN":                      "/api/a/ reaches",
+		`match: { path: '~\.png$' }, OPEN; match: { path: ~^/in/ }, AUTH`:                                                "/in/x.png reaches",
+		"match: { path: '~^/[^/]+/logo$' }, OPEN; match: { path: ~^/in/ }, AUTH":                                         "/in/logo reaches",
+		`match: { path: /files }, pool: other; match: { path: '~/\.git' }, DENY`:                                         `/files/.git reaches pool "other" by the route on line 2, although this route rejects it`,
+		"match: { header: { upgrade: ws } }, OPEN; match: { path: ~^/a }, AUTH":                                          `/a with "upgrade: ws"`,
+		"match: { query: { v: '~^[0-9]+$' } }, OPEN; match: { path: ~^/a }, AUTH":                                        "/a?v=1 ",
+		"match: { host: a.example }, OPEN; match: { path: ~^/a }, AUTH":                                                  "http://a.example/a ",
+		"match: { path: /api }, OPEN; match: { client: { file: /bad.lst } }, DENY":                                       "/api from 192.0.2.66",
+		"match: { path: /api }, OPEN; match: { method: DELETE }, DENY":                                                   "DELETE http://any.example/api ",
+		"match: { method: [POST, PUT] }, AUTH; OPEN":                                                                     "DELETE http",
+		"match: { path: =/a, method: GET }, DENY; OPEN":                                                                  "HEAD http",
+		"match: { path: /a, method: GET }, OPEN; OPEN":                                                                   "DELETE http://any.example/a ",
+		"match: { path: /a, client: 10.0.0.0/8 }, OPEN; OPEN":                                                            "GET http://any.example/a reaches",
+		"match: { host: a.example }, AUTH; OPEN":                                                                         "http://any.example/ ",
+		"match: { listener: web }, AUTH; OPEN":                                                                           "http://any.example:81/ ",
+		"match: { path: ~^/a/ }, AUTH; filters: [rewrite: { prefix: /b, to: /a }], OPEN":                                 `/b/a/ reaches pool "app" as /a/a/`,
+		"match: { path: ~^/a/ }, DENY; match: { path: /api }, filters: [rewrite: { prefix: /api, to: / }], OPEN":         "/api/a/ reaches",
+		"match: { path: ~^/a/ }, AUTH; filters: [rewrite: { regex: '^/old/(.*)$', to: /$1 }], OPEN":                      "/old/a/ reaches",
+		"match: { path: ~^/a/ }, AUTH; match: { path: '~^/u/(.+)' }, filters: [rewrite: { to: '/a/{1}' }], OPEN":         "as /a/x",
+		"match: { host: a.example }, AUTH; match: { host: b.example }, filters: [rewrite: { host: a.example }], OPEN":    "as a.example/",
+		"match: { host: app.* }, AUTH; OPEN":                                                                             "http://any.example/ ",
+		"filters: [{ PASSWORD, when: { method: POST } }], OPEN":                                                          "DELETE http",
+		"filters: [{ PASSWORD, when: { path: ~^/a/ } }, rewrite: { prefix: /api, to: / }], OPEN":                         "/api/a/ reaches",
 	} {
 		if notes := find(t, strings.Split(routes, "; ")...); len(notes) != 1 || !strings.Contains(notes[0].Message, want) {
 			t.Errorf("%s: want one note with %q, got:\n%v", routes, want, notes)
@@ -92,6 +79,18 @@ func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 func TestExceptionsAndClosedWaysGetNoNote(t *testing.T) {
 	for _, routes := range []string{
 		"match: { path: /admin }, AUTH",
+		"match: { path: /admin }, AUTH; OPEN",
+		"match: { path: /.env }, respond: { status: 404 }; OPEN",
+		"match: { path: /admin/ }, AUTH; OPEN",
+		"match: { path: [=/admin, /admin/] }, DENY; OPEN",
+		"match: { path: /admin }, AUTH; match: { host: a.example }, OPEN",
+		"match: { path: /admin }, AUTH; split: { other: 1, app: 1 }",
+		"match: { path: /a }, AUTH; filters: [access: { deny: 10.0.0.0/8 }], OPEN",
+		"match: { path: /a, not: { client: 10.0.0.0/8 } }, DENY; OPEN",
+		`match: { host: '~^pr-\d+\.', path: /a }, AUTH; match: { host: '~\.x$' }, OPEN`,
+		"filters: [{ PASSWORD, when: { path: /a } }], OPEN",
+		"match: { path: /a }, filters: [{ PASSWORD, unless: { client: 10.0.0.0/8 } }], OPEN; OPEN",
+		"match: { path: /a }, AUTH; filters: [{ PASSWORD, unless: { path: '~json$' } }], OPEN",
 		"match: { path: ~^/a/ }, DENY; match: { path: /b/ }, filters: [rewrite: { prefix: /b, to: / }], pool: other; OPEN",
 		`match: { path: /a }, OPEN; match: { path: '~\s' }, DENY`, // the only sample is malformed
 		`match: { host: '~^\W', path: /a }, pool: other; OPEN`,
@@ -154,9 +153,9 @@ func TestThePathToWhichAGuardRewritesNeedsAGuardToo(t *testing.T) {
 }
 
 func TestTheFiltersOfAListenerAreGuardsToo(t *testing.T) {
-	notes := findWith(t, "{ PASSWORD, when: { path: /admin } }", "OPEN")
-	if len(notes) != 1 || notes[0].Line != 3 || !strings.Contains(notes[0].Message, "/admin.json") {
-		t.Errorf("a prefix in when: %v", notes)
+	notes := findWith(t, "{ PASSWORD, when: { path: /admin, method: POST } }", "OPEN")
+	if len(notes) != 1 || notes[0].Line != 3 || !strings.Contains(notes[0].Message, "DELETE http") {
+		t.Errorf("a method in when: %v", notes)
 	}
 	if notes := findWith(t, "PASSWORD", "match: { path: /admin }, AUTH", "OPEN"); len(notes) > 0 {
 		t.Errorf("the same password on the listener: %v", notes)
@@ -164,7 +163,7 @@ func TestTheFiltersOfAListenerAreGuardsToo(t *testing.T) {
 }
 
 func TestTheRequestOfANoteCanBeRepeated(t *testing.T) {
-	notes := find(t, "match: { path: /a, cookie: { a: b, c: d } }, AUTH", "OPEN")
+	notes := find(t, "match: { method: POST, cookie: { a: b, c: d } }, AUTH", "OPEN")
 	if len(notes) != 1 || !strings.Contains(notes[0].Message, `with "cookie: a=b; c=d" reaches`) {
 		t.Errorf("two cookies: %v", notes)
 	}
@@ -188,21 +187,6 @@ func TestAnAllowedNetworkWithinAFutileDenialIsNoted(t *testing.T) {
 		access := "access: { " + lists + " }"
 		if own, shared := find(t, "filters: ["+access+"], OPEN"), findWith(t, access, "OPEN"); len(own) != want || len(shared) != want {
 			t.Errorf("%s: want %d notes, got %v in a route and %v in a listener", lists, want, own, shared)
-		}
-	}
-}
-
-func TestEachPathOfAHintEndsItsNote(t *testing.T) {
-	for _, path := range []string{"/admin", "/admin/", "/.env"} {
-		hint := find(t, "match: { path: "+path+" }, AUTH", "OPEN")[0].Hint
-		fixes := regexp.MustCompile(`'~.*?'`).FindAllString(hint, -1)
-		if len(fixes) != 2 {
-			t.Errorf("%s: the hint is %q", path, hint)
-		}
-		for _, fix := range fixes {
-			if notes := find(t, "match: { path: "+fix+" }, AUTH", "OPEN"); len(notes) > 0 {
-				t.Errorf("%s: %v", fix, notes)
-			}
 		}
 	}
 }

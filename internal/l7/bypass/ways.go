@@ -3,9 +3,7 @@ package bypass
 import (
 	"fmt"
 	"reflect"
-	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/route"
@@ -15,40 +13,6 @@ import (
 )
 
 // Each method of this file tries one way around a guard, and reports at most one request for it.
-
-// similarPaths tries paths that resemble a guarded prefix. Rails serves /admin.json for /admin, Django serves /admin
-// for /admin/, and Express and IIS ignore case. Patterns and exact paths are skipped, because they state where they
-// end.
-func (s *search) similarPaths(g *guard) {
-	if g.kind == selects {
-		return
-	}
-	for _, prefix := range g.match.Path {
-		name, slash := strings.CutSuffix(prefix, "/")
-		if !strings.HasPrefix(name, "/") || slash && g.isNotFound() {
-			continue
-		}
-		quoted := regexp.QuoteMeta(urlpath.Canonical(name))
-		similar, closed, open := []string{name + ".json", name + "2"}, quoted, quoted+"(/|$)"
-		if slash {
-			similar, closed, open = []string{name}, open, quoted+"/"
-		}
-		similar = append(similar, strings.ToUpper(prefix), strings.ToLower(prefix))
-		for _, r := range s.stopped(g, []string{prefix}) {
-			for _, r.path = range similar {
-				if o := s.send(r); s.reachesPool(g, o) && !names(o.rule.Config, r.path) {
-					s.report(g, o, "", fmt.Sprintf("write path: '~(?i)^%s'; or '~^%s' if that request may pass", closed, open))
-					return
-				}
-			}
-		}
-	}
-}
-
-// names reports whether a route is written for exactly this path.
-func names(r *config.Route, path string) bool {
-	return slices.Contains(r.Match.Path, path) || slices.Contains(r.Match.Path, "="+path)
-}
 
 var writes = []string{"DELETE", "POST", "PUT", "PATCH"}
 

@@ -132,7 +132,7 @@ func (r *Reader) explain(i *inquiry) {
 		reason, until, _ := r.cache.Store.Refusal(r.key)
 		i.pass(httpcache.Reason(reason),
 			fmt.Sprintf("%s. Requests for the URL pass until %s, or until the backend sends a response that can be stored",
-				httpcache.Reason(reason).Explain(), until.UTC().Format(time.TimeOnly+" UTC")))
+				r.explainReason(httpcache.Reason(reason)), until.UTC().Format(time.TimeOnly+" UTC")))
 	default:
 		r.explainMiss(i)
 	}
@@ -147,7 +147,7 @@ func (r *Reader) explainStored(i *inquiry, o cachestore.Object, state cachestore
 	ttl := r.stored.TTL(i.now)
 	switch use := r.stored.Use(&r.query, i.now); {
 	case r.isForOthers():
-		i.pass(httpcache.Credentials, httpcache.Credentials.Explain())
+		i.pass(httpcache.Credentials, r.explainReason(httpcache.Credentials))
 	case use == httpcache.Fresh:
 		i.answer(telemetry.CacheHit, fmt.Sprintf("the stored response is fresh for another %d s", ttl))
 	case use == httpcache.Stale:
@@ -175,7 +175,7 @@ func (r *Reader) explainMiss(i *inquiry) {
 	}
 	text := "no response is stored, so the cache requests it from the backend"
 	if reason, _, found := r.cache.Store.Refusal(r.key); found && reason != 0 {
-		text += ". The last response could not be stored: " + httpcache.Reason(reason).Explain()
+		text += ". The last response could not be stored: " + r.explainReason(httpcache.Reason(reason))
 		i.out.Reason = httpcache.Reason(reason).String()
 	} else if r.cache.streak.Load() >= LongStreak {
 		last := httpcache.Reason(r.cache.last.Load())
@@ -183,6 +183,9 @@ func (r *Reader) explainMiss(i *inquiry) {
 			"so only one of %d requests makes the cache fetch a response",
 			LongStreak, last, sampledMisses)
 		i.out.Reason = last.String()
+	}
+	if name := r.cache.policy.UnknownField(&r.query); name != "" && r.cache.policy.HasLifetime() && !strings.Contains(text, name) {
+		text += ". The header " + name + " may name a user, so the response is stored only if it states a lifetime"
 	}
 	i.answer(telemetry.CacheMiss, text)
 }

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"bytes"
 	"fmt"
 	"testing"
 	"time"
@@ -22,6 +23,11 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 			"vary":     (&varyRecord{names: []byte("accept"), hashes: []uint64{1, 2}, composed: true}).encode(),
 		}),
 		golden.Stable(fmt.Sprintf("rules-%d.json", rulesVersion), []string{rulesOf(s), shapeOf(s, nil, nil)}),
+		golden.Format{Name: "rules-3.json", Read: func(t *testing.T, text []byte) {
+			if bytes.Contains(text, []byte(rulesOf(s))) || bytes.Contains(text, []byte(shapeOf(s, nil, nil))) {
+				t.Error("this build would serve the responses that the earlier rules have stored")
+			}
+		}},
 		golden.Stable("nodes.json",
 			[]string{methodInvalidate, NodeQuery{Key: []byte("key"), rules: "rules", identified: true, reload: true}.Encode()}),
 	)

@@ -241,7 +241,7 @@ func fitsName(name, pattern string) bool {
 // Stored responses stay valid as long as the digest is unchanged.
 func shapeOf(s *stock.CacheSettings, specs []config.FilterSpec, files *certs.Files) string {
 	h := sha256.New()
-	fmt.Fprintf(h, "%d %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies)
+	fmt.Fprintf(h, "%d %q %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies, s.Harmless)
 	for i := range specs {
 		h.Write([]byte(specs[i].String() + "\n"))
 		names, _ := specs[i].Files()

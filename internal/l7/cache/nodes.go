@@ -30,7 +30,7 @@ func (c *RouteCache) appendKeySpace(dst []byte, s *engine.Snapshot, p *engine.Po
 
 // rulesVersion must be incremented when a release stores fewer kinds of responses than the previous one, or builds keys
 // differently. The new release then ignores all responses that a worker, a disk or another node kept from the old one.
-const rulesVersion = 3
+const rulesVersion = 4
 
 // rulesOf returns the digest of the settings that decide whether a response is stored, and how long.
 func rulesOf(s *stock.CacheSettings) string {

@@ -29,6 +29,8 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	}
 	if r.reason == httpcache.UncacheableBefore {
 		r.endRefusal(res)
+	} else if r.reason == httpcache.Credentials {
+		r.noteLoss()
 	}
 	if c.settings.Status {
 		res.Header.Add("Cache-Status", passStatus[r.reason])
@@ -66,9 +68,12 @@ func (r *Reader) endRefusal(res *l7.Response) {
 	}
 	now := r.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
-	if _, reason := r.cache.policy.Store(&r.query, &response); reason == httpcache.None {
+	switch _, reason := r.cache.policy.Store(&r.query, &response); reason {
+	case httpcache.None:
 		r.cache.observe(httpcache.None)
 		r.cache.Store.Accept(r.key)
+	case httpcache.Credentials:
+		r.noteLoss()
 	}
 }
 

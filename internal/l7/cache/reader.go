@@ -127,6 +127,8 @@ func (r *Reader) Release() {
 	t := r.thread
 	if r.reason != httpcache.None {
 		t.Counts.reasons[r.reason].Add(1)
+	} else if r.result == telemetry.CacheHit && !r.explains {
+		r.cache.losses.hit()
 	}
 	if t.Spoils() {
 		httpmsg.SpoilFields(r.response.Header)
@@ -222,7 +224,7 @@ func (r *Reader) prepare() *l7.Error {
 		r.readRequest()
 	}
 	r.query.Identified = slices.ContainsFunc(r.cache.identifies, func(i int) bool { return !x.Filters()[i].Skipped }) ||
-		hasCertificate(&x.Session)
+		hasCertificate(&x.Session) || r.sendsMixedField()
 	switch r.cache.settings.Reload {
 	case stock.ReloadAll:
 		r.query.Reload = true

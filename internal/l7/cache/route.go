@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
@@ -31,6 +32,7 @@ type RouteCache struct {
 	picks       bool         // an earlier filter has a Pick phase
 	identifies  []int        // indexes of earlier filters that identify the user
 	selecting   []int        // indexes of earlier conditional filters; a request that skips one gets another key
+	mixedFields []string     // see ownFields
 	inner       engine.Chain // the filters after the cache
 	compresses  bool         // one of those filters compresses
 
@@ -39,6 +41,7 @@ type RouteCache struct {
 
 	streak atomic.Int32  // fetches in a row whose responses could not be stored
 	last   atomic.Uint32 // the httpcache.Reason of the last fetch counted in streak
+	losses fieldLosses
 }
 
 // minBodies is how many bodies of the maximum size must fit into the store. One body may thus take at most 1/minBodies
@@ -46,7 +49,9 @@ type RouteCache struct {
 const minBodies = 8
 
 // newRouteCache builds a route's cache, splitting the route's filters into those before and those after the cache.
-func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cachestore.Storage, files *certs.Files) *RouteCache {
+func newRouteCache(
+	cfg *config.Config, c *config.Route, filters []engine.Filter, at int, store *cachestore.Storage, files *certs.Files,
+) *RouteCache {
 	s := filters[at].Cache
 	r := &RouteCache{settings: s, filterIndex: at, Store: store, inner: engine.NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
 	r.limit = s.MaxObject
@@ -55,7 +60,12 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	}
 	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate,
 		StaleError: s.StaleError, MaxObject: r.limit,
-		KeyFields: s.Headers, KeyCookies: s.Cookies, IgnoresCookies: c.Files != nil && !c.HasPool()}
+		KeyFields: s.Headers, KeyCookies: s.Cookies, IgnoresFields: c.Files != nil && !c.HasPool()}
+	own, mixed := ownFields(filters[:at])
+	if cfg.Trusted.Header != "" {
+		own = append(own, cfg.Trusted.Header)
+	}
+	r.policy.Harmless, r.mixedFields = httpfield.NewGlobs(slices.Concat(s.Harmless, own)), mixed
 	r.partial = r.policy
 	r.partial.MaxObject = s.MaxObject
 	r.rules = rulesOf(s)
@@ -121,7 +131,7 @@ func (ca *Cache) BuildStage(
 	if err != nil {
 		return nil, err
 	}
-	r := newRouteCache(c, filters, at, store, files)
+	r := newRouteCache(cfg, c, filters, at, store, files)
 	r.service = ca
 	return r, nil
 }

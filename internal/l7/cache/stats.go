@@ -3,6 +3,7 @@ package cache
 import (
 	"net/netip"
 	"sync/atomic"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 	"github.com/cirque-lb/lb/internal/l7/engine"
@@ -104,6 +105,9 @@ func (ca *Cache) Samples() []stats.Sample {
 			n += t.Counts.reasons[reason].Load()
 		}
 		out = append(out, stats.Sample{Name: "lbd_cache_reasons_total", Labels: []string{"reason", reason.String()}, Value: float64(n)})
+	}
+	if v := ca.Threads[0].Engine.View.Load(); v != nil {
+		out = append(out, ca.IndexOf(v.Snapshot).unknownFieldSamples(time.Now())...)
 	}
 	out = append(out, diskSamples(ca.Memory.Store.Disks())...)
 	return append(out, memorySamples(ca.Memory.Store.Stats())...)

@@ -71,18 +71,28 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 // malformed, or if lbd obtains no certificate for the domain. Such a request may be meant for a backend that runs its
 // own ACME client.
 func (c *Challenges) Answer(r *l7.Request) *l7.Response {
-	if c == nil || c.thumbprint == "" || !strings.HasPrefix(r.Target, challengePath) ||
-		r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" {
+	if c == nil || c.thumbprint == "" {
 		return nil
 	}
-	token := r.Target[len(challengePath):]
-	host, ok := h1.ParseAuthority(r.Host)
-	if !ok || !c.names[host.Name] || !isToken(token) {
+	token := ChallengeToken(r)
+	if token == "" {
+		return nil
+	}
+	if host, ok := h1.ParseAuthority(r.Host); !ok || !c.names[host.Name] {
 		return nil
 	}
 	res := &l7.Response{Status: 200, Body: []byte(token + "." + c.thumbprint)}
 	res.Header.Add("Content-Type", "text/plain")
 	return res
+}
+
+// ChallengeToken returns the token if r has the form of an HTTP-01 challenge, and otherwise "".
+func ChallengeToken(r *l7.Request) string {
+	token, ok := strings.CutPrefix(r.Target, challengePath)
+	if !ok || r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" || !isToken(token) {
+		return ""
+	}
+	return token
 }
 
 // ACMETLS is the ALPN protocol for TLS-ALPN-01 challenges (RFC 8737). A CA offers only this protocol when it connects.

@@ -340,6 +340,11 @@ func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificat
 	return cmp.Or(expired, withCBC, all[0])
 }
 
+// HasCertificate reports whether a certificate names a host, which is spelt as in h1.Authority.Name. s may be nil.
+func (s *Server) HasCertificate(host string) bool {
+	return s != nil && host != "" && s.Names.find(strings.Trim(host, "[]")) != nil
+}
+
 // find returns the certificates for a name in lower case, or nil.
 func (n *certificateNames) find(name string) []*tls.Certificate {
 	found := n.exact[name]

@@ -15,6 +15,8 @@ import (
 // route to any backend.
 type Cleaner struct {
 	Proxies *Proxies
+	// KeepsUnderscores is proxy_headers.underscores; see withoutImitations.
+	KeepsUnderscores bool
 
 	identity, fromProxy nameSet
 	// guarded holds the fields that may come either from a filter or from the client, such as Authorization.
@@ -77,6 +79,7 @@ func (c *Cleaner) Reserve(identity, fromProxy []string) {
 
 // Head cleans a request's header fields in place. It removes those that this peer must not send to this listener.
 func (c *Cleaner) Head(listener string, peer netip.Addr, h []h1.Field) []h1.Field {
+	h = c.withoutImitations(peer, h)
 	if d, ok := c.listeners[listener]; ok {
 		h = slices.DeleteFunc(h, func(f h1.Field) bool {
 			return d.has(f.Name) && !c.isReserved(f.Name) && !httpfield.BelongsToClient(f.Name)
@@ -97,8 +100,8 @@ func (c *Cleaner) Head(listener string, peer netip.Addr, h []h1.Field) []h1.Fiel
 
 // Trailers removes all reserved fields from a request's trailers, in place, because some backends merge trailers into
 // the headers. Trusted proxies get no exception, since they forward their clients' trailers.
-func (c *Cleaner) Trailers(h []h1.Field) []h1.Field {
-	return slices.DeleteFunc(h, func(f h1.Field) bool { return c.isReserved(f.Name) || c.guarded.has(f.Name) })
+func (c *Cleaner) Trailers(peer netip.Addr, h []h1.Field) []h1.Field {
+	return slices.DeleteFunc(c.withoutImitations(peer, h), func(f h1.Field) bool { return c.isReserved(f.Name) || c.guarded.has(f.Name) })
 }
 
 // IsIdentity reports whether the field is reserved for filters. If a cleaned request has such a field, a filter has set

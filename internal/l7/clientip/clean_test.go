@@ -27,7 +27,7 @@ func TestWhoMaySendAFieldDoesNotDependOnTheOtherFields(t *testing.T) {
 		for i := range all {
 			rotated := func() []h1.Field { return slices.Concat(all[i:], all[:i]) }
 			for place, got := range map[string][]h1.Field{
-				"s": c.Head("web", stranger, rotated()), "p": c.Head("web", proxy, rotated()), "t": c.Trailers(rotated()),
+				"s": c.Head("web", stranger, rotated()), "p": c.Head("web", proxy, rotated()), "t": c.Trailers(stranger, rotated()),
 			} {
 				want := slices.DeleteFunc(rotated(), func(f h1.Field) bool { return !strings.Contains(f.Value, place) })
 				if !slices.Equal(got, want) {

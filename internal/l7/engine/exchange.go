@@ -302,6 +302,10 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 		x.Fail(&l7.Error{Status: 404, Reason: lb.NoRoute})
 		return
 	}
+	if e := x.needsHTTPS(route); e != nil {
+		x.failUnrouted(e)
+		return
+	}
 	if err := x.enterRoute(route, l.Common); err != nil {
 		x.chain = &noChain
 		x.failUnrouted(httpmsg.RequestError(err))

@@ -46,6 +46,7 @@ type folderState struct {
 	failed   bool   // see MarkFolderError
 	guarded  bool   // see Internal.IsGuarded
 	encoded  bool   // see SkipCompression
+	asSpelt  bool   // see GuardsOf
 	target   string // the request's own target, while RunGuards has replaced it
 }
 
@@ -216,7 +217,9 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 		r := x.View.Routes[rule.Position]
 		var waived []Filter
 		if rule.TakesTheRest(serving) {
+			x.folder.asSpelt = true // an earlier route for /admin is no exception to a guard on /admin/
 			waived = filtersAt(asked, r.Chain)
+			x.folder.asSpelt = false
 		}
 		applied := filtersAt(direct, r.Chain)
 		missing = x.chain.appendGuards(missing, applied, waived)
@@ -315,6 +318,11 @@ func (x *Exchange) RunGuards(guards []Filter, path string) bool {
 	req, next := x.Session.Request, len(x.chain.request)
 	x.folder.target = req.Target
 	req.Target = path + req.Target[len(urlpath.Raw(req.Target)):]
+	own, _ := x.selectRoute(x.Thread.ListenerOf(x.View.Snapshot, req.Listener)) // GuardsOf has reported any error
+	if e := x.needsHTTPS(own); e != nil {
+		x.Fail(e)
+		return true
+	}
 	x.useChain(new(NewChain(slices.Concat(x.chain.Filters, guards))))
 	x.requestPhases(next)
 	return true

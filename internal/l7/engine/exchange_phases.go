@@ -10,6 +10,8 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -145,6 +147,9 @@ func (x *Exchange) requestPhases(k int) {
 // filter. If the filter responded or failed, the request goes no further. The response then travels back through the
 // filters that come before filter i.
 func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
+	if err == nil && res == nil && x.chain.Filters[i].AsksForCredentials() {
+		stock.Of(&x.Session).IsRestricted = true
+	}
 	switch {
 	case err != nil:
 		x.turnaround = i
@@ -259,6 +264,9 @@ func (x *Exchange) responsePhases(k int) {
 		}
 		f := &x.chain.Filters[i]
 		x.currentFilter = i
+		if i < x.chain.cacheAt {
+			x.markRestricted()
+		}
 		if x.folder.encoded && f.Compression != nil && !x.generated {
 			x.skipResponseBody |= 1 << i
 			continue
@@ -275,7 +283,17 @@ func (x *Exchange) responsePhases(k int) {
 			return
 		}
 	}
+	x.markRestricted()
 	x.sendResponseHead()
+}
+
+// markRestricted makes a response behind a guard private, once. That happens after the proxy's own cache, which is behind
+// the guard too, and before the other filters, so that they can override it.
+func (x *Exchange) markRestricted() {
+	if s := stock.Of(&x.Session); s.IsRestricted && !x.response.isTunnel() {
+		s.IsRestricted = false
+		httpmsg.MakePrivate(&x.Session.Response.Header)
+	}
 }
 
 // requestBodyPhases passes a piece of the request's body through the filters, first to last, and then calls

@@ -39,6 +39,8 @@ type Chain struct {
 	Response, responseBody, fail   []int // last to first
 	log                            []int
 
+	cacheAt int // index of the cache, or len(Filters)
+
 	blockingOut           bool // a ResponseBody phase blocks
 	changesIn, changesOut bool // a phase may change the head of the request or response
 	checksAuthorization   bool // see l7.Filter
@@ -57,9 +59,12 @@ func (x *Exchange) Filters() []Filter { return x.chain.Filters }
 
 // NewChain builds the list of filters for each phase. The chain keeps the slice.
 func NewChain(filters []Filter) Chain {
-	c := Chain{Filters: filters, variants: newVariants(filters)}
+	c := Chain{Filters: filters, variants: newVariants(filters), cacheAt: len(filters)}
 	for i := range filters {
 		f := &filters[i]
+		if f.Cache != nil {
+			c.cacheAt = i
+		}
 		if !f.ReadOnly {
 			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil ||
 				f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil

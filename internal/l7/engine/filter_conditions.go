@@ -27,6 +27,9 @@ func (x *Exchange) selectFilters(c *Chain) (_ *Chain, err error) {
 	}
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)
 	readings := route.ReadingsOf(&x.Session, x.Authority, l.Config.Normalize)
+	if x.folder.asSpelt {
+		readings.AsSpelt()
+	}
 	x.skipped = 0
 	for bit, i := range c.variants.conditional {
 		applies, unclear := c.Filters[i].Condition.Applies(&readings)

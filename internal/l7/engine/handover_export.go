@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/handover"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
 // An exchange is handed to another process in three steps, all in one loop iteration: Export reads the exchange's
@@ -143,7 +144,8 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	out.Attempt, out.Times = x.exportAttempt(), x.exportTimes()
 	out.Timeout = handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
 		DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle}
-	out.BytesIn, out.BytesOut, out.LogFields, out.Private = x.BytesIn, x.bytesOut, handover.FieldsOf(x.ownFields), x.private
+	out.BytesIn, out.BytesOut, out.LogFields = x.BytesIn, x.bytesOut, handover.FieldsOf(x.ownFields)
+	out.Private = x.private || stock.Of(s).IsRestricted
 	out.InFlight = x.exportInFlight()
 	if res := s.Response; res != nil {
 		out.Response = &handover.Response{Status: x.status, Version: res.Version, Header: handover.FieldsOf(res.Header), Length: res.Length,

@@ -43,13 +43,13 @@ func (x *Exchange) cleanTrailers(h l7.Header) l7.Header {
 			h = x.withoutOverwritten(f, h)
 		}
 	}
-	return x.View.Cleaner.Trailers(h)
+	return x.View.Cleaner.Trailers(x.Session.Request.Client.Addr(), h)
 }
 
 // trailersToSend returns the request's trailers, without the fields that a reload has reserved since the request began.
 func (x *Exchange) trailersToSend() l7.Header {
 	if now := x.Thread.Engine.View.Load(); now.Snapshot != x.View.Snapshot && x.kind == KindClient {
-		return now.Cleaner.Trailers(slices.Clone(x.body.trailers))
+		return now.Cleaner.Trailers(x.Session.Request.Client.Addr(), slices.Clone(x.body.trailers))
 	}
 	return x.body.trailers
 }

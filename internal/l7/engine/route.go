@@ -94,6 +94,15 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 	return x.View.Routes[rule.Position], err
 }
 
+// needsHTTPS returns the response to a plain request that only an HTTPS listener may serve, or nil. r may be nil.
+func (x *Exchange) needsHTTPS(r *Route) *l7.Error {
+	var rule *route.Rule
+	if r != nil {
+		rule = r.rule
+	}
+	return x.View.https.Check(&x.Session, x.Authority, rule)
+}
+
 // Common holds a listener's own filters and timeouts. All of the listener's addresses share it.
 type Common struct {
 	// Unrouted is the route for requests that match no configured route. It holds the listener's filters and timeouts.

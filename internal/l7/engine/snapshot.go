@@ -30,6 +30,7 @@ type Snapshot struct {
 	guards     *guards // nil if no filter sets a header field that clients may also send
 	Redact     telemetry.Redactor
 	Listeners  map[string]*Listener
+	https      *route.HTTPS // may be nil
 	// reserved and reservedByPool hold the results of ReservedDigest. The map has only the pools with guarded fields.
 	reserved       string
 	reservedByPool map[string]string

@@ -75,6 +75,10 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 		return nil, err
 	}
 	s.Routes = routes
+	var err error
+	if s.https, err = route.NewHTTPS(sitesOf(s), &filters.networks); err != nil {
+		return nil, err
+	}
 	if v := sb.Engine.View.Load(); v != nil {
 		s.formerBinds = formerBinds(v.Snapshot, s)
 	}
@@ -119,6 +123,7 @@ func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (er
 // need only one.
 func indexRoutes(s *Snapshot, all []*Route) error {
 	var built []*route.Table
+	pools := route.GroupPools(s.Config)
 	for _, c := range s.Config.Listeners {
 		if !c.Protocol.HasRoutes() {
 			continue
@@ -137,12 +142,28 @@ func indexRoutes(s *Snapshot, all []*Route) error {
 			if err != nil {
 				return fmt.Errorf("listener %s: %w", c.Name, err)
 			}
-			x.RewritesPath = rewrites
+			x.RewritesPath, x.Pools = rewrites, pools
 			same, built = len(built), append(built, x)
 		}
 		s.Listeners[c.Name].Index = built[same]
 	}
 	return nil
+}
+
+// sitesOf returns the listeners that have routes.
+func sitesOf(s *Snapshot) (all []*route.Site) {
+	for _, c := range s.Config.Listeners {
+		l := s.Listeners[c.Name]
+		if l.Index == nil {
+			continue
+		}
+		site := &route.Site{Config: c, Table: l.Index, HasCertificate: l.Secure.HasCertificate}
+		for i := range c.Filters {
+			site.Roles = append(site.Roles, l.Common.Unrouted.Chain.Filters[i].Role())
+		}
+		all = append(all, site)
+	}
+	return all
 }
 
 func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBuilder) (*Route, error) {

@@ -215,7 +215,7 @@ func HasFilter(s *Snapshot, role config.Role) bool {
 // newCleaner returns a Cleaner for client requests. If any filter on any listener or route sets a header field, the
 // Cleaner removes the client's own value of that field.
 func newCleaner(s *Snapshot) clientip.Cleaner {
-	c := clientip.Cleaner{Proxies: s.trusted}
+	c := clientip.Cleaner{Proxies: s.trusted, KeepsUnderscores: s.Config.ProxyHeaders.Underscores}
 	reserve := func(filters []Filter) {
 		for i := range filters {
 			c.Reserve(filters[i].Identity, filters[i].ProxyFields)

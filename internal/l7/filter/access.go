@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -52,9 +53,15 @@ func access(n config.Node) (l7.Filter, error) {
 		}
 		return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied}
 	}
-	return l7.Filter{
+	return stock.Extend(l7.Filter{
 		Name: "access", AddsNoRights: true, Authorizes: true,
-		Request: func(s *l7.Session) (*l7.Response, error) { return nil, check(s.Client()) },
+		Request: func(s *l7.Session) (*l7.Response, error) {
+			err := check(s.Client())
+			if err == nil && !allowOthers {
+				stock.Of(s).RestrictByAddress()
+			}
+			return nil, err
+		},
 		Connect: func(c *l7.Conn) error {
 			// Accept HTTP connections here, because each of their requests is checked later. That check can send a 403,
 			// and can use the client address that a trusted proxy reports.
@@ -63,7 +70,7 @@ func access(n config.Node) (l7.Filter, error) {
 			}
 			return check(c.Client.Addr().Unmap())
 		},
-	}, nil
+	}, stock.Extras{Admits: check}), nil
 }
 
 // networks finds the longest prefix that contains an address. A lookup takes one map access

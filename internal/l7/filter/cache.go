@@ -15,8 +15,12 @@ import (
 type cacheSettings struct {
 	// How long a response stays fresh if its headers specify no lifetime. With 0, such a response is stored only if it
 	// has `Cache-Control: public`. This lifetime applies only to successes and permanent redirects, not to errors such as
-	// 404. Nor does it apply to event streams, or to requests with cookies or credentials that are not in `key`.
+	// 404. Nor does it apply to event streams, or to requests with cookies, credentials or unknown headers that are in
+	// neither `key` nor `harmless`.
 	TTL time.Duration `yaml:"ttl" range:"0s..720h"`
+	// Request headers that name no user and do not change the response, so that `ttl` applies to requests that have them;
+	// `*` matches any text. lbd already knows those of browsers, tracing and the large CDNs.
+	Harmless []string `yaml:"harmless" range:"0..100"`
 	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
 	// that date, but at most a day.
 	Heuristic bool `yaml:"heuristic"`
@@ -79,6 +83,15 @@ func cache(n config.Node) (l7.Filter, error) {
 			return l7.Filter{}, err
 		}
 		s.Headers = append(s.Headers, strings.ToLower(name))
+	}
+	for _, name := range c.Harmless {
+		if err := checkPattern(n.Key("harmless"), name); err != nil {
+			return l7.Filter{}, err
+		}
+		if httpfield.IsCredential(name) {
+			return l7.Filter{}, n.Key("harmless").Errorf("%s identifies users; list it in key.header, or use key.cookie or cookies: drop", name)
+		}
+		s.Harmless = append(s.Harmless, name)
 	}
 	n.KeysBy(s.Headers)
 	f := stock.Extend(l7.Filter{Name: "cache"}, stock.Extras{Cache: s})

@@ -235,7 +235,7 @@ func TestAResponseWithACookieOfTheGatewayIsPrivate(t *testing.T) {
 routes: [ { filters: [headers: { response: { set: { cache-control: "public, max-age=60" } } }, forward_auth: { pool: sso, path: / }], pool: app } ]
 pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
 	for path, want := range map[string]string{
-		"/valid": "public, max-age=60|max-age=60", "/renewed": "private, max-age=60|", "/rejected": "private, max-age=60|",
+		"/valid": "public, max-age=60|", "/renewed": "private, max-age=60|", "/rejected": "private, max-age=60|",
 	} {
 		if h := get(t, p.URL+path).Header; h.Get("Cache-Control")+"|"+h.Get("Surrogate-Control") != want {
 			t.Errorf("%s: got %v, want %s", path, h, want)

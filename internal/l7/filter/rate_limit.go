@@ -33,8 +33,8 @@ type rateLimitSettings struct {
 	// own limit. With `header:NAME`, each value of that header has its own limit. With `route`, all requests on the
 	// route share one limit. With a text that contains placeholders, such as `{query.key|client}`, each expanded value
 	// has its own limit. Spaces, separators and the authentication scheme (such as `Bearer`) are ignored when values
-	// are compared. A request that repeats the header with a different value gets a 400. All requests without a value
-	// share one limit; use `when` to exempt them.
+	// are compared. A request that repeats the header with a different value gets a 400. Requests that lack a value
+	// count by their client's address; use `when` to exempt them.
 	By string `yaml:"by" default:"client"`
 	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
 	// applies to all nodes together. One node then keeps the count for each client (or other value of `by`), and the
@@ -258,20 +258,28 @@ func templateKey(n config.Node, count *stock.Counts, by string) (keyFunc, error)
 	}
 	return func(s *l7.Session) (key uint64, _ error) {
 		for _, oneOf := range parts {
-			key *= keyFactor
-			for i, of := range oneOf {
-				k, found, err := of(s)
-				if err != nil {
-					return 0, err
-				}
-				if found {
-					key += k + uint64(i)
-					break
-				}
+			k, err := firstKey(s, count, oneOf)
+			if err != nil {
+				return 0, err
 			}
+			key = key*keyFactor + k
 		}
 		return key*keyFactor + count.Key(""), nil
 	}, nil
+}
+
+// firstKey returns the key for the first of a placeholder's alternatives that has a value. The client's address is the
+// last resort. A part of the template that is plain text has no alternatives, and the key 0.
+func firstKey(s *l7.Session, count *stock.Counts, oneOf []valueKey) (uint64, error) {
+	for i, of := range oneOf {
+		if key, found, err := of(s); found || err != nil {
+			return key + uint64(i), err
+		}
+	}
+	if oneOf == nil {
+		return 0, nil
+	}
+	return count.KeyOfAddress(s.ClientNetwork()) + uint64(len(oneOf)), nil
 }
 
 // valueKey returns the key for one placeholder value of a request. found is false if the value is empty.

@@ -25,7 +25,8 @@ func newFieldKey(counts *stock.Counts, name string) *fieldKey {
 }
 
 // The method "of" returns a request's key. If the field is repeated, all its values must have the same key, because
-// some backends read the first and others the last.
+// some backends read the first and others the last. A request without a value counts by its address, so that one client cannot
+// use up the limit of all others that lack the field.
 func (f *fieldKey) of(s *l7.Session) (uint64, error) {
 	key, found := uint64(0), false
 	for value := range s.Request.Header.Values(f.name) {
@@ -35,8 +36,8 @@ func (f *fieldKey) of(s *l7.Session) (uint64, error) {
 		}
 		key, found = next, true
 	}
-	if !found {
-		key = f.counts.Key("")
+	if !found || key == f.counts.Key("") {
+		key = f.counts.KeyOfAddress(s.ClientNetwork())
 	}
 	return key, nil
 }

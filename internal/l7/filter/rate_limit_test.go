@@ -99,8 +99,22 @@ func TestRateLimit(t *testing.T) {
 	}
 }
 
+func TestClientsThatLackTheKeyOfALimitCountByTheirAddresses(t *testing.T) {
+	for _, by := range []string{"header:x-key", "{header.x-key}", "{host}/{query.key|cookie.key}"} {
+		p := proxytest.Start(t, All, "trusted: [127.0.0.0/8]\n"+through(`rate_limit: { rate: 1/h, by: "`+by+`" }`, counting(t)))
+		for i, c := range []struct {
+			client, field string
+			want          int
+		}{{"1", "a: b", 200}, {"1", "a: b", 429}, {"1", "x-key: ", 429}, {"2", "a: b", 200}} {
+			if got := getRaw(t, p, "/", "x-forwarded-for: 192.0.2."+c.client, c.field).StatusCode; got != c.want {
+				t.Errorf("by %s, request %d: got %d, want %d", by, i, got, c.want)
+			}
+		}
+	}
+}
+
 func TestRateLimitRejectsAHeaderThatIsDropped(t *testing.T) {
-	document := through(`rate_limit: { per_second: 1, by: "header:api_key" }`, "127.0.0.1:1")
+	document := "trusted: [10.0.0.0/8]\n" + through(`rate_limit: { per_second: 1, by: "header:api_key" }`, "127.0.0.1:1")
 	if _, err := config.Parse([]byte(document), config.Options{Filters: Check()}); err == nil ||
 		!strings.Contains(err.Error(), "proxy_headers: { underscores: true }") {
 		t.Errorf("got %v, want the setting that keeps the header", err)

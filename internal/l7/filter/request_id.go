@@ -61,6 +61,7 @@ func requestID(n config.Node) (l7.Filter, error) {
 			return ids.Of(s).text == "" || ids.Of(s).text == s.Request.Header.Get(c.Header)
 		},
 		PerRequest: true,
+		RequestID:  c.Header,
 		Overwrites: func(name string) bool { return httpfield.SameName(name, c.Header) },
 	}), nil
 }

@@ -127,7 +127,7 @@ func TestRequestsThatSkipAFilterShareNoResponseWithTheOthers(t *testing.T) {
 		`headers: { response: { set: { a: b } } }`:               "1[]1[]1[]1[]",
 	} {
 		p := proxytest.Start(t, All, "cache: { memory: 64MiB }\n"+
-			through("{ "+filter+", when: { header: { x-a: true } } }, cache: { ttl: 1h }", counting(t)))
+			through("{ "+filter+", when: { header: { x-a: true } } }, cache: { ttl: 1h, harmless: x-a }", counting(t)))
 		with, got := []string{"x-a: 1"}, ""
 		if strings.HasPrefix(filter, "basic_auth") {
 			with = append(with, "authorization: "+basic("a", "b"))

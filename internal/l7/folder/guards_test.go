@@ -73,7 +73,11 @@ func TestAnotherNameGivesAFileOnlyToClientsThatItsOwnPathAdmits(t *testing.T) {
 				t.Log(routes)
 				s := start(t, "mkdir -p www/admin www/login; printf page | tee www/admin/index.html www/login/index.html", "routes: ["+routes+"]")
 				s.expect("GET /admin", "X-Inside: 1", 200, "<page>")
-				s.expect("GET /admin", "", 403, "")
+				status := 403
+				if strings.HasPrefix(site, "{ "+guards[0]) {
+					status = 404 // the guard itself covers this spelling
+				}
+				s.expect("GET /admin", "", status, "")
 				s.expect("GET /login", "", 200, "<page>")
 			})
 		}

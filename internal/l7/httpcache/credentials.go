@@ -9,20 +9,33 @@ import (
 )
 
 // IsPersonal reports whether the backend could tell which user sent q. That is so if q is authenticated, has a cookie,
-// or has a field whose name suggests a credential, such as X-Api-Key. Cookies and fields that are part of the cache key
+// or has a field that is not known to be harmless, such as X-Tenant-Id. Cookies and fields that are part of the cache key
 // are ignored, except for Authorization. So are the proxy's own cookies. IsPersonal allocates nothing.
 func (p *Policy) IsPersonal(q *Request) bool {
-	if q.identified() {
-		return true
+	hasCookie, unknown := p.examine(q)
+	return q.identified() || hasCookie || unknown != ""
+}
+
+// UnknownField returns the first unknown field of a request that has neither credentials nor cookies, or else "".
+func (p *Policy) UnknownField(q *Request) string {
+	if hasCookie, unknown := p.examine(q); !q.identified() && !hasCookie {
+		return unknown
 	}
-	for i := range q.Fields {
-		name := q.Fields[i].Name
-		personal := namesCredential(name) || equalFold(name, "cookie") && !p.IgnoresCookies && p.hasOtherCookie(q, i)
-		if personal && !slices.ContainsFunc(p.KeyFields, func(keyed string) bool { return httpfield.SameName(name, keyed) }) {
-			return true
+	return ""
+}
+
+// examine looks for a cookie, and for an unknown field, that are not part of the cache key.
+func (p *Policy) examine(q *Request) (hasCookie bool, unknown string) {
+	for i := 0; i < len(q.Fields) && !p.IgnoresFields && !hasCookie; i++ {
+		switch name := q.Fields[i].Name; {
+		case isHarmless(name), slices.ContainsFunc(p.KeyFields, func(keyed string) bool { return httpfield.SameName(name, keyed) }):
+		case equalFold(name, "cookie"):
+			hasCookie = p.hasOtherCookie(q, i)
+		case unknown == "" && !p.Harmless.Matches(name):
+			unknown = name
 		}
 	}
-	return false
+	return hasCookie, unknown
 }
 
 // hasOtherCookie reports whether q.Fields[i] has a cookie that is neither part of the cache key nor the proxy's own.
@@ -33,28 +46,6 @@ func (p *Policy) hasOtherCookie(q *Request, i int) bool {
 		}
 		if q.Proxy == nil || !q.Proxy.IsOwnCookie(c.Name, c.Value) {
 			return true
-		}
-	}
-	return false
-}
-
-// credentialWords lists the substrings of field names that suggest a credential, indexed by their first letter.
-var credentialWords = [256][]string{
-	'a': {"auth"}, 'c': {"credential"}, 'j': {"jwt"}, 'k': {"key"}, 'p': {"passw"},
-	's': {"session", "secret"}, 't': {"token"}, 'u': {"user"},
-}
-
-// namesCredential reports whether a field name contains one of credentialWords. User-Agent and Sec-Fetch-User do not
-// count, because browsers send them for all users.
-func namesCredential(name string) bool {
-	if equalFold(name, "user-agent") || hasPrefixFold(name, "sec-") {
-		return false
-	}
-	for i := range len(name) {
-		for _, word := range credentialWords[lowerByte(name[i])] {
-			if hasPrefixFold(name[i:], word) {
-				return true
-			}
 		}
 	}
 	return false

@@ -25,7 +25,11 @@
 // AppendUpdated). The result goes through Store and AppendStored as a new response does.
 package httpcache
 
-import "time"
+import (
+	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
+)
 
 // Policy holds the settings of one cache filter.
 type Policy struct {
@@ -47,8 +51,10 @@ type Policy struct {
 	// KeyFields and KeyCookies name the request fields and cookies whose values are part of the cache key. IsPersonal
 	// ignores them.
 	KeyFields, KeyCookies []string
-	// IgnoresCookies is set if no response can depend on a cookie, because all come from a folder.
-	IgnoresCookies bool
+	// Harmless names further request fields that say nothing about the user; see harmlessFields.
+	Harmless httpfield.Globs
+	// IgnoresFields is set if no response can depend on a cookie or an unknown field, because all come from a folder.
+	IgnoresFields bool
 }
 
 // HasLifetime reports whether the policy gives a lifetime to responses that state none.
@@ -118,7 +124,7 @@ var reasonTexts = [...]string{
 	Full:              "the cache had no free memory",
 	UncacheableBefore: "the last response for this URL could not be stored",
 	EventStream:       "the client requests an event stream, or the response is one and states no lifetime",
-	Credentials:       "the request has cookies or credentials that are not in the key, and the response states no lifetime above 0",
+	Credentials:       "the request has cookies, credentials or unknown headers that are not in the key, and the response states no lifetime above 0",
 	Signed:            "the request has a signature, so the backend has to get it unchanged",
 	Loop:              "the request has passed this proxy before (CDN-Loop), so it may come from the fetch that it would wait for",
 	ProtectedBackend:  "the request has a header that a backend accepts only from a filter, such as forward_auth with copy",

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
 // expectSameDecision takes each pair of lines with different names. It checks that the decision is the same in either
@@ -63,8 +64,9 @@ func TestOrderAndUnrelatedFieldsNeverChangeHowARequestIsServed(t *testing.T) {
 		return fmt.Sprint(q.Bypass(), q.identified(), o.Use(&q, received), o.Answer(&q, fieldsOf(`ETag: "a"`), 10),
 			AppendVariant(nil, "accept-encoding,accept-language", fields))
 	})
+	unrelated := httpfield.NewGlobs([]string{"*q"})
 	expectSameDecision(t, "Cookie: a=b|Cookie: lang=de|X-Token: a|X-Key: a|Accept: a", func(fields []h1.Field) string {
 		q := NewRequest("GET", fields)
-		return fmt.Sprint((&Policy{KeyFields: []string{"x-key"}, KeyCookies: []string{"lang"}}).IsPersonal(&q))
+		return fmt.Sprint((&Policy{KeyFields: []string{"x-key"}, KeyCookies: []string{"lang"}, Harmless: unrelated}).IsPersonal(&q))
 	})
 }

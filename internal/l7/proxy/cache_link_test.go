@@ -14,7 +14,7 @@ func TestAnotherFetchDoesNotSeparateARequestFromItsOwn(t *testing.T) {
 	began, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
-			switch field(head, "x-name") {
+			switch field(head, "from") {
 			case "":
 				c.send(message("200 OK", "Cache-Control: public, no-cache\r\nETag: \"1\"\r\n", "for all"))
 			case "alice":
@@ -31,7 +31,7 @@ func TestAnotherFetchDoesNotSeparateARequestFromItsOwn(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	c.get("/").want(t, "200", "for all")
-	alice := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Name: alice\r\n\r\n")
+	alice := l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nFrom: alice\r\n\r\n")
 	<-began
 	c.send("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n").response()
 	c.get("/").want(t, "200", "for all")
@@ -51,7 +51,7 @@ func TestARequestDoesNotWaitForAFetchThatHasLostItsKey(t *testing.T) {
 	began, release := make(chan bool), make(chan bool)
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
-			switch field(head, "x-name") {
+			switch field(head, "from") {
 			case "slow":
 				c.SetDeadline(time.Time{}) // the end of this fetch would wake the request
 				c.send("HTTP/1.1 200 OK\r\nCache-Control: private\r\nContent-Length: 9\r\n\r\nhalf")
@@ -65,11 +65,11 @@ func TestARequestDoesNotWaitForAFetchThatHasLostItsKey(t *testing.T) {
 	})
 	a, b := cached(t, labOptions{cache: memory, threads: 1}, []string{"cache"}, o.addr), cached(t,
 		labOptions{cache: memory}, []string{"cache"}, o.addr)
-	slow := a.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Name: slow\r\n\r\n")
+	slow := a.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nFrom: slow\r\n\r\n")
 	defer slow.Close()
 	slow.head()
 	a.dial().get("/").want(t, "200", "for all") // the key may be stored again
-	b.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Name: fetches\r\n\r\n")
+	b.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nFrom: fetches\r\n\r\n")
 	<-began
 	waiting, count := a.dial().send(asking), &a.proxy.cache.Threads[0].Counts.Waiting
 	if !poll.Until(patience, time.Millisecond, func() bool { return count.Load() == 1 }) {

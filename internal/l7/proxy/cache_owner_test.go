@@ -258,7 +258,7 @@ func TestAnOwnerAppliesTheSettingsOfTheClientsRoute(t *testing.T) {
 	s := shareCaches(t, 2, labOptions{filters: map[string]l7.Filter{"images": images}}, []string{"cache"}, o.addr)
 	for _, l := range s.labs {
 		l.configure(sharingNode + strings.Replace(routeWithFilters([]string{"cache"}, o.addr),
-			"routes:\n", "routes:\n  - { match: { header: { x-image: \"1\" } }, filters: [images], pool: app }\n", 1))
+			"routes:\n", "routes:\n  - { match: { header: { sec-fetch-dest: image } }, filters: [images], pool: app }\n", 1))
 	}
 	get := func(node int, path, fields string) response {
 		return s.labs[node].dial().send("GET " + path + " HTTP/1.1\r\nHost: a.example\r\n" + fields + "\r\n\r\n").response()
@@ -267,7 +267,7 @@ func TestAnOwnerAppliesTheSettingsOfTheClientsRoute(t *testing.T) {
 	get(0, page, "Cookie: alice").want(t, "200", "for alice")
 	get(0, page, "Cookie: bob").want(t, "200", "for bob")
 	get(1, page, "Cookie: carol").want(t, "200", "for carol")
-	get(0, image, "X-Image: 1").has(t, "cache-status", "owner; fwd=uri-miss; ttl=3600; stored|edge; fwd=uri-miss; ttl=3600; stored")
+	get(0, image, "Sec-Fetch-Dest: image").has(t, "cache-status", "owner; fwd=uri-miss; ttl=3600; stored|edge; fwd=uri-miss; ttl=3600; stored")
 }
 
 func TestVariantsRangesAndConditionsWorkThroughTheOwner(t *testing.T) {

@@ -325,7 +325,7 @@ func TestAConfirmationAppliesToOneVersion(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
-			user := field(head, "x-account")
+			user := field(head, "from")
 			lines := "Cache-Control: public, max-age=0, must-revalidate\r\nETag: \"" + user + "\"\r\n"
 			if field(head, "if-none-match") == `"`+user+`"` {
 				c.send("HTTP/1.1 304 Not Modified\r\n" + lines + "\r\n")
@@ -348,7 +348,7 @@ func TestAConfirmationAppliesToOneVersion(t *testing.T) {
 	}}
 	as := func(user string) *peer {
 		l := cached(t, labOptions{cache: memory, filters: map[string]l7.Filter{"pause": pause}}, []string{"cache", "pause"}, o.addr)
-		return l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Account: " + user + "\r\n\r\n")
+		return l.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nFrom: " + user + "\r\n\r\n")
 	}
 	as("alice").response().want(t, "200", "for alice")
 	alice := as("alice")

@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/bypass"
 	"github.com/cirque-lb/lb/internal/l7/cache"
+	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
@@ -66,20 +68,41 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	if err != nil {
 		return out, err
 	}
-	switch rule, err := table.Select(s, host, l.Normalize, new(route.Host)); {
-	case err != nil:
-		out.Refused = httpmsg.RequestError(err)
+	rule, unclear := table.Select(s, host, l.Normalize, new(route.Host))
+	switch {
+	case unclear != nil:
+		out.Refused = httpmsg.RequestError(unclear)
 	case rule != nil:
 		out.Route = rule.Config
 		// Clear any mismatch recorded above. Rule.Mismatch tests only the canonical path, but Select may have chosen
 		// this route for another reading of the request.
 		out.Mismatches[rule.Position] = ""
 	}
+	if out.Refused == nil && l.Protocol == config.ListenHTTP {
+		https, err := router.HTTPS(c.Listeners, certificatesOf(c, files))
+		if err != nil {
+			return out, err
+		}
+		if e := https.Check(s, host, rule); e != nil {
+			out.Route, out.Refused = nil, e
+		}
+	}
 	if out.Refused == nil {
 		readings := route.ReadingsOf(s, host, l.Normalize)
 		err = out.selectFilters(l, &readings, router.Networks)
 	}
 	return out, err
+}
+
+// certificatesOf returns a function that reports whether a listener has a certificate for a host. It parses the
+// certificates at its first call. If a file is missing, as before a CA has issued it, no listener has any.
+func certificatesOf(c *config.Config, files map[string][]byte) func(listener, host string) bool {
+	listeners := sync.OnceValue(func() map[string]*certs.Server {
+		st := new(certs.State)
+		all, _, _ := st.BuildListeners(c, st.NewFiles(files))
+		return all
+	})
+	return func(listener, host string) bool { return listeners()[listener].HasCertificate(host) }
 }
 
 // selectFilters sets Applied and Skipped, or Refused.

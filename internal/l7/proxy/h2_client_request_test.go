@@ -12,7 +12,7 @@ func TestH2DropsTheTrailersThatHTTP1Drops(t *testing.T) {
 	r := startLab(t, labOptions{}, pool(o.addr)).raw()
 	r.head(1, false, request("POST", "/")...)
 	r.fr.WriteData(1, false, []byte("hello"))
-	r.head(1, true, "x-sum", "5", "x-forwarded-for", "192.0.2.1", "authorization", "Basic eA==", "host", "evil", "x_y", "1")
+	r.head(1, true, "x-sum", "5", "x-forwarded-for", "192.0.2.1", "authorization", "Basic eA==", "host", "evil", "x_sum", "1")
 	if got := r.body(1); !strings.HasSuffix(got, "\nhello\nx-sum: 5") {
 		t.Errorf("the backend saw\n%s", got)
 	}

@@ -81,7 +81,7 @@ func TestH2RequestsReachAnHTTP1Backend(t *testing.T) {
 			t.Errorf("%s: %v was forwarded", name, v)
 		}
 	}
-	if !strings.HasPrefix(body, "GET /x?y=%20 HTTP/1.1\nHost: "+l.addr) || field(body, "x-a") != "1" || field(body, "x_b") != "" ||
+	if !strings.HasPrefix(body, "GET /x?y=%20 HTTP/1.1\nHost: "+l.addr) || field(body, "x-a") != "1" || field(body, "x_b") != "2" ||
 		field(body, "cookie") != "a=1" || field(body, "x-forwarded-proto") != "http" || field(body, "te") != "" {
 		t.Errorf("the backend saw\n%s", body)
 	}

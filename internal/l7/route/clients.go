@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
@@ -46,6 +47,7 @@ func (m *matcher) matchClient(k *lookup) bool {
 	client := k.session.Client()
 	contains := func(l netlist.List) bool { return l.Contains(client) }
 	if slices.ContainsFunc(m.clients, contains) {
+		k.isListed = true
 		return true
 	}
 	if slices.ContainsFunc(m.lastGood, contains) {
@@ -53,6 +55,13 @@ func (m *matcher) matchClient(k *lookup) bool {
 		return k.usesLastGood
 	}
 	return false
+}
+
+// restrictIfListed keeps a cache in front from giving everybody the response for a client that a list singles out.
+func (k *lookup) restrictIfListed() {
+	if k.isListed {
+		stock.Of(k.session).RestrictByAddress()
+	}
 }
 
 // firstRule returns the route for one reading of a request, or nil.

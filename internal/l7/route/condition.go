@@ -16,7 +16,8 @@ import (
 // Condition is the compiled form of a filter's "when" and "unless" settings. It never changes.
 type Condition struct {
 	when, unless []listenerMatcher
-	role         config.Role // the filter's role
+	role         config.Role  // the filter's role
+	guarded      *foldedPaths // the paths under "when" if the filter is a guard, and otherwise nil
 }
 
 // listenerMatcher is a matcher that also checks the listener. Routes need no such check, because each listener has its
@@ -24,6 +25,7 @@ type Condition struct {
 type listenerMatcher struct {
 	matcher
 	config *config.Match
+	folded matcher // has only paths; see Condition.guarded
 }
 
 // Applies reports whether a filter runs for a request.
@@ -38,7 +40,12 @@ func (c *Condition) Applies(r *Readings) (bool, error) {
 		// cached for other clients.
 		return true, nil
 	}
-	switch applies := c.holds(&r.lookup); {
+	r.isListed = false
+	applies := c.holds(&r.lookup)
+	if !applies && c.role.Has(config.Authorizes) {
+		r.restrictIfListed()
+	}
+	switch {
 	case r.agree(c, applies):
 		return applies, nil
 	case c.role.Has(config.Authorizes | config.AddsNoRights):
@@ -53,8 +60,11 @@ var errUnclearCondition = errors.New("backends read this request in different wa
 
 func (c *Condition) holds(k *lookup) bool {
 	matches := func(m listenerMatcher) bool { return m.isOn(k.session.Request.Listener) && m.matches(k) }
+	covers := func(m listenerMatcher) bool {
+		return m.isOn(k.session.Request.Listener) && (m.matches(k) || m.matchesSpelling(k, c.guarded))
+	}
 	return c.onSafeSide(k, func() bool {
-		return (c.when == nil || slices.ContainsFunc(c.when, matches)) && !slices.ContainsFunc(c.unless, matches)
+		return (c.when == nil || slices.ContainsFunc(c.when, covers)) && !slices.ContainsFunc(c.unless, matches)
 	})
 }
 
@@ -88,6 +98,12 @@ func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) 
 	if err == nil {
 		c.unless, err = newListenerMatchers(f.Unless, files)
 	}
+	if role.Has(config.Authorizes) {
+		c.guarded = new(foldedPaths)
+		for i := range c.when {
+			c.when[i].folded.paths = c.guarded.add(c.when[i].paths)
+		}
+	}
 	return c, err
 }
 
@@ -97,7 +113,7 @@ func newListenerMatchers(list []config.Match, files *netlist.Files) (all []liste
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, listenerMatcher{m, &list[i]})
+		all = append(all, listenerMatcher{matcher: m, config: &list[i]})
 	}
 	return all, nil
 }
@@ -127,6 +143,9 @@ func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	r.paths, r.tooMany = all, err != nil
 	return r
 }
+
+// AsSpelt makes the conditions of guards ignore the other spellings of the path.
+func (r *Readings) AsSpelt() { r.asSpelt = true }
 
 // agree reports whether c gives the same result for all readings of the request. The caller must first evaluate c for
 // the canonical reading, and pass that result as the last argument.

@@ -18,6 +18,7 @@ type Router struct {
 
 	trusted *clientip.Proxies
 	cleaner clientip.Cleaner
+	pools   *PoolGroups
 	tables  map[*config.Listener]*Table
 }
 
@@ -29,8 +30,9 @@ func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 		return nil, fmt.Errorf("trusted: %w", err)
 	}
 	x := &Router{
-		Networks: &netlist.Files{Contents: files}, trusted: trusted, cleaner: clientip.Cleaner{Proxies: trusted},
-		tables: map[*config.Listener]*Table{},
+		Networks: &netlist.Files{Contents: files}, trusted: trusted,
+		cleaner: clientip.Cleaner{Proxies: trusted, KeepsUnderscores: c.ProxyHeaders.Underscores},
+		pools:   GroupPools(c), tables: map[*config.Listener]*Table{},
 	}
 	reserved := c.Reserved()
 	x.cleaner.Reserve(reserved.Identity, reserved.FromProxy)
@@ -41,11 +43,7 @@ func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 		}
 	}
 	for i, spec := range c.Routes {
-		var roles []config.Role
-		for j := range spec.Filters {
-			roles = append(roles, spec.Filters[j].Role())
-		}
-		rule, err := NewRule(spec, i, roles, x.Networks)
+		rule, err := NewRule(spec, i, rolesOf(spec.Filters), x.Networks)
 		if err != nil {
 			return nil, fmt.Errorf("routes[%d]: %w", i, err)
 		}
@@ -73,6 +71,32 @@ func (x *Router) Table(l *config.Listener) (*Table, error) {
 		return nil, err
 	}
 	t.RewritesPath = slices.ContainsFunc(l.Filters, func(f config.FilterSpec) bool { return f.Role().Has(config.RewritesPath) })
+	t.Pools = x.pools
 	x.tables[l] = t
 	return t, nil
+}
+
+// HTTPS returns the rule for the plain ones among the listeners. hasCertificate is Site.HasCertificate for a listener.
+func (x *Router) HTTPS(listeners []*config.Listener, hasCertificate func(listener, host string) bool) (*HTTPS, error) {
+	var sites []*Site
+	for _, l := range listeners {
+		if !l.Protocol.HasRoutes() {
+			continue
+		}
+		table, err := x.Table(l)
+		if err != nil {
+			return nil, err
+		}
+		sites = append(sites, &Site{
+			Config: l, Table: table, Roles: rolesOf(l.Filters), HasCertificate: func(host string) bool { return hasCertificate(l.Name, host) },
+		})
+	}
+	return NewHTTPS(sites, x.Networks)
+}
+
+func rolesOf(filters []config.FilterSpec) (roles []config.Role) {
+	for i := range filters {
+		roles = append(roles, filters[i].Role())
+	}
+	return roles
 }

@@ -24,6 +24,7 @@ type Rule struct {
 	match          matcher
 	appliedFilters []appliedFilter // in configuration order
 	Role           config.Role     // the combined roles of all the route's filters
+	logins         []*Condition    // see loginsOf
 	// groups holds the route's path patterns, so that a redirect can insert their capture groups into its path. It is
 	// nil unless the redirect's path has placeholders.
 	groups *stock.Route
@@ -36,6 +37,9 @@ func NewRule(c *config.Route, position int, roles []config.Role, files *netlist.
 	for i, role := range roles {
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
 		r.Role |= role
+	}
+	if r.logins, err = loginsOf(c.Filters, roles, files); err != nil {
+		return nil, err
 	}
 	r.match, err = newMatcher(&c.Match.Conditions, c.Match.Not, position, files)
 	if c.Redirect != nil && c.Redirect.PathTemplate.Varies() {
@@ -204,11 +208,13 @@ func (m *matcher) excludes(k *lookup) bool {
 	return false
 }
 
-func (m *matcher) matches(k *lookup) bool {
+func (m *matcher) matches(k *lookup) bool { return m.matchPath(k.path) && m.matchesApartFromPath(k) }
+
+func (m *matcher) matchesApartFromPath(k *lookup) bool {
 	if k.unknownMethod && len(m.methods) > 0 {
 		return false
 	}
-	return m.matchHost(k.host) && m.matchPath(k.path) && m.matchOthers(k)
+	return m.matchHost(k.host) && m.matchOthers(k)
 }
 
 // matchesAll reports whether there is no condition.

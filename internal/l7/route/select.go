@@ -19,6 +19,7 @@ type lookup struct {
 	host      string // canonical, as in h1.Authority.Name
 	port      uint16 // 0 if the client sent none
 	path      string // canonical, or as some backend reads it
+	sought    string // see Table.firstMatchAt
 	from      int    // index of the first route that may match
 	values    valueReading
 	repeats   bool      // a header, parameter or cookie that a condition tests occurs more than once
@@ -29,6 +30,10 @@ type lookup struct {
 	// GET.
 	unknownMethod bool
 
+	asSpelt bool  // guards do not cover other spellings
+	unclear error // see Table.withSpellings
+
+	isListed     bool // a list of networks has the client; set by matchClient
 	wasListed    bool // a bad list lacks the client, but its last good content has it; set by matchClient
 	usesLastGood bool // such a client counts as listed
 }
@@ -87,7 +92,11 @@ func (x *Table) selectFrom(from int, s *l7.Session, host h1.Authority, normalize
 	}
 	route := x.firstRule(&k)
 	*named = k.namedHost
-	if route == nil || route.respondsItself() {
+	k.restrictIfListed()
+	if route == nil {
+		return nil, k.unclear
+	}
+	if route.respondsItself() {
 		return route, nil
 	}
 	if !x.sameFilters {
@@ -205,11 +214,11 @@ func (r *Rule) hasFiltersOf(other *Rule, further config.Role) bool {
 }
 
 // firstUsable returns the first route that matches, skipping any that would redirect the request to the request's own
-// URL.
+// URL. A guard also matches the other spellings of its path.
 func (x *Table) firstUsable(k *lookup) *Rule {
 	for i := x.firstMatch(k, k.from); i < len(x.Routes); i = x.firstMatch(k, i+1) {
 		if route := x.Routes[i]; !route.redirectsToItself(k) {
-			return route
+			return x.withSpellings(route, k)
 		}
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 type Table struct {
 	Routes        []*Rule
 	RewritesPath  bool                   // one of the listener's filters rewrites the path
+	Pools         *PoolGroups            // may be nil
 	hosts         map[string]*hostRoutes // keyed by name, or by ".suffix" or "prefix." for a wildcard
 	anyHost       *hostRoutes
 	longestSuffix int // length of the longest ".suffix" key
@@ -24,6 +25,8 @@ type Table struct {
 	prefixes      map[hostPath]*routeGroup // routes that match a path and all paths below it
 	matchesValues bool                     // a route has conditions on header fields, query parameters or cookies
 	sameFilters   bool                     // see isUniform
+	hasLogins     bool                     // a route asks for credentials
+	guards        *guardIndex              // may be nil
 }
 
 // hostPath is a path on a host.
@@ -63,6 +66,17 @@ type regexpRoutes struct {
 
 // NewTable indexes a listener's routes. They must be in the order of the configuration.
 func NewTable(routes []*Rule) (*Table, error) {
+	x, err := indexRoutes(routes)
+	if err != nil {
+		return nil, err
+	}
+	x.sameFilters = isUniform(routes)
+	x.hasLogins = slices.ContainsFunc(routes, func(r *Rule) bool { return r.logins != nil })
+	x.guards, err = newGuardIndex(routes)
+	return x, err
+}
+
+func indexRoutes(routes []*Rule) (*Table, error) {
 	x := &Table{Routes: routes, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
 	x.hosts = make(map[string]*hostRoutes, len(routes))
 	for i, r := range routes {
@@ -85,7 +99,6 @@ func NewTable(routes []*Rule) (*Table, error) {
 			x.add(x.hosts[name], i)
 		}
 	}
-	x.sameFilters = isUniform(routes)
 	return x, x.finish()
 }
 
@@ -215,7 +228,11 @@ type search struct {
 
 // firstMatch returns the index of the first matching route, starting the search at the given index. It returns
 // len(Routes) if no route matches.
-func (x *Table) firstMatch(k *lookup, from int) int {
+func (x *Table) firstMatch(k *lookup, from int) int { return x.firstMatchAt(k, k.path, from) }
+
+// firstMatchAt compares the routes' own paths with the given one. Those under `not` still see the request's path.
+func (x *Table) firstMatchAt(k *lookup, path string, from int) int {
+	k.sought = path
 	s := search{x, k, from, len(x.Routes)}
 	s.host(x.anyHost)
 	if x.hostPatterns != nil {
@@ -259,7 +276,7 @@ func (s *search) hostNamed(name string) {
 // host searches the routes of a host.
 func (s *search) host(h *hostRoutes) {
 	s.group(&h.anyPath)
-	path := s.path
+	path := s.sought
 	if len(path) <= h.longestPath {
 		s.group(s.exact[hostPath{h, path}])
 	}
@@ -278,11 +295,11 @@ func (s *search) host(h *hostRoutes) {
 // regexps searches the routes with regular expressions. It skips an expression whose routes all come after the best
 // match so far, because they cannot win.
 func (s *search) regexps(x *regexpRoutes) {
-	candidates := x.set.Search(s.path)
+	candidates := x.set.Search(s.sought)
 	for i := candidates.Next(); i >= 0; i = candidates.Next() {
 		before := s.best
 		s.group(x.ordered[i])
-		if s.best < before && !x.patterns[i].MatchString(s.path) {
+		if s.best < before && !x.patterns[i].MatchString(s.sought) {
 			s.best = before
 		}
 	}

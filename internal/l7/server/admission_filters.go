@@ -43,6 +43,27 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 	return false
 }
 
+// closeDenied ends the relayed connections, tunnels and streams of clients whose addresses a filter now rejects.
+func (t *Thread) closeDenied() {
+	rejected := map[*Client]error{}
+	t.Clients.Each(func(conn ClientConn) {
+		c := conn.clientInfo()
+		l := t.ListenerOf(t.followed, c.Listener)
+		_, isRelay := conn.(*tcpProxy)
+		_, lacksAddress := conn.(*proxyHeaderConn) // filtersReject follows
+		if l == nil || lacksAddress || !isRelay && l.Config.Protocol.HasRoutes() {
+			return
+		}
+		if err := l.AdmitsAddress(c.peer()); err != nil {
+			rejected[c] = err
+		}
+	})
+	if len(rejected) > 0 {
+		t.closeRejected(rejected)
+	}
+	t.EndDenied()
+}
+
 func (t *Thread) callConnect(f *engine.Filter, c *l7.Conn) (err error) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -59,6 +59,9 @@ func bind(v *engine.View, g *handover.Group) (*binding, error) {
 		if err := checkListener(v, c.Listener, securityOf(c), c.Relay == nil); err != nil {
 			return nil, err
 		}
+		if err := v.Listeners[c.Listener].AdmitsAddress(c.Peer); err != nil && c.Relay != nil {
+			return nil, err
+		}
 		if err := checkAddress(v, c); err != nil {
 			return nil, err
 		}

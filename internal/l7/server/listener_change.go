@@ -21,6 +21,9 @@ import (
 func (srv *Server) FollowListeners(now *engine.Snapshot) {
 	srv.OnEachThread(func(t *Thread) {
 		changes := compareListeners(t.followed, now)
+		if now.MayDenyMore(t.followed) {
+			defer t.closeDenied() // once each connection has its new listener
+		}
 		t.followed = now
 		if changes == nil {
 			return

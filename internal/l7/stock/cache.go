@@ -11,8 +11,8 @@ type CacheSettings struct {
 	// TTL is how long a response stays fresh if the response itself does not say. If TTL is 0, such a response is
 	// stored only if it has Cache-Control: public.
 	//
-	// TTL never applies to event streams. If a request has cookies or credentials, TTL applies only if they are part of
-	// the cache key.
+	// TTL never applies to event streams. If a request has cookies, credentials or unknown fields, TTL applies only if they
+	// are part of the cache key.
 	TTL time.Duration
 	// Heuristic derives the lifetime from Last-Modified if a response states none (RFC 9111 section 4.2.2).
 	Heuristic bool
@@ -32,6 +32,8 @@ type CacheSettings struct {
 	WithoutQuery []string
 	// Headers and Cookies list, in lower case, the names whose values are part of the key.
 	Headers, Cookies []string
+	// Harmless lists patterns for the request fields, beyond the well-known ones, that do not keep TTL from applying.
+	Harmless []string
 	// DropsCookies, if set, reports whether the filter hides this request's cookies from the backend. Only those in the
 	// Cookies list are then sent. The backend might overwrite a cookie that it could not see, so the cache removes any
 	// Set-Cookie field for a hidden cookie.

@@ -4,6 +4,7 @@ package stock
 
 import (
 	"crypto/tls"
+	"net/netip"
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -55,6 +56,13 @@ type Extras struct {
 	// it lets through. The filter needs to see that field, so the proxy does not strip it, even if it is listed in
 	// l7.Filter.Identity.
 	ChecksAuthorization bool
+
+	// Admits is set by a filter that decides by the client's address alone. After a reload, the proxy calls it for open
+	// connections and streams, and ends those whose clients it rejects.
+	Admits func(client netip.Addr) error
+
+	// RequestID names the request field in which the filter identifies each request. It says nothing about the user.
+	RequestID string
 
 	// SelectsPool declares that the Request phase may select one of daemon.Program.Pools.
 	SelectsPool bool
@@ -170,6 +178,7 @@ func (f *Filter) Role() (all config.Role) {
 	}
 	connects := f.Connect != nil || f.Certificate != nil
 	add(config.Authorizes, f.Authorizes)
+	add(config.Authenticates, f.AsksForCredentials())
 	add(config.Identifies, f.Authenticates || len(f.Identity) > 0)
 	add(config.MayGuard, (f.Request != nil || f.Pick != nil || f.Upstream != nil || f.Handler != nil) && !f.Cacheable)
 	add(config.Caches, f.Cache != nil)
@@ -185,6 +194,11 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.BlocksUpstream, f.Blocking && f.Upstream != nil)
 	add(config.Certifies, f.Certificate != nil)
 	return all
+}
+
+// AsksForCredentials reports whether the filter lets only those users pass who prove who they are.
+func (f *Filter) AsksForCredentials() bool {
+	return f.Authorizes && (f.Authenticates || f.ChecksAuthorization || len(f.Identity) > 0)
 }
 
 // seesRequests reports whether the filter has any effect on a route.

@@ -26,6 +26,9 @@ var (
 type Session struct {
 	*l7.Session
 	Route *Route // nil until one is selected
+	// IsRestricted is set if a guard would keep other clients from the response. A cache in front of the proxy runs no
+	// guards, so the proxy marks the response as private. Unlike with KeepPrivate, filters can then change that.
+	IsRestricted bool
 
 	proxy   Proxy  // nil if the request is not proxied, as in a test of one phase
 	text    []byte // holds the results of Expand
@@ -102,6 +105,10 @@ func (s *Session) ConfigOf(pool *l7.Pool) *config.Pool {
 	}
 	return s.proxy.ConfigOf(pool)
 }
+
+// RestrictByAddress sets IsRestricted for a client that is admitted by its address. Without a trusted proxy in front, any
+// cache on the way is at that address itself.
+func (s *Session) RestrictByAddress() { s.IsRestricted = s.IsRestricted || s.Trusted() }
 
 // ShareOwner identifies the client by its network and its connection, so that a common limit can be shared fairly. A
 // filter with a queue or a limit passes the result to package fairshare.

@@ -10,7 +10,7 @@ import (
 var peers = map[string]rig.Proxy{
 	"lbd": rig.LBDWith(2, `
 listeners: { web: { bind: "127.0.0.1:{port}", early_hints: all } }
-routes: [{ filters: [cache: { heuristic: true }], pool: app }]
+routes: [{ filters: [cache: { heuristic: true, harmless: [test-id, test-name, req-num] }], pool: app }]
 pools: { app: { backends: ["{origin}"] } }
 `),
 	"nginx": {Name: "nginx", Command: rig.NginxCommand, Config: `

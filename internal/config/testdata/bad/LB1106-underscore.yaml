@@ -3,3 +3,4 @@ routes:
     pool: app
 pools:
   app: { balance: maglev, hash: { header: tenant_id }, backends: [] }
+trusted: [10.0.0.0/8]

@@ -1,0 +1,91 @@
+package engine
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+
+	"github.com/cirque-lb/lb/internal/l7/h1"
+	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// A request keeps the filters that it began with. But a relayed connection, a tunnel or a stream may never end, so
+// removing a network from `access` would not keep its clients out. These are checked again after a reload.
+
+// AdmitsAddress returns an error if one of l's filters rejects a relayed connection by its client's address. l may be nil.
+func (l *Listener) AdmitsAddress(client netip.AddrPort) error {
+	if l == nil || l.Common == nil {
+		return nil
+	}
+	return l.Common.Unrouted.Chain.admits(client.Addr().Unmap(), func(c *route.Condition) bool {
+		return c.AppliesToConnection(l.Config.Name, client)
+	})
+}
+
+func (c *Chain) admits(client netip.Addr, applies func(*route.Condition) bool) error {
+	for i := range c.Filters {
+		if f := &c.Filters[i]; f.Admits != nil && (f.Condition == nil || applies(f.Condition)) {
+			if err := f.Admits(client); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// MayDenyMore reports whether s could reject an address that the snapshot before has admitted. It is false after most
+// changes, such as those of discovered backends, so that they cause no pass over all connections.
+func (s *Snapshot) MayDenyMore(before *Snapshot) bool {
+	if before == nil {
+		return false
+	}
+	for key, f := range s.filters {
+		if _, isKept := before.filters[key]; f.Admits != nil && !isKept {
+			return true
+		}
+	}
+	isConditional := func(f Filter) bool { return f.Admits != nil && f.Condition != nil }
+	for _, l := range s.Listeners {
+		if l.Common != nil && slices.ContainsFunc(l.Common.Unrouted.Chain.Filters, isConditional) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return slices.ContainsFunc(r.Chain.Filters, isConditional) })
+}
+
+// EndDenied ends the tunnels and the streams of those clients whose addresses the running configuration rejects.
+func (t *Thread) EndDenied() {
+	v := t.Engine.View.Load()
+	for i := len(t.Active) - 1; i >= 0; i-- {
+		if i >= len(t.Active) {
+			continue
+		}
+		x := t.Active[i]
+		isOpenEnded := x.response.hasBegun() && (x.response.isTunnel() || x.Session.Response.Length < 0)
+		if !isOpenEnded || x.kind != KindClient || x.Finished || x.suspension != nil {
+			continue
+		}
+		if e, isDenied := errors.AsType[*l7.Error](x.admittedBy(v)); isDenied {
+			x.abortAttempt()
+			x.Fail(e)
+		}
+	}
+}
+
+// admittedBy returns an error if the request's route in another configuration rejects the client's address.
+func (x *Exchange) admittedBy(v *View) error {
+	l := x.Thread.ListenerOf(v.Snapshot, x.Session.Request.Listener)
+	probe := v.trialExchange(x.Session.Request)
+	r, _ := probe.selectRoute(l) // an ambiguous request counts by its canonical reading
+	if r == nil {
+		return nil
+	}
+	_, chain := l.Common.join(r)
+	host, _ := h1.ParseAuthority(x.Session.Request.HostOrLocal())
+	readings := route.ReadingsOf(&probe.Session, host, l.Config.Normalize)
+	return chain.admits(x.client, func(c *route.Condition) bool {
+		applies, _ := c.Applies(&readings) // never fails for a guard
+		return applies
+	})
+}
