@@ -43,13 +43,14 @@ func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 	}{
 		{"GET", "timeout: { request: 60s }", get, false, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
 		{"DELETE without timeout.attempt", "timeout: { request: 60s }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", false, "200, 504"},
-		{"DELETE", "timeout: { attempt: 60s }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", false,
+		{"DELETE", "timeout: { attempt: 60s, request: 5m }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", false,
 			"200 DELETE / HTTP/1.1|, 200 DELETE / HTTP/1.1|"},
-		{"PUT with a buffered body", "timeout: { attempt: 60s }", with("PUT", small), false, "200 PUT / HTTP/1.1|" +
+		{"PUT with a buffered body", "timeout: { attempt: 60s, request: 5m }", with("PUT", small), false, "200 PUT / HTTP/1.1|" +
 			small + ", 200 PUT / HTTP/1.1|" + small},
-		{"PUT with a body that is too large to buffer", "timeout: { attempt: 60s, request: 60s }", with("PUT", big), false, "200, 504"},
+		{"PUT with a body that is too large to buffer", "timeout: { attempt: 1s }", with("PUT", big), true,
+			"200 PUT / HTTP/1.1|" + big + ", 200 late"},
 		{"POST", "timeout: { request: 60s }", with("POST", "ab"), false, "200, 504"},
-		{"POST with retry.methods", "timeout: { attempt: 60s }, retry: { methods: [POST] }", with("POST", "ab"),
+		{"POST with retry.methods", "timeout: { attempt: 60s, request: 5m }, retry: { methods: [POST] }", with("POST", "ab"),
 			false, "200 POST / HTTP/1.1|ab, 200 POST / HTTP/1.1|ab"},
 		{"GET without retry.methods", "timeout: { request: 60s }, retry: { methods: [POST] }", get, false, "200, 504"},
 		{"a single attempt", "timeout: { request: 60s }, retry: { attempts: 1 }", get, false, "200, 504"},
