@@ -13,14 +13,16 @@ func TestAMigrationDropsOnlyTheRetiredValue(t *testing.T) {
 		{block + "    early_hints: 'h2' # why\n", block + " # why\n"},
 		{block + "    \"early_hints\":\n      h2\n    half_close: serve\n", block + "\n\n    half_close: serve\n"},
 		{block + "    early_hints: |-\n      h2\n    half_close: serve\n", block + "\n\n    half_close: serve\n"},
-		{"\ufefflisteners:\r\n  web:\r\n    early_hints: h2\r\n    bind: \":80\"\r\n", "\ufefflisteners:\r\n  web:\r\n\r\n    bind: \":80\"\r\n"},
+		{"\ufefflisteners:\r\n  web:\r\n    early_hints: h2\r\n    bind: \":80\"\r\n",
+			"\ufefflisteners:\r\n  web:\r\n\r\n    bind: \":80\"\r\n"},
 		{`listeners: { web: { bind: ":80", early_hints: h2 } }`, flow},
 		{`listeners: { web: { early_hints: h2, bind: ":80" } }`, flow},
 		{`{"listeners":{"web":{"bind":":80","early_hints":"h2"}}}`, `{"listeners":{"web":{"bind":":80"}}}`},
 		{`listeners: { web: { bind: "${IP}:80", early_hints: h2, half_close: ${MODE:-serve} } }`,
 			`listeners: { web: { bind: "${IP}:80", half_close: ${MODE:-serve} } }`},
 		{
-			"listeners:\n  a: { bind: \":80\", early_hints: &v h2 }\n  b: { bind: \":81\", early_hints: *v }\nroutes: [{ name: *v, respond: {} }]\n",
+			"listeners:\n  a: { bind: \":80\", early_hints: &v h2 }\n  b: { bind: \":81\", early_hints: *v }\n" +
+				"routes: [{ name: *v, respond: {} }]\n",
 			"listeners:\n  a: { bind: \":80\" }\n  b: { bind: \":81\" }\nroutes: [{ name: h2, respond: {} }]\n",
 		},
 		{

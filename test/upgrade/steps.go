@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/flows"
@@ -48,8 +49,10 @@ func (s *site) fill(ctx context.Context) error {
 	if err := os.WriteFile(s.path("passphrase"), []byte("a passphrase that is long enough\n"), 0o600); err != nil {
 		return err
 	}
+	if err := s.raiseWeight(); err != nil {
+		return err
+	}
 	for _, args := range [][]string{
-		{"backend", "set", "app/" + origins[0], "--weight", "2"},
 		{"backend", "set", "app/" + origins[1], "--override-weight", "3"},
 		{"backend", "drain", "app/" + origins[3]},
 		{"listener", "drain", "spare", "--wait"},
@@ -61,6 +64,16 @@ func (s *site) fill(ctx context.Context) error {
 		}
 	}
 	return s.remember(ctx)
+}
+
+// raiseWeight adds a generation to the history.
+func (s *site) raiseWeight() error {
+	if s.isCluster() {
+		return s.first().Ctl("backend", "set", "app/"+origins[0], "--weight", "2")
+	}
+	listed := strconv.Quote(origins[0])
+	edited := strings.Replace(s.objects(""), listed, "{ address: "+listed+", weight: 2 }", 1)
+	return errors.Join(s.configure(edited), s.first().Ctl("config", "reload"))
 }
 
 // restartAndCopy keeps a copy of the data directories that no other build has touched. It also shows that the release

@@ -142,7 +142,8 @@ func proxyCases() []behaviour {
 		{name: "a PROXY header is missing", do: closes(get + "\r\n"), want: refused},
 		{name: "a PROXY header that is not valid", do: closes("PROXY TCP4 192.0.2.1 198.51.100.2 12345\r\n" + get + "\r\n"), want: refused},
 		{name: "a PROXY header from who must not send one", do: raw(line + get + "\r\n"), want: []string{"400 close, up 0"}},
-		{name: "a PROXY header that never ends", timeout: 10 * time.Second, noOrigin: true, do: lateHeader, want: []string{"close in time"}},
+		{name: "a PROXY header that never ends", timeout: 10 * time.Second, noOrigin: true, do: lateHeader,
+			want: []string{"close in time"}},
 	}
 }
 
