@@ -106,6 +106,7 @@ type edits struct {
 type editList struct {
 	remove   []string
 	patterns httpfield.Globs // wildcard names to remove
+	imitated []string        // names whose other spellings are removed, because CGI backends would read those instead
 	replace  []replacer
 	set, add []*placeholder.Template // each template's Use.Field holds the header name
 	host     *placeholder.Template   // may be nil
@@ -121,6 +122,9 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 	}
 	if c.patterns != nil {
 		*h = slices.DeleteFunc(*h, func(f l7.Field) bool { return c.patterns.Matches(f.Name) && !isListed(connectionFields, f) })
+	}
+	for _, name := range c.imitated {
+		*h = slices.DeleteFunc(*h, func(f l7.Field) bool { return httpfield.MatchesCGI(f.Name, name) && !isNamed(&f, name) })
 	}
 	for i := range c.replace {
 		c.replace[i].apply(h)
@@ -237,6 +241,9 @@ func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, 
 	}
 	c.set = fields("set", e.Set)
 	c.add = fields("add", e.Add)
+	if into == placeholder.RequestField { // Header.Set and Header.Del cover the other edits
+		c.imitated = slices.AppendSeq(slices.Collect(maps.Keys(e.Replace)), maps.Keys(e.Add))
+	}
 	if slices.Contains(c.remove, "host") {
 		errs = append(errs, n.Errorf("host can only be set"))
 	}

@@ -64,6 +64,8 @@ func TestSettingAFieldReplacesItsCGITwins(t *testing.T) {
 	}{
 		{`request: { set: { x-user: me } }`, l7.Header{{Name: "x-user", Value: "me"}}},
 		{`request: { remove: [x-user] }`, l7.Header{}},
+		{`request: { replace: { x-user: { regex: ".+", to: me } } }`, l7.Header{{Name: "X-User", Value: "me"}}},
+		{`request: { add: { x-user: me } }`, l7.Header{{Name: "X-User", Value: "2"}, {Name: "x-user", Value: "me"}}},
 		{`request: { remove: [x_user] }`, l7.Header{{Name: "X-User", Value: "2"}}},
 	} {
 		f, err := headers(node(t, c.config))

@@ -219,7 +219,7 @@ func TestUnsafeAndUnknownPlaceholdersAreRejected(t *testing.T) {
 		`filters: [headers: { request: { set: { a: "{clinet}" } } }]`:                     `did you mean "client"?`,
 		`filters: [headers: { request: { set: { a: "{ client }" } } }]`:                   `no placeholder { client }`,
 		`filters: [headers: { request: { set: { a: "{1}" } } }]`:                          `has no group 1`,
-		`filters: [headers: { request: { set: { a: "{header.content_length}" } } }]`:                 `is always dropped from requests`,
+		`filters: [headers: { request: { set: { a: "{header.content_length}" } } }]`:      `is always dropped from requests`,
 		`filters: [headers: { response: { set: { Location: "{query.to}" } } }]`:           `could send clients to another host`,
 		`filters: [rewrite: { to: "{uri}" }]`:                                             `write {path}`,
 		`filters: [rewrite: { prefix: /a, to: /b/$1 }]`:                                   `write {1}`,
