@@ -18,7 +18,7 @@ func authorize(n l7.Settings) (l7.Filter, error) {
 		URL string `yaml:"url" need:"true"`
 	}
 	client := &http.Client{Timeout: 5 * time.Second}
-	return l7.Filter{Blocking: true, Identity: []string{"x-user"}, Request: func(s *l7.Session) (*l7.Response, error) {
+	return l7.Filter{Blocking: true, Authorizes: true, Identity: []string{"x-user"}, Request: func(s *l7.Session) (*l7.Response, error) {
 		ask, err := http.NewRequestWithContext(s.Context(), "GET", c.URL, nil) // the client's leaving ends it
 		if err != nil {
 			return nil, err

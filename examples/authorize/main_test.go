@@ -20,6 +20,22 @@ func serve(t *testing.T, h http.HandlerFunc) (url string) {
 	return s.URL
 }
 
+func TestItIsAGuard(t *testing.T) {
+	service := serve(t, func(http.ResponseWriter, *http.Request) {}) // admits everybody
+	p := daemontest.StartFile(t, daemon.Program{Filters: map[string]l7.Builder{"authorize": authorize}},
+		fmt.Sprintf("routes: [ { filters: [ { authorize: { url: %q }, when: { path: /admin } } ], respond: { body: ok } } ]", service))
+	for path, want := range map[string]string{"/admin": "private", "/ADMIN": "private", "/shop": ""} {
+		res, err := http.Get(p.URL + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if got := res.Header.Get("Cache-Control"); got != want {
+			t.Errorf("%s: Cache-Control is %q, want %q", path, got, want)
+		}
+	}
+}
+
 func TestAuthorize(t *testing.T) {
 	asked, answer := make(chan bool), make(chan bool)
 	left := make(chan bool, 1)
