@@ -121,7 +121,8 @@ func (v *validator) noteFailover(p *Pool) {
 	case p.OneAtATime() && p.Check == nil:
 		v.note(&p.Balance, "add a check", "without a check, pool %q keeps using its first backend when that fails", p.Name)
 	case p.Fallback != "" && p.Check == nil && p.Outlier.MaxEjected < 1 && p.Discover == nil && len(p.Backends) > 0:
-		v.note(&p.Fallback, "add a check", "without a check, pool %q does not use its fallback when its backends fail", p.Name)
+		v.note(&p.Fallback, "add a check",
+			"without a check, pool %q uses its fallback if its backends refuse connections, but not if they hang or send errors", p.Name)
 	case backups > 0 && len(p.Backends) == backups+1 && v.has(&p.Outlier) && p.Outlier.MaxEjected > 0 &&
 		p.Outlier.MaxEjected < 1 && !p.OneAtATime():
 		v.note(&p.Outlier, "add max_ejected: 100%",
