@@ -46,7 +46,7 @@ type Filter struct {
 	//
 	// Some headers, such as Authorization and Cookie, have legitimate uses on other routes. If Identity lists one of
 	// them, the proxy removes it only from requests that use this filter's route or go to the same backends.
-	// docs/guides/headers.md names these headers.
+	// docs/reference/headers.md names these headers.
 	Identity []string
 
 	// Cacheable allows the filter to come after `cache`, where the filter runs only when the cache fetches a response.

@@ -37,7 +37,7 @@ const refill = 2 * time.Second
 
 // bursts sends 80 requests at once, and counts wrong verdicts: 10 must pass, and one more may for each 100 ms that the
 // burst has begun. In addition, a node may let one request pass if it reports that the client's owner answered late, as
-// happens on a busy host. See "Limits over a cluster" in docs/guides/routing.md.
+// happens on a busy host. See "Limits over a cluster" in docs/guides/rate-limits.md.
 func (t *setup) bursts(nodes []*rig.Running) (sum result) {
 	const size, burst = 80, 10
 	request := func(i int) error { return get(t.client, nodes[i%len(nodes)].Addr, nil).is(200, "") }

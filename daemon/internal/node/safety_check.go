@@ -15,7 +15,7 @@ import (
 )
 
 // Before a command takes the last working backends from some traffic, a replacement must pass its check on this node.
-// docs/guides/deploy.md lists what this leaves out on purpose. transfers.go finds the traffic that is at risk.
+// docs/reference/reloads.md lists what this leaves out on purpose. transfers.go finds the traffic that is at risk.
 // Probing its new backends may take seconds, during which other commands must go on. So the command
 // gives up its locks by failing with errUnprobed, and runs again when the results are there.
 
