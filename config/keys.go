@@ -403,7 +403,8 @@ type WorkerSettings struct {
 	// Number of worker processes, from 1 to 64. Each has its own copy of the program's variables.
 	// Default: daemon.Program.Processes.
 	Processes int `key:"processes"`
-	// Number of threads in each worker process. `auto` divides the CPUs, or the CPU quota, among the processes.
+	// Number of threads in each worker process. `auto` divides the CPUs, or the CPU quota, among the processes,
+	// and uses at most 256.
 	// From 0 to 256. 0 means `auto`.
 	Threads int `key:"threads"`
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
@@ -429,9 +430,9 @@ type FastpathSettings struct {
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `key:"required"`
 	// Network interfaces that receive packets to VIPs. lbd attaches its packet-forwarding program (XDP) to them.
-	// Without any interfaces, the fast path only assigns connections to workers. lbd adds the interface that carries
-	// the tunnel between nodes. Default: `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp`
-	// if all of them are unnumbered.
+	// It adds the interface that carries the tunnel between nodes. With `[]` and no `announce`d interface, the fast path
+	// only assigns connections to workers. Default: `announce.l2.interfaces` and the interfaces towards the routers in
+	// `announce.bgp`; in a cluster with a VIP and no `announce`, those of the default routes.
 	Interfaces []string `key:"interfaces"`
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:
 	// /sys/fs/bpf/lbd/NODE.

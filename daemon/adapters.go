@@ -249,12 +249,34 @@ func pathOptions(c *config.Config) l4.Options {
 	return o
 }
 
+// routersOf returns the routers whose interfaces get the XDP program although fastpath.interfaces does not list them.
+func routersOf(c *config.Config) (r l4.Routers) {
+	switch {
+	case !c.Fastpath.FindsInterfaces():
+	case c.Announce.BGP != nil:
+		for _, p := range c.Announce.BGP.Peers {
+			if p.Interface != "" {
+				r.Interfaces = append(r.Interfaces, p.Interface)
+			} else if !p.Address.IsLoopback() {
+				r.Addresses = append(r.Addresses, p.Address)
+			}
+		}
+	case c.Announce.L2 == nil && c.Cluster != nil:
+		r.Default = node.HasVIP(c)
+	}
+	return r
+}
+
 // Fastpath returns the mode of the fast path, and the reason for any limitation.
 func (d *datapath) Fastpath() node.Fastpath {
 	r := d.Report()
 	f := node.Fastpath{Mode: string(r.Mode()), Interfaces: map[string]string{}, Problems: r.Problems}
-	f.Loaded, f.Unprivileged, f.Notes = r.Loaded, r.Unprivileged, r.Notes
+	f.Loaded, f.Unprivileged, f.Notes, f.HasVIPs = r.Loaded, r.Unprivileged, r.Notes, r.HasVIPs
 	var reasons []string
+	if len(r.Waiting) > 0 {
+		reasons = append(reasons, "XDP is not on "+strings.Join(r.Waiting, ", ")+" yet, because attaching can reset the link: "+
+			"run `lbctl node drain --wait`, then `lbctl node undrain`")
+	}
 	for _, i := range r.Interfaces {
 		f.Interfaces[i.Name] = string(i.Mode)
 		if i.Why != "" {
@@ -264,7 +286,9 @@ func (d *datapath) Fastpath() node.Fastpath {
 	switch {
 	case len(r.Interfaces) == 0 && r.Sockets.Steered:
 		f.Mode = "sk_lookup"
-		reasons = append(reasons, "fastpath.interfaces is empty")
+		if reasons == nil {
+			reasons = append(reasons, "fastpath.interfaces is empty")
+		}
 	case r.Sockets.Why != "":
 		reasons = append(reasons, r.Sockets.Why)
 	}

@@ -149,7 +149,8 @@ func (d *daemon) open() error {
 	if pathless != nil && c.Fastpath.Required || errors.Is(pathless, l4.ErrNoTakeover) {
 		return codedError{exitMissing, pathless}
 	}
-	if d.datapath != nil && (c.Cluster != nil || len(c.Fastpath.Interfaces) > 0) { // only XDP programs read the heartbeat
+	if d.datapath != nil && (c.Cluster != nil || c.Announce.BGP != nil || len(c.Fastpath.Interfaces) > 0) {
+		// Only XDP programs read the heartbeat.
 		d.supervisor.SetHeartbeat(d.datapath.LoopHeartbeatFD())
 	}
 	d.announcer = d.openAnnouncer()
@@ -296,6 +297,7 @@ func (d *daemon) openDatapath() (*datapath, error) {
 	// In an upgrade, make Open fail if it cannot take over the running BPF programs. The previous binary is then
 	// restored, so those programs are not left without a supervisor.
 	o.Replaces = d.inheritance.revocable()
+	o.Routers, o.Serving = routersOf(d.config), d.inheritance != nil || d.supervisor.Supervisor.Adopted() != nil
 	began := time.Now()
 	p, err := l4.Open(o)
 	d.datapathTime = time.Since(began)

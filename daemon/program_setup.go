@@ -158,6 +158,9 @@ func (p *program) originOf(file string) node.Origin {
 			return proxy.Bypasses(c, files, p.filters)
 		},
 	}
+	o.Refuse = append(o.Refuse, func(c *config.Config, files map[string][]byte) config.Errors {
+		return node.FastpathRefusals(file, c, files, supervisor.Slots(c.Workers))
+	})
 	if p.compiled != nil {
 		o.Compiled, o.PoolsError = p.compiled.Text, p.pools.lastError
 	}

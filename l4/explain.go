@@ -105,8 +105,8 @@ func (e *Explanation) explainService(d *Datapath, s *sandbox, f bpf.Flow) (isNAT
 	if first.service != 0 {
 		e.Backend, e.BackendPort = first.address.Addr(), first.port
 	}
-	if ring := d.applied.rings[f.Service]; ring != nil && ring[e.Row]&0xffff != 0 {
-		b := d.applied.backends[uint32(ring[e.Row]&0xffff)]
+	if n := d.applied.rings[f.Service].at(e.Row); n != 0 {
+		b := d.applied.backends[n]
 		e.because("position %d of the ring belongs to %s", e.Row, nameOf(b.address.Addr(), b.port))
 		if b != first && first.service != 0 {
 			e.because("the flow table of this node keeps the client on %s", e.BackendName())

@@ -20,14 +20,14 @@ type inlet struct {
 
 // inlets returns the interfaces whose packets the XDP program must see:
 //   - the configured interfaces
-//   - those that announce VIPs
+//   - those that announce VIPs, or lead to routers
 //   - those that carry the tunnel between nodes
 //   - those on which backends answer searches (see search.go)
 func (d *Datapath) inlets() (all []inlet) {
-	if len(d.options.Interfaces) == 0 {
+	if len(d.options.Interfaces)+len(d.uplinks) == 0 {
 		return nil
 	}
-	names := slices.Concat(d.options.Interfaces, d.options.Announce, d.tunnelInterfaces())
+	names := slices.Concat(d.clientNames(), d.tunnelInterfaces())
 	for i, name := range slices.Concat(names, d.searchInterfaces()) {
 		in := inlet{name, d.host.Named(name), i < len(d.options.Interfaces), i >= len(names)}
 		if !slices.ContainsFunc(all, func(o inlet) bool { return o.name == name || !in.named && in.link != nil && o.link == in.link }) {
@@ -87,7 +87,7 @@ func (d *Datapath) interfacesTo(address netip.Addr) (links []netlink.Link) {
 // clientInterfaces returns the interfaces on which the kernel's IP stack receives client packets. For example, if a
 // bond's port is configured, it returns the bond.
 func (d *Datapath) clientInterfaces() (links []netlink.Link) {
-	for _, name := range slices.Concat(d.options.Announce, d.options.Interfaces) {
+	for _, name := range slices.Concat(d.options.Announce, d.clientNames()) {
 		if l := d.host.Named(name); l != nil && !slices.Contains(links, d.host.Top(l)) {
 			links = append(links, d.host.Top(l))
 		}

@@ -25,8 +25,13 @@ const (
 	plannedBackendFlags = bpf.BackendKeeps | bpf.BackendTakes
 )
 
-// placeMark masks the bits of a ring entry that the BPF programs write.
-const placeMark = 0xffffffff << 32
+// The parts of a ring entry (struct place in bpf/service.h). Bits 16 to 31 are the entry's previous backend. When the node
+// searches for the backend of an existing connection, it tries that one first. This is only a guess, so it does no harm
+// if the previous backend is wrong or no longer exists.
+const (
+	placeBackend = 0xffff           // the backend for new flows
+	placeMark    = 0xffffffff << 32 // written by the BPF programs
+)
 
 const backendWords = int(unsafe.Sizeof(bpf.Backend{}) / 8)
 
@@ -74,11 +79,8 @@ func (k *kernel) adoptRing(n uint32, t *tables) error {
 	if err := k.holdRing(n, m); err != nil {
 		return err
 	}
-	ring := make([]uint64, bpf.Rows)
-	for place := range ring {
-		ring[place] = k.rings[n].load(place) &^ placeMark
-	}
-	t.rings[n] = ring
+	r := k.rings[n]
+	t.rings[n] = ringOf(func(place int) uint32 { return uint32(r.load(place) & placeBackend) })
 	return nil
 }
 
@@ -107,23 +109,24 @@ func (k *kernel) putService(w write) error {
 // putRing stores the changed entries in the existing ring.
 func (k *kernel) putRing(w write) error {
 	n := w.key.(uint32)
-	places, _ := w.value.([]uint64)
-	if places == nil {
+	ring, exists := w.value.(plannedRing)
+	if !exists {
 		return k.dropRing(n)
 	}
 	r := k.rings[n]
 	if r == nil {
-		return k.makeRing(n, places)
+		return k.makeRing(n, ring)
 	}
-	for place, v := range places {
-		for before := r.load(place); before&^placeMark != v; before = r.load(place) {
-			atomic.CompareAndSwapUint64(&r.word[place], before, before&placeMark|v)
+	for place := range ring.places {
+		v := uint64(ring.at(place))
+		for before := r.load(place); before&placeBackend != v; before = r.load(place) {
+			atomic.CompareAndSwapUint64(&r.word[place], before, before&placeMark|before&placeBackend<<16|v)
 		}
 	}
 	return nil
 }
 
-func (k *kernel) makeRing(n uint32, places []uint64) error {
+func (k *kernel) makeRing(n uint32, ring plannedRing) error {
 	m, err := ebpf.NewMap(&ebpf.MapSpec{
 		Name: fmt.Sprintf("ring_%d", n), Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: bpf.Rows, Flags: unix.BPF_F_MMAPABLE,
 	})
@@ -133,8 +136,9 @@ func (k *kernel) makeRing(n uint32, places []uint64) error {
 	if err := k.holdRing(n, m); err != nil {
 		return err
 	}
-	for place, v := range places {
-		k.rings[n].store(place, v)
+	r := k.rings[n]
+	for place := range ring.places {
+		r.store(place, uint64(ring.at(place)))
 	}
 	if err := k.pins.putInner(k.Objects.Rings, n, m); err != nil {
 		k.rings[n].unmap()

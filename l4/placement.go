@@ -26,6 +26,7 @@ type placement struct {
 // place attaches the programs so that each packet of an inlet passes the XDP program exactly once. It detaches the
 // programs from all other interfaces. Attachments that are already right are left alone.
 func (d *Datapath) place() {
+	d.findUplinks()
 	inlets, before := d.inlets(), d.placed
 	d.placed = placement{modes: map[int]terms.FastpathMode{}, finders: map[int]bool{}}
 	candidates := map[int]bool{}

@@ -15,22 +15,6 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// A Steering may fill at most half of each map. The reason is that during Apply, a map holds the entries of both the
-// old and the new Steering.
-var limits = []struct {
-	what string
-	most int
-	size func(steering.Steering) int
-}{
-	{"VIPs", bpf.VIPs/2 - 1, func(s steering.Steering) int { return len(s.VIPs) + len(s.Services) }},
-	{"binds", bpf.Binds / 2, func(s steering.Steering) int { return len(s.Binds) }},
-	{"sources", bpf.Sources / 2, func(s steering.Steering) int { return len(s.Sources) }},
-	{"listed networks", bpf.MaxListed, func(s steering.Steering) int { return len(s.Listed) }},
-	{"services", bpf.Services/2 - 1, func(s steering.Steering) int { return len(s.Services) }},
-	{"backends of services", steering.MaxServiceBackends, backendsOf},
-	{"tags", 2, func(s steering.Steering) int { return len(s.Tags) }},
-}
-
 // ticksPerSecond is the rate of the programs' clock.
 const ticksPerSecond = 4
 
@@ -42,7 +26,6 @@ type planner struct {
 	cookie   func(fd int) (uint64, error) // returns the cookie of a socket
 	last     *derivation                  // cached, because the epochs rarely change
 	failover *failoverRows                // cached, because the failover owners rarely change
-	rings    map[uint32]cachedRing        // cached, because the backends rarely change
 }
 
 // derivation holds the rows computed from a list of epochs, along with the intermediate results. It is immutable.
@@ -58,10 +41,11 @@ type derivation struct {
 // plan returns the tables for s. A peer, VIP or socket keeps its number. The number of a removed object is reused only
 // after the removal has been applied.
 func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
-	for _, l := range limits {
-		if n := l.size(s); n > l.most {
-			return tables{}, fmt.Errorf("%d %s are too many: at most %d", n, l.what, l.most)
-		}
+	if len(s.Tags) > 2 {
+		return tables{}, fmt.Errorf("%d tags are too many: at most 2", len(s.Tags))
+	}
+	if over := s.Excesses(); len(over) > 0 {
+		return tables{}, over[0]
 	}
 	want := newTables(nil)
 	if err := p.planSlots(s.Binds, have, &want); err != nil {
@@ -169,9 +153,6 @@ func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tab
 		}
 		var value bpf.Bind
 		value.Count = uint32(copy(value.Slot[:], live))
-		if hasSocket(live[value.Count:]) {
-			return fmt.Errorf("%s has %d slots: at most %d", b.Bind, len(live), bpf.BindSlots)
-		}
 		want.binds[bindKey(b.Bind)] = value
 	}
 	return nil
@@ -317,14 +298,20 @@ func (p *planner) forget(epochs []steering.Epoch) {
 	}
 }
 
+// planRoutes returns the tables for a node without BPF programs, to which the limits of the maps do not apply.
+func planRoutes(s steering.Steering, have tables) tables {
+	want := newTables(have.rows)
+	for _, v := range s.VIPs {
+		want.routes[v.Addr.Unmap()] = true
+	}
+	return want
+}
+
 // planVIPs plans two tables. The table "vips" holds numbered lists of ports, and vipTable maps each VIP address to the
 // number of its list. A list is never changed in place. The new version gets a new number, so that a single write to
 // vipTable switches over to it.
 func planVIPs(s steering.Steering, services map[steering.VIP]uint32, have tables, want *tables) error {
-	served, err := portsOf(s, services)
-	if err != nil {
-		return err
-	}
+	served := portsOf(s, services)
 	places := map[bpf.Address]uint32{}
 	for place, e := range have.vipTable {
 		places[e.Address] = place
@@ -351,7 +338,7 @@ func planVIPs(s steering.Steering, services map[steering.VIP]uint32, have tables
 }
 
 // portsOf returns the ports of each VIP address; port 0, which matches all, is last.
-func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Address]bpf.VIP, error) {
+func portsOf(s steering.Steering, services map[steering.VIP]uint32) map[bpf.Address]bpf.VIP {
 	vips := slices.AppendSeq(slices.Clone(s.VIPs), maps.Keys(services))
 	slices.SortFunc(vips, func(a, b steering.VIP) int {
 		return cmp.Or(a.Addr.Compare(b.Addr), -cmp.Compare(a.Port, b.Port), cmp.Compare(a.Protocol, b.Protocol))
@@ -360,9 +347,6 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 	for _, v := range slices.Compact(vips) {
 		address := bpf.AddressOf(v.Addr)
 		value := served[address]
-		if value.Ports == bpf.VIPPorts {
-			return nil, fmt.Errorf("VIP %s has more than %d ports: use a range of ports", v.Addr, bpf.VIPPorts)
-		}
 		port := &value.Port[value.Ports]
 		port.Protocol, port.Service = uint8(v.Protocol), uint16(services[v])
 		if v.Port == 0 {
@@ -407,7 +391,7 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) (map[bpf.Add
 		value.Ports++
 		served[address] = value
 	}
-	return served, nil
+	return served
 }
 
 // vipAt returns the number and the ports of a VIP address, or zero values.

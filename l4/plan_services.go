@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
-	"slices"
 
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -42,24 +41,10 @@ func unmappedVIP(v steering.VIP) steering.VIP {
 	return v
 }
 
-// cachedRing holds a computed ring together with the shares that it was computed from.
-type cachedRing struct {
-	shares []share
-	places []int16
-}
-
-func backendsOf(s steering.Steering) (n int) {
-	for _, service := range s.Services {
-		n += len(service.Backends)
-	}
-	return n
-}
-
 // planServices numbers services and backends, and computes the rings. It returns the number
 // of the service at each VIP.
 func (p *planner) planServices(s steering.Steering, have tables, want *tables) (map[steering.VIP]uint32, error) {
 	if len(s.Services) == 0 {
-		clear(p.rings)
 		return nil, nil
 	}
 	known, numbers := numbersOf(have), map[steering.VIP]uint32{}
@@ -89,7 +74,7 @@ func (p *planner) planServices(s steering.Steering, have tables, want *tables) (
 			taken[i], want.backends[n] = n, at
 			want.addHost(at, n)
 		}
-		want.rings[number] = ringEntries(have.rings[number], p.place(number, one), taken)
+		want.rings[number] = plannedRing{divisionFor(backendShares(one), have.rings, want.rings), taken}
 	}
 	return numbers, nil
 }
@@ -150,19 +135,6 @@ func serviceOf(s steering.SteeredService, fragments bool) bpf.Service {
 	return out
 }
 
-// place divides the ring of a service among its backends.
-func (p *planner) place(number uint32, s steering.SteeredService) []int16 {
-	shares := backendShares(s)
-	if last, ok := p.rings[number]; ok && slices.Equal(last.shares, shares) {
-		return last.places
-	}
-	if p.rings == nil {
-		p.rings = map[uint32]cachedRing{}
-	}
-	p.rings[number] = cachedRing{shares, ring(shares)}
-	return p.rings[number].places
-}
-
 // backendShares returns each backend's share of the ring. A share's name determines its positions, and normally
 // consists of the backend's address and port. With client affinity, the name does not depend on the port. Two services
 // whose pools have the same hosts then get the same ring.
@@ -177,25 +149,4 @@ func backendShares(s steering.SteeredService) []share {
 		shares[i] = share{nameOf(b.Address, port), b.Weight, b.TakesNew}
 	}
 	return shares
-}
-
-// ringEntries returns the lower 32 bits of each ring entry (struct place in bpf/service.h). Bits 0 to 15 are the
-// backend for new flows, and bits 16 to 31 are the entry's previous backend. When the node searches for the backend of
-// an existing connection, it tries the previous backend first. That is only a guess, so it does no harm if the previous
-// backend is wrong or no longer exists.
-func ringEntries(have []uint64, places []int16, numbers []uint32) []uint64 {
-	ring := make([]uint64, len(places))
-	for place, i := range places {
-		if i >= 0 {
-			ring[place] = uint64(numbers[i])
-		}
-		switch {
-		case have == nil:
-		case have[place]&0xffff == ring[place]:
-			ring[place] = have[place]
-		default:
-			ring[place] |= have[place] & 0xffff << 16
-		}
-	}
-	return ring
 }

@@ -23,6 +23,9 @@ type Report struct {
 	Problems   []string          `json:"problems,omitempty"` // VIP routes, sysctls or next hops that are missing
 
 	Unprivileged bool `json:"unprivileged,omitempty"` // this process may not load the programs
+	HasVIPs      bool `json:"has_vips,omitempty"`     // some VIP has its route
+	// Waiting names the interfaces towards routers that get XDP once the node is drained.
+	Waiting []string `json:"waiting,omitempty"`
 }
 
 // InterfaceReport is how XDP runs on one interface.
@@ -130,7 +133,7 @@ func (d *Datapath) Report() Report {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := d.report
-	r.Loaded = d.kernel != nil
+	r.Loaded, r.HasVIPs = d.kernel != nil, len(d.applied.routes) > 0
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
 	r.Notes = slices.Concat(d.upkeep.notes, d.silentNotes(), d.reversePathNotes(), d.natNotes(), d.agentObstacles.possible, d.placed.obstacles.possible,
 		slices.Sorted(maps.Keys(d.notes)))
@@ -149,10 +152,7 @@ func (d *Datapath) serviceSamples() (samples []stats.Sample) {
 	numbers, index := numbersOf(d.applied), inverseBackends(d.applied.backends)
 	for _, s := range d.steering.Services {
 		number := numbers[unmappedVIP(s.VIP)]
-		share := map[uint64]int{}
-		for _, place := range d.applied.rings[number] {
-			share[place&0xffff]++
-		}
+		share := d.applied.rings[number].sizesByNumber()
 		for _, b := range s.Backends {
 			n, ok := index[identityOf(b, number)]
 			if !ok {
@@ -167,7 +167,7 @@ func (d *Datapath) serviceSamples() (samples []stats.Sample) {
 				stats.Sample{Name: "lbd_service_packets_total", Labels: labels, Value: float64(got.Packets)},
 				stats.Sample{Name: "lbd_service_bytes_total", Labels: labels, Value: float64(got.Bytes)},
 				stats.Sample{Name: "lbd_service_connections_total", Labels: labels, Value: float64(got.Connections)},
-				stats.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[uint64(n)]) / steering.Rows})
+				stats.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[n]) / steering.Rows})
 			if s.IsNAT() {
 				samples = append(samples,
 					stats.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.lastCounts().open[n])})

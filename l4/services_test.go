@@ -205,7 +205,7 @@ func TestTheRingIsTheSameInGoAndC(t *testing.T) {
 		s := service(web4, "ipip", b1, b2, b3)
 		s.ByClient = byClient
 		r.serve(s)
-		places := r.planner.place(1, s)
+		places := ring(backendShares(s))
 		seen := map[string]int{}
 		for port := range 300 {
 			got := r.backendOf(to(web4, 1000+port, "A"))

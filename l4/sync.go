@@ -29,7 +29,7 @@ type tables struct {
 	services map[uint32]bpf.Service // by number
 	backends map[uint32]backend     // by number
 	hosts    map[bpf.Host]uint32    // host to backend number
-	rings    map[uint32][]uint64    // by service number
+	rings    map[uint32]plannedRing // by service number
 	sources  map[bpf.SourceKey]bpf.Source
 	limits   bpf.Limits
 }
@@ -50,7 +50,7 @@ func newTables(rows []uint64) tables {
 		services: map[uint32]bpf.Service{},
 		backends: map[uint32]backend{},
 		hosts:    map[bpf.Host]uint32{},
-		rings:    map[uint32][]uint64{},
+		rings:    map[uint32]plannedRing{},
 		sources:  map[bpf.SourceKey]bpf.Source{},
 	}
 }
@@ -159,9 +159,9 @@ func entryWrites[K comparable, V comparable](w []write, table string, have, want
 }
 
 // ringWrites appends a write for each ring that is new or has changed.
-func ringWrites(w []write, have, want map[uint32][]uint64) []write {
+func ringWrites(w []write, have, want map[uint32]plannedRing) []write {
 	for _, service := range slices.Sorted(maps.Keys(want)) {
-		if ring := want[service]; !slices.Equal(have[service], ring) {
+		if ring := want[service]; !have[service].equal(ring) {
 			w = append(w, write{tableRings, service, ring})
 		}
 	}

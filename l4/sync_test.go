@@ -195,8 +195,8 @@ func TestImpossiblePlansFail(t *testing.T) {
 		wide.Binds[0].Sockets[i] = i
 	}
 	for want, s := range map[string]steering.Steering{
-		"VIP 192.0.2.10 has more than 64 ports":    many,
-		"192.0.2.10:80 has 257 slots: at most 256": wide,
+		"67 ports of the VIP 192.0.2.10 are too many: at most 64": many,
+		"257 worker threads are too many: at most 256":            wide,
 	} {
 		p := testPlanner()
 		if _, err := p.plan(s, newTables(make([]uint64, steering.Rows))); err == nil || !strings.HasPrefix(err.Error(), want) {

@@ -120,7 +120,8 @@ type NodeSettings struct {
 type WorkerSettings struct {
 	// Number of worker processes. With two or more, a crash of one leaves the others serving.
 	Processes int `yaml:"processes" default:"2" range:"1..64"`
-	// Number of threads in each worker process. `auto` divides the CPUs, or the CPU quota, among the processes.
+	// Number of threads in each worker process. `auto` divides the CPUs, or the CPU quota, among the processes,
+	// and uses at most 256.
 	Threads int `yaml:"threads" words:"auto=0" range:"0..256"`
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
 	// if that user exists, else UID 65534.
@@ -142,9 +143,9 @@ type FastpathSettings struct {
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `yaml:"required"`
 	// Network interfaces that receive packets to VIPs. lbd attaches its packet-forwarding program (XDP) to them.
-	// Without any interfaces, the fast path only assigns connections to workers. lbd adds the interface that carries
-	// the tunnel between nodes. Default: `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp`
-	// if all of them are unnumbered.
+	// It adds the interface that carries the tunnel between nodes. With `[]` and no `announce`d interface, the fast path
+	// only assigns connections to workers. Default: `announce.l2.interfaces` and the interfaces towards the routers in
+	// `announce.bgp`; in a cluster with a VIP and no `announce`, those of the default routes.
 	Interfaces []string `yaml:"interfaces"`
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:
 	// /sys/fs/bpf/lbd/NODE.
@@ -152,6 +153,8 @@ type FastpathSettings struct {
 	// Maximum number of flows in all `nat` services on this node. Further new flows are dropped. A flow takes about 400
 	// bytes of kernel memory.
 	NATFlows int `yaml:"nat_flows" default:"262144" range:"16..4194304"`
+
+	findsInterfaces bool
 }
 
 // ProtectSettings selects which packets to listeners and services a node drops. If several prefixes contain a source

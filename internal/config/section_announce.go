@@ -21,6 +21,7 @@ type L2Settings struct {
 // fill sets the default of fastpath.interfaces. Packets to VIPs arrive at the interfaces that answer ARP for the VIPs,
 // and at the interfaces that lead to unnumbered routers.
 func (a AnnounceSettings) fill(f *FastpathSettings) {
+	f.findsInterfaces = f.Interfaces == nil
 	if len(f.Interfaces) > 0 {
 		return
 	}
@@ -36,6 +37,9 @@ func (a AnnounceSettings) fill(f *FastpathSettings) {
 		}
 	}
 }
+
+// FindsInterfaces reports whether fastpath.interfaces is omitted, so that lbd looks for the interfaces towards the routers.
+func (f FastpathSettings) FindsInterfaces() bool { return f.findsInterfaces }
 
 func (v *validator) announce(a AnnounceSettings) {
 	if a.L2 != nil {

@@ -25,7 +25,6 @@ func (v *validator) notes() {
 	}
 	v.config.noted = v.newNoted()
 	v.noteListeners()
-	v.noteRouted()
 	v.noteTrace()
 	v.noteShadowed()
 	v.noteChangedHeaders()
@@ -76,15 +75,6 @@ func (v *validator) noteListeners() {
 			v.note(&l.Name, "write alpn: postgresql in tls, without passthrough; or protocol: tcp, if the servers have the certificates",
 				"listener %q rejects the default negotiation of PostgreSQL clients", l.Name)
 		}
-	}
-}
-
-// noteRouted warns about a node that uses BGP without XDP. The routers may move a connection to another node, and only
-// XDP can forward the packets back to the node that holds the connection.
-func (v *validator) noteRouted() {
-	if c := v.config; c.Announce.BGP != nil && len(c.Fastpath.Interfaces) == 0 {
-		v.note(&c.Announce.BGP.AS, "write fastpath: { interfaces: [eth0] }, with the interface towards the routers",
-			"without fastpath.interfaces, connections break when the routes change, such as during a drain")
 	}
 }
 

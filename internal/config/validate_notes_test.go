@@ -156,22 +156,6 @@ func TestSeveralKeysInTheNotOfAForwardingRouteAreNoted(t *testing.T) {
 	}
 }
 
-func TestBGPWithoutTheFastPathIsNoted(t *testing.T) {
-	for settings, want := range map[string]int{
-		"":                                 1,
-		"fastpath: { interfaces: eth0 }\n": 0,
-	} {
-		var notes Errors
-		document := "listeners: { web: { bind: \"192.0.2.1:80\" } }\nroutes: [{ respond: { status: 200 } }]\nannounce: { bgp: { as: 65011, peers: [{ address: 10.0.0.1, as: 65000 }] } }\n" + settings
-		if _, err := Parse([]byte(document), Options{Host: testHost, Notes: &notes}); err != nil {
-			t.Fatal(err)
-		}
-		if len(notes) != want {
-			t.Errorf("%q: %v, want %d notes", settings, notes, want)
-		}
-	}
-}
-
 func TestNotesDependNeitherOnTheStyleNorOnThePreviousConfiguration(t *testing.T) {
 	routes := []string{
 		"{ match: { not: { header: { x: true }, path: /old } }, pool: app }",

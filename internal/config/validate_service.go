@@ -57,7 +57,7 @@ func (v *validator) service(s *Service) {
 	case v.config.Fastpath.Mode == terms.FastpathOff:
 		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.mode to auto",
 			"service %q needs the fast path, and fastpath.mode is off", s.Name)
-	case len(v.config.Fastpath.Interfaces) == 0:
+	case len(v.config.Fastpath.Interfaces) == 0 && (v.config.Announce.BGP == nil || !v.config.Fastpath.findsInterfaces):
 		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.interfaces",
 			"service %q needs an interface with XDP, and fastpath.interfaces is empty", s.Name)
 	}

@@ -189,6 +189,10 @@ type Steering struct {
 	Limits SourceLimits
 	// Protected lists the Binds to which Sources and Limits apply, whether they are VIPs or not.
 	Protected []netip.AddrPort
+	// Routers lists the addresses of the BGP peers.
+	Routers []netip.Addr
+	// Drained means that an operator has drained the node and its connections have ended, so a link may be reset.
+	Drained bool
 }
 
 // MaxPublished limits the total number of flow keys in Steering.Published, across all members.
@@ -244,10 +248,6 @@ type SteeredService struct {
 
 // IsNAT reports whether nodes translate the flows of the service, and get its replies.
 func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
-
-// MaxServiceBackends is how many backends all services may have together. It is below half of bpf.Backends, because the
-// fast path holds both the old and the new backends during a change.
-const MaxServiceBackends = 8191
 
 // SteeredBackend is a backend of a SteeredService.
 type SteeredBackend struct {

@@ -6,6 +6,9 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // addressWatch tracks the host's own addresses. The node needs them to recognise VIPs: a listener's address is not a
@@ -37,6 +40,12 @@ func (w *addressWatch) refresh(o Options) bool {
 	}
 	w.list = found
 	return true
+}
+
+// HasVIP reports whether a listener's address is a VIP on this host.
+func HasVIP(c *config.Config) bool {
+	own, err := hostAddresses()
+	return err == nil && slices.ContainsFunc(c.Listeners, func(l *config.Listener) bool { return !plan.IsLocal(l.Bind.Addr(), own) })
 }
 
 // hostAddresses returns the addresses of the interfaces other than lo.

@@ -451,7 +451,12 @@ func (d *fakeDatapath) set(err error) {
 	d.err = err
 }
 
-func (d *fakeDatapath) Fastpath() Fastpath { return Fastpath{Mode: "native"} }
+func (d *fakeDatapath) Fastpath() Fastpath {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return Fastpath{Mode: "native", HasVIPs: d.have != ""}
+}
+
 func (d *fakeDatapath) Explain(steering.Tuple) Path {
 	return Path{Row: 7, Chain: []string{"edge-1"}, Slot: 1}
 }

@@ -131,6 +131,7 @@ type Fastpath struct {
 	Problems   []string          // problems that an operator can fix
 	Notes      []string          // limitations that this host cannot avoid
 
+	HasVIPs      bool // the kernel has the route of some VIP
 	Unprivileged bool // the mode is off because lbd may not load eBPF programs
 }
 

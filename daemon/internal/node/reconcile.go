@@ -27,8 +27,7 @@ func (n *Node) reconcile() {
 		d = plan.Derive(f)
 	}
 	n.firstChecks.follow(d, n.opts.Now())
-	n.applyDesired(d)
-	n.publish(d)
+	n.publish(n.applyDesired(f, d))
 	n.canaries.Wake()
 	if errors.Is(n.sharing.Err, api.ErrNoStore) && !n.running.revision.IsZero() {
 		n.replica.Wake()
@@ -81,13 +80,14 @@ func (n *Node) flowSeed() [16]byte {
 func (n *Node) observe() plan.Observed {
 	f := plan.Observed{
 		Config: n.running.config, Overrides: n.overrides,
-		Leaving: n.nodeDrain.leaving, Overdue: n.nodeDrain.overdue, WithdrawingListeners: n.withdrawingListeners(),
-		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue),
-		OverdueBackends:  drainsThat(n.backendDrains, (*drain).isOverdue),
-		CutBackends:      drainsThat(n.backendDrains, (*drain).isCut),
-		SessionBackends:  drainsThat(n.backendDrains, (*drain).hasSessions),
-		LeavingBackends:  n.removals.leaving(),
-		Sockets:          n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),
+		Leaving: n.nodeDrain.leaving, Overdue: n.nodeDrain.overdue, Empty: n.nodeDrain.empty, Unplanned: n.isUnplanned(),
+		WithdrawingListeners: n.withdrawingListeners(),
+		OverdueListeners:     drainsThat(n.listenerDrains, (*listenerDrain).isOverdue),
+		OverdueBackends:      drainsThat(n.backendDrains, (*drain).isOverdue),
+		CutBackends:          drainsThat(n.backendDrains, (*drain).isCut),
+		SessionBackends:      drainsThat(n.backendDrains, (*drain).hasSessions),
+		LeavingBackends:      n.removals.leaving(),
+		Sockets:              n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),
 		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active, Listed: n.running.blocked.List,
 	}
 	now := n.fastpath()
@@ -179,8 +179,8 @@ func disputes(o Options, c *config.Config, health map[terms.BackendID]terms.Heal
 }
 
 // applyDesired sends each component the part of d that has changed. The workers receive backend health before the
-// datapath moves any flows.
-func (n *Node) applyDesired(d plan.Desired) {
+// datapath moves any flows. It returns d, corrected for what the datapath has accepted.
+func (n *Node) applyDesired(f plan.Observed, d plan.Desired) plan.Desired {
 	first := n.applied == nil
 	if first {
 		n.applied = &plan.Desired{}
@@ -195,18 +195,29 @@ func (n *Node) applyDesired(d plan.Desired) {
 	}
 	if attracts {
 		n.steer(d.Steering)
+		if f.Unplanned = n.isUnplanned(); f.Unplanned {
+			d = plan.Derive(f)
+		}
 		n.announceRoutes(d)
 		n.informPeers(d, first)
 	} else {
 		n.informPeers(d, first)
 		n.steer(d.Steering)
 	}
+	if f.Unplanned != n.isUnplanned() {
+		n.Wake()
+	}
+	applied := d
 	if n.datapath.err != nil || n.datapath.force {
 		// The datapath has not taken the new steering, so keep the old steering on record as applied.
-		d.Steering = n.applied.Steering
+		applied.Steering = n.applied.Steering
 	}
-	n.applied = &d
+	n.applied = &applied
+	return d
 }
+
+// isUnplanned reports whether the datapath serves no VIP because of an error.
+func (n *Node) isUnplanned() bool { return n.datapath.err != nil && !n.fastpath().HasVIPs }
 
 // informPeers announces changes in d to the cluster, and to the hosts on the LAN.
 func (n *Node) informPeers(d plan.Desired, first bool) {

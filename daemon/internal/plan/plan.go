@@ -34,6 +34,7 @@ type Observed struct {
 	Listed    []netip.Prefix     // networks from the files in protect.block
 	Leaving   bool               // draining after SIGTERM; this drain does not survive a restart
 	Overdue   bool               // the drain has exceeded drain.timeout
+	Empty     bool               // the drain is complete
 
 	OverdueListeners     map[string]bool // listeners whose drain has exceeded drain.timeout
 	WithdrawingListeners map[string]bool // listeners drained so recently that some peers may not know it yet
@@ -64,6 +65,7 @@ type Observed struct {
 	Fastpath           string       // mode of the datapath
 
 	PartlyAttached bool // some interfaces have the XDP program, although Fastpath is "off"
+	Unplanned      bool // the fast path has rejected its tables, and has none from before
 	Withdrawal     Withdrawal
 
 	Peers             []api.Peer
@@ -131,6 +133,7 @@ func Derive(f Observed) Desired {
 	// worker. Package readiness asks the peers, and withdraws this node if they are doing better.
 	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
 	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsSharedConfig
+	d.Ready = d.Ready && (!f.Unplanned || len(d.Steering.VIPs)+len(d.Steering.Services) == 0)
 	d.SharesCache = d.Ready && !d.Stalled && d.State.Cache != nil
 	d.Ready = d.Ready && !f.AwaitsCachePeers
 	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
@@ -272,14 +275,22 @@ func TargetOf(p *config.Pool, b *config.Backend) Target {
 
 func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []string) {
 	s := steering.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets, QUICSecret: quicSecret(f)}
+	s.Drained = f.Empty && !f.Leaving
+	if bgp := f.Config.Announce.BGP; bgp != nil {
+		for _, p := range bgp.Peers {
+			if p.Address.IsValid() {
+				s.Routers = append(s.Routers, p.Address)
+			}
+		}
+	}
 	var notes []string
 	if f.Clustered {
 		s.Self, s.Epochs = f.Config.Node.Name, f.Epochs
 		s.Published, s.AwaitsFlows = f.Published, f.AwaitsFlows
 		s.Gone, notes = DeadPeers(f)
 	}
-	notes = append(notes, serviceNotes(f)...)
 	s.Services = services(f)
+	notes = slices.Concat(notes, serviceNotes(f), cutDiscovered(s.Services, f.Config))
 	s.VIPs = NATVIPs(s.Services)
 	s.Sources, s.Limits = protect(f.Config.Protect, f.Banned)
 	s.Listed, s.Protected = f.Listed, protectedBinds(f)

@@ -32,10 +32,7 @@ func services(f Observed) []steering.SteeredService {
 
 // addLeavingBackends adds the backends that only finish their flows, as far as the fast path has room for them.
 func addLeavingBackends(all []steering.SteeredService, leaving map[string][]steering.SteeredBackend) {
-	room := steering.MaxServiceBackends
-	for _, s := range all {
-		room -= len(s.Backends)
-	}
+	room := steering.MaxServiceBackends - countBackends(all)
 	for i := range all {
 		s := &all[i]
 		for _, b := range leaving[s.Name] {

@@ -431,7 +431,7 @@ func threads(configured, processes int) int {
 	if configured > 0 {
 		return configured
 	}
-	return max(1, cpuquota.CPUs()/processes)
+	return max(1, min(cpuquota.CPUs(), steering.MaxSlots)/processes)
 }
 
 // Slots returns the number of listening sockets per address under these settings.

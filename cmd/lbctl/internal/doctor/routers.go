@@ -38,9 +38,9 @@ func (p *checkedHost) routers() (found []Finding) {
 				bad("router "+peer.Name(), "password_file: "+err.Error(), "write the password of the session into "+peer.PasswordFile))
 		}
 	}
-	if p.config.Cluster != nil && len(p.config.Fastpath.Interfaces) == 0 {
+	if p.config.Cluster != nil && len(p.config.Fastpath.Interfaces) == 0 && !p.config.Fastpath.FindsInterfaces() {
 		found = append(found, bad("fastpath.interfaces", "is empty, so connections break when the routes change, such as during a drain",
-			"write fastpath: { interfaces: [eth0] }, with the interface towards the routers"))
+			"remove it, or list the interfaces towards the routers"))
 	}
 	if l, err := net.Listen("tcp", fmt.Sprintf(":%d", bgpPort)); err == nil {
 		l.Close()
