@@ -37,19 +37,23 @@ struct nat_entry {
 	__u32 ifindex;		/* interface on which the client's last packet arrived */
 	__u16 backend, life;	/* the backend's number and life counter */
 	__u32 syn_ack;		/* sequence number of the backend's SYN-ACK */
+#define yields_at syn_ack	/* for UDP: when a new flow may take its port (monotonic seconds), or 0 */
 	__u32 acknowledged;	/* last acknowledgement number of the backend, or the one that the SYN awaits */
 	__u8 answered;		/* the backend sent a packet */
-	__u8 established;	/* the client acknowledged the SYN-ACK */
+	__u8 established;	/* the client acknowledged the SYN-ACK; a UDP flow has become a session */
 	__u8 client_fin, backend_fin, client_reset, backend_reset;
 	__u8 syn_repeated;	/* after the client reset an old connection of the backend */
 	__u8 exact_reset;	/* the client's RST had the one sequence number that the backend accepts */
 	__u64 opened;		/* monotonic ns */
 	__u32 port_state;	/* enum port_state in nat_ports.h */
-	/* The acknowledgement numbers that the FINs await. Before those, they serve the SYN and the previous SYN-ACK. */
+	/*
+	 * The acknowledgement numbers that the FINs await. Before those, client_end follows the client's stream from its SYN
+	 * on, and backend_end serves the previous SYN-ACK.
+	 */
 	__u32 client_end, backend_end;
 	__u8 client_fin_acked, backend_fin_acked;
 	__u8 accepted;		/* a SYN-ACK has acknowledged this client's SYN */
-	__u8 unused;
+	__u8 fin_in_order;	/* the client's FIN continued its stream */
 };
 _Static_assert(sizeof(struct nat_entry) == 96, "struct nat_entry");
 

@@ -898,8 +898,8 @@ type Service struct {
 	// client`.
 	// From 1s to 18h. Default: 5m.
 	AffinityTimeout time.Duration `key:"affinity_timeout"`
-	// Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service. Default: 30s
-	// for UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
+	// Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service. Default: 2m
+	// for UDP, but 30s after a single exchange through `nat`; 2h4m for TCP, which is longer than the usual keepalive interval.
 	// From 1s to 168h.
 	IdleTimeout time.Duration `key:"idle_timeout"`
 	// Pool that receives the packets.

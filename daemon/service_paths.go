@@ -52,7 +52,7 @@ func (d *daemon) watchServices(ctx context.Context) *handler.ServiceWatch {
 	return w
 }
 
-// workingTCPPaths returns the paths to single TCP ports that are not down.
+// workingTCPPaths returns the paths to single TCP ports that are not down, except those of NAT services.
 func (d *daemon) workingTCPPaths() map[terms.BackendID]steering.BackendPath {
 	s := d.node.Snapshot()
 	if !s.Fastpath.Forwards() {
@@ -61,7 +61,7 @@ func (d *daemon) workingTCPPaths() map[terms.BackendID]steering.BackendPath {
 	paths := map[terms.BackendID]steering.BackendPath{}
 	for _, t := range plan.PathTargets(s.Config, nil) {
 		isTCPPort := t.Path.VIP.Protocol == terms.TCP && t.Path.VIP.Port != 0
-		if isTCPPort && !s.State.Health[t.ID].Fails() && !endsAtXDP(t.Path, s.Peers) {
+		if isTCPPort && !t.Path.IsNAT() && !s.State.Health[t.ID].Fails() && !endsAtXDP(t.Path, s.Peers) {
 			paths[t.ID] = t.Path
 		}
 	}

@@ -2,7 +2,6 @@ package l4
 
 import (
 	"math/rand/v2"
-	"strings"
 	"testing"
 	"time"
 
@@ -48,6 +47,28 @@ var portScripts = func() [][]scriptedSegment {
 			{fromClient, "R", 131, 0, 0, portFinished}},
 		established(scriptedSegment{fromClient, "R", 101, 0, 0, portFinished}),  // aborted
 		established(scriptedSegment{fromBackend, "R", 501, 0, 0, portFinished}), // aborted by the backend
+		established( // an RST follows bytes that the backend has yet to acknowledge
+			scriptedSegment{fromClient, "A", 101, 501, 4, portInUse},
+			scriptedSegment{fromClient, "A", 105, 501, 20, portInUse},
+			scriptedSegment{fromBackend, "A", 501, 105, 0, portInUse},
+			scriptedSegment{fromClient, "R", 125, 0, 0, portFinished}),
+		established( // or a FIN
+			scriptedSegment{fromClient, "FA", 101, 501, 4, portInUse},
+			scriptedSegment{fromClient, "FA", 101, 501, 4, portInUse},
+			scriptedSegment{fromClient, "R", 106, 0, 0, portFinished}),
+		established( // or reordered segments
+			scriptedSegment{fromClient, "A", 105, 501, 4, portInUse},
+			scriptedSegment{fromClient, "A", 101, 501, 4, portInUse},
+			scriptedSegment{fromBackend, "A", 501, 109, 0, portInUse},
+			scriptedSegment{fromClient, "A", 109, 501, 4, portInUse},
+			scriptedSegment{fromClient, "R", 113, 0, 0, portFinished}),
+		established( // segments that do not continue the stream prepare no RST
+			scriptedSegment{fromClient, "A", 150, 501, 4, portInUse},
+			scriptedSegment{fromClient, "R", 154, 0, 0, portInUse},
+			scriptedSegment{fromClient, "FA", 150, 501, 0, portInUse},
+			scriptedSegment{fromClient, "R", 151, 0, 0, portInUse},
+			scriptedSegment{fromClient, "FA", 151, 501, 0, portInUse},
+			scriptedSegment{fromClient, "R", 152, 0, 0, portInUse}),
 		established( // the backend ignores an RST that is only within its window (RFC 5961, section 3.2)
 			scriptedSegment{fromClient, "R", 150, 0, 0, portInUse},
 			scriptedSegment{fromClient, "FA", 101, 501, 0, portInUse},
@@ -263,12 +284,4 @@ func TestTwoSYNsOfANATClientDoNotPassForFastOpen(t *testing.T) {
 	}
 	r.segment(0, second, "SA", 700, 91)
 	r.segment(40000, 0, "A", 91, 701)
-}
-
-func TestANodeWithNATHasANoteThatNamesTheSysctl(t *testing.T) {
-	t.Parallel()
-	notes := strings.Join(newNATRig(t, web4).d.natNotes(), "")
-	if !strings.Contains(notes, "net.ipv4.ip_local_port_range") || new(Datapath).natNotes() != nil {
-		t.Errorf("with NAT: %q; without: %q", notes, new(Datapath).natNotes())
-	}
 }

@@ -100,15 +100,12 @@ func (d *Datapath) natSamples() []stats.Sample {
 // crowded is a usage threshold in percent. A problem is reported once the flow table or the source ports are this full.
 const crowded = 75
 
-// natNotes tells the operator of a node with NAT which sysctl decides how many flows a backend can have, and which
-// filters may take NAT's packets.
+// natNotes names the filters that may take NAT's packets.
 func (d *Datapath) natNotes() []string {
 	if d.nat == nil {
 		return nil
 	}
-	return append([]string{fmt.Sprintf("NAT has %d source ports for each backend, which limits the flows that are open at once; "+
-		"it uses the ports outside net.ipv4.ip_local_port_range, so a narrower range gives it more", d.nat.ports.count)},
-		d.nat.obstacles.possible...)
+	return d.nat.obstacles.possible
 }
 
 // natShortages returns a problem message if the flow table or the source ports are nearly used up.

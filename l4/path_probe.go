@@ -20,7 +20,7 @@ import (
 
 // A PathProber tests whether backends receive the packets of services without NAT. It sends a SYN to the VIP the same
 // way as bpf/service.h, either through a tunnel or to the backend's MAC address, and waits for the reply. The test
-// therefore needs no support from the backend, and works with any method of decapsulation.
+// therefore needs no support from the backend, and works with any method of decapsulation. For NAT, see probeNAT.
 //
 // Probes use packet sockets, because the VIP is a local address of the node. With a normal socket, the SYN would never
 // leave the node, and the kernel would drop a reply that came from the VIP.
@@ -56,6 +56,9 @@ const refusalDelay = 50 * time.Millisecond
 // Probe sends a probe along path and describes the reply. If ctx ends without a reply, the error gives the likely
 // cause.
 func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (detail string, err error) {
+	if path.IsNAT() {
+		return p.probeNAT(ctx, path)
+	}
 	token, replies, err := p.begin()
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", ErrNotProbed, err)

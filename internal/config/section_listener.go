@@ -255,8 +255,8 @@ type Service struct {
 	// How long a client keeps its backend after its last packet, even if the pool changes. This key needs `affinity:
 	// client`.
 	AffinityTimeout time.Duration `yaml:"affinity_timeout" default:"5m" range:"1s..18h"`
-	// Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service. Default: 30s
-	// for UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
+	// Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service. Default: 2m
+	// for UDP, but 30s after a single exchange through `nat`; 2h4m for TCP, which is longer than the usual keepalive interval.
 	IdleTimeout time.Duration `yaml:"idle_timeout" range:"1s..168h"`
 	// Pool that receives the packets.
 	Pool string `yaml:"pool" need:"true"`

@@ -26,9 +26,18 @@ func (s *Service) Idle() time.Duration {
 	case s.IdleTimeout > 0:
 		return s.IdleTimeout
 	case s.Transport() == terms.UDP:
-		return 30 * time.Second
+		return 2 * time.Minute // RFC 4787, REQ-5
 	}
 	return 2*time.Hour + 4*time.Minute // RFC 5382, REQ-5
+}
+
+// ExchangeTimeout returns how long a UDP flow through NAT holds its source port after a single request and its reply.
+// The result is 0 if Idle applies to all flows.
+func (s *Service) ExchangeTimeout() time.Duration {
+	if s.IdleTimeout > 0 || s.Transport() != terms.UDP || !s.IsNAT() {
+		return 0
+	}
+	return 30 * time.Second
 }
 
 func (v *validator) service(s *Service) {

@@ -7,15 +7,23 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// BackendPath describes how the packets of a service without NAT reach one of its backends.
+// BackendPath describes how the packets of a service reach one of its backends.
 type BackendPath struct {
 	VIP     VIP            // the port is 0 for a port range, where probes test no particular port
-	Forward string         // ipip | gue | l2
-	Backend netip.AddrPort // the address listed in the pool; packets go to the VIP's port, not to this one
+	Forward string         // ipip | gue | l2 | nat
+	Backend netip.AddrPort // the address listed in the pool; without NAT, packets go to the VIP's port instead
 }
 
+// IsNAT reports whether packets go to the backend's own address.
+func (p BackendPath) IsNAT() bool { return p.Forward == "nat" }
+
 // Replied returns the detail text for a successful probe, such as "192.0.2.1 replies by gue".
-func (p BackendPath) Replied() string { return p.VIP.Addr.String() + " replies by " + p.Forward }
+func (p BackendPath) Replied() string {
+	if p.IsNAT() {
+		return "the backend replies"
+	}
+	return p.VIP.Addr.String() + " replies by " + p.Forward
+}
 
 // pathPrefix starts the pool name in a path's ID. It cannot collide with a real pool, because pool names contain no
 // colon.

@@ -243,7 +243,9 @@ type SteeredService struct {
 	AffinityTimeout time.Duration
 	// IdleTimeout is how long a UDP session, or a flow of a NAT service, lasts without a packet.
 	IdleTimeout time.Duration
-	Backends    []SteeredBackend
+	// ExchangeTimeout replaces IdleTimeout for a UDP flow through NAT that has had only one exchange, unless it is 0.
+	ExchangeTimeout time.Duration
+	Backends        []SteeredBackend
 }
 
 // IsNAT reports whether nodes translate the flows of the service, and get its replies.

@@ -67,7 +67,7 @@ func pathProblem(b admin.Backend) api.Problem {
 		text += " (also for " + strings.Join(b.DownFor[1:], ", ") + ")"
 	}
 	return api.Problem{Subject: "backend " + b.ID, Text: text,
-		Do: "on the backend, check /etc/lbd/agent.conf, `systemctl status lbd-agent`, the server and the firewall"}
+		Do: "on the backend, check the server and the firewall; without nat, also /etc/lbd/agent.conf and `systemctl status lbd-agent`"}
 }
 
 // addPaths adds the results of the L4 services' probes to the status. A backend that a service cannot reach does not
@@ -87,9 +87,12 @@ func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthR
 			}
 		}
 		if unreachable > 0 && v.Usable == 0 {
+			do := "start lbd agent on the backends; if clients are served, permit packets from the VIP to this node"
+			if v.Forward == "nat" {
+				do = "start the servers; if clients are served, let this node ping the backends, or give the pool a check"
+			}
 			out.Problems = append(out.Problems, api.Problem{Subject: "service " + v.Name,
-				Text: "has no backend that replies to probes by " + v.Forward + ", so it ignores the probes",
-				Do:   "start lbd agent on the backends; if clients are served, permit packets from the VIP to this node"})
+				Text: "has no backend that replies to probes by " + v.Forward + ", so it ignores the probes", Do: do})
 		}
 	}
 	for _, r := range reports {

@@ -65,3 +65,23 @@ pools: { w: { backends: ["web:80"] } }
 		t.Errorf("got %v", got)
 	}
 }
+
+func TestUDPSessionsLastForTwoMinutesWithAndWithoutNAT(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  direct: { bind: "192.0.2.10:5060", protocol: udp, pool: p }
+  nat: { bind: "192.0.2.10:5061", protocol: udp, forward: nat, pool: p }
+pools: { p: { backends: ["10.0.0.1:5060"] } }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, s := range services(Observed{Config: c}) {
+		got = append(got, fmt.Sprint(s.IdleTimeout, s.ExchangeTimeout))
+	}
+	if strings.Join(got, ", ") != "2m0s 0s, 2m0s 30s" {
+		t.Errorf("the timeouts of sessions and of single exchanges are %q", got)
+	}
+}

@@ -14,14 +14,14 @@ import (
 // A path is the route that packets take from a non-NAT service to one of its backends. Packets on a path are addressed
 // to the VIP, whereas the pool's health check connects to the backend's own address. The backend may accept packets for
 // one of these addresses and not for the other. Each path therefore has its own health, which does not affect the
-// pool's other users.
+// pool's other users. A NAT service sends to the backend's own address, so it has paths only if its pool has no check.
 
-// PathTargets returns a probe target for each path of each service without NAT. Paths are probed with the timing of the
+// PathTargets returns a probe target for each path of each service. Paths are probed with the timing of the
 // pool's check, or with defaults if the pool has no check. The argument `own` lists this node's addresses.
 func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 	for _, s := range c.Services {
 		p := c.Pool(s.Pool)
-		if p == nil || s.IsNAT() || IsLocal(s.Bind.Addr(), own) {
+		if p == nil || s.IsNAT() && p.Check != nil || IsLocal(s.Bind.Addr(), own) {
 			continue
 		}
 		times := &config.Check{Interval: 2 * time.Second, Timeout: time.Second, Rise: 2, Fall: 3}
@@ -29,7 +29,8 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 			times = &config.Check{Interval: k.Interval, Fast: k.Fast, Timeout: k.Timeout, Rise: k.Rise, Fall: k.Fall}
 		}
 		for _, b := range p.Backends {
-			if at, err := netip.ParseAddrPort(b.Address); err == nil {
+			at, err := netip.ParseAddrPort(b.Address)
+			if err == nil && (!s.IsNAT() || untranslatable(Observed{Addresses: own}, s, at.Addr()) == "") {
 				path := pathOf(s)
 				path.Backend = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 				if p.Check.IsUDP() && checksOn(c, p, b, path) {

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"net/netip"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/api"
@@ -22,8 +23,8 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", { address: "10.0.0.3:53",
 		t.Fatal(err)
 	}
 	targets := PathTargets(c, nil)
-	if len(targets) != 3 {
-		t.Fatalf("got %v, want the paths of the service without NAT", targets)
+	if len(targets) != 6 {
+		t.Fatalf("got %v, want the paths of both services", targets)
 	}
 	health := map[terms.BackendID]terms.Health{}
 	for i, want := range []string{"[false true false]", "[false false true]", "[true true false]"} {
@@ -178,5 +179,28 @@ pools: { p: { backends: ["10.0.0.1:21"] } }
 	}
 	if path := PathTargets(c, nil)[0].Path; path.VIP.Port != 0 {
 		t.Errorf("the probes need a server at %s", path.VIP)
+	}
+}
+
+func TestNATAvoidsADeadBackendByProbesOnlyIfItsPoolHasNoCheck(t *testing.T) {
+	c, err := config.Parse([]byte(`
+fastpath: { interfaces: [eth0] }
+services:
+  plain: { bind: "192.0.2.10:80", forward: nat, pool: plain }
+  checked: { bind: "192.0.2.10:81", forward: nat, pool: checked }
+pools:
+  plain: { backends: ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.9:80"] }
+  checked: { check: { tcp: true }, backends: ["10.0.0.1:80"] }
+`), config.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	targets := PathTargets(c, []netip.Addr{netip.MustParseAddr("10.0.0.9")})
+	if len(targets) != 2 {
+		t.Fatalf("got %v, want the two backends of the pool plain that NAT can use", targets)
+	}
+	backends := services(Observed{Config: c, Health: map[terms.BackendID]terms.Health{targets[0].ID: terms.Down}})[0].Backends
+	if backends[0].TakesNew || !backends[1].TakesNew {
+		t.Errorf("with the first backend dead: %+v", backends)
 	}
 }

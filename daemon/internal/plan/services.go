@@ -23,7 +23,7 @@ func services(f Observed) []steering.SteeredService {
 		all = append(all, steering.SteeredService{
 			Name: s.Name, VIP: steering.VIP{Addr: s.Bind.Addr(), Port: s.Bind.Port(), Protocol: s.Transport()},
 			LastPort: s.Bind.LastPort(), Forward: s.Forward, ByClient: s.Affinity == "client", AffinityTimeout: s.AffinityTimeout,
-			IdleTimeout: s.Idle(), Backends: reachableBackends(f, s, p),
+			IdleTimeout: s.Idle(), ExchangeTimeout: s.ExchangeTimeout(), Backends: reachableBackends(f, s, p),
 		})
 	}
 	addLeavingBackends(all, f.LeavingBackends)
