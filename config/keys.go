@@ -1554,7 +1554,8 @@ type Discovery struct {
 	// and keeps the last list until the server returns a list again. The status and logs show the URL, so it must not
 	// contain a secret.
 	HTTP string `key:"http"`
-	// Service in Consul. Its instances are backends unless one of their checks is critical.
+	// Service in Consul. Its instances are backends unless one of their checks is critical. The token needs `service:read`
+	// and `node:read`.
 	Consul *ConsulService `key:"consul"`
 	// Keys in etcd that share a prefix. Each value is an address, or a list in the same form as `backends`.
 	Etcd *EtcdKeys `key:"etcd"`

@@ -23,7 +23,8 @@ type Discovery struct {
 	// and keeps the last list until the server returns a list again. The status and logs show the URL, so it must not
 	// contain a secret.
 	HTTP string `yaml:"http"`
-	// Service in Consul. Its instances are backends unless one of their checks is critical.
+	// Service in Consul. Its instances are backends unless one of their checks is critical. The token needs `service:read`
+	// and `node:read`.
 	Consul *ConsulService `yaml:"consul"`
 	// Keys in etcd that share a prefix. Each value is an address, or a list in the same form as `backends`.
 	Etcd *EtcdKeys `yaml:"etcd"`
@@ -154,8 +155,8 @@ const FoundFile = "\x00found"
 const MaxBackends = 10_000
 
 // ParseBackends reads a list of backends from a discovery source. The list has the same syntax as a pool's `backends`
-// key. Each invalid entry is left out, and reported in the second result. If all entries are invalid, as when the text
-// is really an error page, ParseBackends fails with an error of type Errors.
+// key. Each invalid entry is left out, and reported in the second result. If the text is no such list, ParseBackends
+// fails with an error of type Errors.
 func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, err error) {
 	p := newParse(Options{File: file})
 	doc, problem := (&document{file: file, flat: true}).read(text)
@@ -191,9 +192,6 @@ func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, e
 		default:
 			found, seen[b.Address] = append(found, b), true
 		}
-	}
-	if len(found) == 0 && skipped != nil {
-		return nil, nil, d.errs.sorted()
 	}
 	return found, skipped, nil
 }

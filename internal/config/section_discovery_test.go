@@ -36,7 +36,11 @@ func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
 		{"a name", "- app:80\n",
 			"f.yaml:1:3: LB1015 backend \"app:80\" has a host name, which a source cannot list\n   1 | - app:80\n     |   ^^^^^^ write its address, or list the name under backends of the pool"},
 	} {
-		if _, _, err := ParseBackends("f.yaml", []byte(c.text)); err == nil || err.Error() != c.want {
+		_, skipped, err := ParseBackends("f.yaml", []byte(c.text))
+		if skipped != nil {
+			err = skipped
+		}
+		if err == nil || err.Error() != c.want {
 			t.Errorf("%s:\n%v\nwant\n%s", c.name, err, c.want)
 		}
 	}

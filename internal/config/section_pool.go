@@ -325,7 +325,7 @@ type Backend struct {
 
 	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
 	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address
-	// IPv6 is the IPv6 address to which Name resolved. It is tried if Address refuses the connection.
+	// IPv6 is the second address of a dual-stack host name or pod. It is tried if Address refuses the connection.
 	IPv6 netip.Addr `yaml:"-" json:",omitzero"`
 }
 

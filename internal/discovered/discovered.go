@@ -62,8 +62,9 @@ func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *conf
 	with := *c
 	with.Pools = slices.Clone(c.Pools)
 	for i, p := range c.Pools {
-		key := mergeKey{p, p.Names != nil && needsIPv6(c, p),
-			p.Names != nil && slices.ContainsFunc(c.Services, func(s *config.Service) bool { return s.Pool == p.Name })}
+		mayBeDualStack := p.Names != nil || p.Discover != nil && p.Discover.Kubernetes != nil
+		key := mergeKey{p, mayBeDualStack && needsIPv6(c, p),
+			mayBeDualStack && slices.ContainsFunc(c.Services, func(s *config.Service) bool { return s.Pool == p.Name })}
 		list, d := found[p.Name], last[key]
 		if p.Names == nil && (p.Discover == nil || len(list) == 0) {
 			continue
@@ -76,7 +77,7 @@ func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *conf
 	return &with
 }
 
-// needsIPv6 reports whether the host names in a pool should resolve to IPv6 addresses. They should if all services that
+// needsIPv6 reports whether a pool should use the IPv6 addresses of its dual-stack servers. It should if all services that
 // use the pool have IPv6 VIPs, and at least one of them uses NAT.
 func needsIPv6(c *config.Config, p *config.Pool) (needs bool) {
 	for _, s := range c.Services {
@@ -123,7 +124,7 @@ func withFound(key mergeKey, found []config.Backend) *config.Pool {
 		addresses := ofOneVersion(resolved, p.Bind, key.prefers6)
 		for _, address := range addresses {
 			b := *entry
-			if len(addresses) == 1 && len(resolved) > 1 && !p.Bind.IsValid() && !key.isSteered { // one server with both IPv4 and IPv6
+			if len(addresses) == 1 && len(resolved) > 1 && key.triesBothVersions() { // one server with both IPv4 and IPv6
 				second, _ := netip.ParseAddrPort(ofOneVersion(resolved, p.Bind, true)[0])
 				b.IPv6 = second.Addr()
 			}
@@ -134,10 +135,31 @@ func withFound(key mergeKey, found []config.Backend) *config.Pool {
 	for _, b := range found {
 		b.Found = true
 		if b.Name == "" && (stop == nil || stop.Backup && !b.Backup) {
-			add(b)
+			add(key.chooseVersion(b))
 		}
 	}
 	return &with
+}
+
+// triesBothVersions reports whether a backend's IPv6 address can be tried when its IPv4 address fails.
+func (k mergeKey) triesBothVersions() bool { return !k.pool.Bind.IsValid() && !k.isSteered }
+
+// chooseVersion keeps one address of a backend for which a source has found both IP versions, unless the pool can try both.
+func (k mergeKey) chooseVersion(b config.Backend) config.Backend {
+	if !b.IPv6.IsValid() || k.triesBothVersions() {
+		return b
+	}
+	first, _ := netip.ParseAddrPort(b.Address) // such a backend has an IPv4 address
+	if takesIPv6(k.pool.Bind, k.prefers6) {
+		b.Address = netip.AddrPortFrom(b.IPv6, first.Port()).String()
+	}
+	b.IPv6 = netip.Addr{}
+	return b
+}
+
+// takesIPv6 reports whether a pool uses the IPv6 address of a dual-stack server. The pool's bind address decides, if it has one.
+func takesIPv6(bind netip.Addr, prefers6 bool) bool {
+	return bind.Unmap().Is6() || !bind.IsValid() && prefers6
 }
 
 // A host name whose DNS lookups got no answer is represented by a Backend without an address. That backend's Name is
@@ -181,7 +203,7 @@ func ofOneVersion(resolved []config.Backend, bind netip.Addr, prefers6 bool) []s
 			v4 = append(v4, b.Address)
 		}
 	}
-	if bind.Unmap().Is6() || !bind.IsValid() && (v4 == nil || prefers6 && v6 != nil) {
+	if takesIPv6(bind, v4 == nil || prefers6 && v6 != nil) {
 		return v6
 	}
 	return v4

@@ -1,6 +1,8 @@
 package discovered
 
 import (
+	"fmt"
+	"net/netip"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -124,6 +126,22 @@ func TestNamesHaveTheIPVersionOfTheirNATService(t *testing.T) {
 		}
 		if got := new(Cache).Merge(c, found).Pools[0].Backends; len(got) != 1 || got[0].Address != want {
 			t.Errorf("%s: got %v, want %s", services, got, want)
+		}
+	}
+}
+
+func TestADualStackPodGetsTheAddressThatItsPoolCanReach(t *testing.T) {
+	for bind, want := range map[string]string{
+		"": "10.0.0.1:80 fd00::1", `bind: 10.0.0.9, `: "10.0.0.1:80 invalid IP", `bind: "fd00::9", `: "[fd00::1]:80 invalid IP",
+	} {
+		c, err := config.Parse([]byte("pools: { app: { "+bind+"discover: { kubernetes: shop } } }"), config.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		found := map[string][]config.Backend{"app": {{Address: "10.0.0.1:80", IPv6: netip.MustParseAddr("fd00::1")}}}
+		b := new(Cache).Merge(c, found).Pool("app").Backends[0]
+		if got := fmt.Sprint(b.Address, " ", b.IPv6); got != want {
+			t.Errorf("%sgot %s, want %s", bind, got, want)
 		}
 	}
 }

@@ -2,11 +2,8 @@ package discover
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
-	"net/netip"
-	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
 )
@@ -16,24 +13,7 @@ const (
 	maxValues     = 2_000_000               // per JSON message; Consul sends about 150 per instance
 	maxListValues = 50 * config.MaxBackends // YAML tokens in a list of backends; see countTokens
 	maxKey        = 4096                    // bytes in an etcd key
-	maxAddress    = 64                      // bytes, including the zone
 )
-
-// onlyAddresses skips backends whose address is not an IP address. Without this check, a registry could name a Unix
-// socket on this host, and the health checks would connect to that socket as root.
-func onlyAddresses(all Answer) Answer {
-	out := Answer{Backends: make([]config.Backend, 0, len(all.Backends)), Skipped: slices.Clone(all.Skipped), Good: all.Good}
-	for _, b := range all.Backends {
-		if _, err := netip.ParseAddrPort(b.Address); err != nil || len(b.Address) > maxAddress {
-			out.skip(fmt.Sprintf("backend %.100q", b.Address), errNoAddress)
-			continue
-		}
-		out.Backends = append(out.Backends, b)
-	}
-	return out
-}
-
-var errNoAddress = errors.New("it is not an IP address with a port; list Unix sockets in the pool or in a file")
 
 // parseList reads a list of backends from a registry.
 func parseList(name string, text []byte) (Answer, error) {

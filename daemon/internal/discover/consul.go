@@ -3,6 +3,7 @@ package discover
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"strconv"
@@ -101,6 +102,9 @@ func (c *consul) query(ctx context.Context, path string) (Answer, error) {
 	if err != nil {
 		return Answer{}, err
 	}
+	if len(instances) == 0 && header.Get("X-Consul-Results-Filtered-By-ACLs") == "true" {
+		return Answer{}, errors.New("the ACLs of Consul hide all instances; give the token service:read and node:read")
+	}
 	// If the index has gone backwards, as it can after a snapshot restore or a change of leader, reset it to 0 so that
 	// the next query does not block.
 	index, _ := strconv.ParseUint(header.Get("X-Consul-Index"), 10, 64)
@@ -120,7 +124,7 @@ func (c *consul) query(ctx context.Context, path string) (Answer, error) {
 			continue
 		}
 		b, err := backend(cmp.Or(i.Service.Address, i.Node.Address), i.Service.Port)
-		b.Weight = scaleWeight(weight, most)
+		b.Weight, b.Backup = scaleWeight(weight, most), weight == 0 && most > 0 // Consul's own proxy sends nothing to weight 0
 		found.add("instance "+i.Service.ID, b, err)
 	}
 	return found, nil

@@ -95,3 +95,15 @@ func TestAWarningOfConsulKeepsAnInstance(t *testing.T) {
 		}
 	}
 }
+
+// Consul 1.11 and later send this header.
+func TestAListThatTheACLsOfConsulHaveEmptiedIsAFailure(t *testing.T) {
+	r := newFakeRegistry(t)
+	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{r.URL}})
+	for body, fails := range map[string]bool{"[]": true, instances: false} {
+		r.responses <- response{header: "X-Consul-Results-Filtered-By-ACLs: true", body: body}
+		if _, err := s.Find(t.Context()); (err != nil) != fails || fails && !strings.Contains(err.Error(), "node:read") {
+			t.Errorf("%s: the error is %v", body, err)
+		}
+	}
+}

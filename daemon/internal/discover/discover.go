@@ -1,9 +1,9 @@
 // Package discover follows backends whose addresses change without an edit of the configuration, as with containers or
 // autoscaling. It finds the backends in DNS, in a file, on an HTTP server or in a registry such as Consul.
 //
-// A Set watches sources and keeps the last good answer from each. So no backend is removed when a source fails or finds
-// nothing. An unusable entry in an answer does not affect the other entries. The Set reports only changes, and its
-// methods may be called concurrently.
+// A Set watches sources and keeps the last good answer from each. So no backend is removed when a source fails. An
+// unusable entry in an answer does not affect the other entries, but a source with only such entries has failed. The Set
+// reports only changes, and its methods may be called concurrently.
 //
 // To add a kind of source, write a file that implements Source, add a field to config.Discovery, and add a line to
 // Open. Start reading at Source and Set.
@@ -29,7 +29,8 @@ import (
 
 // Source returns backends. Its methods are called by one goroutine at a time.
 type Source interface {
-	// Find looks up the backends once. An empty answer without an error means that there are no backends.
+	// Find looks up the backends once. An answer without backends and skipped entries means that there are no backends.
+	// So leave out an entry that is not ready, and skip one that cannot be read.
 	Find(context.Context) (Answer, error)
 }
 
@@ -266,11 +267,11 @@ func (s *Set) Found(d config.Discovery) []config.Backend {
 	return s.recalledFor(d)
 }
 
-// recalledFor returns the answer that an earlier process saved for a source. All sources except files must list only IP
-// addresses (see onlyAddresses). If the saved answer breaks that rule, the result is nil. Call it with mu held.
+// recalledFor returns the answer that an earlier process saved for a source, or nil if that answer has an address that the
+// source may not list. Call it with mu held.
 func (s *Set) recalledFor(d config.Discovery) []config.Backend {
 	found := s.recalled[d.String()]
-	if d.File == "" && onlyAddresses(Answer{Backends: found}).Skipped != nil {
+	if slices.ContainsFunc(found, func(b config.Backend) bool { return checkAddress(b, d.File == "") != nil }) {
 		return nil
 	}
 	return found
@@ -383,14 +384,14 @@ func (s *Set) ask(ctx context.Context, w *watch) (Answer, error) {
 func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err == nil && len(answer.Backends) > config.MaxBackends {
-		err = fmt.Errorf("%d backends; a pool has at most %d", len(answer.Backends), config.MaxBackends)
-	}
 	if err != nil {
 		return s.failed(w, err)
 	}
-	if w.remote {
-		answer = onlyAddresses(answer)
+	// Add jitter, to spread the lookups of many sources over time.
+	pause := min(max(answer.Good, soonest), latest) + rand.N(answer.Good/10+1)
+	answer, err = answer.usable(w.remote)
+	if err != nil {
+		return min(s.failed(w, err), pause) // the source responds, so a correction need not wait for a back-off
 	}
 	s.noteSkipped(w, answer.Skipped)
 	found := tidy(answer.Backends)
@@ -404,18 +405,12 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	if mended || differs {
 		s.signal()
 	}
-	// Add jitter, to spread the lookups of many sources over time.
-	return min(max(answer.Good, soonest), latest) + rand.N(answer.Good/10+1)
+	return pause
 }
 
 // noteSkipped records the unusable entries of an answer, and reports a change. Call it with mu held.
 func (s *Set) noteSkipped(w *watch, all []error) {
-	reasons := make([]string, len(all))
-	for i, err := range all {
-		reasons[i] = fmt.Sprintf("%.500s", api.Public(err))
-	}
-	slices.Sort(reasons) // sort, so that a DNS server's rotation of its records does not look like a change
-	named := strings.Join(reasons[:min(len(reasons), maxReasons)], "; ")
+	named := reasonsFor(all)
 	if len(all) == w.skipped && named == w.reasons {
 		return
 	}
@@ -425,9 +420,6 @@ func (s *Set) noteSkipped(w *watch, all []error) {
 	}
 	s.signal()
 }
-
-// maxReasons is how many skipped entries the status names.
-const maxReasons = 3
 
 // failed records a failed lookup, keeping the last answer, and returns the time until the next attempt. The caller
 // holds mu.

@@ -199,20 +199,43 @@ type hosts struct {
 	host    host
 	port    uint16
 	servers []netip.AddrPort
-	lookup  func(ctx context.Context, network, name string) ([]netip.Addr, error) // the system resolver, used if servers is empty
+	lookup  lookupFunc // the system resolver, used if servers is empty
 }
+
+type lookupFunc func(ctx context.Context, network, name string) ([]netip.Addr, error)
 
 func newHosts(d config.Discovery) *hosts {
 	name, port, _ := net.SplitHostPort(d.DNS) // cannot fail: the configuration has been validated
 	n, _ := strconv.ParseUint(port, 10, 16)
-	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, lookup: hostResolver.LookupNetIP}
+	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, lookup: hostLookup(new(net.Dialer).DialContext)}
 }
 
-// hostResolver follows /etc/nsswitch.conf, /etc/hosts and /etc/resolv.conf. Without StrictErrors, the resolver would
-// move on to the next search domain after a failed query, and could find the wrong server.
-var hostResolver = &net.Resolver{PreferGo: true, StrictErrors: true}
+// hostLookup returns a lookup that follows /etc/nsswitch.conf, /etc/hosts and /etc/resolv.conf, and reaches the servers
+// with dial. Like exchange, it repeats a long answer over TCP, because the server may have cut it without saying so.
+func hostLookup(dial func(ctx context.Context, network, address string) (net.Conn, error)) lookupFunc {
+	// Without StrictErrors, a resolver would move on to the next search domain after a failed query, and could find the
+	// wrong server.
+	usual := &net.Resolver{PreferGo: true, StrictErrors: true, Dial: dial}
+	overTCP := &net.Resolver{PreferGo: true, StrictErrors: true,
+		Dial: func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, "tcp", address) }}
+	return func(ctx context.Context, network, name string) ([]netip.Addr, error) {
+		all, err := usual.LookupNetIP(ctx, network, name)
+		if len(all) < manyAddresses {
+			return all, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		if whole, _ := overTCP.LookupNetIP(ctx, network, name); len(whole) > len(all) { // a firewall may block TCP
+			return whole, nil
+		}
+		return all, nil
+	}
+}
 
-// hostsEvery is the interval between lookups with hostResolver. It matches the time for which Go's resolver caches
+// manyAddresses is how many records with long names can fill a response of 512 bytes. Package net does not tell the size.
+const manyAddresses = 8
+
+// hostsEvery is the interval between lookups with hostLookup. It matches the time for which Go's resolver caches
 // files such as /etc/hosts.
 const hostsEvery = 5 * time.Second
 

@@ -374,3 +374,13 @@ func TestHostNamesUseTheResolverOfTheHost(t *testing.T) {
 		t.Errorf("got %v for a missing name", err)
 	}
 }
+
+func TestARecordWithWeightZeroGetsAVerySmallShare(t *testing.T) {
+	z := newZone(t)
+	z.set(t, "app.internal. SRV", "app.internal. 30 IN SRV 1 1 80 a.internal.", "app.internal. 30 IN SRV 1 0 81 a.internal.")
+	z.set(t, "a.internal. A", "a.internal. 30 IN A 10.0.0.1")
+	got, _, err := find(t, newRecords(config.Discovery{SRV: "app.internal", Servers: []netip.AddrPort{z.address}}))
+	if got != "10.0.0.1:80*1000, 10.0.0.1:81*1" {
+		t.Errorf("found %s, %v", got, err)
+	}
+}

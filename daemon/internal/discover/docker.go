@@ -20,24 +20,28 @@ type docker struct {
 	running, notReady, events string // request paths, including their filters
 	settings                  config.DockerContainers
 	udp                       bool // prefer a UDP port as the default
+
+	version  string          // prefix of the paths, such as "/v1.51"; empty if the server names no version
+	labelled map[string]bool // IDs of the running containers with the label, as last listed
 }
 
 func newDocker(d config.Discovery) *docker {
 	filters := func(f map[string][]string) string {
-		f["label"] = []string{d.Docker.Label}
 		text, _ := json.Marshal(f) // cannot fail
 		return "?filters=" + url.QueryEscape(string(text))
 	}
+	label := []string{d.Docker.Label}
 	return &docker{
 		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker, udp: d.UDP,
 		// One list would not do for Podman. Its filter health=none omits the containers without a check, and its
 		// list does not show their health.
-		running:  "/containers/json" + filters(map[string][]string{"status": {"running"}}),
-		notReady: "/containers/json" + filters(map[string][]string{"status": {"running"}, "health": {"starting", "unhealthy"}}),
+		running:  "/containers/json" + filters(map[string][]string{"label": label, "status": {"running"}}),
+		notReady: "/containers/json" + filters(map[string][]string{"label": label, "status": {"running"}, "health": {"starting", "unhealthy"}}),
 		// Subscribe only to the relevant events. Container health checks, for example, cause exec events that change
-		// nothing.
-		events: "/events" +
-			filters(map[string][]string{"type": {"container"}, "event": {"start", "die", "pause", "unpause", "health_status"}}),
+		// nothing. The label is no filter here, because the events of networks lack the container's labels.
+		events: "/events" + filters(map[string][]string{
+			"type": {"container", "network"}, "event": {"start", "die", "pause", "unpause", "health_status", "connect", "disconnect"},
+		}),
 	}
 }
 
@@ -60,20 +64,30 @@ func (d *docker) Find(ctx context.Context) (Answer, error) {
 	if err := d.api.load(); err != nil {
 		return Answer{}, err
 	}
+	// Docker has deprecated the paths without a version. They remain for proxies of the socket that forbid /_ping.
+	d.version = ""
+	if res, err := d.api.do(ctx, http.MethodGet, "/_ping", nil); err == nil {
+		res.Body.Close()
+		if version := res.Header.Get("Api-Version"); version != "" {
+			d.version = "/v" + url.PathEscape(version)
+		}
+	}
 	return d.find(ctx)
 }
 
 func (d *docker) find(ctx context.Context) (Answer, error) {
 	var running, notReady []container
-	if _, err := d.api.get(ctx, d.running, &running); err != nil {
+	if _, err := d.api.get(ctx, d.version+d.running, &running); err != nil {
 		return Answer{}, err
 	}
 	// This list comes second, so that it includes a container that has started just before the first.
-	if _, err := d.api.get(ctx, d.notReady, &notReady); err != nil {
+	if _, err := d.api.get(ctx, d.version+d.notReady, &notReady); err != nil {
 		return Answer{}, err
 	}
 	found := Answer{Good: pollEvery}
+	d.labelled = make(map[string]bool, len(running))
 	for _, c := range running {
+		d.labelled[c.ID] = true
 		if slices.ContainsFunc(notReady, func(other container) bool { return other.ID == c.ID }) {
 			continue
 		}
@@ -98,7 +112,7 @@ func (d *docker) backendOf(c container) (config.Backend, error) {
 // Watch lists the containers twice after each event. When a container is paused, Docker sends the event before the list
 // shows the new state, so the first listing may miss it.
 func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
-	res, err := d.api.do(ctx, http.MethodGet, d.events, nil)
+	res, err := d.api.do(ctx, http.MethodGet, d.version+d.events, nil)
 	if err != nil {
 		return err
 	}
@@ -117,11 +131,35 @@ func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 	if _, err := list(); err != nil { // catches changes made before the event stream began
 		return err
 	}
-	event := func(struct{}) (changed bool, err error) {
+	event := func(e dockerEvent) (changed bool, err error) {
+		if d.isForAnother(e) {
+			return false, nil
+		}
 		lists = 2
 		return true, nil
 	}
 	return follow(ctx, res.Body, event, list)
+}
+
+// dockerEvent is an event of a container or a network.
+type dockerEvent struct {
+	Type  string
+	Actor struct {
+		ID         string
+		Attributes map[string]string // for a container, these include its labels
+	}
+}
+
+// isForAnother reports whether an event names a container that lacks the label.
+func (d *docker) isForAnother(e dockerEvent) bool {
+	if e.Type == "network" {
+		id := e.Actor.Attributes["container"]
+		return id != "" && !d.labelled[id]
+	}
+	key, want, hasValue := strings.Cut(d.settings.Label, "=")
+	value, has := e.Actor.Attributes[key]
+	hasLabel := has && (!hasValue || value == want)
+	return e.Actor.Attributes != nil && !hasLabel && !d.labelled[e.Actor.ID]
 }
 
 // address returns the container's address in a network. The default is the network with which the container was

@@ -2,6 +2,7 @@ package discover
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -24,7 +25,7 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 	t.Parallel()
 	r := newFakeRegistry(t)
 	s := Open(config.Discovery{Docker: &config.DockerContainers{Label: "edge.pool=shop"}, URL: []string{r.URL}}).(Watcher)
-	query := func(path, filters string) string { return "GET " + path + "?filters=" + url.QueryEscape(filters) }
+	query := func(path, filters string) string { return "GET /v1.51" + path + "?filters=" + url.QueryEscape(filters) }
 	list := func(running, notReady string) {
 		r.responses <- response{request: query("/containers/json", `{"label":["edge.pool=shop"],"status":["running"]}`), body: running}
 		r.responses <- response{body: notReady,
@@ -40,7 +41,7 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 	events := make(chan string, 9)
 	r.responses <- response{
 		request: query("/events",
-			`{"event":["start","die","pause","unpause","health_status"],"label":["edge.pool=shop"],"type":["container"]}`), more: events,
+			`{"event":["start","die","pause","unpause","health_status","connect","disconnect"],"type":["container","network"]}`), more: events,
 	}
 	list("[]", "[]")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -60,7 +61,7 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 		if len(steps) < 2 {
 			return
 		}
-		events <- `{"Type":"container","Action":"start","Actor":{"ID":"8f"}}`
+		events <- `{"Type":"container","Action":"start","Actor":{"ID":"8f","Attributes":{"edge.pool":"shop"}}}`
 	})
 	if err != nil || len(steps) > 0 {
 		t.Errorf("the watch ended with %v, %d steps are left", err, len(steps))
@@ -126,5 +127,22 @@ func TestContainersOfPodmanAreFoundUnlessTheirCheckHasNotPassed(t *testing.T) {
 	answer, err := Open(config.Discovery{Docker: &config.DockerContainers{Label: "shop", Port: 80}, URL: []string{api.URL}}).Find(t.Context())
 	if got, want := textOf(answer.Backends), "10.88.0.1:80*1, 10.88.0.2:80*1"; err != nil || got != want {
 		t.Errorf("found %s, error %v, want %s", got, err, want)
+	}
+}
+
+func TestOnlyEventsOfContainersWithTheLabelCauseALookup(t *testing.T) {
+	d := newDocker(config.Discovery{Docker: &config.DockerContainers{Label: "pool=shop"}})
+	d.labelled = map[string]bool{"8f": true}
+	for text, want := range map[string]bool{
+		`{"Type":"network","Action":"connect","Actor":{"ID":"n1","Attributes":{"container":"8f","name":"edge"}}}`: true,
+		`{"Type":"network","Action":"connect","Actor":{"ID":"n1","Attributes":{"container":"9a","name":"edge"}}}`: false,
+		`{"Type":"container","Action":"start","Actor":{"ID":"9a","Attributes":{"pool":"shop"}}}`:                  true,
+		`{"Type":"container","Action":"start","Actor":{"ID":"9a","Attributes":{"pool":"blog"}}}`:                  false,
+		`{"Type":"container","Action":"die","Actor":{"ID":"8f","Attributes":{"name":"shop-1"}}}`:                  true,
+	} {
+		var e dockerEvent
+		if err := json.Unmarshal([]byte(text), &e); err != nil || d.isForAnother(e) == want {
+			t.Errorf("%s: want a lookup: %t; error %v", text, want, err)
+		}
 	}
 }

@@ -30,7 +30,7 @@ func TestAFileIsTakenWhenItNoLongerChanges(t *testing.T) {
 		{"and is whole", func() {}, "10.0.0.2:80 10.0.0.3:80", ""},
 		{"one that does not read", func() { write("- nonsense\n") }, "10.0.0.2:80 10.0.0.3:80", ""},
 		{"and stays so", func() {}, "", "app.yaml:1:3: LB1015"},
-		{"as it was", func() { write(`["10.0.0.2:80", "10.0.0.3:80"]`) }, "10.0.0.2:80 10.0.0.3:80", ""},
+		{"as it was", func() { write(`["10.0.0.2:80", "10.0.0.3:80"]`); f.Find(t.Context()) }, "10.0.0.2:80 10.0.0.3:80", ""},
 		{"gone", func() { os.Remove(path) }, "", "no such file"},
 		{"a link", func() { link(t, dir, path, "v1", `["10.0.0.4:80"]`); f.Find(t.Context()) }, "10.0.0.4:80", ""},
 		{"a link that is turned", func() { link(t, dir, path, "v2", `["10.0.0.5:80"]`); f.Find(t.Context()) }, "10.0.0.5:80", ""},
@@ -41,6 +41,9 @@ func TestAFileIsTakenWhenItNoLongerChanges(t *testing.T) {
 	for _, s := range steps {
 		s.do()
 		answer, err := f.Find(t.Context())
+		if err == nil {
+			answer, err = answer.usable(false)
+		}
 		var got []string
 		for _, b := range answer.Backends {
 			got = append(got, b.Address)

@@ -62,6 +62,9 @@ func TestAListIsFetchedFromAnHTTPServer(t *testing.T) {
 	} {
 		serve.Store(&c.serve)
 		answer, err := l.Find(t.Context())
+		if err == nil {
+			answer, err = answer.usable(true)
+		}
 		var got []string
 		for _, b := range answer.Backends {
 			got = append(got, fmt.Sprintf("%s*%d", b.Address, b.Weight))

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"os"
 	"slices"
@@ -54,8 +55,14 @@ type (
 	}
 	endpointSlice struct {
 		Metadata  objectMeta     `json:"metadata"`
+		Family    string         `json:"addressType"`
 		Endpoints []endpoint     `json:"endpoints"`
 		Ports     []endpointPort `json:"ports"`
+	}
+	objectRef struct {
+		Kind      string `json:"kind"`
+		Namespace string `json:"namespace"`
+		Name      string `json:"name"`
 	}
 	endpointPort struct {
 		Name     string `json:"name"`
@@ -63,7 +70,8 @@ type (
 		Protocol string `json:"protocol"` // empty means TCP
 	}
 	endpoint struct {
-		Addresses  []string `json:"addresses"`
+		Addresses  []string  `json:"addresses"`
+		Target     objectRef `json:"targetRef"` // usually a pod; zero if the endpoint names none
 		Conditions struct {
 			Ready   *bool `json:"ready"` // nil means true
 			Serving *bool `json:"serving"`
@@ -134,23 +142,29 @@ func (k *kubernetes) apply(c sliceChange) (changed bool, err error) {
 }
 
 // all returns the endpoints that are ready. Endpoints that are terminating but still serving become backups, as in
-// kube-proxy.
+// kube-proxy. A pod with both IP versions is in two slices, and becomes one backend with both addresses.
 func (k *kubernetes) all() Answer {
 	found := Answer{Good: pollEvery}
+	ipv4, ipv6 := k.pods("IPv4"), k.pods("IPv6")
 	var spare []config.Backend
 	for _, name := range slices.Sorted(maps.Keys(k.slices)) {
 		s := k.slices[name]
-		port, err := s.port(k.port, k.udp)
-		if err != nil && len(s.Endpoints) > 0 {
-			found.skip("endpoint slice "+name, err)
-		}
+		port, noPort := s.port(k.port, k.udp)
 		for _, e := range s.Endpoints {
 			ready := e.Conditions.Ready == nil || *e.Conditions.Ready
-			if port == 0 || len(e.Addresses) == 0 || !ready && (e.Conditions.Serving == nil || !*e.Conditions.Serving) {
+			serves := ready || e.Conditions.Serving != nil && *e.Conditions.Serving
+			if len(e.Addresses) == 0 || !serves || s.Family == "IPv6" && ipv4[e.Target].IsValid() {
 				continue
+			}
+			if noPort != nil {
+				found.skip("endpoint slice "+name, noPort)
+				break
 			}
 			b, err := backend(e.Addresses[0], port) // the first address is enough, because all of them belong to the same endpoint
 			b.Backup = !ready
+			if s.Family == "IPv4" {
+				b.IPv6 = ipv6[e.Target]
+			}
 			if ready || err != nil {
 				found.add("endpoint slice "+name, b, err)
 			} else {
@@ -163,9 +177,22 @@ func (k *kubernetes) all() Answer {
 	return found
 }
 
+// pods returns the address of each pod in the slices of one IP version, whether the pod is ready or not.
+func (k *kubernetes) pods(family string) map[objectRef]netip.Addr {
+	all := map[objectRef]netip.Addr{}
+	for _, name := range slices.Sorted(maps.Keys(k.slices)) {
+		s := k.slices[name]
+		for _, e := range s.Endpoints {
+			if s.Family == family && e.Target.Name != "" && len(e.Addresses) > 0 {
+				all[e.Target], _ = netip.ParseAddr(e.Addresses[0]) // the zero value stands for none
+			}
+		}
+	}
+	return all
+}
+
 // port returns the TCP or UDP port that has the given name or number. If `want` is empty, it returns the slice's only
-// port for the protocol. The result is 0 if the slice has no ports, which happens when the pods lack the port that the
-// service names.
+// port for the protocol.
 func (s endpointSlice) port(want string, udp bool) (int, error) {
 	protocol := "TCP"
 	if udp && slices.ContainsFunc(s.Ports, func(p endpointPort) bool { return p.Protocol == "UDP" }) {
@@ -186,8 +213,10 @@ func (s endpointSlice) port(want string, udp bool) (int, error) {
 		}
 	}
 	switch {
-	case len(all) == 0 || len(names) == 1:
+	case len(names) == 1:
 		return found, nil
+	case len(all) == 0:
+		return 0, errors.New("it has no port; check that the pods have the targetPort of the service")
 	case len(names) > 1:
 		return 0, fmt.Errorf("the service has the ports %s; set port to one of them", strings.Join(names, ", "))
 	case want == "":

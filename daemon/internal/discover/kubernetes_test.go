@@ -77,7 +77,9 @@ func TestThePortOfAServiceIsFound(t *testing.T) {
 			"endpoint slice shop-x7k2p: the service has no TCP or UDP port web; it has http (TCP), dns (UDP), metrics (TCP)"},
 		{"dns", shopSlice, "10.244.1.5:53*1"},
 		{"53", strings.Replace(shopSlice, "9090", "53", 1), "10.244.1.5:53*1"},
-		{"http", `{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":null}`, ""},
+		{"http", `{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":null}`,
+			"endpoint slice a: it has no port; check that the pods have the targetPort of the service"},
+		{"web", `{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"],"conditions":{"ready":false}}],"ports":[{"port":80}]}`, ""},
 	} {
 		s := Open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Port: c.port}, URL: []string{r.URL}})
 		r.responses <- response{body: sliceList(c.slice)}

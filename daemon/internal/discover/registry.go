@@ -4,31 +4,24 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// Limits of requests to registries.
-const (
-	dialTime = 3 * time.Second
-	// maxReply is large enough for 10 000 Consul instances, at up to 4 KiB each.
-	maxReply = 64 << 20
-)
+// maxReply is large enough for 10 000 Consul instances, at up to 4 KiB each.
+const maxReply = 64 << 20
 
 // registry sends requests to the HTTP servers of a registry.
 type registry struct {
@@ -38,9 +31,8 @@ type registry struct {
 	token  string   // path of the token file, if any
 	files  []string // paths of the CA, client certificate and key; each may be empty
 
-	secret        string   // the token file's content
-	authorization string   // the Authorization header's value
-	texts         [][]byte // the TLS files' contents when the HTTP client was created
+	secret        string // the token file's content
+	authorization string // the Authorization header's value
 	client        *http.Client
 }
 
@@ -80,56 +72,12 @@ func (a *registry) load() error {
 	if a.secret != "" {
 		a.authorization = "Bearer " + a.secret
 	}
-	same := func(i int) bool { return bytes.Equal(texts[i], a.texts[i]) }
-	if a.client != nil && same(0) && same(1) && same(2) {
-		return nil
-	}
-	secure, err := a.secure(texts)
+	client, err := sharedClient(a.socket, a.files, texts)
 	if err != nil {
 		return err
 	}
-	if a.client != nil {
-		a.client.CloseIdleConnections()
-	}
-	a.client, a.texts = a.newClient(secure), texts
+	a.client = client
 	return nil
-}
-
-func (a *registry) secure(texts [][]byte) (*tls.Config, error) {
-	c := &tls.Config{}
-	if texts[0] != nil {
-		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM(texts[0]) {
-			return nil, fmt.Errorf("%s holds no certificate", a.files[0])
-		}
-	}
-	if texts[1] != nil {
-		pair, err := tls.X509KeyPair(texts[1], texts[2])
-		if err != nil {
-			return nil, fmt.Errorf("%s and %s: %w", a.files[1], a.files[2], err)
-		}
-		c.Certificates = []tls.Certificate{pair}
-	}
-	return c, nil
-}
-
-// newClient returns a client that detects a dead server within a minute, even during a request that waits for changes.
-func (a *registry) newClient(secure *tls.Config) *http.Client {
-	dialer := net.Dialer{
-		Timeout: dialTime, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3},
-	}
-	return &http.Client{Transport: &http.Transport{
-		Proxy: http.ProxyFromEnvironment,
-		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			if a.socket != "" {
-				network, address = "unix", a.socket
-			}
-			return dialer.DialContext(ctx, network, address)
-		},
-		TLSClientConfig: secure, TLSHandshakeTimeout: dialTime, ForceAttemptHTTP2: true,
-		HTTP2:           &http.HTTP2Config{SendPingTimeout: 30 * time.Second, PingTimeout: 15 * time.Second},
-		IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: 2,
-	}}
 }
 
 // request returns a request with the headers of the API.
@@ -138,6 +86,7 @@ func (a *registry) request(ctx context.Context, method, url string, body []byte)
 	if err != nil {
 		return nil, err
 	}
+	req.Header.Set("User-Agent", httpfield.UserAgent)
 	maps.Copy(req.Header, a.header)
 	if a.authorization != "" {
 		req.Header.Set("Authorization", a.authorization)
@@ -167,7 +116,7 @@ func (a *registry) do(ctx context.Context, method, path string, body []byte) (*h
 	}
 	defer res.Body.Close()
 	text, _ := io.ReadAll(io.LimitReader(res.Body, 300))
-	return nil, fmt.Errorf("%s responded %s: %s", server, res.Status, cmp.Or(strings.TrimSpace(string(text)), "no text"))
+	return nil, fmt.Errorf("%s responded %s: %s", server, res.Status, cmp.Or(strings.TrimSpace(printable(string(text))), "no text"))
 }
 
 // post sends v as JSON, and decodes the response.

@@ -40,6 +40,13 @@ func newFakeRegistry(t *testing.T) *fakeRegistry {
 }
 
 func (r *fakeRegistry) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	if got := req.UserAgent(); got != "lbd" {
+		r.t.Errorf("the User-Agent is %q", got)
+	}
+	if req.URL.Path == "/_ping" {
+		w.Header().Set("Api-Version", "1.51")
+		return
+	}
 	var next response
 	select {
 	case next = <-r.responses:

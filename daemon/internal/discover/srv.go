@@ -147,12 +147,16 @@ func (t *target) addTo(out *Answer, all []*target) {
 	}
 }
 
-// weight converts the SRV record's weight to a backend weight. The result is at least 1, because a record with weight 0
-// should still get a small share (RFC 2782).
+// weight converts the SRV record's weight to a backend weight. A record with weight 0 gets a very small share beside
+// others of its priority (RFC 2782). A backend's weight is at least 1, so the weights of those others are raised.
 func (t *target) weight(all []*target) int {
-	most := 0
+	most, hasZero := 0, false
 	for _, o := range all {
 		most = max(most, int(o.Weight))
+		hasZero = hasZero || o.Weight == 0 && o.Priority == t.Priority
+	}
+	if hasZero && most > 0 {
+		return max(int(t.Weight)*maxWeight/most, 1)
 	}
 	return scaleWeight(int(t.Weight), most)
 }

@@ -97,6 +97,9 @@ func IsCredential(name string) bool {
 	return EqualFold(name, "authorization") || EqualFold(name, "cookie")
 }
 
+// UserAgent names lbd in the requests that it makes on its own. Some firewalls reject a request without that field.
+const UserAgent = "lbd"
+
 // BelongsToClient reports whether clients normally send this field themselves, as with Authorization or User-Agent. A
 // field in which a filter passes on the user's identity is normally removed from all requests before routing. These
 // fields are exempt, because other backends and the proxy itself still need them.
