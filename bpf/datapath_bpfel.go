@@ -44,6 +44,7 @@ const (
 	datapathMapNatKey           = "nat_key"
 	datapathMapNeighbourReplies = "neighbour_replies"
 	datapathMapNode             = "node"
+	datapathMapOpenPorts        = "open_ports"
 	datapathMapOrders           = "orders"
 	datapathMapParts            = "parts"
 	datapathMapPathMtus         = "path_mtus"
@@ -157,6 +158,7 @@ type datapathMapSpecs struct {
 	NatKey           *ebpf.MapSpec `ebpf:"nat_key"`
 	NeighbourReplies *ebpf.MapSpec `ebpf:"neighbour_replies"`
 	Node             *ebpf.MapSpec `ebpf:"node"`
+	OpenPorts        *ebpf.MapSpec `ebpf:"open_ports"`
 	Orders           *ebpf.MapSpec `ebpf:"orders"`
 	Parts            *ebpf.MapSpec `ebpf:"parts"`
 	PathMtus         *ebpf.MapSpec `ebpf:"path_mtus"`
@@ -234,6 +236,7 @@ type datapathMaps struct {
 	NatKey           *ebpf.Map `ebpf:"nat_key"`
 	NeighbourReplies *ebpf.Map `ebpf:"neighbour_replies"`
 	Node             *ebpf.Map `ebpf:"node"`
+	OpenPorts        *ebpf.Map `ebpf:"open_ports"`
 	Orders           *ebpf.Map `ebpf:"orders"`
 	Parts            *ebpf.Map `ebpf:"parts"`
 	PathMtus         *ebpf.Map `ebpf:"path_mtus"`
@@ -287,6 +290,7 @@ func (m *datapathMaps) Close() error {
 		m.NatKey,
 		m.NeighbourReplies,
 		m.Node,
+		m.OpenPorts,
 		m.Orders,
 		m.Parts,
 		m.PathMtus,

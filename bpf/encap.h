@@ -66,6 +66,55 @@ INLINE __u32 halves(__be32 word)
 	return (word & 0xffff) + (word >> 16);
 }
 
+/* Folds a sum of fewer than 256 words. */
+INLINE __u16 sum16(__u64 sum)
+{
+	return halves(halves((sum & 0xffff) + (sum >> 16)));
+}
+
+/* Returns the TCP or UDP checksum for a sum. It is never 0, which in UDP means that there is none. */
+INLINE __be16 checksum_of(__u64 sum)
+{
+	return (__u16)~sum16(sum) ?: 0xffff;
+}
+
+/* What the checksum of a transport protocol covers. */
+struct transport {
+	__u64 pseudo;		/* sum of the pseudo header */
+	__u64 header;		/* sum of the IP header */
+	__u16 length;
+	__u8 protocol;
+};
+
+/* Moves the cursor behind an IP header. Returns 0 for an IPv4 fragment. An IPv6 extension header counts as the protocol. */
+INLINE int find_transport(struct cursor *c, struct transport *t)
+{
+	const struct iphdr *ip = take(c, sizeof(*ip));
+	const __u32 *word = (void *)ip;
+
+	if (!ip)
+		return 0;
+	if (likely(ip->version == 4)) {
+		if (unlikely(ip->frag_off & be16(0x3fff)))
+			return 0;
+		t->protocol = ip->protocol;
+		t->length = be16(ip->tot_len) - ip->ihl * 4;
+		t->pseudo = (__u64)word[3] + word[4];
+		t->header = 0;	/* because it has its own checksum */
+		skip(c, ip->ihl * 4 - sizeof(*ip), 0x3f);
+	} else {
+		if ((void *)(word + 10) > c->end)
+			return 0;
+		c->at = (void *)(word + 10);
+		t->protocol = ((struct ipv6hdr *)ip)->nexthdr;
+		t->length = be16(((struct ipv6hdr *)ip)->payload_len);
+		t->pseudo = (__u64)word[2] + word[3] + word[4] + word[5] + word[6] + word[7] + word[8] + word[9];
+		t->header = t->pseudo + word[0] + word[1];
+	}
+	t->pseudo += be16(t->length) + be16(t->protocol);
+	return 1;
+}
+
 /*
  * Returns the traffic class for the outer header of a tunnel, given the first two bytes of the inner packet. It has the
  * inner DSCP, because switches see only the outer header (RFC 2983, section 3.1). Its ECN field is 0, so that routers drop

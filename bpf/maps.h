@@ -41,6 +41,7 @@ INLINE int is_ipv4(const struct address *a)
 #define NODE_TUNNELS 1	/* tags are set: this node sends and accepts tunnel packets */
 #define NODE_GUARDED 0x80	/* check the source of packets, protect.h */
 #define NODE_CAPTURING 0x40	/* a capture is running, capture.h */
+#define NODE_VETH 0x20	/* the program runs natively on a veth, pending_checksum.h */
 #define NODE_SERVES 2	/* at least one slot is live on this node */
 
 /*
@@ -247,6 +248,7 @@ struct scratch {
 	struct address sender;	/* sender of an agent's message; see search.h */
 	__u32 socket[SOCKET_PREFIX / sizeof(__u32)];
 	struct bpf_fib_lookup route;
+	struct { __u32 length; __u16 at, value; } pending;	/* see pending_checksum.h */
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct scratch, 1, 0) scratch SEC(".maps");

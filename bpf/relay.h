@@ -186,5 +186,6 @@ INLINE int to_next_hop(struct xdp_md *ctx, struct node *node, struct packet *p, 
 	if (p->l3 != sizeof(struct ethhdr) &&
 	    bpf_xdp_adjust_head(ctx, p->l3 - sizeof(struct ethhdr)))
 		return pass_or_drop(REASON_HEADROOM);
+	set_outer_checksum(ctx);
 	return send(ctx, node, &arrived, to, length, REASON_FORWARDED);
 }

@@ -67,6 +67,9 @@ type Limits struct {
 // NodeGuarded is the Node flag that makes the programs check each packet's source address.
 const NodeGuarded = 0x80
 
+// NodeVeth is the Node flag that makes the XDP program finish the checksums that a veth leaves pending.
+const NodeVeth = 0x20
+
 // Sources is the maximum number of prefixes.
 const Sources = 262144
 

@@ -9,6 +9,7 @@
  * The program also runs inside bpf_skc_lookup_tcp, without a packet, so it has side effects only if no socket is left.
  */
 #include "capture.h"
+#include "closed_ports.h"
 
 #define DRAWS 64	/* then the slots are tried in turn; with 1 of 8 slots live, 1 flow in 5000 gets that far */
 
@@ -21,8 +22,8 @@ INLINE struct address address_by_family(int family, __u32 ip4, const __u32 *ip6)
 	return (struct address){ { ip6[0], ip6[1], ip6[2], ip6[3] } };
 }
 
-/* Returns the most specific bind. It tries the exact address, then 0.0.0.0, then ::. */
-INLINE struct bind *find_bind(const struct bpf_sk_lookup *ctx, const struct address *local)
+/* Returns the most specific bind. It tries the exact address, then 0.0.0.0, then ::, unless it sets *closed. */
+INLINE struct bind *find_bind(const struct bpf_sk_lookup *ctx, const struct address *local, int *closed)
 {
 	struct bind_key key = {
 		.address = *local,
@@ -31,7 +32,12 @@ INLINE struct bind *find_bind(const struct bpf_sk_lookup *ctx, const struct addr
 	};
 	struct bind *bind = bpf_map_lookup_elem(&binds, &key);
 
-	if (!bind && ctx->family == AF_INET) {
+	if (bind)
+		return bind;
+	*closed = is_closed_port(ctx, local);
+	if (*closed)
+		return NULL;
+	if (ctx->family == AF_INET) {
 		key.address = mapped(0);
 		bind = bpf_map_lookup_elem(&binds, &key);
 	}
@@ -59,13 +65,14 @@ int steer_socket(struct bpf_sk_lookup *ctx)
 {
 	struct address local = address_by_family(ctx->family, ctx->local_ip4, ctx->local_ip6);
 	struct address remote = address_by_family(ctx->family, ctx->remote_ip4, ctx->remote_ip6);
-	struct bind *bind = find_bind(ctx, &local);
+	int closed = 0;
+	struct bind *bind = find_bind(ctx, &local, &closed);
 	struct node *node = this_node();
 	struct tcphdr syn;
 	__u64 hash;
 
 	if (!bind || !node)
-		return SK_PASS;	/* not a listener of this node */
+		return closed ? SK_DROP : SK_PASS;	/* not a listener of this node; SK_DROP refuses */
 	hash = flow_hash(node, &remote, &local, ctx->remote_port, be16(ctx->local_port),
 			 ctx->protocol);
 	for (int i = 0; i < DRAWS; i++) {

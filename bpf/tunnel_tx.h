@@ -6,6 +6,7 @@
 
 #include "encap.h"
 #include "icmp.h"
+#include "outer_checksum.h"
 
 /* The hops of a packet: numbers of peers in the order to try them, then 0. */
 struct owners {
@@ -83,6 +84,7 @@ INLINE int to_owner(struct xdp_md *ctx, struct node *node, struct packet *p, __u
 	if (more && !(write_hop(node, &c, to->second) &&
 		      (!to->third || write_hop(node, &c, to->third))))
 		return pass_or_drop(REASON_HEADROOM);
+	set_outer_checksum(ctx);
 	return send(ctx, node, &arrived, first, length, reason);
 }
 

@@ -146,10 +146,7 @@ func readSample(ring *ringbuf.Reader, began uint64, targets targetNames, done *C
 func (d *Datapath) setCapturing(flag uint8) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	n := d.applied.node
-	n.Flags = n.Flags&^bpf.NodeCapturing | flag
-	d.kernel.storeNode(n)
-	d.applied.node = n
+	d.setNodeFlag(bpf.NodeCapturing, flag != 0)
 }
 
 // targetNames holds what the headers of a sent frame do not tell about its receiver.

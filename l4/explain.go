@@ -176,9 +176,12 @@ func (e *Explanation) explainSlot(d *Datapath, s *sandbox) error {
 			return nil
 		}
 	}
-	if passes {
+	switch {
+	case passes:
 		e.because("sk_lookup selects no slot: the kernel looks for a listening socket")
-	} else {
+	case !slices.ContainsFunc(d.steering.Binds, func(b steering.SteeredBind) bool { return b.Bind.Port() == e.Tuple.Dst.Port() }):
+		e.because("sk_lookup refuses the connection: no socket is bound to this port of the VIP")
+	default:
 		e.Reason, e.Dropped = terms.XDPNoSlot, true
 	}
 	return nil

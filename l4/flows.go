@@ -116,8 +116,9 @@ func (c *claims) appendFlow(to []steering.PinnedFlow, t steering.Tuple, client n
 // 7 µs per connection. Counting at accept and close would be cheaper, but would miss half-open connections and the
 // accept queue, and a worker that crashes would leave the count wrong.
 type diag struct {
-	mu sync.Mutex // one request at a time
-	fd int
+	mu     sync.Mutex // one request at a time
+	fd     int
+	buffer [32 << 10]byte // the kernel sends at most this much at once
 }
 
 func newDiag() (*diag, error) {
@@ -168,22 +169,26 @@ type diagMessage struct {
 
 func (s *diag) request(r diagRequest) error {
 	r.Header.Len = uint32(unsafe.Sizeof(r))
-	r.Protocol = unix.IPPROTO_TCP
 	b := unsafe.Slice((*byte)(unsafe.Pointer(&r)), unsafe.Sizeof(r))
 	return unix.Sendto(s.fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
 // each calls f with every connection. Src is the remote end.
 func (s *diag) each(f func(steering.Tuple)) error {
+	return s.dump(terms.TCP, connected, func(m *diagMessage) { f(m.ID.tuple(m.Family)) })
+}
+
+// dump calls f with every socket of a protocol whose state is in a bit mask.
+func (s *diag) dump(protocol terms.Protocol, states uint32, f func(*diagMessage)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		r := diagRequest{Family: family, States: connected}
+		r := diagRequest{Family: family, Protocol: uint8(protocol), States: states}
 		r.Header = unix.NlMsghdr{Type: sockDiagByFamily, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP}
 		if err := s.request(r); err != nil {
 			return err
 		}
-		if err := s.replies(func(m *diagMessage) { f(m.ID.tuple(m.Family)) }); err != nil {
+		if err := s.replies(f); err != nil {
 			return fmt.Errorf("list the sockets: %w", err)
 		}
 	}
@@ -192,7 +197,7 @@ func (s *diag) each(f func(steering.Tuple)) error {
 
 // replies calls f with each message of a reply, until the reply ends.
 func (s *diag) replies(f func(*diagMessage)) error {
-	b := make([]byte, 64<<10)
+	b := s.buffer[:]
 	for {
 		n, _, err := unix.Recvfrom(s.fd, b, 0)
 		if errors.Is(err, unix.EINTR) {
@@ -208,9 +213,7 @@ func (s *diag) replies(f func(*diagMessage)) error {
 			}
 			body := m[unix.SizeofNlMsghdr:h.Len]
 			switch {
-			case h.Type == unix.NLMSG_DONE:
-				return nil
-			case h.Type == unix.NLMSG_ERROR && len(body) >= 4:
+			case (h.Type == unix.NLMSG_DONE || h.Type == unix.NLMSG_ERROR) && len(body) >= 4:
 				if errno := -int32(binary.NativeEndian.Uint32(body)); errno != 0 {
 					return unix.Errno(errno)
 				}

@@ -63,6 +63,9 @@ func goldenPackets(t *testing.T) map[string]any {
 		if verdict != redirect {
 			r.t.Fatalf("%s: verdict %d for %s", name, verdict, reason)
 		}
+		if strings.HasPrefix(name, "tunnel") {
+			clear(out[40:42]) // no node reads the outer checksum, which has a test of its own
+		}
 		packets[name] = hex.EncodeToString(out)
 	}
 	t.Run("between nodes", func(t *testing.T) { // returns its kernels to the pool

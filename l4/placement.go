@@ -65,8 +65,18 @@ func (d *Datapath) place() {
 	})
 	d.placeFinders(before.finders)
 	d.placed.describeLinks(d.host)
+	d.setNodeFlag(bpf.NodeVeth, d.placed.isNativeOnVeth(d.host))
 	d.placed.note(writeMap(d.kernel.Links, d.placed.links))
 	d.placed.note(d.attach.detachNeighbourFinders(d.host, d.placed.finders))
+}
+
+func (p *placement) isNativeOnVeth(h *netdev.Host) bool {
+	for index, mode := range p.modes {
+		if mode == terms.FastpathNative && slices.ContainsFunc(h.Cards(h.At(index)), func(l netlink.Link) bool { return l.Type() == "veth" }) {
+			return true
+		}
+	}
+	return false
 }
 
 // placeFinders attaches the program of bpf/neighbour.c to every interface that runs the XDP program or announces VIPs.

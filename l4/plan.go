@@ -87,7 +87,7 @@ func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {
 		Seed:            [2]uint64{binary.LittleEndian.Uint64(s.Seed[:8]), binary.LittleEndian.Uint64(s.Seed[8:])},
 		TransitionUntil: have.node.TransitionUntil,
 		ConvergingUntil: have.node.ConvergingUntil,
-		Flags:           have.node.Flags & bpf.NodeCapturing,
+		Flags:           have.node.Flags & (bpf.NodeCapturing | bpf.NodeVeth),
 	}
 	if p.address.IsValid() {
 		n.Address = bpf.AddressOf(p.address)

@@ -242,7 +242,7 @@ func readOuter(t *testing.T, f []byte) (o outer) {
 	if headerSum(f[14:34]) != 0 || int(ip.Length) != len(f)-14 || ip.TTL != 64 || ip.Flags != layers.IPv4DontFragment {
 		t.Errorf("outer IPv4 header % x of a frame of %d bytes", f[14:34], len(f))
 	}
-	if u.DstPort != bpf.TunnelPort || int(u.Length) != len(f)-34 || u.Checksum != 0 {
+	if u.DstPort != bpf.TunnelPort || int(u.Length) != len(f)-34 || u.Checksum != 0 && !hasRightChecksum(f) {
 		t.Errorf("outer UDP header % x", f[34:42])
 	}
 	g := f[42:]

@@ -189,6 +189,10 @@ type Steering struct {
 	Limits SourceLimits
 	// Protected lists the Binds to which Sources and Limits apply, whether they are VIPs or not.
 	Protected []netip.AddrPort
+	// Wildcards lists the listeners on all addresses, which stay open at the VIPs.
+	Wildcards []VIP
+	// Own lists the addresses that the configuration gives to the node itself. None of their ports is closed.
+	Own []netip.Addr
 	// Routers lists the addresses of the BGP peers.
 	Routers []netip.Addr
 	// Drained means that an operator has drained the node and its connections have ended, so a link may be reset.

@@ -276,13 +276,8 @@ func TargetOf(p *config.Pool, b *config.Backend) Target {
 func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []string) {
 	s := steering.Steering{Seed: f.Seed, Tags: f.Tags, Binds: f.Sockets, QUICSecret: quicSecret(f)}
 	s.Drained = f.Empty && !f.Leaving
-	if bgp := f.Config.Announce.BGP; bgp != nil {
-		for _, p := range bgp.Peers {
-			if p.Address.IsValid() {
-				s.Routers = append(s.Routers, p.Address)
-			}
-		}
-	}
+	s.Own, s.Routers = ownAndRouters(f.Config)
+	s.Wildcards = wildcards(f.Config)
 	var notes []string
 	if f.Clustered {
 		s.Self, s.Epochs = f.Config.Node.Name, f.Epochs

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -118,4 +119,28 @@ func ListedEver(epochs []steering.Epoch, name string) bool {
 	return slices.ContainsFunc(epochs, func(e steering.Epoch) bool {
 		return slices.ContainsFunc(e.Members, func(m steering.Member) bool { return m.Name == name })
 	})
+}
+
+// ownAndRouters returns the addresses that the node uses for gossip and BGP, and those of its numbered routers.
+func ownAndRouters(c *config.Config) (own, routers []netip.Addr) {
+	if c.Cluster != nil {
+		own = append(own, c.Cluster.Bind.Addr())
+	}
+	if c.Announce.BGP != nil {
+		for _, p := range c.Announce.BGP.Peers {
+			own, routers = append(own, p.Source), append(routers, p.Address)
+		}
+	}
+	isUnset := func(a netip.Addr) bool { return !a.IsValid() }
+	return slices.DeleteFunc(own, isUnset), slices.DeleteFunc(routers, isUnset)
+}
+
+// wildcards returns the listeners that bind all addresses.
+func wildcards(c *config.Config) (all []steering.VIP) {
+	for _, l := range c.Listeners {
+		if l.Bind.Addr().IsUnspecified() && l.Bind.Port() != 0 {
+			all = append(all, vipsOf(l)...)
+		}
+	}
+	return all
 }
