@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
+	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -156,12 +157,12 @@ func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error
 	c := &tls.Config{ServerName: t.ServerName, InsecureSkipVerify: t.Insecure}
 	if !t.Insecure {
 		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM(files[cmp.Or(t.CA, config.SystemCAs)]) {
+		if !c.RootCAs.AppendCertsFromPEM(textfile.Decode(files[cmp.Or(t.CA, config.SystemCAs)])) {
 			return c, fmt.Errorf("%s holds no certificate", cmp.Or(t.CA, "the system CA file"))
 		}
 	}
 	if t.Cert != "" {
-		pair, err := tls.X509KeyPair(files[t.Cert], files[t.Key])
+		pair, err := tls.X509KeyPair(textfile.Decode(files[t.Cert]), textfile.Decode(files[t.Key]))
 		if err != nil {
 			return c, fmt.Errorf("%s: %w", t.Cert, err)
 		}

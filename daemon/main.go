@@ -20,6 +20,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/config/render"
 	"github.com/cirque-lb/lb/internal/manual"
+	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/internal/words"
 )
 
@@ -150,7 +151,7 @@ func isPublic(file string) bool {
 		return false
 	}
 	text, err := os.ReadFile(file)
-	return err == nil && !bytes.Contains(text, []byte("${"))
+	return err == nil && !bytes.Contains(textfile.Decode(text), []byte("${"))
 }
 
 func newRoot() *cobra.Command {

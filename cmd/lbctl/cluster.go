@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // clusterKey is a generated key.
@@ -97,7 +98,7 @@ the host can see command-line arguments.`,
 			if err != nil {
 				return err
 			}
-			return c.changeKey(cmd, admin.KeyChange{Action: "add", Key: strings.TrimSpace(string(text))}, "key added")
+			return c.changeKey(cmd, admin.KeyChange{Action: "add", Key: strings.TrimSpace(string(textfile.Decode(text)))}, "key added")
 		}}
 	fromFile(cmd, &file)
 	return cmd

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 func (c *ctl) configPut() *cobra.Command {
@@ -55,7 +56,7 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (api.Draft, editBase, e
 	if err != nil {
 		return api.Draft{}, editBase{}, err
 	}
-	text, base := cutBase(string(content))
+	text, base := cutBase(string(textfile.Decode(content)))
 	d, err := c.draftOf(cmd, file, []byte(text))
 	return d, base, err
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // staleHeader carries Document.Stale.
@@ -134,6 +135,7 @@ func readText(r *http.Request) ([]byte, error) {
 	if err != nil {
 		return nil, badRequest("read the configuration: %v", err)
 	}
+	text = textfile.Decode(text)
 	return text, checkContent(text)
 }
 

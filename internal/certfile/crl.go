@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // This file reads certificate revocation lists (RFC 5280, section 5).
@@ -106,7 +108,7 @@ func IssuedAt(text []byte) time.Time {
 }
 
 func blocks(text []byte, kind string) (all [][]byte) {
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+	for block, rest := pem.Decode(textfile.Decode(text)); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type == kind {
 			all = append(all, block.Bytes)
 		}

@@ -124,7 +124,10 @@ type span struct{ start, end int }
 
 // newEdit begins an edit in the file that has the pool.
 func newEdit(text []byte, pool string) (e *edit, err error) {
-	files := parts("", withMarks(text))
+	files := parts("", text)
+	for i := range files {
+		files[i].text = withMarks(files[i].text)
+	}
 	for i := range files {
 		e, err = newFileEdit(files, i, pool)
 		if !errors.Is(err, ErrNoPool) {
@@ -240,9 +243,6 @@ func (e *edit) offset(line, column int) int {
 			return len(e.text)
 		}
 		at += next + 1
-	}
-	if line == 1 && bytes.HasPrefix(e.text, []byte("\ufeff")) {
-		at += len("\ufeff")
 	}
 	for range column - 1 {
 		_, n := utf8.DecodeRune(e.text[at:])

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // SystemCAs is a pseudo file name for the host's CA certificates, used in the map of a configuration's files. A pool
@@ -219,6 +220,7 @@ func (f FilterSpec) judgeFiles(o FileOptions, contents map[string][]byte) error 
 
 // checkPair checks a certificate, optionally with its chain, and its key.
 func checkPair(contents [][]byte) (at int, code, message string) {
+	contents = [][]byte{textfile.Decode(contents[0]), textfile.Decode(contents[1])}
 	for i, holds := range []string{"certificate", "private key"} {
 		if err := wholePEM(contents[i]); err != nil {
 			return i, CodeFileContent, fmt.Sprintf("holds no complete %s: %v", holds, err)
@@ -270,13 +272,14 @@ const trustedProblem = "holds a TRUSTED CERTIFICATE, a format of OpenSSL: conver
 
 // checkCAs checks that a file has certificates.
 func checkCAs(contents [][]byte) (at int, code, message string) {
-	if err := wholePEM(contents[0]); err != nil {
+	text := textfile.Decode(contents[0])
+	if err := wholePEM(text); err != nil {
 		return 0, CodeFileContent, fmt.Sprintf("holds no certificate: %v", err)
 	}
 	switch {
-	case x509.NewCertPool().AppendCertsFromPEM(contents[0]):
+	case x509.NewCertPool().AppendCertsFromPEM(text):
 		return 0, "", ""
-	case bytes.Contains(contents[0], trustedBlock):
+	case bytes.Contains(text, trustedBlock):
 		return 0, CodeFileContent, trustedProblem
 	}
 	return 0, CodeFileContent, "holds no certificate"
@@ -294,12 +297,10 @@ func checkListing(contents [][]byte) (at int, code, message string) {
 func wholePEM(text []byte) error {
 	block, rest := pem.Decode(text)
 	switch {
-	case bytes.Contains(text, []byte("\ufeff-----BEGIN ")):
+	case bytes.Contains(text, []byte("\ufeff-----BEGIN ")): // cat has joined files that began with a mark
 		return errors.New("a byte order mark (BOM) precedes a PEM block; remove it")
 	case bytes.Contains(text, []byte("----------BEGIN ")):
 		return errors.New("two PEM blocks share a line; put a line break before -----BEGIN")
-	case block == nil && bytes.Contains(text, []byte("B\x00E\x00G\x00I\x00N\x00")):
-		return errors.New("it is in UTF-16; save it as ASCII")
 	case block == nil && len(text) > 1 && text[0] == 0x30 && text[1] >= 0x77:
 		// The text looks like binary ASN.1: a SEQUENCE tag (0x30), followed by a length large enough for a key.
 		return errors.New("it is in DER or PKCS #12; convert it to PEM with openssl")
@@ -411,7 +412,7 @@ func (c *Config) CheckKeyFile(read func(name string) ([]byte, error), parse func
 		e.Code, e.Message = CodeFileRead, fmt.Sprintf("cannot read %s: %s", c.keyFile.name, plainCause(err))
 		return c.Conceal(Errors{&e})
 	}
-	if err := parse(text); err != nil {
+	if err := parse(textfile.Decode(text)); err != nil {
 		e.Code, e.Message = CodeFileContent, fmt.Sprintf("%s holds no valid keys: %v", c.keyFile.name, err)
 		return c.Conceal(Errors{&e})
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // A file that goes bad normally keeps its last good content. That would keep access which an operator has withdrawn, so
@@ -161,7 +162,7 @@ type revocationFiles struct{ crl, ca fileName }
 
 // judgeLists rejects damaged lists, and a foreign list that has taken the place of one in use.
 func (f revocationFiles) judgeLists(o FileOptions, contents map[string][]byte) error {
-	text, cas := contents[f.crl.name], contents[Present(contents, f.ca.name)]
+	text, cas := textfile.Decode(contents[f.crl.name]), contents[Present(contents, f.ca.name)]
 	if err := wholePEM(text); err != nil && bytes.Contains(text, []byte("-----BEGIN ")) {
 		return f.crl.invalid("holds no complete revocation list: %v", err)
 	}

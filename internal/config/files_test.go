@@ -273,11 +273,11 @@ func TestErrorsAboutPEMFilesNameTheCause(t *testing.T) {
 	cert, key, issuer := string(c), string(k), string(other)
 	for _, test := range []struct{ cert, key, want string }{
 		{"\ufeff# a comment\n" + cert + "# -----BEGIN CERTIFICATE-----\n" + issuer, key, ""},
-		{"\ufeff" + cert + issuer, key, "byte order mark"},
+		{"\ufeff" + cert + issuer, "\ufeff" + key, ""},
 		{cert + "\ufeff" + issuer + issuer, key, "byte order mark"},
 		{strings.TrimSpace(cert) + issuer, key, "share a line"},
 		{cert + issuer[:200] + "\n" + issuer, key, "incomplete"},
-		{strings.Join(strings.Split(cert, ""), "\x00"), key, "UTF-16"},
+		{"\xff\xfe" + strings.Join(strings.Split(cert, ""), "\x00") + "\x00", key, ""},
 		{string(certtest.New("ca").Certificate.Raw), key, "DER"},
 		{strings.ReplaceAll(cert, "CERTIFICATE", "TRUSTED CERTIFICATE"), key, "TRUSTED"},
 		{cert, "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n", "encrypted"},

@@ -14,7 +14,7 @@ func TestAMigrationDropsOnlyTheRetiredValue(t *testing.T) {
 		{block + "    \"early_hints\":\n      h2\n    half_close: serve\n", block + "\n\n    half_close: serve\n"},
 		{block + "    early_hints: |-\n      h2\n    half_close: serve\n", block + "\n\n    half_close: serve\n"},
 		{"\ufefflisteners:\r\n  web:\r\n    early_hints: h2\r\n    bind: \":80\"\r\n",
-			"\ufefflisteners:\r\n  web:\r\n\r\n    bind: \":80\"\r\n"},
+			"listeners:\r\n  web:\r\n\r\n    bind: \":80\"\r\n"},
 		{`listeners: { web: { bind: ":80", early_hints: h2 } }`, flow},
 		{`listeners: { web: { early_hints: h2, bind: ":80" } }`, flow},
 		{`{"listeners":{"web":{"bind":":80","early_hints":"h2"}}}`, `{"listeners":{"web":{"bind":":80"}}}`},

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // Discovery finds backends for a pool, in addition to the backends that the pool lists. A Discovery has exactly one
@@ -159,7 +161,7 @@ const MaxBackends = 10_000
 // fails with an error of type Errors.
 func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, err error) {
 	p := newParse(Options{File: file})
-	doc, problem := (&document{file: file, flat: true}).read(text)
+	doc, problem := (&document{file: file, flat: true}).read(textfile.Decode(text))
 	switch {
 	case problem != nil:
 		return nil, nil, Errors{problem}

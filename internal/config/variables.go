@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // Variables holds the values in the file that node.variables_file names. They are secrets, and must not be saved, shared
@@ -99,7 +101,7 @@ func ReadVariables(file string) (Variables, error) {
 		return nil, err
 	}
 	v := Variables{}
-	for i, line := range strings.Split(strings.TrimPrefix(string(text), "\ufeff"), "\n") {
+	for i, line := range strings.Split(string(textfile.Decode(text)), "\n") {
 		line = strings.TrimLeft(strings.TrimSuffix(line, "\r"), " \t")
 		if line == "" || line[0] == '#' {
 			continue

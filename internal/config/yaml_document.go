@@ -61,7 +61,7 @@ func (d *document) load(text []byte) (string, *Error) {
 		return "", &Error{Code: CodeTooLarge, File: d.file,
 			Message: fmt.Sprintf("the document has %d bytes; the limit is %d", len(text), maxDocument)}
 	}
-	source := strings.ReplaceAll(strings.TrimPrefix(string(text), "\ufeff"), "\r\n", "\n")
+	source := strings.ReplaceAll(string(text), "\r\n", "\n")
 	d.lines = strings.Split(source, "\n")
 	if !utf8.ValidString(source) {
 		line, column := invalidText(d.lines)

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml/ast"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // Include reads the files that the `include` key lists, and appends them to the text. It comments out the key, so that
@@ -24,26 +26,30 @@ func Include(file string, text []byte, lookup func(name string) (string, bool)) 
 	return text, err
 }
 
-// FileOfPool returns the name and the content of the file that defines a pool: the main file, or one that it includes.
+// FileOfPool returns the name of the file that defines a pool: the main file, or one that it includes.
 // The arguments are those of Include. The error is ErrNoPool, or that of Include.
 //
 // It considers only the files that it has read itself. The separators in a text are no proof of where a part came from,
 // because any file may contain such a line, for example after `lbctl config show >lbd.yaml`.
-func FileOfPool(file string, text []byte, lookup func(name string) (string, bool), pool string) (string, []byte, error) {
+func FileOfPool(file string, text []byte, lookup func(name string) (string, bool), pool string) (string, error) {
 	_, included, err := include(file, text, lookup)
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	for _, p := range append([]part{{file, text}}, included...) {
+		if !bytes.Contains(p.text, []byte(pool)) {
+			continue
+		}
 		if _, err := newEdit(p.text, pool); !errors.Is(err, ErrNoPool) {
-			return p.file, p.text, nil
+			return p.file, nil
 		}
 	}
-	return "", nil, fmt.Errorf("pool %s: %w", pool, ErrNoPool)
+	return "", fmt.Errorf("pool %s: %w", pool, ErrNoPool)
 }
 
 // include implements Include, and also returns the files that it has read.
 func include(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, []part, error) {
+	text = textfile.Decode(text)
 	main := parts(file, text)[0].text
 	if !bytes.Contains(main, []byte("include")) {
 		return text, nil, nil
@@ -158,7 +164,8 @@ func readIncluded(file string, room int) ([]byte, error) {
 	case info.Size() > int64(room):
 		return nil, fmt.Errorf("all files together have more than %d bytes", maxDocument)
 	}
-	text, err := os.ReadFile(file)
+	content, err := os.ReadFile(file)
+	text := textfile.Decode(content)
 	if err == nil && len(bytes.TrimSpace(text)) == 0 {
 		err = errors.New("it is empty; write a comment into it if that is intended")
 	}

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // part is the content of one file in the text of a configuration.
@@ -21,8 +23,9 @@ var partLine = regexp.MustCompile(`(?m)^` + partPrefix + `(".*")\r?\n`)
 
 // parts splits a text into its main file and the included files that follow. Each part is a YAML document with its own
 // line numbers and anchors. The workers, the history and the cluster get all files as one text, so they never read a
-// file that has changed on disk in the meantime.
+// file that has changed on disk in the meantime. A stored text may have a byte order mark in each part.
 func parts(file string, text []byte) (all []part) {
+	text = textfile.Decode(text)
 	// An oversized text is not split. The function open rejects it later.
 	if len(text) > maxDocument || !bytes.Contains(text, []byte(partPrefix)) {
 		return []part{{file, text}}
@@ -30,11 +33,11 @@ func parts(file string, text []byte) (all []part) {
 	from := 0
 	for _, at := range partLine.FindAllSubmatchIndex(text, -1) {
 		if name, err := strconv.Unquote(string(text[at[2]:at[3]])); err == nil {
-			all = append(all, part{file, text[from:at[0]]})
+			all = append(all, part{file, textfile.Decode(text[from:at[0]])})
 			file, from = name, at[1]
 		}
 	}
-	return append(all, part{file, text[from:]})
+	return append(all, part{file, textfile.Decode(text[from:])})
 }
 
 // joinParts is the inverse of parts.

@@ -16,13 +16,16 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // List holds networks, sorted by address. No network in the list contains another.
 type List []netip.Prefix
 
 // Parse reads a list in the forms in which block lists are published. Each line begins with a network or an address, and
-// further columns are ignored. "#" and ";" begin a comment. 192.0.2.7/24 means 192.0.2.0/24.
+// further columns are ignored (see AmbiguousLines). "#" and ";" begin a comment.
+// 192.0.2.7/24 means 192.0.2.0/24.
 //
 // The error names the first bad line. Even then, the list has the networks of all other lines.
 func Parse(text []byte) (_ List, firstErr error) {
@@ -40,7 +43,8 @@ func Parse(text []byte) (_ List, firstErr error) {
 }
 
 func parseLine(line string) (_ netip.Prefix, problem string) {
-	first, rest := cutColumn(line)
+	line, _, _ = strings.Cut(line, ";")
+	first, rest := cutColumn(strings.TrimSpace(line))
 	p, err := parseNetwork(first)
 	if p.Addr().Is4In6() {
 		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
@@ -65,7 +69,9 @@ func WasEmptied(before, now []byte) bool {
 }
 
 // IsBlank reports whether a list has neither entries nor EmptyMark.
-func IsBlank(text []byte) bool { return IsEmpty(text) && !bytes.Contains(text, []byte(EmptyMark)) }
+func IsBlank(text []byte) bool {
+	return IsEmpty(text) && !bytes.Contains(textfile.Decode(text), []byte(EmptyMark))
+}
 
 // IsEmpty reports whether a text has only comments and blank lines.
 func IsEmpty(text []byte) bool {
@@ -79,12 +85,11 @@ func IsEmpty(text []byte) bool {
 func entries(text []byte) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
 		number := 0
-		for line := range strings.Lines(strings.TrimPrefix(string(text), "\ufeff")) {
+		for line := range strings.Lines(string(textfile.Decode(text))) {
 			number++
 			line, _, _ = strings.Cut(line, "#")
-			line, _, _ = strings.Cut(line, ";")
 			line = strings.TrimSpace(line)
-			if line != "" && !yield(number, line) {
+			if line != "" && line[0] != ';' && !yield(number, line) {
 				return
 			}
 		}

@@ -58,3 +58,31 @@ func TestParseTakesAddressesAndNamesWrongLines(t *testing.T) {
 		}
 	}
 }
+
+func TestALineWithASecondAddressOrAMaskIsAmbiguous(t *testing.T) {
+	for rest, want := range map[string]bool{
+		";192.0.2.255;ZZ": true, ";ZZ;192.0.2.255": true, " – 192.0.2.255": true, " to 192.0.2.255": true, " - 255": true,
+		" netmask 255.255.255.0": true, " netmask 0xffffff00": true, " /24": true, " / 24": true, ",/24": true, " mask 24": true,
+		`,"192.0.2.255"`: true, ",DE,192.0.2.0/24": true, " (2001:db8::1)": true,
+		"": false, "\t7": false, ",DE,0.5,2026/01/02 12:30:45": false, " ; like 10.0.0.1": false, " # 10.0.0.1": false,
+		" - 2026-01-02": false, "/24,DE,192.0.2.255": false,
+	} {
+		got := false
+		for line, p := range AmbiguousLines([]byte("; 10.0.0.1 10.0.0.2\n192.0.2.0" + rest)) {
+			got = line == 2 && p.Addr() == netip.MustParseAddr("192.0.2.0")
+		}
+		if got != want {
+			t.Errorf("192.0.2.0%s: got %v, want %v", rest, got, want)
+		}
+	}
+}
+
+func TestAListInUTF16IsRead(t *testing.T) {
+	wide := func(s string) []byte { return []byte("\xff\xfe" + strings.Join(strings.Split(s, ""), "\x00") + "\x00") }
+	if l, err := Parse(wide("192.0.2.0/24\r\n")); err != nil || !slices.Equal(l, List{netip.MustParsePrefix("192.0.2.0/24")}) {
+		t.Errorf("got %v, %v", l, err)
+	}
+	if IsBlank(wide(EmptyMark)) {
+		t.Error("the mark of an empty list was missed")
+	}
+}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // Bounds of the requests to a CA.
@@ -106,7 +107,7 @@ func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
 			return nil, fmt.Errorf("read acme.ca: %w", err)
 		}
 		settings.RootCAs = x509.NewCertPool()
-		if !settings.RootCAs.AppendCertsFromPEM(text) {
+		if !settings.RootCAs.AppendCertsFromPEM(textfile.Decode(text)) {
 			return nil, fmt.Errorf("read acme.ca: %s holds no certificate", a.CA)
 		}
 	}
@@ -243,7 +244,7 @@ func (c *ca) login(ctx context.Context, to *client, a *config.ACMESettings, save
 		if err != nil {
 			return out, fmt.Errorf("read acme.eab.key_file: %w", err)
 		}
-		text := strings.TrimRight(strings.TrimSpace(string(mac)), "=")
+		text := strings.TrimRight(strings.TrimSpace(string(textfile.Decode(mac))), "=")
 		if err := out.SetExternalAccountBinding(ctx, &to.Client, acme.EAB{KeyID: a.EAB.ID, MACKey: text}); err != nil {
 			return out, fmt.Errorf("bind the account with acme.eab: %w", err)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // tsigFudge is the permitted clock difference, in seconds.
@@ -33,7 +34,7 @@ func (m *Manager) sendUpdate(ctx context.Context, client *dns.Client, u *config.
 	if err != nil {
 		return nil, fmt.Errorf("read acme.dns.rfc2136.key_file: %w", err)
 	}
-	key, secret := dns.CanonicalName(u.Key), strings.TrimSpace(string(text))
+	key, secret := dns.CanonicalName(u.Key), strings.TrimSpace(string(textfile.Decode(text)))
 	raw, err := base64.StdEncoding.DecodeString(secret)
 	if err != nil {
 		return nil, fmt.Errorf("%s must hold only the secret of the key, in base64", u.KeyFile)

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // maxReply is large enough for 10 000 Consul instances, at up to 4 KiB each.
@@ -63,9 +64,9 @@ func (a *registry) load() error {
 		case err != nil:
 			return err
 		case i == 0:
-			a.secret = string(bytes.TrimSpace(text))
+			a.secret = string(bytes.TrimSpace(textfile.Decode(text)))
 		default:
-			texts[i-1] = text
+			texts[i-1] = textfile.Decode(text)
 		}
 	}
 	a.authorization = ""

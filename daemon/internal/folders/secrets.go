@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/secretpath"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // SecretNotes returns a sentence for each secret that workers with this user and these top-level directories could
@@ -49,7 +50,7 @@ func secretFiles(path string, as *privilege.User) (files []string) {
 
 func holdsKey(file string) bool {
 	content, err := os.ReadFile(file)
-	return err == nil && bytes.Contains(content, []byte("PRIVATE KEY-----"))
+	return err == nil && bytes.Contains(textfile.Decode(content), []byte("PRIVATE KEY-----"))
 }
 
 // secret is a file or directory of Config.SecretFiles.

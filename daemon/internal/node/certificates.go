@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // certificateUser returns the listener or pool that uses the certificate.
@@ -71,7 +72,8 @@ func (r running) certificates(room int) []api.Certificate {
 }
 
 // leafOf returns the first certificate of a PEM text, or nil.
-func leafOf(text []byte) *x509.Certificate {
+func leafOf(file []byte) *x509.Certificate {
+	text := textfile.Decode(file)
 	for {
 		var block *pem.Block
 		block, text = pem.Decode(text)

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"errors"
 
@@ -8,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/rewrite"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // On a single node whose file owns the objects, a command for a backend does what an operator would do by hand: it edits
@@ -79,7 +81,7 @@ func (lc *Lifecycle) prepareFileEdit(now running, b api.BackendEdit) (next sourc
 	}
 	main, err := lc.origin.ReadMain()
 	if err == nil {
-		file.path, file.before, err = config.FileOfPool(now.file, main, now.variables.Lookup, b.ID.Pool)
+		file.path, err = config.FileOfPool(now.file, main, now.variables.Lookup, b.ID.Pool)
 	}
 	if err != nil {
 		return next, file, because(err, Conflict, "repeat the command", "read %s", now.file)
@@ -87,8 +89,20 @@ func (lc *Lifecycle) prepareFileEdit(now running, b api.BackendEdit) (next sourc
 	if err := rewrite.Check(file.path); err != nil {
 		return next, file, notEdited(file.path, err)
 	}
-	file.after, err = editedDocument(now, file.before, b)
-	return next, file, err
+	file.before, err = datadir.ReadBounded(file.path, maxDocument)
+	if err != nil {
+		return next, file, notEdited(file.path, err)
+	}
+	edited := next.settings
+	if text := textfile.Decode(file.before); !bytes.Equal(text, now.settings) { // the configuration has several files
+		if edited, err = editedDocument(now, text, b); err != nil {
+			return next, file, err
+		}
+	}
+	if file.after, err = textfile.EncodeLike(file.before, edited); err != nil {
+		return next, file, notEdited(file.path, err)
+	}
+	return next, file, nil
 }
 
 const withoutEdit = "`lbctl backend drain` and `lbctl backend set --override-weight` need no edit"

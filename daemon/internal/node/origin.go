@@ -5,6 +5,7 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // Origin says where a node's configuration comes from, and how this program checks the configuration. Startup, reloads
@@ -40,7 +41,11 @@ func (o Origin) ReadMain() ([]byte, error) {
 	if o.Compiled != nil {
 		return o.Compiled, nil
 	}
-	return datadir.ReadBounded(o.File, maxDocument)
+	content, err := datadir.ReadBounded(o.File, maxDocument)
+	if err != nil {
+		return nil, err
+	}
+	return textfile.Decode(content), nil
 }
 
 // readFor returns the text with included files inserted. If an included file is faulty, it returns config.Errors and the

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 const (
@@ -43,7 +44,7 @@ func (e *Exporter) Prepare(c *config.Config, files map[string][]byte, version st
 		return old, nil
 	}
 	roots := x509.NewCertPool()
-	if name := c.Trace.CAFile(); name != "" && !roots.AppendCertsFromPEM(cas) {
+	if name := c.Trace.CAFile(); name != "" && !roots.AppendCertsFromPEM(textfile.Decode(cas)) {
 		return nil, fmt.Errorf("trace: %s holds no certificate", config.FileTitle(name))
 	}
 	return &Collector{

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // External is a Store backed by an etcd cluster that the operator runs. The cluster.store setting configures it.
@@ -49,7 +50,7 @@ func clientTLS(s *config.StoreSettings) (*tls.Config, error) {
 			return nil, err
 		}
 		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM(text) {
+		if !c.RootCAs.AppendCertsFromPEM(textfile.Decode(text)) {
 			return nil, fmt.Errorf("%s has no certificate in PEM format", s.CA)
 		}
 	}
@@ -57,7 +58,15 @@ func clientTLS(s *config.StoreSettings) (*tls.Config, error) {
 		return c, nil
 	}
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		pair, err := tls.LoadX509KeyPair(s.Cert, s.Key)
+		cert, err := os.ReadFile(s.Cert)
+		if err != nil {
+			return nil, err
+		}
+		key, err := os.ReadFile(s.Key)
+		if err != nil {
+			return nil, err
+		}
+		pair, err := tls.X509KeyPair(textfile.Decode(cert), textfile.Decode(key))
 		return &pair, err
 	}
 	_, err := c.GetClientCertificate(nil)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // secrets caches parsed certificates, keys and CA files, keyed by a digest of their contents. A reload therefore parses
@@ -99,7 +100,7 @@ func (r *Files) pair(f config.CertificateFiles) (*namedPair, error) {
 		found = r.old.pairs[id]
 	}
 	if found == nil {
-		parsed, err := tls.X509KeyPair(r.Files[cert], r.Files[key])
+		parsed, err := tls.X509KeyPair(textfile.Decode(r.Files[cert]), textfile.Decode(r.Files[key]))
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s with key %s: %w", config.FileTitle(cert), config.FileTitle(key), err)
 		}
@@ -130,7 +131,7 @@ func (r *Files) parsePool(name string) *x509.CertPool {
 	}
 	if found == nil {
 		found = x509.NewCertPool()
-		found.AppendCertsFromPEM(r.Files[name])
+		found.AppendCertsFromPEM(textfile.Decode(r.Files[name]))
 	}
 	r.current.pools[id] = found
 	return found

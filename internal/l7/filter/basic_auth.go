@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -127,7 +128,7 @@ func (a *authenticator) add(name, hash string) error {
 // the first. A user who is named on a bad line is locked, since that line may be meant to replace another.
 func (a *authenticator) addFile(content []byte) (firstErr error) {
 	var locked []string
-	for number, line := range strings.Split(string(content), "\n") {
+	for number, line := range strings.Split(string(textfile.Decode(content)), "\n") {
 		text := strings.TrimSpace(line)
 		if text == "" || text[0] == '#' {
 			continue

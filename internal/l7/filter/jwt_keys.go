@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -71,7 +72,7 @@ func newIssuerKeys(n config.Node, c *jwtSettings) (*issuerKeys, error) {
 	case k.url != nil:
 		return k, nil
 	}
-	set, err := parseKeySet(n.Granting(c.Keys.File))
+	set, err := parseKeySet(textfile.Decode(n.Granting(c.Keys.File)))
 	if err == nil {
 		k.set.Store(set)
 	}

@@ -1,0 +1,20 @@
+package config
+
+import (
+	"github.com/cirque-lb/lb/internal/netlist"
+)
+
+// AmbiguousLists returns a Refusal for each line in the configuration's lists that has a second address or a mask.
+func AmbiguousLists(c *Config, files map[string][]byte) (all Errors) {
+	for _, name := range c.Lists() {
+		for line, network := range netlist.AmbiguousLines(files[Present(files, name)]) {
+			e := Refusal(CodeFileContent, name, "write one network on each line, such as 10.0.0.0/8, and begin a comment with #",
+				"the line of %s in %s has a second address or a mask", network.Addr(), name)
+			e.Line, e.Column = line, 1
+			if all = append(all, e); len(all) == maxErrors {
+				return all
+			}
+		}
+	}
+	return all
+}

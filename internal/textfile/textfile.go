@@ -1,0 +1,37 @@
+// Package textfile turns the bytes of an operator's text file into UTF-8. Windows programs begin a file with a byte order
+// mark, and PowerShell 5 writes UTF-16.
+//
+// Whatever parses such a file calls Decode first. Passphrases and served bodies are bytes, and must not pass through it.
+package textfile
+
+import (
+	"bytes"
+	"errors"
+
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+)
+
+// Decode returns a copy of a file's text without its byte order mark, converted from UTF-16 if the mark says so. All other
+// bytes stay as they are, even if they are not UTF-8.
+func Decode(file []byte) []byte {
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), file) // no input fails: bad UTF-16 becomes U+FFFD
+	return text
+}
+
+var encodings = []encoding.Encoding{
+	encoding.Nop, unicode.UTF8BOM, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), unicode.UTF16(unicode.BigEndian, unicode.UseBOM),
+}
+
+// EncodeLike returns the bytes that store an edited text in the encoding of the original file. It fails if the file's own
+// text would not come back unchanged.
+func EncodeLike(file, edited []byte) ([]byte, error) {
+	text := Decode(file)
+	for _, e := range encodings {
+		if again, err := e.NewEncoder().Bytes(text); err == nil && bytes.Equal(again, file) {
+			return e.NewEncoder().Bytes(edited)
+		}
+	}
+	return nil, errors.New("it has bytes that are invalid in its encoding")
+}
