@@ -6,7 +6,7 @@
 //
 // New builds a balancer for a fixed list of candidates, such as a pool's backends that are up. When the list or a
 // weight changes, build a new balancer. Building takes time linear in the number of candidates, and maglev takes a few
-// milliseconds for its table.
+// milliseconds for its table. In a small pool, the first pick fills that table, and other picks wait for it.
 //
 // All balancer methods may be called concurrently. Apart from the candidates' own load counters, threads share at most
 // one atomic counter. round_robin, least_request and ewma update that counter once per run of turns (see Turns). maglev
