@@ -2,6 +2,7 @@ package route
 
 import (
 	"math"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -9,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// routeGroup holds the routes with the same host and path. These routes differ only in their methods, header fields,
-// query parameters and cookies.
+// routeGroup holds the routes with the same host and path. These routes differ only in their methods, clients, header
+// fields, query parameters and cookies.
 type routeGroup struct {
 	routes []int32 // route indices, in configuration order
 	// byCondition indexes each route of a large group by one of the route's conditions. Routes without conditions are
@@ -20,14 +21,25 @@ type routeGroup struct {
 	hasQueries   bool   // byCondition has query parameters
 	longestQuery int    // the length of the longest name among those parameters
 	hasCookies   bool
-	hasNames     bool // byCondition has names without a value
+	hasNames     bool          // byCondition has names without a value
+	networkSizes []networkSize // the sizes of the clients' networks in byCondition
 }
+
+// networkSize is the address family and the prefix length of a network.
+type networkSize struct {
+	is4  bool
+	bits uint8
+}
+
+// maxIndexedNetworks is the most networks by which a route is indexed. A longer list may be named by many routes, and
+// would be copied for each.
+const maxIndexedNetworks = 64
 
 // fewRoutes is the largest group size at which comparing all routes is faster than using a map.
 const fewRoutes = 8
 
-// condition is a key in routeGroup.byCondition. It describes a method, header field, query parameter or cookie that a
-// route requires. If the route matches the value by pattern, the key leaves out the value. Names and methods are stored
+// condition is a key in routeGroup.byCondition. It describes a method, network, header field, query parameter or cookie
+// that a route requires. If the route matches the value by pattern, the key leaves out the value. Names and methods are stored
 // as case-insensitive hashes. A collision is harmless, because it only adds routes to compare.
 type condition struct {
 	name     uint64
@@ -41,6 +53,7 @@ const (
 	byField
 	byQuery
 	byCookie
+	byClient
 )
 
 func conditionOf(kind uint64, name, value string) condition {
@@ -49,6 +62,14 @@ func conditionOf(kind uint64, name, value string) condition {
 		hash = (hash ^ uint64(httpfield.NameByte(name[i]))) * 1099511628211 // as FNV-1a
 	}
 	return condition{name: hash, value: value}
+}
+
+func conditionOfNetwork(p netip.Prefix) condition {
+	hash, address := byClient<<8|uint64(p.Bits()), p.Addr().As16()
+	for _, b := range address {
+		hash = (hash ^ uint64(b)) * 1099511628211
+	}
+	return condition{name: hash}
 }
 
 func (g *routeGroup) add(i int) {
@@ -86,6 +107,11 @@ func (g *routeGroup) index(routes []*Rule) {
 		}
 		for _, c := range rarest {
 			g.byCondition[c] = append(g.byCondition[c], i)
+		}
+		for _, p := range m.indexedNetworks() {
+			if size := (networkSize{p.Addr().Is4(), uint8(p.Bits())}); !slices.Contains(g.networkSizes, size) {
+				g.networkSizes = append(g.networkSizes, size)
+			}
 		}
 		g.hasNames = g.hasNames || rarest[0].anyValue
 		for _, c := range m.values {
@@ -127,6 +153,25 @@ func (m *matcher) conditions() [][]condition {
 		}
 		all = append(all, oneOf)
 	}
+	var networks []condition
+	for _, p := range m.indexedNetworks() {
+		networks = append(networks, conditionOfNetwork(p))
+	}
+	if networks != nil {
+		all = append(all, networks)
+	}
+	return all
+}
+
+// indexedNetworks returns the networks of the route's clients, including those in the last good contents of its lists. It
+// returns none if they are too many.
+func (m *matcher) indexedNetworks() (all []netip.Prefix) {
+	for _, l := range slices.Concat(m.clients, m.lastGood) {
+		if len(all)+len(l) > maxIndexedNetworks {
+			return nil
+		}
+		all = append(all, l...)
+	}
 	return all
 }
 
@@ -144,6 +189,9 @@ func (s *search) group(g *routeGroup) {
 	r, left := s.session.Request, len(g.routes)
 	left -= s.list(g.byCondition[condition{}])
 	left -= s.list(g.byCondition[conditionOf(byMethod, r.Method, "")])
+	if g.networkSizes != nil {
+		left -= s.networks(g)
+	}
 	for i := 0; i < len(r.Header) && left >= 0; i++ {
 		if f := &r.Header[i]; g.fieldLengths>>(len(f.Name)%64)&1 != 0 {
 			left -= s.named(g, conditionOf(byField, f.Name, f.Value))
@@ -168,6 +216,18 @@ func (s *search) group(g *routeGroup) {
 	if left < 0 {
 		s.list(g.routes)
 	}
+}
+
+// networks searches the routes that are indexed by a network with the client's address.
+func (s *search) networks(g *routeGroup) (compared int) {
+	client := s.session.Client()
+	for _, size := range g.networkSizes {
+		if size.is4 == client.Is4() {
+			p, _ := client.Prefix(int(size.bits)) // the size fits the family
+			compared += s.list(g.byCondition[conditionOfNetwork(p)])
+		}
+	}
+	return compared
 }
 
 // parameter searches the routes that test any name that p has according to Parameter.HasName. For example, a[b][] may

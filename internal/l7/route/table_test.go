@@ -319,3 +319,25 @@ func BenchmarkBuildRouteIndex(b *testing.B) {
 		})
 	}
 }
+
+func TestRoutesThatDifferOnlyInTheirClientsAreIndexed(t *testing.T) {
+	var matches []config.Match
+	for i := range 200 {
+		for _, network := range []string{"10.0.%d.0/24", "10.1.0.%d/32", "2001:db8:%d::/48"} {
+			matches = append(matches, matching(config.Conditions{Client: []config.Network{{Prefix: netip.MustParsePrefix(fmt.Sprintf(network, i))}}}))
+		}
+	}
+	x := indexOf(t, matches)
+	for c, routes := range x.anyHost.anyPath.byCondition {
+		if len(routes) != 1 {
+			t.Fatalf("%v has %d routes", c, len(routes))
+		}
+	}
+	for client, want := range map[string]int{"10.0.7.9": 21, "::ffff:10.1.0.7": 22, "2001:db8:7::1": 23, "192.0.2.1": len(matches)} {
+		k := lookupOf("GET", "a", "/")
+		k.session.Request.Client = netip.AddrPortFrom(netip.MustParseAddr(client), 1)
+		if got := x.firstMatch(k, 0); got != want {
+			t.Errorf("%s: got route %d, want %d", client, got, want)
+		}
+	}
+}
