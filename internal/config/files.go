@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"iter"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -46,7 +47,7 @@ type fileGroup struct {
 	list  bool    // the file is a list of networks
 	use   fileUse // zero stands for useLastGood; with another use, the group has one file
 	// check validates the contents. It returns the index of the faulty file with a code and a message, or an empty code
-	// if all are valid.
+	// if all are valid. It is no closure, because checkKey identifies it by its address.
 	check func(contents [][]byte) (at int, code, message string)
 	// judge is an alternative to check(), and takes precedence if set. It returns complete errors, with their positions
 	// in the document.
@@ -78,6 +79,7 @@ func (v *validator) files() []fileGroup {
 		all[i].local = true
 	}
 	all = append(all, v.protect(&v.config.Protect)...)
+	verifiers := map[[2]string]bool{} // many listeners may have the same files
 	v.config.pieces = make(map[textDigest]*checkedPiece, len(v.pieces))
 	for _, l := range v.config.Listeners {
 		if l.TLS == nil {
@@ -87,7 +89,10 @@ func (v *validator) files() []fileGroup {
 			f := &l.TLS.Certificates[i]
 			all = v.pieceFiles(all, f, func() []fileGroup { return v.certificateFiles(f) })
 		}
-		all = append(all, v.clientFiles(l.TLS)...)
+		if names := [2]string{l.TLS.ClientCA, l.TLS.ClientCRL}; !verifiers[names] {
+			verifiers[names] = true
+			all = append(all, v.clientFiles(l.TLS)...)
+		}
 	}
 	if ca := &v.config.ACME.CA; *ca != "" {
 		all = append(all, fileGroup{files: []fileName{v.fileAt(*ca, ca)}, local: true, check: checkCAs})
@@ -204,7 +209,7 @@ func (f FilterSpec) judgeFiles(o FileOptions, contents map[string][]byte) error 
 	if check == nil {
 		return nil
 	}
-	used := &uses{contents: contents}
+	used := &uses{contents: contents, parsed: o.parsed}
 	err := check(f.Node.through(used))
 	if err == nil && used.skipped != nil {
 		return f.files[0].invalid("is not valid: %v", used.skipped)
@@ -342,6 +347,8 @@ type FileOptions struct {
 	Refused map[string]string
 	// Filters is used to check the files that are named in filter settings. Pass the same map as Options.Filters.
 	Filters map[string]func(Node) error
+
+	parsed ParsedFiles
 }
 
 // ReadFiles reads and checks every file that the document names. Any error is of type Errors, and lists all problems
@@ -351,7 +358,11 @@ type FileOptions struct {
 // left out if it has none. Related files fall back together, such as a certificate and its key. A file that grants
 // access does not fall back; see Present.
 func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
-	r := fileReader{opts: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{}}
+	o.parsed = ParsedFiles{}
+	r := fileReader{
+		opts: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{},
+		passed: map[checkKey]bool{}, empty: map[string]bool{},
+	}
 	good := make([]*fileGroup, 0, len(c.files))
 	for i := range c.files {
 		for _, f := range c.files[i].files {
@@ -375,6 +386,7 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 		}
 		good = slices.DeleteFunc(good, func(g *fileGroup) bool { return wrong[g] })
 		clear(r.undone)
+		clear(r.passed)
 		for g := range wrong {
 			r.undo(g)
 		}
@@ -435,10 +447,19 @@ func (c *Config) HasFiles(contents map[string][]byte) bool {
 type fileReader struct {
 	opts     FileOptions
 	contents map[string][]byte
-	failed   map[string]error // read errors, by file name
-	undone   map[string]bool  // files that were reverted to their known content in this round
+	failed   map[string]error  // read errors, by file name
+	undone   map[string]bool   // files that were reverted to their known content in this round
+	passed   map[checkKey]bool // the checks that the files in contents have passed
+	empty    map[string]bool   // see isEmpty
 	total    int
 	errs     Errors
+}
+
+// checkKey identifies a check of a group, which many pools or listeners may have in common.
+type checkKey struct {
+	check       uintptr
+	first, last string
+	use         fileUse
 }
 
 func (r *fileReader) read(name string) {
@@ -516,7 +537,12 @@ func (r *fileReader) check(g *fileGroup, contents [][]byte) bool {
 		r.errs = append(r.errs, many...)
 		return err == nil
 	}
+	key := checkKey{reflect.ValueOf(g.check).Pointer(), g.files[0].name, g.files[len(g.files)-1].name, g.use}
+	if r.passed[key] {
+		return true
+	}
 	at, code, message := g.check(contents)
+	r.passed[key] = code == ""
 	if code != "" {
 		r.report(g.files[at], code, "%s %s", g.files[at].title(), message)
 	}

@@ -75,17 +75,6 @@ func grantingUses(groups []fileGroup) map[string]fileUse {
 	return all
 }
 
-// Granting declares that the filter admits clients by f, which must be its only file, and returns the file's present
-// content. The filter must accept any content, admit nobody by the bad parts, and pass the first of them to Skips.
-func (n Node) Granting(f File) []byte {
-	if n.doc == nil || n.doc.uses == nil {
-		return f.Content
-	}
-	u := n.doc.uses
-	u.fileUse = usePresent
-	return u.contents[Present(u.contents, f.Name)]
-}
-
 // Skips reports a bad part of the filter's file. The text is public, so it must not quote the file. err may be nil.
 func (n Node) Skips(err error) {
 	if n.doc != nil && n.doc.uses != nil {
@@ -211,12 +200,20 @@ func (r *fileReader) checkPresent(g *fileGroup) {
 	content := r.contents[presentPrefix+f.name]
 	if err := r.failed[f.name]; err != nil && !errors.Is(err, ErrSkipped) {
 		r.report(f, CodeFileRead, "cannot read %s: %s", f.title(), plainCause(err))
-	} else if !netlist.IsEmpty(content) {
+	} else if !r.isEmpty(f.name, content) {
 		r.check(g, [][]byte{content})
 	}
 	for _, e := range r.errs[first:] {
 		e.Skipped = true
 	}
+}
+
+// isEmpty reports whether the present content of a file has only comments. It reads each file once.
+func (r *fileReader) isEmpty(name string, content []byte) bool {
+	if _, known := r.empty[name]; !known {
+		r.empty[name] = netlist.IsEmpty(content)
+	}
+	return r.empty[name]
 }
 
 // mergePresent removes the entry that notePresent has added, unless the file has fallen back.

@@ -59,6 +59,7 @@ type uses struct {
 	shared   sharedState
 	texts
 	contents map[string][]byte // nil until the files have been read
+	parsed   ParsedFiles       // may be nil
 	// If this is set, Node.Decode decodes nothing. It only stores the Go type of its target here.
 	settings *reflect.Type
 }
@@ -235,12 +236,12 @@ func (n Node) through(u *uses) Node {
 }
 
 // WithFiles returns a copy of the node that carries the contents of the files in the settings, keyed by file name.
-// Filters are built from such a copy.
-func (n Node) WithFiles(contents map[string][]byte) Node {
+// Filters are built from such a copy. Those that get the same `parsed`, which may be nil, parse each file once.
+func (n Node) WithFiles(contents map[string][]byte, parsed ParsedFiles) Node {
 	if contents == nil {
 		contents = map[string][]byte{}
 	}
-	return n.through(&uses{contents: contents})
+	return n.through(&uses{contents: contents, parsed: parsed})
 }
 
 func (d *decoder) file(n ast.Node, f *File) {

@@ -41,14 +41,14 @@ func TestFilesOfFiltersAreTheConfigurations(t *testing.T) {
 		t.Errorf("checked: %s", diff)
 	}
 	build := usingFilters(&got)["uses"]
-	if err := build(c.Routes[0].Filters[0].Node.WithFiles(map[string][]byte{"a": []byte("1"), "b": nil})); err != nil {
+	if err := build(c.Routes[0].Filters[0].Node.WithFiles(map[string][]byte{"a": []byte("1"), "b": nil}, nil)); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff([]File{{Name: "b", Read: true}, {Name: "a", Content: []byte("1"), Read: true}, {Name: "b", Read: true}},
 		got); diff != "" {
 		t.Errorf("built: %s", diff)
 	}
-	if err := build(c.Routes[0].Filters[0].Node.WithFiles(nil)); err == nil || !strings.Contains(err.Error(), `file "a" was not read`) {
+	if err := build(c.Routes[0].Filters[0].Node.WithFiles(nil, nil)); err == nil || !strings.Contains(err.Error(), `file "a" was not read`) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -43,6 +43,7 @@ type Snapshot struct {
 	Pools   []*Pool
 	ByName  map[string]*Pool
 	filters map[filterKey]Filter // the filters that the next snapshot can reuse
+	parsed  config.ParsedFiles   // for the filters of the next snapshot
 	// Background lists the filters that have a Run function. It may contain duplicates.
 	Background []*l7.Filter
 	// Unstarted lists the filters that have a Start function and are new in this configuration.

@@ -59,7 +59,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 		return nil, err
 	}
 	filters := sb.newFilterBuilder(cfg, secrets)
-	s.filters = filters.new
+	s.filters, s.parsed = filters.new, filters.parsed
 	if err := filters.listeners(s); err != nil {
 		return nil, err
 	}

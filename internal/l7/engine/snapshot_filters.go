@@ -19,6 +19,7 @@ type filterBuilder struct {
 	*SnapshotBuilder
 	files    *certs.Files
 	networks netlist.Files
+	parsed   config.ParsedFiles
 	old, new map[filterKey]Filter
 	// built lists the newly built filters that have a Run function, including those that have no filterKey.
 	built        []*l7.Filter
@@ -35,8 +36,9 @@ func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files
 	b.onePool, b.networks.Contents = map[string][]Split{}, files.Files
 	if v := sb.Engine.View.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.filters, v.Routes[:len(v.Config.Routes)], make(map[filterKey]Filter, len(v.filters))
-		b.oldListeners = v.Listeners
+		b.oldListeners, b.parsed = v.Listeners, v.parsed
 	}
+	b.parsed = b.parsed.Unchanged(files.Files)
 	return b
 }
 
@@ -161,7 +163,7 @@ func (b *filterBuilder) build(spec *config.FilterSpec, key filterKey) (Filter, e
 	if build == nil {
 		return Filter{}, fmt.Errorf("no filter %q", spec.Name)
 	}
-	made, err := build(spec.Node.WithFiles(b.files.Files))
+	made, err := build(spec.Node.WithFiles(b.files.Files, b.parsed))
 	if err != nil {
 		return Filter{}, fmt.Errorf("%s: %w", spec.Name, err)
 	}

@@ -5,15 +5,12 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
-	"errors"
-	"fmt"
 	"strings"
 	"sync"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -54,11 +51,13 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 	}
 	a := newAuthenticator(c.Realm)
 	for name, hash := range c.Users {
-		if err := a.add(name, hash); err != nil {
+		if err := a.users.listed.add(name, hash); err != nil {
 			return l7.Filter{}, n.Key("users").Errorf("user %q: %v", name, err)
 		}
 	}
-	n.Skips(a.addFile(n.Granting(c.File)))
+	file, err := config.ParseGranting(n, c.File, parseUsers)
+	a.users.file = file
+	n.Skips(cmp.Or(err, a.users.checkOverlap()))
 	f := stock.Extend(l7.Filter{
 		Name: "basic_auth", AddsNoRights: true, Authorizes: true, Blocking: true, Inline: a.needsNoHash, Request: a.request,
 	}, stock.Extras{ChecksAuthorization: true})
@@ -83,9 +82,8 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 
 // authenticator verifies the credentials of requests.
 type authenticator struct {
-	challenge   *l7.Error               // the 401
-	hashes      map[string]passwordHash // by user name
-	dummy       passwordHash            // the slowest hash; checked for unknown users to equalise timing
+	challenge   *l7.Error // the 401
+	users       users
 	credentials l7.Local[credentials]
 	key         [32]byte // secret key for credentials.digest
 	accepted    digestSet
@@ -100,57 +98,12 @@ type credentials struct {
 }
 
 func newAuthenticator(realm string) *authenticator {
-	a := &authenticator{hashes: map[string]passwordHash{}, challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
+	a := &authenticator{challenge: &l7.Error{Status: 401, Source: l7.FromClient, Reason: lb.Unauthorized,
 		Header: l7.Header{{Name: "WWW-Authenticate", Value: `Basic realm="` + realm + `", charset="UTF-8"`}}}}
+	a.users = users{listed: newUserTable(), file: newUserTable()}
 	rand.Read(a.key[:]) // never fails (crypto/rand)
 	return a
 }
-
-func (a *authenticator) add(name, hash string) error {
-	if name == "" || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f || r == ':' }) {
-		return fmt.Errorf("the name is empty, or has a colon or a control character")
-	}
-	h, err := parsePasswordHash(hash)
-	if err != nil {
-		return err
-	}
-	if _, twice := a.hashes[name]; twice {
-		return fmt.Errorf("the name is listed twice")
-	}
-	a.hashes[name] = h
-	if a.dummy.Cost <= h.Cost {
-		a.dummy = h
-	}
-	return nil
-}
-
-// addFile adds the users of a file. Lines that begin with # are comments. It skips bad lines, and returns the error of
-// the first. A user who is named on a bad line is locked, since that line may be meant to replace another.
-func (a *authenticator) addFile(content []byte) (firstErr error) {
-	var locked []string
-	for number, line := range strings.Split(string(textfile.Decode(content)), "\n") {
-		text := strings.TrimSpace(line)
-		if text == "" || text[0] == '#' {
-			continue
-		}
-		err := errNoColon
-		name, hash, ok := strings.Cut(text, ":")
-		if ok {
-			hash, _, _ = strings.Cut(hash, ":") // a comment may follow
-			err = a.add(name, hash)
-		}
-		if err != nil {
-			locked = append(locked, name)
-			firstErr = cmp.Or(firstErr, fmt.Errorf("line %d: %w", number+1, err))
-		}
-	}
-	for _, name := range locked {
-		delete(a.hashes, name)
-	}
-	return firstErr
-}
-
-var errNoColon = errors.New("not name:hash")
 
 // needsNoHash parses the credentials and reports whether they can be accepted or rejected without computing a password
 // hash.
@@ -166,7 +119,7 @@ const maxCredentials = 1 << 10
 // parse decodes an Authorization field (RFC 7617).
 func (a *authenticator) parse(c *credentials, field string) {
 	*c = credentials{}
-	if len(a.hashes) == 0 {
+	if a.users.isEmpty() {
 		return // nobody is admitted, so no hash needs to be computed
 	}
 	scheme, encoded, _ := strings.Cut(field, " ")
@@ -207,10 +160,10 @@ func (a *authenticator) verify(s *l7.Session, c *credentials) error {
 	if a.accepted.has(&c.digest) { // another request has verified the same credentials meanwhile
 		return nil
 	}
-	hash, exists := a.hashes[c.name]
+	hash, exists := a.users.hashOf(c.name)
 	if !exists || !hash.MatchesPassword(c.password) {
-		if !exists || hash.Cost < a.dummy.Cost {
-			a.dummy.MatchesPassword(c.password) // take as long as for a known user, so that timing does not reveal names
+		if dummy := a.users.slowest(); !exists || hash.Cost < dummy.Cost {
+			dummy.MatchesPassword(c.password) // take as long as for a known user, so that timing does not reveal names
 		}
 		a.rejected.add(&c.digest)
 		return a.challenge

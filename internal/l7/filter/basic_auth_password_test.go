@@ -59,8 +59,8 @@ func (h loggedHash) MatchesPassword(password string) bool {
 func TestEachNewWrongPasswordCostsTheSlowestHashOnce(t *testing.T) {
 	var log string
 	a := newAuthenticator("x")
-	a.dummy = passwordHash{loggedHash{"S", &log}, 2}
-	a.hashes["slow"], a.hashes["fast"] = a.dummy, passwordHash{loggedHash{"F", &log}, 1}
+	a.users.listed.slowest = passwordHash{loggedHash{"S", &log}, 2}
+	a.users.listed.hashes["slow"], a.users.listed.hashes["fast"] = a.users.listed.slowest, passwordHash{loggedHash{"F", &log}, 1}
 	longest := "right" + strings.Repeat("x", maxCredentials/4*3-len("fast:right"))
 	for _, c := range []struct {
 		authorization, hashes string
@@ -88,11 +88,25 @@ func TestEachNewWrongPasswordCostsTheSlowestHashOnce(t *testing.T) {
 func TestAUserNameMustFitIntoCredentialsAndAHeader(t *testing.T) {
 	for name, valid := range map[string]bool{"a b~": true, "": false, "a:": false, "a\x1f": false, "a\x7f": false} {
 		a := newAuthenticator("x")
-		if err := a.add(name, "{SHA}i69eePmkar6dL/jZzqrSAvOgn7E="); (err == nil) != valid {
+		if err := a.users.listed.add(name, "{SHA}i69eePmkar6dL/jZzqrSAvOgn7E="); (err == nil) != valid {
 			t.Errorf("%q: got %v", name, err)
 		}
-		if valid && a.dummy.EncodedPasswd == nil {
+		if valid && a.users.listed.slowest.EncodedPasswd == nil {
 			t.Error("there is no hash to check for unknown users")
 		}
+	}
+}
+
+func TestAUserInBothTheSettingsAndTheFileIsLockedOnlyInThatFilter(t *testing.T) {
+	const hash = "{SHA}i69eePmkar6dL/jZzqrSAvOgn7E="
+	file, err := parseUsers([]byte("bob:" + hash + "\nalice:" + hash))
+	both, other := users{newUserTable(), file}, users{newUserTable(), file}
+	if err != nil || both.listed.add("alice", hash) != nil {
+		t.Fatal(err)
+	}
+	_, inBoth := both.hashOf("alice")
+	_, inOther := other.hashOf("alice")
+	if err := both.checkOverlap(); inBoth || !inOther || err == nil || err.Error() != "line 2: the name is listed twice" {
+		t.Errorf("alice exists: %v and %v; error: %v", inBoth, inOther, err)
 	}
 }

@@ -67,7 +67,7 @@ func TestBasicAuth(t *testing.T) {
 
 func TestBasicAuthCachesResults(t *testing.T) {
 	g := newAuthenticator("x")
-	if err := g.add("alice", hashed(t, "secret")); err != nil {
+	if err := g.users.listed.add("alice", hashed(t, "secret")); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -123,7 +123,7 @@ func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 			t.Errorf("%q: got %v, want %q", c.content, err, c.want)
 		}
 	}
-	if _, err := basicAuth(node(t, "{ file: users }").WithFiles(nil)); err == nil {
+	if _, err := basicAuth(node(t, "{ file: users }").WithFiles(nil, nil)); err == nil {
 		t.Error("the filter was built without its file")
 	}
 }

@@ -25,7 +25,6 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -72,9 +71,9 @@ func newIssuerKeys(n config.Node, c *jwtSettings) (*issuerKeys, error) {
 	case k.url != nil:
 		return k, nil
 	}
-	set, err := parseKeySet(textfile.Decode(n.Granting(c.Keys.File)))
+	set, err := config.ParseGranting(n, c.Keys.File, parseKeySet)
 	if err == nil {
-		k.set.Store(set)
+		k.set.Store(&keySet{keys: set.keys, digest: set.digest}) // what one filter has verified does not count for another
 	}
 	n.Skips(err)
 	return k, nil

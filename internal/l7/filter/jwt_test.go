@@ -452,7 +452,7 @@ func TestJWTVerifiesSignaturesOfLargeKeysOffTheLoop(t *testing.T) {
 		{ecdsaSigner("p521", jwt.SigningMethodES512, elliptic.P521()), false},
 	} {
 		f, err := verifyJWT(node(t,
-			`{ issuer: "https://id.example", audience: api, keys: f }`).WithFiles(map[string][]byte{"f": publish(c.key)}))
+			`{ issuer: "https://id.example", audience: api, keys: f }`).WithFiles(map[string][]byte{"f": publish(c.key)}, nil))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -491,7 +491,7 @@ func BenchmarkJWT(b *testing.B) {
 		ecdsaSigner("p521", jwt.SigningMethodES512, elliptic.P521()), {"ed25519", jwt.SigningMethodEdDSA, edKey}} {
 		set := publish(key)
 		f, err := verifyJWT(node(b,
-			`{ issuer: "https://id.example", audience: api, keys: f, claims: { x-user: sub } }`).WithFiles(map[string][]byte{"f": set}))
+			`{ issuer: "https://id.example", audience: api, keys: f, claims: { x-user: sub } }`).WithFiles(map[string][]byte{"f": set}, nil))
 		if err != nil {
 			b.Fatal(err)
 		}
