@@ -4,7 +4,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/goccy/go-yaml"
@@ -166,12 +168,42 @@ func writeYAML(w io.Writer, v any) error {
 	if err != nil {
 		return err
 	}
-	text, err = yaml.JSONToYAML(text)
+	var tree any
+	if err := yaml.UnmarshalWithOptions(text, &tree, yaml.UseOrderedMap()); err != nil {
+		return err
+	}
+	text, err = yaml.Marshal(withQuotes(tree))
 	if err != nil {
 		return err
 	}
 	_, err = w.Write(text)
 	return err
+}
+
+// needsQuotes matches the texts that the library writes without quotes, although they then mean something else.
+var needsQuotes = regexp.MustCompile(`(?i)^(?:[?-](?: |$)|(?:=|<<|[-+]?\.(?:inf|nan))$)|[\x00-\x09\x0b-\x1f\x7f]`)
+
+type quotedText string
+
+func (q quotedText) MarshalYAML() ([]byte, error) { return []byte(strconv.Quote(string(q))), nil }
+
+// withQuotes changes the values in a tree that match needsQuotes to quotedText.
+func withQuotes(tree any) any {
+	switch v := tree.(type) {
+	case yaml.MapSlice:
+		for i := range v {
+			v[i].Value = withQuotes(v[i].Value)
+		}
+	case []any:
+		for i := range v {
+			v[i] = withQuotes(v[i])
+		}
+	case string:
+		if needsQuotes.MatchString(v) {
+			return quotedText(v)
+		}
+	}
+	return tree
 }
 
 // printResult prints a result without a table: as JSON or YAML, or as a sentence.
