@@ -90,6 +90,7 @@ type Config struct {
 	files        []fileGroup                  // the files that the document names, for ReadFiles
 	uses         map[string]fileUse           // the files that grant access
 	pieces       map[textDigest]*checkedPiece // checked pools and certificates, which a later parse can reuse
+	misread      Errors                       // see Misread
 	keyFile      fileName                     // cluster.key_file, for CheckKeyFile
 	substitution *substitution                // nil unless Options.Lookup is set
 	noted        *noted                       // nil unless Options.Notes is set

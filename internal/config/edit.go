@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,9 +36,9 @@ func AddBackend(doc []byte, pool string, b Backend) ([]byte, error) {
 		return nil, fmt.Errorf("add backend %s to pool %s: %w", b.Address, pool, ErrBackendExists)
 	}
 	if e.list.IsFlowStyle {
-		e.addFlow(renderBackend(b))
+		e.addFlow(e.render(b))
 	} else {
-		e.addBlock(renderBackend(b))
+		e.addBlock(e.render(b))
 	}
 	return e.finish(append(e.backends, b))
 }
@@ -60,7 +61,7 @@ func SetBackend(doc []byte, pool string, b Backend) ([]byte, error) {
 	case e.hasComment(i):
 		e.setWeight(i, b.Weight) // finish fails if b differs in more than that
 	default:
-		e.replace(item.start, item.end, renderBackend(b))
+		e.replace(item.start, item.end, e.render(b))
 	}
 	want := slices.Clone(e.backends)
 	want[i] = b
@@ -84,6 +85,16 @@ func RemoveBackend(doc []byte, pool, address string) ([]byte, error) {
 	}
 	return e.finish(slices.Delete(slices.Clone(e.backends), i, i+1))
 }
+
+// render writes a backend for the edited file. A file in JSON stays JSON.
+func (e *edit) render(b Backend) string {
+	if root, ok := e.doc.root.(*ast.MappingNode); ok && root.IsFlowStyle && quoted(root.Values[0].Key) {
+		return backendKey.ReplaceAllString(renderBackend(b), ` "$1": `)
+	}
+	return renderBackend(b)
+}
+
+var backendKey = regexp.MustCompile(` (\w+): `)
 
 // renderBackend writes a backend in its shortest form.
 func renderBackend(b Backend) string {
@@ -146,7 +157,7 @@ func newFileEdit(files []part, file int, pool string) (*edit, error) {
 	e := &edit{files: files, file: file, text: bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), doc: doc, pool: pool}
 	e.crlf = len(e.text) < len(text)
 	if e.crlf && bytes.Count(text, []byte("\r\n")) < bytes.Count(text, []byte("\n")) {
-		e.fail() // line ends are mixed
+		e.err = fmt.Errorf("some lines end with CRLF and others with LF: %w", ErrByHand)
 	}
 	if doc.find("pools", pool) == nil {
 		return nil, fmt.Errorf("pool %s: %w", pool, ErrNoPool)
@@ -221,8 +232,8 @@ func (e *edit) index(address string) int {
 
 // notListed returns the error for an address that the list does not spell out.
 func (e *edit) notListed() error {
-	for i := range e.list.Values {
-		if e.hasVariable(e.item(i)) {
+	for _, n := range ast.Filter(ast.StringType, e.list) {
+		if hasVariable(n.GetToken().Value) {
 			return fmt.Errorf("its address comes from a variable: %w", ErrByHand)
 		}
 	}
@@ -230,7 +241,7 @@ func (e *edit) notListed() error {
 }
 
 func (e *edit) hasVariable(at span) bool {
-	return at.start < at.end && bytes.Contains(e.text[at.start:at.end], []byte(openMark))
+	return at.start < at.end && bytes.Contains(e.text[at.start:at.end], []byte("$"+openMark))
 }
 
 // offset converts a line and column to a position in the text.
@@ -257,11 +268,10 @@ func (e *edit) fail() {
 	}
 }
 
-// tokenSpan returns the span of a token. The parser's columns can be wrong after unusual text, so the edit fails if the
-// token is not at its reported position.
+// tokenSpan returns the span of a token. The edit fails if the token is not there, as after text that the scanner has misread.
 func (e *edit) tokenSpan(t *token.Token) span {
 	start := e.offset(t.Position.Line, t.Position.Column)
-	raw := strings.TrimSpace(t.Origin)
+	raw := written(t)
 	if start > len(e.text) || !bytes.HasPrefix(e.text[start:], []byte(raw)) {
 		e.fail()
 		return span{}

@@ -172,6 +172,7 @@ func (p *parse) read(into *Config, from part, choose func(key string) section) (
 		p.errs, p.partial = append(p.errs, err), true
 		return nil
 	}
+	p.config.misread = append(p.config.misread, doc.refusals...)
 	if doc.root == nil {
 		return nil
 	}

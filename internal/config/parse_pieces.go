@@ -64,7 +64,7 @@ func (p *parse) place(doc *document, n ast.Node) (all []placedPiece) {
 	all = slices.Grow(all, len(list))
 	for i, one := range list {
 		placed := placedPiece{file: doc.file, line: one.line, shared: one.omitted}
-		if i < len(list)-1 {
+		if i < len(list)-1 && (one.omitted || doc.refusals == nil) { // the next parse must find a refusal again
 			placed.digest = digestOf(one.text)
 		}
 		placed.checkedPiece = p.known[placed.digest]

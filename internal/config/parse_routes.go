@@ -89,6 +89,7 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 		v.unreadable = err
 		return
 	}
+	v.config.misread = append(v.config.misread, doc.refusals...)
 	d := newDecoder(doc, make(map[any]Node, 8*len(routes)))
 	d.failed, d.path, d.depth = v.failed, "routes", 1
 	for i := range routes {
@@ -99,7 +100,7 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 	maps.Copy(v.places, d.places)
 	for i, r := range routes {
 		v.route(r)
-		if r.Line == f.list.entries[from+i].line && r.isSelfContained() {
+		if r.Line == f.list.entries[from+i].line && r.isSelfContained() && doc.refusals == nil {
 			r.text = digestOf(f.list.textOf(from+i, from+i+1))
 		}
 	}

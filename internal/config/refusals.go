@@ -4,6 +4,9 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
+// Misread returns a Refusal for each place at which the YAML parser does not read what the text says.
+func Misread(c *Config, _ map[string][]byte) Errors { return c.misread }
+
 // AmbiguousLists returns a Refusal for each line in the configuration's lists that has a second address or a mask.
 func AmbiguousLists(c *Config, files map[string][]byte) (all Errors) {
 	for _, name := range c.Lists() {

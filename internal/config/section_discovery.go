@@ -165,6 +165,8 @@ func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, e
 	switch {
 	case problem != nil:
 		return nil, nil, Errors{problem}
+	case doc.refusals != nil:
+		return nil, nil, doc.refusals
 	case doc.root == nil:
 		return nil, nil, Errors{{Code: CodeEmpty, File: file, Message: "the file lists nothing", Hint: "write [] for no backends"}}
 	}

@@ -53,6 +53,7 @@ var elsewhere = []string{
 	// a fault of lbd: the supervisor sends what Config.Files lists
 	"file %q was not read",
 	"the document has more than %d YAML tokens",                              // TestLargeDocumentsEndSoon: half a million lines
+	"the keys above this value are too long for so many values",              // TestALongKeyAboveManyValuesIsRejected
 	"%s holds no valid keys: %v",                                             // about cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
 	"holds an encrypted key",                                                 // TestErrorsAboutPEMFilesNameTheCause
 	"has its chain in the wrong order",                                       // the same

@@ -63,16 +63,6 @@ func (x *substitution) lookup(name string) (string, bool) {
 	return value, ok
 }
 
-// add records that e has just replaced a value.
-func (x *substitution) add(e *expander, line int, v expandedValue) {
-	at := fileLine{e.doc.file, line}
-	if x.lines[at] == nil {
-		x.lines[at] = &expandedLine{written: e.doc.lines[line-1]}
-	}
-	l := x.lines[at]
-	l.expanded, l.values = e.lines[line-1], append(l.values, v)
-}
-
 // finish completes the result of parsing the expanded text. It reports faulty variables together with the parser's
 // errors in other lines, so that the operator sees all mistakes at once.
 func (x *substitution) finish(c *Config, err error) (*Config, error) {
@@ -109,7 +99,7 @@ func (x *substitution) concealAll(errs Errors) (all Errors) {
 func (x *substitution) conceal(e Error) *Error {
 	e.Message, e.Hint = x.concealText(e.Message), x.concealText(e.Hint)
 	l := x.lines[fileLine{e.File, e.Line}]
-	if l == nil || !strings.Contains(unmark.Replace(l.expanded), e.Excerpt) { // a reused route may have moved
+	if l == nil || !strings.Contains(unmarked(l.expanded), e.Excerpt) { // a reused route may have moved
 		e.Excerpt = x.concealText(e.Excerpt)
 		return &e
 	}

@@ -2,13 +2,11 @@ package config
 
 import (
 	"fmt"
-	"io"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
-	"github.com/goccy/go-yaml/scanner"
 	"github.com/goccy/go-yaml/token"
 )
 
@@ -19,9 +17,11 @@ const (
 	maxTokens = 1_400_000
 	// maxKeys limits the number of keys in a mapping, because parsing time grows with the square of that number. Long
 	// runs of simple "key: value" lines are exempt, because they are parsed in batches (see liftPairs).
-	maxKeys     = 10_000
-	maxDepth    = 64
-	maxExpanded = 100_000 // the most values that a document's YAML aliases may expand to
+	maxKeys = 10_000
+	// maxPathBytes limits the keys above all tokens together, because the parser stores with each value the path of its keys.
+	maxPathBytes = 256 << 20
+	maxDepth     = 64
+	maxExpanded  = 100_000 // the most values that a document's YAML aliases may expand to
 )
 
 // document is a parsed YAML text, together with the data that errors need to point at a position in the text.
@@ -40,6 +40,7 @@ type document struct {
 	pieces     map[ast.Node][]piece // for each list of pools or certificates, the text of its entries; see outline
 	omitted    []string             // the text of the pieces that were left out of root
 	tokenLines []int32              // the line of each token
+	refusals   Errors               // the places that the parser misreads; see align
 }
 
 // open parses the text as YAML. It returns only the first syntax error.
@@ -84,6 +85,9 @@ func (d *document) parse(source string, gaps []gap) *Error {
 	if err := d.checkFlat(tokens); err != nil {
 		return err
 	}
+	if err := d.checkPaths(tokens); err != nil {
+		return err
+	}
 	tokens, lifted := liftPairs(tokens)
 	if err := d.checkKeys(tokens); err != nil {
 		return err
@@ -96,6 +100,38 @@ func (d *document) parse(source string, gaps []gap) *Error {
 		return d.syntaxError(problem)
 	}
 	return d.setRoot(tree)
+}
+
+// checkPaths enforces maxPathBytes.
+func (d *document) checkPaths(tokens token.Tokens) *Error {
+	type level struct{ column, bytes int } // the column of a key, or 0 for a bracket; the length of the path so far
+	path, depth, total := []level{{}}, 0, 0
+	for i, t := range tokens {
+		switch {
+		case t.Type == token.MappingStartType || t.Type == token.SequenceStartType:
+			depth++
+			path = append(path, level{bytes: path[len(path)-1].bytes})
+		case depth > 0 && (t.Type == token.MappingEndType || t.Type == token.SequenceEndType):
+			depth--
+			for path[len(path)-1].column > 0 {
+				path = path[:len(path)-1]
+			}
+			path = path[:len(path)-1]
+		case t.Type == token.MappingValueType && i > 0:
+			key := level{max(1, tokens[i-1].Position.Column), len(tokens[i-1].Value)}
+			if depth > 0 {
+				key.column = 1 // inside brackets, each key replaces the one before
+			}
+			for path[len(path)-1].column >= key.column {
+				path = path[:len(path)-1]
+			}
+			path = append(path, level{key.column, path[len(path)-1].bytes + key.bytes})
+		}
+		if total += path[len(path)-1].bytes; total > maxPathBytes {
+			return d.errorToken(t, CodeTooLarge, "the keys above this value are too long for so many values", "shorten the keys")
+		}
+	}
+	return nil
 }
 
 func (d *document) checkKeys(tokens token.Tokens) *Error {
@@ -162,33 +198,6 @@ func invalidText(lines []string) (line, column int) {
 		}
 	}
 	return 0, 0
-}
-
-// scan splits the text into tokens. It bounds their number and nesting depth before the recursive parser gets the
-// tokens.
-func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
-	var tokens token.Tokens
-	var nested nesting
-	var s scanner.Scanner
-	s.Init(source)
-	for {
-		some, err := s.Scan()
-		if err == io.EOF {
-			return joinColons(tokens), nil
-		}
-		for _, t := range some {
-			t.Position.Line = lineWith(gaps, t.Position.Line)
-			d.tokenLines = append(d.tokenLines, int32(t.Position.Line))
-			if nested.tooDeep(t) {
-				return nil, d.errorToken(t, CodeTooDeep, fmt.Sprintf("values are nested deeper than %d levels", maxDepth), "")
-			}
-		}
-		tokens.Add(some...)
-		if len(tokens) > maxTokens {
-			return nil, d.errorToken(tokens[maxTokens], CodeTooLarge, fmt.Sprintf("the document has more than %d YAML tokens", maxTokens),
-				"routes do not count towards the limit if each starts on its own line with a dash, and none uses an alias")
-		}
-	}
 }
 
 // nesting tracks the brackets, lists and mappings that are open at the current token.
@@ -262,6 +271,8 @@ func syntaxHint(message string) string {
 		return "indent with spaces, not tabs"
 	case strings.Contains(message, "mapping value is not allowed"):
 		return "quote a value that holds a colon and a space"
+	case strings.Contains(message, "must be specified"):
+		return "separate entries with commas, and quote a value that has several lines"
 	case strings.Contains(message, "reserved character"):
 		return "quote the value"
 	case strings.Contains(message, "unexpected key name"):

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -43,15 +44,8 @@ func (x *substitution) expand(file string, text []byte) []byte {
 			continue // Parse reports the problem
 		}
 		ast.Walk(e, e.doc.root)
-		// Go backwards, so that a replacement does not shift the columns of the values that are still to be replaced.
-		for _, n := range slices.Backward(e.values) {
-			before := x.lookups
-			if v, ok := e.replace(n); ok {
-				v.isSecret = x.lookups > before
-				x.add(e, n.GetToken().Position.Line, v)
-			}
-		}
-		files[i].text, x.errs = []byte(unmark.Replace(strings.Join(e.lines, "\n"))), append(x.errs, e.errs...)
+		e.replaceAll(x)
+		files[i].text, x.errs = []byte(unmarked(strings.Join(e.lines, "\n"))), append(x.errs, e.errs...)
 	}
 	return joinParts(files)
 }
@@ -64,7 +58,7 @@ func newExpander(file string, text []byte, lookup func(string) (string, bool), o
 		return nil
 	}
 	for i, line := range doc.lines {
-		doc.lines[i] = unmark.Replace(line)
+		doc.lines[i] = unmarked(line)
 	}
 	return &expander{doc: doc, lines: strings.Split(string(marked), "\n"), lookup: lookup}
 }
@@ -80,21 +74,22 @@ func withMarks(text []byte) []byte {
 }
 
 // withoutMarks is the inverse of withMarks.
-func withoutMarks(text []byte) []byte {
-	if !bytes.Contains(text, []byte(openMark)) {
+func withoutMarks(text []byte) []byte { return []byte(unmarked(string(text))) }
+
+func unmarked(text string) string {
+	if !strings.Contains(text, "$"+openMark) {
 		return text
 	}
-	return []byte(unmark.Replace(string(text)))
+	return markedName.ReplaceAllStringFunc(text, unmark.Replace)
 }
 
-// The marks replace the punctuation in variables. They are Unicode private-use characters.
-const openMark = "\ue000"
+// The marks replace the punctuation in variables. They are noncharacters, which Unicode reserves for such internal use.
+const openMark, closeMark = "\ufdd0", "\ufdd1"
 
 var (
-	mark = strings.NewReplacer("{", openMark,
-		"}", "\ue001", ":", "\ue002", ",", "\ue003", "[", "\ue004", "]", "\ue005", "#", "\ue006")
-	unmark = strings.NewReplacer(openMark,
-		"{", "\ue001", "}", "\ue002", ":", "\ue003", ",", "\ue004", "[", "\ue005", "]", "\ue006", "#")
+	mark       = strings.NewReplacer("{", openMark, "}", closeMark, ":", "\ufdd2", ",", "\ufdd3", "[", "\ufdd4", "]", "\ufdd5", "#", "\ufdd6")
+	unmark     = strings.NewReplacer(openMark, "{", closeMark, "}", "\ufdd2", ":", "\ufdd3", ",", "\ufdd4", "[", "\ufdd5", "]", "\ufdd6", "#")
+	markedName = regexp.MustCompile(`\$` + openMark + `[^` + closeMark + `]*` + closeMark + `?`)
 	bracedName = regexp.MustCompile(`\$\{\w*(?::-[^{}\n]*|[^{}\n,\]]*)\}`)
 )
 
@@ -102,7 +97,7 @@ type expander struct {
 	doc    *document
 	lines  []string
 	lookup func(string) (string, bool)
-	values []*ast.StringNode // the values that contain a variable, from left to right within each line
+	values []*ast.StringNode // the values that contain a variable
 	errs   Errors
 }
 
@@ -145,30 +140,63 @@ func (e *expander) Visit(n ast.Node) ast.Visitor {
 	return e
 }
 
-// replace rewrites a node's value in its line, with the variables substituted.
-func (e *expander) replace(n *ast.StringNode) (_ expandedValue, ok bool) {
-	at := n.GetToken().Position
-	line := []rune(e.lines[at.Line-1])
-	before, rest := string(line[:at.Column-1]), string(line[at.Column-1:])
-	source := n.Value
-	if quoted(n) {
-		source = quotedText.FindString(rest)
+// replaceAll substitutes the variables in e.lines, and records them in x.
+func (e *expander) replaceAll(x *substitution) {
+	byLine := map[int][]*ast.StringNode{}
+	for _, n := range e.values {
+		byLine[n.Token.Position.Line] = append(byLine[n.Token.Position.Line], n)
 	}
-	if source == "" || !strings.HasPrefix(rest, source) {
-		e.report(n, "write it on one line", "a value with a variable has several lines")
-		return expandedValue{}, false
+	// Go backwards, because a value with several lines changes the beginning of its last line.
+	for _, line := range slices.Backward(slices.Sorted(maps.Keys(byLine))) {
+		var pieces []string
+		var values []expandedValue
+		rest := e.lines[line-1]
+		for _, n := range slices.Backward(byLine[line]) {
+			at := n.Token.Position
+			source, further, hasMore := strings.Cut(written(n.Token), "\n")
+			if at.Offset > len(rest) || !strings.HasPrefix(rest[at.Offset:], source) {
+				e.report(n, "write it in quotes, on one line", "the YAML parser has lost the place of this value")
+				continue
+			}
+			if hasMore {
+				e.blank(line, further)
+			}
+			before := x.lookups
+			value := e.expanded(n)
+			pieces, rest = append(pieces, rest[at.Offset+len(source):], value), rest[:at.Offset]
+			values = append(values, expandedValue{
+				column: at.Column, written: utf8.RuneCountInString(source), expanded: utf8.RuneCountInString(value), isSecret: x.lookups > before,
+			})
+		}
+		slices.Reverse(pieces)
+		e.lines[line-1] = rest + strings.Join(pieces, "")
+		x.lines[fileLine{e.doc.file, line}] = &expandedLine{written: e.doc.lines[line-1], expanded: e.lines[line-1], values: values}
 	}
-	value := e.value(n, n.Value)
-	if quoted(n) || !plainText.MatchString(value) {
-		text, _ := json.Marshal(value) // cannot fail; a JSON string is also a valid YAML string
-		value = string(text)
+}
+
+// blank overwrites with spaces the further lines of a value, which follow the line with the given number.
+func (e *expander) blank(line int, further string) {
+	for text := range strings.SplitSeq(further, "\n") {
+		e.lines[line] = strings.Repeat(" ", utf8.RuneCountInString(text)) + strings.TrimPrefix(e.lines[line], text)
+		line++
 	}
-	e.lines[at.Line-1] = before + value + rest[len(source):]
-	return expandedValue{column: at.Column, written: utf8.RuneCountInString(source), expanded: utf8.RuneCountInString(value)}, true
+}
+
+// expanded returns a node as YAML on one line, with the variables substituted.
+func (e *expander) expanded(n *ast.StringNode) string {
+	text := n.Value
+	if !quoted(n) {
+		text = foldLines(written(n.Token)) // the scanner drops tabs
+	}
+	value := e.value(n, text)
+	if !quoted(n) && plainText.MatchString(value) {
+		return value
+	}
+	inQuotes, _ := json.Marshal(value) // cannot fail; a JSON string is also a valid YAML string
+	return string(inQuotes)
 }
 
 var (
-	quotedText   = regexp.MustCompile(`^(?:"(?:[^"\\]|\\.)*"|'(?:[^']|'')*')`)
 	variableText = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
 	variableName = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)(:-[^{]*)?\}$`)
 	groupNumber  = regexp.MustCompile(`^\$\{\d+\}$`)
@@ -178,7 +206,7 @@ var (
 
 // value replaces the variables in the text of a node.
 func (e *expander) value(n ast.Node, marked string) string {
-	return variableText.ReplaceAllStringFunc(unmark.Replace(marked), func(text string) string { return e.variable(n, text) })
+	return variableText.ReplaceAllStringFunc(unmarked(marked), func(text string) string { return e.variable(n, text) })
 }
 
 // variable returns the value of "${NAME}" or "${NAME:-default}", and "${" for "$${".

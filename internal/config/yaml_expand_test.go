@@ -34,8 +34,6 @@ func TestVariablesReplaceTextInValues(t *testing.T) {
 		{"a: ${GONE-x}", "write ${NAME:-TEXT}"},
 		{"a: ${GONE:-${PORT}}", "is not a variable"},
 		{"a: ${GONE", "${GONE is not a variable"},
-		{"a: \"x\n  ${PORT}\"", "a value with a variable has several lines"},
-		{"a: x\n  ${PORT}", "a value with a variable has several lines"},
 	} {
 		if got, err := Expand("f.yaml", []byte(c.text), lookup); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s\ngives %s, %v\nwant  %s", c.text, got, err, c.want)

@@ -125,12 +125,6 @@ func maskScalar(lines []string, v leaf) {
 		start += size
 	}
 	last, end, found := scalarEnd(lines, start, v)
-	// Search leftwards for the real start. If blanks follow the value, the parser reports a column too far to the
-	// right.
-	for !found && start > 0 {
-		start--
-		last, end, found = scalarEnd(lines, start, v)
-	}
 	if !found {
 		return
 	}
@@ -152,7 +146,7 @@ func scalarEnd(lines []string, start int, v leaf) (line, end int, found bool) {
 		source := ""
 		for ; line < len(lines); line, start = line+1, 0 {
 			source += lines[line][start:] + " "
-			if n := len(quotedText.FindString(source)); n > 0 && source[n] != '\'' {
+			if n := quotedLength(source); n > 0 {
 				return line, len(lines[line]) + 1 - (len(source) - n), true
 			}
 		}
