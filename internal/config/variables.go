@@ -101,14 +101,14 @@ func ReadVariables(file string) (Variables, error) {
 		return nil, err
 	}
 	v := Variables{}
-	for i, line := range strings.Split(string(textfile.Decode(text)), "\n") {
-		line = strings.TrimLeft(strings.TrimSuffix(line, "\r"), " \t")
+	for number, line := range textfile.Lines(textfile.Decode(text)) {
+		line = strings.TrimLeft(line, " \t")
 		if line == "" || line[0] == '#' {
 			continue
 		}
 		m := assignment.FindStringSubmatch(line)
 		if m == nil {
-			return nil, Errors{{Code: CodeFileContent, File: file, Line: i + 1, Column: 1, Message: "this line does not set a variable",
+			return nil, Errors{{Code: CodeFileContent, File: file, Line: number, Column: 1, Message: "this line does not set a variable",
 				Hint: "write NAME=VALUE on one line, without `export` and without a space before the ="}}
 		}
 		v[m[1]] = m[2]

@@ -84,9 +84,7 @@ func IsEmpty(text []byte) bool {
 // entries yields the number and the text of each line, skipping blank lines and comment lines.
 func entries(text []byte) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
-		number := 0
-		for line := range strings.Lines(string(textfile.Decode(text))) {
-			number++
+		for number, line := range textfile.Lines(textfile.Decode(text)) {
 			line, _, _ = strings.Cut(line, "#")
 			line = strings.TrimSpace(line)
 			if line != "" && line[0] != ';' && !yield(number, line) {

@@ -7,6 +7,8 @@ package textfile
 import (
 	"bytes"
 	"errors"
+	"iter"
+	"strings"
 
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/unicode"
@@ -14,10 +16,28 @@ import (
 )
 
 // Decode returns a copy of a file's text without its byte order mark, converted from UTF-16 if the mark says so. All other
-// bytes stay as they are, even if they are not UTF-8.
+// bytes stay as they are, even if they are not UTF-8. The result is nil only for nil.
 func Decode(file []byte) []byte {
+	if file == nil {
+		return nil
+	}
 	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), file) // no input fails: bad UTF-16 becomes U+FFFD
 	return text
+}
+
+// Lines yields the number and the content of each line of a decoded text. A line ends with LF, CRLF or CR.
+func Lines(text []byte) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		number := 0
+		for line := range strings.Lines(string(text)) {
+			for part := range strings.SplitSeq(strings.TrimRight(line, "\r\n"), "\r") {
+				number++
+				if !yield(number, part) {
+					return
+				}
+			}
+		}
+	}
 }
 
 var encodings = []encoding.Encoding{

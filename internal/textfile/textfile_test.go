@@ -1,6 +1,9 @@
 package textfile
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+)
 
 func TestAFileIsDecodedAndAnEditKeepsItsEncoding(t *testing.T) {
 	for _, test := range []struct{ file, text, edited string }{
@@ -29,5 +32,15 @@ func TestBytesAfterAMarkStayEvenIfTheyAreNotUTF8(t *testing.T) {
 func TestAFileWithBrokenUTF16IsNotRewritten(t *testing.T) {
 	if got, err := EncodeLike([]byte("\xff\xfea\x00b"), []byte("a")); err == nil {
 		t.Errorf("got %q, want an error", got)
+	}
+}
+
+func TestLinesEndWithLFOrCR(t *testing.T) {
+	got := ""
+	for number, line := range Lines([]byte("a\r\n\nb\rc\r\r\nd")) {
+		got += fmt.Sprint(number, line, " ")
+	}
+	if want := "1a 2 3b 4c 5d "; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

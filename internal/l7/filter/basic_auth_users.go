@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // userTable holds users and their password hashes.
@@ -47,7 +49,7 @@ func (u *userTable) add(name, hash string) error {
 func parseUsers(text []byte) (_ *userTable, firstErr error) {
 	u := newUserTable()
 	var locked []string
-	for i, line := range strings.Split(string(text), "\n") {
+	for number, line := range textfile.Lines(text) {
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
 			continue
@@ -58,10 +60,10 @@ func parseUsers(text []byte) (_ *userTable, firstErr error) {
 			hash, _, _ = strings.Cut(hash, ":") // a comment may follow
 			err = u.add(name, hash)
 		}
-		u.lines[name] = cmp.Or(u.lines[name], i+1)
+		u.lines[name] = cmp.Or(u.lines[name], number)
 		if err != nil {
 			locked = append(locked, name)
-			firstErr = cmp.Or(firstErr, fmt.Errorf("line %d: %w", i+1, err))
+			firstErr = cmp.Or(firstErr, fmt.Errorf("line %d: %w", number, err))
 		}
 	}
 	for _, name := range locked {
