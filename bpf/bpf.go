@@ -157,12 +157,14 @@ type Served struct {
 	More     uint16 // how many ports follow Port; for example, 2 for the range 80-82
 }
 
-// VIPFragments marks a VIP that accepts fragments. For packets to such a VIP, only the IP addresses select the row, not
-// the ports.
-const VIPFragments = 1
+// Flags of a VIP for the setting `fragments`.
+const (
+	VIPFragments      = 1    // hash: only the IP addresses select the row, not the ports
+	VIPDropsFragments = 0x40 // drop
+)
 
 // VIP lists the ports of a VIP address. The first Ports entries of Port are in use. Fragments after the first carry no
-// port, so they are treated as if they were sent to the served port in AnyTCP or AnyUDP.
+// port, so with VIPFragments they are treated as if they were sent to the served port in AnyTCP or AnyUDP.
 type VIP struct {
 	Ports  uint16
 	Flags  uint16

@@ -63,6 +63,7 @@ const (
 	datapathMapSources          = "sources"
 	datapathMapSupervisedAt     = "supervised_at"
 	datapathMapTraffic          = "traffic"
+	datapathMapUnsplit          = "unsplit"
 	datapathMapViewMismatch     = "view_mismatch"
 	datapathMapVipTable         = "vip_table"
 	datapathMapVips             = "vips"
@@ -177,6 +178,7 @@ type datapathMapSpecs struct {
 	Sources          *ebpf.MapSpec `ebpf:"sources"`
 	SupervisedAt     *ebpf.MapSpec `ebpf:"supervised_at"`
 	Traffic          *ebpf.MapSpec `ebpf:"traffic"`
+	Unsplit          *ebpf.MapSpec `ebpf:"unsplit"`
 	ViewMismatch     *ebpf.MapSpec `ebpf:"view_mismatch"`
 	VipTable         *ebpf.MapSpec `ebpf:"vip_table"`
 	Vips             *ebpf.MapSpec `ebpf:"vips"`
@@ -255,6 +257,7 @@ type datapathMaps struct {
 	Sources          *ebpf.Map `ebpf:"sources"`
 	SupervisedAt     *ebpf.Map `ebpf:"supervised_at"`
 	Traffic          *ebpf.Map `ebpf:"traffic"`
+	Unsplit          *ebpf.Map `ebpf:"unsplit"`
 	ViewMismatch     *ebpf.Map `ebpf:"view_mismatch"`
 	VipTable         *ebpf.Map `ebpf:"vip_table"`
 	Vips             *ebpf.Map `ebpf:"vips"`
@@ -309,6 +312,7 @@ func (m *datapathMaps) Close() error {
 		m.Sources,
 		m.SupervisedAt,
 		m.Traffic,
+		m.Unsplit,
 		m.ViewMismatch,
 		m.VipTable,
 		m.Vips,

@@ -35,14 +35,14 @@ INLINE __u32 holders_of(__u64 key)
 }
 
 /*
- * Like holders_of, for a VIP that accepts fragments. The row hash of such a VIP ignores the ports, so the lower half of
+ * Like holders_of, for a VIP with VIP_FRAGMENTS. The row hash of such a VIP ignores the ports, so the lower half of
  * the key comes from a second hash that includes them. Later fragments follow the first one.
  */
 __attribute__((noinline)) __u32 holders_by_ports(struct address *src, struct address *dst, __u64 hash,
 						 __u64 transport, __u64 part)
 {
 	const __be16 sport = transport, dport = transport >> 16;
-	const __u64 record = part ^ 1;	/* even, unlike the keys of record_part_owner */
+	const __u64 record = HOLDERS_KEY(part);
 	const struct node *node = this_node();
 	__u32 found;
 

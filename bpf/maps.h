@@ -103,7 +103,8 @@ struct served {
 };
 _Static_assert(sizeof(struct served) == 8, "struct served");
 
-#define VIP_FRAGMENTS 1	/* fragments are accepted: its rows depend on addresses only, fragment.h */
+#define VIP_FRAGMENTS 1	/* fragments: hash; its rows depend on addresses only, fragment.h */
+#define VIP_DROPS_FRAGMENTS 0x40	/* fragments: drop */
 #define VIP_NAT 0x80	/* one of its ports has SERVED_NAT */
 
 /* A VIP address with its ports. */

@@ -41,7 +41,7 @@ __attribute__((noinline)) int find_nat_flow(struct vip *vip, struct address *src
 
 	if (!vip || !src || !dst || !key || !table || !nat_service(served_at(vip, dport, protocol)))
 		return NOT_NAT;
-	if (part && !sport)	/* a later fragment */
+	if (part && !sport)	/* a later fragment, with VIP_FRAGMENTS */
 		return owner_of_part(part) == SELF;
 	*key = (struct nat_tuple){ *src, *dst, sport, dport, protocol, 0, 0 };
 	flow = live_flow(table, key);

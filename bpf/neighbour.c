@@ -4,7 +4,7 @@
 /*
  * The program at the ingress of traffic control. It sends the frames that the XDP program has marked (links.h). Unlike
  * XDP, the kernel can send through any interface and resolve MAC addresses, and it needs no ip_forward for this. The
- * program also replies to lookups of VIPs (resolve.h).
+ * program also splits oversized datagrams (split.h), and replies to lookups of VIPs (resolve.h).
  *
  * Any host on the LAN can forge a mark, so a marked frame is only ever sent to the destination that its packet names.
  */
@@ -20,6 +20,17 @@ INLINE int same_address(const struct address *a, const struct address *b)
 INLINE int unsendable(struct __sk_buff *skb)
 {
 	return report_now(skb, pass_or_drop(REASON_NO_NEIGHBOUR));
+}
+
+/* The kernel itself splits a packet that GRO has merged. */
+INLINE int exceeds(const struct __sk_buff *skb, __u32 mtu)
+{
+	return unlikely(skb->len > sizeof(struct ethhdr) + mtu) && !skb->gso_size;
+}
+
+INLINE int unsplittable(struct __sk_buff *skb)
+{
+	return report_now(skb, pass_or_drop(REASON_TOO_BIG));
 }
 
 /* Sends an unchanged packet to the MAC address of a backend. */
@@ -46,14 +57,18 @@ INLINE int send_to_backend(struct __sk_buff *skb, __u32 number, const struct add
 	const struct backend *b = backend_of(number);
 	const struct service *s;
 	__u32 service;
+	int is_direct;
 
 	if (!b || !b->ifindex)
 		return unsendable(skb);
-	if (same_address(to, &b->address) && same_address(from, &b->source))
-		return bpf_redirect_neigh(b->ifindex, NULL, 0, 0);
 	service = b->service;
 	s = bpf_map_lookup_elem(&services, &service);
-	return s && s->forward == FORWARD_L2 && find_vip(to) ? to_neighbour(skb, b) : unsendable(skb);
+	is_direct = same_address(to, &b->address) && same_address(from, &b->source);
+	if (!s || !(is_direct || (s->forward == FORWARD_L2 && find_vip(to))))
+		return unsendable(skb);
+	if (exceeds(skb, b->mtu) && !split(skb, &b->macs, b->ifindex, b->mtu, overhead(b, s->forward)))
+		return unsplittable(skb);
+	return is_direct ? bpf_redirect_neigh(b->ifindex, NULL, 0, 0) : to_neighbour(skb, b);
 }
 
 INLINE int send_to_peer(struct __sk_buff *skb, const struct address *from, const struct address *to)
@@ -61,9 +76,16 @@ INLINE int send_to_peer(struct __sk_buff *skb, const struct address *from, const
 	const __u32 *index = bpf_map_lookup_elem(&peer_index, to);
 	const struct peer *peer = index ? bpf_map_lookup_elem(&peers, index) : NULL;
 	const struct node *node = this_node();
+	__u32 envelope;
+	struct gue gue;
 
 	if (!node || !peer || !peer->ifindex || !same_address(from, &node->address))
 		return unsendable(skb);
+	envelope = outer_size(node) + sizeof(struct udphdr);
+	if (exceeds(skb, peer->mtu) &&
+	    (bpf_skb_load_bytes(skb, sizeof(struct ethhdr) + envelope, &gue, sizeof(gue)) ||
+	     !split(skb, &peer->macs, peer->ifindex, peer->mtu, envelope + sizeof(gue) + 4 * gue.words)))
+		return unsplittable(skb);
 	return bpf_redirect_neigh(peer->ifindex, NULL, 0, 0);
 }
 

@@ -93,7 +93,7 @@ __attribute__((noinline)) int steer_by_id(struct xdp_md *ctx, __u32 l3, __u32 l4
 	if (!to.first)
 		return pass_or_drop(node->flags & NODE_SERVES ? REASON_ALONE : REASON_NO_OWNER);
 	p.macs = header_at(ctx, 0, sizeof(*p.macs));
-	return p.macs ? to_owner(ctx, node, &p, hash, &to, reason) : XDP_DROP;
+	return p.macs ? to_owner(ctx, node, &p, hash, &to, reason, 0) : XDP_DROP;
 }
 
 /* Returns the value in quic_nodes, or NO_MEMBER. */

@@ -60,4 +60,5 @@ var Reasons = []Reason{
 	{"xdp_search_ended", "drop"},
 	{"xdp_search_limit", "drop"},
 	{"xdp_beacon", "drop"},
+	{"xdp_fragment_orphan", "drop"},
 }

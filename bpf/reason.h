@@ -15,11 +15,11 @@ enum reason {
 	REASON_ALONE,	/* pass: the row has no owner, so this node serves the flow */
 	REASON_SENT,	/* send: to the owner of the row */
 	REASON_FORWARDED,	/* send: to the previous owner, because this node has no socket for it */
-	REASON_UNRESOLVED,	/* pass: the kernel must resolve the next hop, and then sends it to the owner */
+	REASON_UNRESOLVED,	/* pass: the kernel sends it on, after it has resolved the next hop or split the datagram */
 	REASON_SHORT,	/* drop: truncated headers */
 	REASON_BAD_HEADER,	/* drop: contradictory header fields */
 	REASON_BAD_FLAGS,	/* drop: TCP flags that no client sends to a server, such as SYN with FIN, or SYN-ACK */
-	REASON_FRAGMENT,	/* drop: a fragment to a VIP that lacks fragments: hash, or a fragment of QUIC */
+	REASON_FRAGMENT,	/* drop: a fragment to a VIP with fragments: drop, or a fragment of QUIC or of a SYN */
 	REASON_EXTENSIONS,	/* drop: more than 4 IPv6 extension headers */
 	REASON_NO_OWNER,	/* drop: the row has no owner */
 	REASON_HOP_LIMIT,	/* drop: TTL or hop limit expired */
@@ -60,9 +60,10 @@ enum reason {
 	REASON_SEARCH_ENDED,	/* drop: a search found no backend for the packet, or the packet was too large to travel with it */
 	REASON_SEARCH_LIMIT,	/* drop: a segment needs a search, but the query budget is used up */
 	REASON_BEACON,	/* drop: a beacon from a node that has lost contact with its peers; it was recorded */
+	REASON_FRAGMENT_ORPHAN,	/* drop: a fragment whose first fragment has not passed this node */
 	REASONS,
 };
 _Static_assert(REASONS <= 64, "a bit each in DROPS");
 
 /* The reasons that drop. */
-#define DROPS 0xe602e0cffff000ULL
+#define DROPS 0x1e602e0cffff000ULL

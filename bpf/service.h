@@ -6,9 +6,8 @@
 #pragma once
 
 #include "encap.h"
-#include "fragment.h"
-#include "icmp.h"
 #include "protect.h"
+#include "split.h"
 
 #define SERVICES 512		/* number 0 means none */
 #define BACKENDS 16384		/* across all services; number 0 means none */
@@ -242,6 +241,8 @@ INLINE int to_backend(struct xdp_md *ctx, const struct macs *arrived, const stru
 	struct cursor c = frame_of(ctx);
 	struct ethhdr *eth = take(&c, sizeof(*eth));
 
+	if (unlikely(length > b->mtu))
+		return leave_to_split(ctx, arrived, type, number);
 	if (!eth)
 		return pass_or_drop(REASON_HEADROOM);
 	eth->h_proto = type;
@@ -307,7 +308,7 @@ INLINE int deliver(struct xdp_md *ctx, struct flow *f, __u32 number, __u32 forwa
 
 	if (!b || !number)
 		return pass_or_drop(REASON_NO_BACKEND);
-	if (unlikely(f->length + overhead(b, forward) > b->mtu))
+	if (unlikely(f->length + overhead(b, forward) > b->mtu) && !may_split(ctx, f->l3))
 		return send_too_big(ctx, f, b->mtu - overhead(b, forward));
 	return deliver_fitting(ctx, f, number, forward);
 }

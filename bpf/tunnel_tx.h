@@ -5,8 +5,8 @@
 #pragma once
 
 #include "encap.h"
-#include "icmp.h"
 #include "outer_checksum.h"
+#include "split.h"
 
 /* The hops of a packet: numbers of peers in the order to try them, then 0. */
 struct owners {
@@ -21,9 +21,9 @@ INLINE int send(struct xdp_md *ctx, struct node *node, const struct macs *arrive
 __attribute__((noinline)) int send_by_kernel(struct xdp_md *ctx, const struct peer *to, __u32 length,
 					     __u32 reason);
 
-/* Encapsulates the packet and sends it to the first owner. */
+/* Encapsulates the packet and sends it to the first owner. QUIC passes 0 for may_fragment. */
 INLINE int to_owner(struct xdp_md *ctx, struct node *node, struct packet *p, __u64 hash,
-		    const struct owners *to, __u32 reason)
+		    const struct owners *to, __u32 reason, const int may_fragment)
 {
 	const struct peer *first = bpf_map_lookup_elem(&peers, &to->first);
 	__u32 more = !!to->second + !!to->third;
@@ -34,12 +34,16 @@ INLINE int to_owner(struct xdp_md *ctx, struct node *node, struct packet *p, __u
 	struct ipv6hdr *ip6;
 	struct iphdr *ip;
 	struct cursor c;
+	int detour = 0;
 	__u8 class;
 
 	if (!first || !(node->flags & NODE_TUNNELS))
 		return pass_or_drop(REASON_NO_OWNER);
-	if (unlikely(length > first->mtu))
-		return too_big(ctx, p, ip_version(p), p->length, first->mtu - longest_overhead(node));
+	if (unlikely(length > first->mtu || (may_fragment && p->part))) {
+		detour = may_fragment && takes_detour(ctx, p->ip, p->part, length > first->mtu);
+		if (!detour && length > first->mtu)
+			return too_big(ctx, p, ip_version(p), p->length, first->mtu - longest_overhead(node));
+	}
 	if (!is_whole(ctx, p->l3 + p->length))
 		return pass_or_drop(REASON_SHORT);
 	if (!age(ctx, p, &class))
@@ -85,6 +89,8 @@ INLINE int to_owner(struct xdp_md *ctx, struct node *node, struct packet *p, __u
 		      (!to->third || write_hop(node, &c, to->third))))
 		return pass_or_drop(REASON_HEADROOM);
 	set_outer_checksum(ctx);
+	if (unlikely(detour))
+		return leave_to_split(ctx, &arrived, outer_type(node), 0);
 	return send(ctx, node, &arrived, first, length, reason);
 }
 

@@ -747,10 +747,10 @@ type Listener struct {
 	// as well.
 	// From 0 to 10000000. 0 means `unlimited`.
 	Connections int `key:"connections"`
-	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but lbd then ignores ports when
-	// it selects a node, so one node gets all connections from a client. Listeners and services that share an address
-	// need the same value.
-	// Values: drop, hash. Default: drop.
+	// What to do with IP fragments to a VIP. With `follow`, they follow the first fragment, which must reach the same
+	// node first. `drop` discards them. With `hash`, lbd ignores ports when it selects a node, so one node gets all
+	// connections from a client. The value applies to all listeners and services at the address.
+	// Values: follow, drop, hash. Default: follow.
 	Fragments string `key:"fragments"`
 	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
 	// the normalized path. This key applies to `http` and `https` listeners.
@@ -905,10 +905,11 @@ type Service struct {
 	// Pool that receives the packets.
 	// Required.
 	Pool string `key:"pool"`
-	// What to do with IP fragments. `drop` discards them. `hash` accepts them, and all flows from a client then go to
+	// What to do with IP fragments to the VIP. With `follow`, they follow the first fragment, which must reach the same
+	// node first. `drop` discards them. `hash` accepts them at any node, and all flows from a client then go to
 	// one backend. With `hash`, no other service of the same protocol may share the address. As an exception, UDP
 	// services may share it if they have the same `pool` and the same `forward`, and do not use `nat`.
-	// Values: drop, hash. Default: drop.
+	// Values: follow, drop, hash. Default: follow.
 	Fragments string `key:"fragments"`
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // changedDefaults lists the keys whose default differs from that of a release. Each needs an upgrade step in the changelog.
-var changedDefaults = []string{"listeners.NAME.early_hints", "proxy_headers.underscores"}
+var changedDefaults = []string{"listeners.NAME.fragments", "services.NAME.fragments", "listeners.NAME.early_hints", "proxy_headers.underscores"}
 
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	keys := map[string]map[string]string{}

@@ -164,7 +164,7 @@ listeners: # Addresses on which lbd accepts connections, by name
     protocol: http # Protocol that clients speak: http, https, tcp or tls
     normalize: true # Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`
     connections: 50000 # Maximum number of open connections to each of the listener's addresses on this node
-    fragments: drop # What to do with IP fragments to a VIP: drop or hash
+    fragments: follow # What to do with IP fragments to a VIP: follow, drop or hash
     filters: [request_id] # Filters for all requests to this listener, including those that match no route
     timeout: # Timeouts for all requests to this listener
       request: 20s # How long lbd waits for the backend's response headers when no retry can follow
@@ -646,7 +646,7 @@ services: # L4 services, by name: the kernel forwards their packets to backends,
     bind: "192.0.2.10:53" # VIP and port of the service
     protocol: udp # Transport protocol: tcp or udp
     forward: ipip # How packets reach the backends: ipip, gue, l2 or nat
-    fragments: drop # What to do with IP fragments: drop or hash
+    fragments: follow # What to do with IP fragments to the VIP: follow, drop or hash
     pool: resolvers # Pool that receives the packets
   dns-tcp:
     bind: "192.0.2.10:53"

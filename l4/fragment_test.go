@@ -1,6 +1,7 @@
 package l4
 
 import (
+	"bytes"
 	"net/netip"
 	"testing"
 
@@ -51,7 +52,7 @@ func long6(vip steering.VIP, port int, flags string) []byte {
 	return frame(eth(v6), ip6(client6, vip.Addr.String(), layers.IPProtocolTCP), tcp(port, int(vip.Port), flags), data(100))
 }
 
-// taking lets all VIPs accept fragments.
+// taking gives all VIPs `fragments: hash`.
 func taking(s steering.Steering) steering.Steering {
 	for _, v := range s.VIPs {
 		s.Fragments = append(s.Fragments, v.Addr)
@@ -61,9 +62,93 @@ func taking(s steering.Steering) steering.Steering {
 
 var places = [...]string{"the first", "one in the middle", "the last"}
 
-func TestFragmentsAreDroppedUnlessTheVIPTakesThem(t *testing.T) {
+func TestFragmentsFollowThePortsOfTheFirstOne(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
+	s := steeringOf(edge1, only(edge2, edge3))
+	s.Services = []steering.SteeredService{service(log4, "ipip", b1, b2), service(log6, "gue", b1, b2), service(web4, "ipip", b1, b2)}
+	r := newRig(t, edge1).apply(s).reachAll(func(*bpf.Backend) {})
+	for sentence, packet := range map[string]func(port int) []byte{
+		"a listener":           func(port int) []byte { return long4(vip4, port, "A") },
+		"a listener with IPv6": func(port int) []byte { return long6(vip6, port, "A") },
+		"a TCP service":        func(port int) []byte { return long4(web4, port, "A") },
+		"a UDP service":        func(port int) []byte { return datagram4(log4, port, 112, 0) },
+		"a UDP service with IPv6": func(port int) []byte {
+			return frame(eth(v6), ip6(client6, log6.Addr.String(), layers.IPProtocolUDP), udp(port, int(log6.Port)), data(112))
+		},
+	} {
+		receivers := map[string]bool{}
+		for port := 3000; port < 3016; port++ {
+			_, _, whole := r.run(packet(port))
+			receivers[string(whole[30:34])] = true
+			for i, part := range split(packet(port), 40, uint32(port)) {
+				if verdict, reason, out := r.run(part); verdict != redirect || !bytes.Equal(out[30:34], whole[30:34]) {
+					t.Fatalf("%s, %s: verdict %d for %s, to %v instead of %v", sentence, places[i], verdict, reason, out[30:34], whole[30:34])
+				}
+			}
+		}
+		if len(receivers) != 2 {
+			t.Errorf("%s: the flows of a client have %d receivers", sentence, len(receivers))
+		}
+	}
+}
+
+func datagram4(vip steering.VIP, port, size int, flags layers.IPv4Flag) []byte {
+	ip := ip4(client4, vip.Addr.String(), layers.IPProtocolUDP)
+	ip.Flags = flags
+	return frame(eth(v4), ip, udp(port, int(vip.Port)), data(size))
+}
+
+func TestFragmentsWithoutTheirFirstOneAreAProblemForAWhile(t *testing.T) {
+	t.Parallel()
+	s := service(log4, "ipip", b1)
+	r := newRig(t, edge1).serve(s)
+	d := &Datapath{kernel: r.kernel, steering: services(s)}
+	for id := range uint32(minOrphans) {
+		if problems := d.fragmentLosses(); problems != nil {
+			t.Fatalf("after %d fragments: %q", id, problems)
+		}
+		if verdict, reason, _ := r.run(split(datagram4(log4, 9, 112, 0), 40, 50000+id)[1]); verdict != drop || reason != terms.XDPFragmentOrphan {
+			t.Fatalf("verdict %d for %s", verdict, reason)
+		}
+	}
+	if d.fragmentLosses() == nil {
+		t.Error("the loss is no problem")
+	}
+	if o := d.upkeep.orphans; o.areFrequent(o.count+1, o.grewAt.Add(orphanMemory+1)) {
+		t.Error("one fragment after a pause is a problem")
+	}
+}
+
+// The kernel's test run leaves the last piece in the frame, so the first one is seen only by the tests with namespaces.
+func TestADatagramThatExceedsATunnelIsSplitUnlessItsSenderForbidsThat(t *testing.T) {
+	t.Parallel()
+	for _, forward := range []string{"gue", "ipip"} {
+		for _, backend := range []string{b1, s1} {
+			r := newRig(t, edge1).serve(service(log4, forward, backend)).reachAll(func(b *bpf.Backend) { b.MTU, b.Ifindex = 1500, 1 })
+			if _, reason, _ := r.run(datagram4(log4, 9, 1472, layers.IPv4DontFragment)); reason != terms.XDPICMPTooBig {
+				t.Errorf("%s to %s, with DF: %s", forward, backend, reason)
+			}
+			for _, sent := range [][]byte{datagram4(log4, 9, 1472, 0), split(datagram4(log4, 9, 6000, 0), 2960, 7)[0]} {
+				_, reason, marked := r.run(sent)
+				verdict, _, out := r.control(marked)
+				if reason != terms.XDPUnresolved || verdict != tcRedirect || len(out) > 14+1500 {
+					t.Fatalf("%s to %s: %s, then verdict %d with %d bytes", forward, backend, reason, verdict, len(out))
+				}
+				_, last := unwrap(t, forward, out)
+				ip := gopacket.NewPacket(last, layers.LayerTypeIPv4, gopacket.Default).NetworkLayer().(*layers.IPv4)
+				if headerSum(last[:20]) != 0 || last[6]&0x20 != sent[14+6]&0x20 || !bytes.Equal(ip.Payload, sent[34+8*int(ip.FragOffset):]) {
+					t.Errorf("%s to %s: the last piece is % x", forward, backend, last)
+				}
+			}
+		}
+	}
+}
+
+func TestFragmentsAreDroppedIfTheVIPSaysSo(t *testing.T) {
+	t.Parallel()
+	s := steeringOf(edge1, only(edge2))
+	s.DropFragments = []netip.Addr{vip4.Addr, vip6.Addr}
+	r := newRig(t, edge1).apply(s)
 	datagram := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(112))
 	for sentence, f := range map[string][]byte{"IPv4": long4(vip4, 40000, "A"), "IPv6": long6(vip6, 40000, "A"), "a datagram": datagram} {
 		for i, part := range split(f, 40, 7)[:3] {

@@ -297,7 +297,7 @@ func TestForeignTunnelPacketsAreDropped(t *testing.T) {
 		{"a ping in the tunnel",
 			tunnelled(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4),
 				&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), 0x10), terms.XDPBadInner},
-		{"a fragment in the tunnel", edit(good(), gue+12+6, 0x20), terms.XDPFragment},
+		{"a later fragment alone in the tunnel", edit(edit(good(), gue+12+4, 0xee), gue+12+7, 9), terms.XDPFragmentOrphan},
 		{"an inner header that is not whole", cut(good(), gue+12+19), terms.XDPShort},
 		{"an inner packet longer than the tunnel", edit(good(), gue+12+3, 0x70), terms.XDPBadTunnel},
 	} {

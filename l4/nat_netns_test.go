@@ -167,6 +167,20 @@ func TestNATFlowsOutliveChangesOfOwnerAndArrival(t *testing.T) {
 	s.exchange(flows[12:], 100)
 }
 
+func TestFullDatagramsAndFragmentsPassATunnelBetweenNodesWithTheSameMTU(t *testing.T) {
+	t.Parallel()
+	s := newNATSite(t, 2, 1500)
+	s.check(s.client.Sysctl("net.ipv4.ip_no_pmtu_disc", "1")) // its datagrams permit fragmentation
+	s.steer(s.only(s.nodes[1]))
+	flows := []*l4test.Echo{s.dialEcho("udp", vip4.Addr())}
+	for _, size := range []int{100, 1432, 1433, 1472, 1473, 4000, 20000} {
+		s.exchange(flows, size)
+	}
+	if n := s.nodes[0].count(terms.XDPICMPTooBig); n != 0 {
+		t.Errorf("the client got %d ICMP errors", n)
+	}
+}
+
 func TestTheFlowsOfNATAreListedAndClosedLikeConnections(t *testing.T) {
 	t.Parallel()
 	s := newNATSite(t, 1, 1500)

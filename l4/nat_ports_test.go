@@ -68,7 +68,8 @@ var portScripts = func() [][]scriptedSegment {
 			scriptedSegment{fromClient, "FA", 150, 501, 0, portInUse},
 			scriptedSegment{fromClient, "R", 151, 0, 0, portInUse},
 			scriptedSegment{fromClient, "FA", 151, 501, 0, portInUse},
-			scriptedSegment{fromClient, "R", 152, 0, 0, portInUse}),
+			scriptedSegment{fromClient, "R", 152, 0, 0, portInUse},
+			scriptedSegment{fromBackend, "R", 501, 0, 0, portFinished}),
 		established( // the backend ignores an RST that is only within its window (RFC 5961, section 3.2)
 			scriptedSegment{fromClient, "R", 150, 0, 0, portInUse},
 			scriptedSegment{fromClient, "FA", 101, 501, 0, portInUse},

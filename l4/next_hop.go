@@ -132,10 +132,12 @@ func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 	iface := found.link
 	p.Ifindex, p.MTU = uint32(iface.Attrs().Index), found.mtu
 	p.Flags = w.placed.egress(iface)
+	if p.Flags != bpf.PeerByKernel || netdev.IsEthernet(iface) { // bpf/split.h needs them even if the kernel sends
+		p.MACs, err = w.macs(found)
+	}
 	if p.Flags == bpf.PeerByKernel {
 		return p, fmt.Errorf("peer %s is behind %s, a %s: %w", address, iface.Attrs().Name, iface.Type(), errByKernel)
 	}
-	p.MACs, err = w.macs(found)
 	if err != nil {
 		return p, fmt.Errorf("MAC address of peer %s: %w", address, err)
 	}

@@ -379,6 +379,9 @@ func portsOf(s steering.Steering, services map[steering.VIP]uint32) map[bpf.Addr
 		if takesFragments(s, v.Addr) {
 			value.Flags |= bpf.VIPFragments
 		}
+		if slices.Contains(s.DropFragments, v.Addr.Unmap()) {
+			value.Flags |= bpf.VIPDropsFragments
+		}
 		if i := slices.IndexFunc(s.Services, func(one steering.SteeredService) bool { return unmappedVIP(one.VIP) == v }); i >= 0 {
 			if last := s.Services[i].LastPort; last > v.Port {
 				port.More = last - v.Port
@@ -404,13 +407,13 @@ func (t tables) vipAt(a netip.Addr) (uint32, bpf.VIP) {
 	return 0, bpf.VIP{}
 }
 
-// takesFragments reports whether a VIP accepts IP fragments, in which case its packets are hashed without their ports.
+// takesFragments reports whether a VIP has `fragments: hash`, in which case its packets are hashed without their ports.
 func takesFragments(s steering.Steering, vip netip.Addr) bool {
 	return slices.ContainsFunc(s.Fragments, func(a netip.Addr) bool { return a.Unmap() == vip.Unmap() })
 }
 
 // rowHash returns the hash that selects the row of a flow. The hash equals flowHash, but ignores the ports if the VIP
-// accepts fragments.
+// has `fragments: hash`.
 func rowHash(s steering.Steering, t steering.Tuple) uint64 {
 	if takesFragments(s, t.Dst.Addr()) {
 		t.Src, t.Dst = netip.AddrPortFrom(t.Src.Addr(), 0), netip.AddrPortFrom(t.Dst.Addr(), 0)

@@ -33,6 +33,7 @@ type upkeep struct {
 	sysctls, offloads *settings
 	hashes            *settings
 	merged            mergedPackets
+	orphans           orphans
 	sockets           map[uint64]int        // descriptors by cookie, from the last Apply; nil before the first
 	replies           map[int][]netip.Addr  // argument of the last ReplyFor; nil before the first
 	groups            map[neighbourKey]bool // multicast groups joined for those replies

@@ -138,7 +138,7 @@ func (d *Datapath) Report() Report {
 	r.Notes = slices.Concat(d.upkeep.notes, d.silentNotes(), d.reversePathNotes(), d.natNotes(), d.agentObstacles.possible, d.placed.obstacles.possible,
 		slices.Sorted(maps.Keys(d.notes)))
 	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.placed.obstacles.certain, d.upkeep.problems, d.problems,
-		d.natProblems, d.natShortages(), slices.Sorted(maps.Keys(d.missing)), slices.Sorted(slices.Values(d.narrowed)))
+		d.natProblems, d.natShortages(), d.fragmentLosses(), slices.Sorted(maps.Keys(d.missing)), slices.Sorted(slices.Values(d.narrowed)))
 	return r
 }
 

@@ -73,7 +73,7 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	tcp4 := func() []byte { return segment("S") }
-	fragment := &layers.IPv4{Version: 4, TTL: 9, Protocol: 6, SrcIP: net.IP{1, 1, 1, 1}, DstIP: net.IP{192, 0, 2, 10}}
+	fragment := &layers.IPv4{Version: 4, TTL: 9, Id: 54321, Protocol: 6, SrcIP: net.IP{1, 1, 1, 1}, DstIP: net.IP{192, 0, 2, 10}}
 	first, later := *fragment, *fragment
 	first.Flags, later.FragOffset = layers.IPv4MoreFragments, 100
 	options := func(n int) []gopacket.SerializableLayer {
@@ -103,8 +103,8 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 		{"an IPv4 header of four words", edit(tcp4(), 14, 0x44), terms.XDPBadHeader},
 		{"a packet shorter than its own header", edit(edit(tcp4(), 16, 0), 17, 19), terms.XDPBadHeader},
 		{"version 4 in an IPv6 frame", edit(segment6("S"), 14, 0x40), terms.XDPBadHeader},
-		{"the first of several fragments", frame(eth(v4), &first, data(64)), terms.XDPFragment},
-		{"a later fragment", frame(eth(v4), &later, data(64)), terms.XDPFragment},
+		{"a SYN in fragments", frame(eth(v4), &first, tcp(40000, 80, "S"), data(64)), terms.XDPFragment},
+		{"a later fragment alone", frame(eth(v4), &later, data(64)), terms.XDPFragmentOrphan},
 		{"SYN and ACK", segment("SA"), terms.XDPBadFlags},
 		{"SYN and FIN", segment("SF"), terms.XDPBadFlags},
 		{"SYN and RST", segment("SR"), terms.XDPBadFlags},

@@ -73,10 +73,10 @@ type Listener struct {
 	// Maximum number of open connections to each of the listener's addresses on this node. `limits.connections` applies
 	// as well.
 	Connections int `yaml:"connections" words:"unlimited=0" range:"0..10000000"`
-	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but lbd then ignores ports when
-	// it selects a node, so one node gets all connections from a client. Listeners and services that share an address
-	// need the same value.
-	Fragments Fragments `yaml:"fragments" default:"drop" one:"drop|hash"`
+	// What to do with IP fragments to a VIP. With `follow`, they follow the first fragment, which must reach the same
+	// node first. `drop` discards them. With `hash`, lbd ignores ports when it selects a node, so one node gets all
+	// connections from a client. The value applies to all listeners and services at the address.
+	Fragments Fragments `yaml:"fragments" default:"follow" one:"follow|drop|hash"`
 	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
 	// the normalized path. This key applies to `http` and `https` listeners.
 	Normalize bool `yaml:"normalize"`
@@ -141,8 +141,9 @@ type Fragments string
 
 // The values of fragments.
 const (
-	FragmentsDrop Fragments = "drop"
-	FragmentsHash Fragments = "hash" // accept them, and select a packet's owner by its addresses alone
+	FragmentsFollow Fragments = "follow" // give the later fragments the ports of the first one
+	FragmentsDrop   Fragments = "drop"
+	FragmentsHash   Fragments = "hash" // accept them, and select a packet's owner by its addresses alone
 )
 
 // ServerTLS is the TLS side of an https or tls listener.
@@ -260,10 +261,11 @@ type Service struct {
 	IdleTimeout time.Duration `yaml:"idle_timeout" range:"1s..168h"`
 	// Pool that receives the packets.
 	Pool string `yaml:"pool" need:"true"`
-	// What to do with IP fragments. `drop` discards them. `hash` accepts them, and all flows from a client then go to
+	// What to do with IP fragments to the VIP. With `follow`, they follow the first fragment, which must reach the same
+	// node first. `drop` discards them. `hash` accepts them at any node, and all flows from a client then go to
 	// one backend. With `hash`, no other service of the same protocol may share the address. As an exception, UDP
 	// services may share it if they have the same `pool` and the same `forward`, and do not use `nat`.
-	Fragments Fragments `yaml:"fragments" default:"drop" one:"drop|hash"`
+	Fragments Fragments `yaml:"fragments" default:"follow" one:"follow|drop|hash"`
 }
 
 // splitListeners turns each bind address into its own listener, so that other code sees one address per listener.

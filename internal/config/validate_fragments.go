@@ -17,7 +17,7 @@ type taker struct {
 	service   *Service
 }
 
-// sharesFragments reports whether two listeners or services can share an address that accepts IP fragments. Only a
+// sharesFragments reports whether two listeners or services can share an address with `fragments: hash`. Only a
 // packet's first fragment has a port, so a later fragment could be meant for either of them. They must therefore send a
 // client's fragments to the same place. That is true of:
 //   - two listeners, because they select the same node;
@@ -31,7 +31,7 @@ func (t taker) sharesFragments(other taker) bool {
 }
 
 // fragments checks that all listeners and services at an address treat fragments alike. Only the first fragment of a
-// packet has ports, so the later fragments are assigned by address alone.
+// packet has ports, so with `hash` the later fragments are assigned by address alone.
 func (v *validator) fragments() {
 	first := map[netip.Addr]taker{}
 	alone := map[netip.Addr]map[terms.Protocol]taker{}
@@ -44,6 +44,9 @@ func (v *validator) fragments() {
 		switch {
 		case !known:
 			first[a], alone[a] = t, map[terms.Protocol]taker{}
+		case *one.fragments == FragmentsDrop && !v.has(t.fragments): // drop applies to those that omit the key
+		case *t.fragments == FragmentsDrop && !v.has(one.fragments):
+			first[a] = t
 		case *one.fragments != *t.fragments:
 			v.errorf(v.said(t), CodeFragments, "write the same value in both",
 				"%s at %s has fragments: %s, and %s has fragments: %s", t.name, a, *t.fragments, one.name, *one.fragments)

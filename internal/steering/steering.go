@@ -149,9 +149,9 @@ type Steering struct {
 	// recently.
 	Withdrawn, RecentlyWithdrawn []VIP
 	FailoverTo                   []string
-	// Fragments lists the addresses that accept fragments. Packets to these addresses are hashed to a row without their
-	// ports.
-	Fragments []netip.Addr
+	// Fragments lists the addresses with `fragments: hash`. Packets to these addresses are hashed to a row without their
+	// ports. DropFragments lists those with `fragments: drop`.
+	Fragments, DropFragments []netip.Addr
 	// QUIC lists the VIPs whose packets go to the node that their connection ID names. QUICSecret is the secret from
 	// which the keys for connection IDs are derived.
 	QUIC       []VIP

@@ -19,11 +19,11 @@ const (
 	XDPAlone          lb.Reason = "xdp_alone"           // pass: the row has no owner, so this node serves the flow
 	XDPSent           lb.Reason = "xdp_sent"            // send: to the owner of the row
 	XDPForwarded      lb.Reason = "xdp_forwarded"       // send: to the previous owner, because this node has no socket for it
-	XDPUnresolved     lb.Reason = "xdp_unresolved"      // pass: the kernel must resolve the next hop, and then sends it to the owner
+	XDPUnresolved     lb.Reason = "xdp_unresolved"      // pass: the kernel sends it on, after it has resolved the next hop or split the datagram
 	XDPShort          lb.Reason = "xdp_short"           // drop: truncated headers
 	XDPBadHeader      lb.Reason = "xdp_bad_header"      // drop: contradictory header fields
 	XDPBadFlags       lb.Reason = "xdp_bad_flags"       // drop: TCP flags that no client sends to a server, such as SYN with FIN, or SYN-ACK
-	XDPFragment       lb.Reason = "xdp_fragment"        // drop: a fragment to a VIP that lacks fragments: hash, or a fragment of QUIC
+	XDPFragment       lb.Reason = "xdp_fragment"        // drop: a fragment to a VIP with fragments: drop, or a fragment of QUIC or of a SYN
 	XDPExtensions     lb.Reason = "xdp_extensions"      // drop: more than 4 IPv6 extension headers
 	XDPNoOwner        lb.Reason = "xdp_no_owner"        // drop: the row has no owner
 	XDPHopLimit       lb.Reason = "xdp_hop_limit"       // drop: TTL or hop limit expired
@@ -66,4 +66,6 @@ const (
 	XDPSearchLimit lb.Reason = "xdp_search_limit" // drop: a segment needs a search, but the query budget is used up
 
 	XDPBeacon lb.Reason = "xdp_beacon" // drop: a beacon from a node that has lost contact with its peers; it was recorded
+
+	XDPFragmentOrphan lb.Reason = "xdp_fragment_orphan" // drop: a fragment whose first fragment has not passed this node
 )

@@ -289,7 +289,8 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	s.VIPs = NATVIPs(s.Services)
 	s.Sources, s.Limits = protect(f.Config.Protect, f.Banned)
 	s.Listed, s.Protected = f.Listed, protectedBinds(f)
-	s.ForwardLimit, s.Fragments = f.Config.Protect.UnknownFlowsPerSecond, fragments(f)
+	s.ForwardLimit = f.Config.Protect.UnknownFlowsPerSecond
+	s.Fragments, s.DropFragments = fragments(f, config.FragmentsHash), fragments(f, config.FragmentsDrop)
 	for _, l := range f.Config.Listeners {
 		if IsLocal(l.Bind.Addr(), f.Addresses) {
 			continue

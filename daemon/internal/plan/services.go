@@ -164,11 +164,11 @@ func serviceNotes(f Observed) (notes []string) {
 	return notes
 }
 
-// fragments returns the VIPs that accept fragments.
-func fragments(f Observed) (vips []netip.Addr) {
+// fragments returns the VIPs at which a listener or service has this value for `fragments`.
+func fragments(f Observed, value config.Fragments) (vips []netip.Addr) {
 	take := func(bind netip.Addr, what config.Fragments) {
 		a := bind.Unmap()
-		if what == config.FragmentsHash && !IsLocal(a, f.Addresses) && !slices.Contains(vips, a) {
+		if what == value && !IsLocal(a, f.Addresses) && !slices.Contains(vips, a) {
 			vips = append(vips, a)
 		}
 	}

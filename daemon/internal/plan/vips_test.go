@@ -158,6 +158,9 @@ func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
 		s.ForwardLimit != 77 {
 		t.Errorf("fragments to %v, %d misses; want %v, 77", s.Fragments, s.ForwardLimit, want)
 	}
+	if !slices.Equal(s.DropFragments, []netip.Addr{netip.MustParseAddr("192.0.2.11")}) {
+		t.Errorf("fragments to %v are dropped", s.DropFragments)
+	}
 }
 
 func TestMembersUnknownToGossipAreFailoverOwners(t *testing.T) {
