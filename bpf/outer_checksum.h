@@ -13,7 +13,7 @@
  * Sets the checksum of the tunnel packet in an untagged frame. It stays 0 if the inner packet has no checksum that
  * covers just this packet, as for a fragment, or if IPv6 extension headers precede it.
  */
-__attribute__((noinline)) int set_outer_checksum(struct xdp_md *ctx)
+INLINE int set_outer_checksum(struct xdp_md *ctx)
 {
 	struct cursor c = frame_of(ctx);
 	struct transport outer, inner;
