@@ -97,7 +97,7 @@ func (n Node) Shares(name, terms string) {
 
 // Role is a set of a filter's properties that affect other filters and routes. Each filter declares its own roles, so
 // neither this package nor the proxy depends on the name under which a program registers the filter.
-type Role uint16
+type Role uint32
 
 // The roles. In the comments below, "it" is the filter. A filter that authorizes or identifies must precede a filter
 // that caches.
@@ -118,6 +118,7 @@ const (
 	Handles                          // it serves requests in place of a pool
 	BlocksUpstream                   // its Upstream phase may block, so a cache cannot run it to build a key
 	Authenticates                    // it asks clients for credentials
+	LimitsRate                       // it only limits how many requests pass
 )
 
 // Has reports whether r includes one of the roles in other.

@@ -17,7 +17,7 @@ import (
 type Condition struct {
 	when, unless []listenerMatcher
 	role         config.Role  // the filter's role
-	guarded      *foldedPaths // the paths under "when" if the filter is a guard, and otherwise nil
+	guarded      *foldedPaths // the paths under "when" if the filter is a guard or a rate limit, and otherwise nil
 }
 
 // listenerMatcher is a matcher that also checks the listener. Routes need no such check, because each listener has its
@@ -98,7 +98,7 @@ func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) 
 	if err == nil {
 		c.unless, err = newListenerMatchers(f.Unless, files)
 	}
-	if role.Has(config.Authorizes) {
+	if role.Has(config.Authorizes | config.LimitsRate) {
 		c.guarded = new(foldedPaths)
 		for i := range c.when {
 			c.when[i].folded.paths = c.guarded.add(c.when[i].paths)

@@ -49,6 +49,20 @@ func TestOtherSpellingsNeitherChangeThePoolNorDropAGuard(t *testing.T) {
 	}
 }
 
+func TestARateLimitCoversOtherSpellingsIfNothingElseChanges(t *testing.T) {
+	const login = "{ match: { path: /login }, filters: [rate: strict], pool: app }, "
+	for rest, want := range map[string]int{
+		"{ pool: app }":                          0,
+		"{ pool: other }":                        1,
+		"{ filters: [rate: wide], pool: app }":   1,
+		"{ filters: [guard: users], pool: app }": 1,
+		"{ match: { path: /login.json }, filters: [guard], pool: app }, { pool: app }": 1,
+	} {
+		expectRoutes(t, login+rest, map[string]int{"/LOGIN.json": want})
+	}
+	expectRoutes(t, "{ match: { path: /login }, filters: [rate, grant], pool: app }, { pool: app }", map[string]int{"/LOGIN": 1})
+}
+
 func TestOtherSpellingsWidenOnlyTheWhenOfAGuard(t *testing.T) {
 	for filter, want := range map[string]bool{
 		"{ guard: {}, when: { path: /admin/ } }":                       true,
@@ -56,6 +70,7 @@ func TestOtherSpellingsWidenOnlyTheWhenOfAGuard(t *testing.T) {
 		"{ guard: {}, when: { path: /admin, method: POST } }":          false,
 		"{ guard: {}, unless: { path: /admin } }":                      true,
 		"{ guard: {}, when: { path: /admin, not: { path: /admin } } }": true,
+		"{ rate: {}, when: { path: /admin } }":                         true,
 		"{ grant: {}, when: { path: /admin } }":                        false,
 	} {
 		x, c := routerOf(t, `listeners: { web: { bind: "127.0.0.1:1" } }`+"\nroutes: [{ filters: ["+filter+"], pool: app }]")

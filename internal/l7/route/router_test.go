@@ -16,7 +16,7 @@ func routerOf(t *testing.T, document string) (*Router, *config.Config) {
 	filters := map[string]func(config.Node) error{}
 	for name, role := range map[string]config.Role{
 		"guard": config.Authorizes | config.AddsNoRights, "limit": config.AddsNoRights, "grant": 0, "move": config.RewritesPath,
-		"login": config.Authorizes | config.Authenticates,
+		"login": config.Authorizes | config.Authenticates, "rate": config.LimitsRate | config.AddsNoRights,
 	} {
 		filters[name] = func(n config.Node) error { n.Declare(role); return nil }
 	}

@@ -16,6 +16,7 @@ import (
 
 // Frameworks serve one page under several spellings of its path. Express and ASP.NET ignore case, Rails accepts a format
 // suffix, and most ignore a final slash. So a guard on /admin or /admin/ also covers /ADMIN/x, /admin.json and /admin.
+// A rate limit does too, where that changes nothing else for the request.
 // Nothing else is widened: neither a route that opens a path, nor `not` or `unless`. A pattern means what it says.
 
 // foldedPaths holds the prefixes and exact paths of guards, each without its final slash and in lower case.
@@ -73,7 +74,7 @@ func newGuardIndex(routes []*Rule) (_ *guardIndex, err error) {
 	g := new(guardIndex)
 	var copies []*Rule
 	for _, r := range routes {
-		if !r.refuses() && !r.Role.Has(config.Authorizes) {
+		if !r.refuses() && !r.Role.Has(config.Authorizes|config.LimitsRate) {
 			continue
 		}
 		if paths := g.add(r.match.paths); paths != nil {
@@ -109,15 +110,20 @@ var errUnclearSpelling = errors.New("frameworks serve this path as a guarded one
 // k.unclear and returns nil.
 func (x *Table) withSpellings(route *Rule, k *lookup) *Rule {
 	g := x.guards
-	if g == nil || route.respondsItself() {
+	if g == nil || route.Position <= g.originals[0].Position || route.respondsItself() {
 		return route
 	}
 	from := 0
 	if k.from > 0 {
 		from = sort.Search(len(g.originals), func(i int) bool { return g.originals[i].Position >= x.Routes[k.from].Position })
 	}
+	unguarded := route
 	for i := g.next(k, from); i < len(g.originals) && g.originals[i].Position < route.Position; i = g.next(k, i+1) {
-		switch guard := g.originals[i]; {
+		guard := g.originals[i]
+		if unguarded == route && guard.onlyAddsLimitsTo(route) {
+			unguarded = guard // a later guard still goes first
+		}
+		switch {
 		case guard.refuses():
 			return guard
 		case route.includes(guard, config.Authorizes), !x.Pools.overlap(guard, route):
@@ -129,7 +135,11 @@ func (x *Table) withSpellings(route *Rule, k *lookup) *Rule {
 			return nil
 		}
 	}
-	return route
+	return unguarded
+}
+
+func (r *Rule) onlyAddsLimitsTo(other *Rule) bool {
+	return len(r.appliedFilters) > len(other.appliedFilters) && r.hasDestinationOf(other) && r.hasFiltersOf(other, config.LimitsRate)
 }
 
 // keptRoles are the roles of the filters that a request must not lose by moving to a guard's route.

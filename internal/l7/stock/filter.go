@@ -182,6 +182,7 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.Identifies, f.Authenticates || len(f.Identity) > 0)
 	add(config.MayGuard, (f.Request != nil || f.Pick != nil || f.Upstream != nil || f.Handler != nil) && !f.Cacheable)
 	add(config.Caches, f.Cache != nil)
+	add(config.LimitsRate, f.Share != nil)
 	add(config.CountsInCluster, f.Rate != nil)
 	add(config.SelectsPool, f.SelectsPool || f.Handler != nil)
 	add(config.RewritesPath, f.RewritesPath)
