@@ -27,6 +27,7 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/poll"
+	"golang.org/x/text/encoding/unicode"
 )
 
 // lab is a node with fakes, in a synctest bubble with its own clock.
@@ -112,6 +113,13 @@ func (l *lab) command(name string, args []string, body string) string {
 	case "cat":
 		text, err := os.ReadFile(filepath.Join(l.dir, args[0]))
 		return string(text) + failure(err)
+	case "write-utf16":
+		text, _ := windowsText.NewEncoder().Bytes([]byte(strings.ReplaceAll(body, "\n", "\r\n")))
+		return failure(os.WriteFile(filepath.Join(l.dir, args[0]), text, 0o600))
+	case "cat-utf16":
+		content, _ := os.ReadFile(filepath.Join(l.dir, args[0]))
+		text, err := windowsText.NewDecoder().Bytes(content)
+		return strings.ReplaceAll(string(text), "\r", "<CR>") + failure(err)
 	case "read-only":
 		return failure(os.Chmod(filepath.Join(l.dir, args[0]), 0o400))
 	case "rm":
@@ -477,3 +485,6 @@ func (l *lab) events() string {
 	}
 	return text
 }
+
+// windowsText is the encoding that PowerShell 5 writes.
+var windowsText = unicode.UTF16(unicode.LittleEndian, unicode.ExpectBOM)
