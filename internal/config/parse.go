@@ -62,7 +62,7 @@ func settingsBeside(objects []byte) func(key string) bool {
 func Parse(data []byte, o Options) (*Config, error) {
 	x := newSubstitution(o.Lookup)
 	data = o.migrated(x.expand(o.File, data))
-	return x.finish(parseBy(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) }))
+	return x.finish(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) })
 }
 
 // ParseWith builds a configuration from two documents. The first supplies the node's settings, and the second supplies
@@ -74,7 +74,7 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	applies := settingsBeside(objects)
 	x := newSubstitution(o.Lookup)
 	settings, objects = x.expand(o.File, parts(o.File, settings)[0].text), o.migrated(x.expand(o.Objects, objects))
-	return x.finish(parseBy(o, func(p *parse) {
+	return x.finish(o, func(p *parse) {
 		p.read(p.config, part{o.File, settings}, func(key string) section {
 			if applies(key) {
 				return readIt
@@ -87,7 +87,7 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 			}
 			return readIt
 		})
-	}))
+	})
 }
 
 // parseBy builds a configuration, using the callback to decode the documents. For speed, the first attempt parses the

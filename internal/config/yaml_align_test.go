@@ -88,3 +88,18 @@ func TestALongKeyAboveManyValuesIsRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestAliasesThatRepeatTooMuchTextAreRefused(t *testing.T) {
+	for aliases, want := range map[int]int{60: 0, 70: 1} {
+		doc, err := open("", []byte("a: &a ["+strings.Repeat("x", 1<<20)+"]\nb: &b [*a]\nc:\n"+strings.Repeat("- *b\n", aliases)))
+		if err != nil || len(doc.refusals) != want {
+			t.Errorf("%d aliases: got %v and %v", aliases, err, doc.refusals)
+		}
+	}
+}
+
+func TestAnErrorNamesANoBreakSpace(t *testing.T) {
+	if _, err := Parse([]byte("listeners:\n  web:\n    bind:\u00a0\":80\"\n"), Options{}); err == nil || !strings.Contains(err.Error(), "U+00A0") {
+		t.Errorf("got %v", err)
+	}
+}

@@ -18,6 +18,7 @@ import (
 type substitution struct {
 	environment func(name string) (string, bool)
 	errs        Errors
+	notes       Errors // about the values; they show only the written text
 	lines       map[fileLine]*expandedLine
 	names       map[string]string // maps each spelling of a value to ${NAME}
 	lookups     int               // counts the values that have come from the environment
@@ -63,14 +64,19 @@ func (x *substitution) lookup(name string) (string, bool) {
 	return value, ok
 }
 
-// finish completes the result of parsing the expanded text. It reports faulty variables together with the parser's
+// finish parses the expanded text with parseBy. It reports faulty variables together with the parser's
 // errors in other lines, so that the operator sees all mistakes at once.
-func (x *substitution) finish(c *Config, err error) (*Config, error) {
+func (x *substitution) finish(o Options, read func(*parse)) (*Config, error) {
+	c, err := parseBy(o, read)
 	if x == nil {
 		return c, err
 	}
 	if err == nil && len(x.errs) == 0 {
 		c.substitution = x
+		if o.Notes != nil && x.notes != nil {
+			c.noted.notes = slices.Concat(x.notes, c.noted.notes)
+			*o.Notes = c.noted.notes
+		}
 		return c, nil
 	}
 	errs, _ := errors.AsType[Errors](err)
@@ -91,7 +97,10 @@ func (x *substitution) concealAll(errs Errors) (all Errors) {
 		return errs
 	}
 	for _, e := range errs {
-		all = append(all, x.conceal(*e))
+		if !slices.Contains(x.notes, e) {
+			e = x.conceal(*e)
+		}
+		all = append(all, e)
 	}
 	return all
 }

@@ -21,7 +21,8 @@ const (
 	// maxPathBytes limits the keys above all tokens together, because the parser stores with each value the path of its keys.
 	maxPathBytes = 256 << 20
 	maxDepth     = 64
-	maxExpanded  = 100_000 // the most values that a document's YAML aliases may expand to
+	maxExpanded  = 100_000  // the most values that a document's YAML aliases may expand to
+	maxRepeated  = 64 << 20 // the most bytes of keys and values that they may repeat
 )
 
 // document is a parsed YAML text, together with the data that errors need to point at a position in the text.
@@ -328,10 +329,38 @@ func (r *resolver) Visit(n ast.Node) ast.Visitor {
 // alias.
 func (d *document) checkExpansion() *Error {
 	e := expansion{doc: d, known: map[ast.Node]int{}}
-	if _, expanded := e.count(d.root); expanded <= maxExpanded {
+	if _, expanded := e.count(d.root); expanded > maxExpanded {
+		return d.errorNode(e.largest, CodeTooDeep, fmt.Sprintf("aliases expand to more than %d values", maxExpanded), "")
+	}
+	repeated := textSize{doc: d}
+	for _, target := range d.anchors {
+		ast.Walk(&repeated, target)
+	}
+	if repeated.bytes > maxRepeated {
+		d.refusals = append(d.refusals, Refusal(CodeTooLarge, d.file, "write a filter that many routes share once, in their listener",
+			"aliases repeat more than %d MiB of text", maxRepeated>>20))
+	}
+	return nil
+}
+
+// textSize adds up the lengths of the keys and values that it visits, and follows aliases.
+type textSize struct {
+	doc   *document
+	bytes int
+}
+
+func (s *textSize) Visit(n ast.Node) ast.Visitor {
+	s.bytes++ // this bounds the walk, even through aliases in keys, which expansion does not count
+	if s.bytes > maxRepeated {
 		return nil
 	}
-	return d.errorNode(e.largest, CodeTooDeep, fmt.Sprintf("aliases expand to more than %d values", maxExpanded), "")
+	switch n := n.(type) {
+	case *ast.AliasNode:
+		ast.Walk(s, s.doc.anchors[n])
+	case *ast.StringNode:
+		s.bytes += len(n.Value)
+	}
+	return s
 }
 
 // expansion counts the values that are written in the text, and those that aliases repeat.
@@ -398,6 +427,9 @@ func (d *document) errorAt(line, column, width int, code, message, hint string) 
 	e := &Error{Code: code, File: d.file, Line: line, Column: column, Width: width, Message: message, Hint: hint}
 	if at := line - d.skipped - 1; at >= 0 && at < len(d.lines) {
 		e.excerpt(d.lines[at])
+		if (code == CodeSyntax || code == CodeUnknownKey || code == CodeType) && strings.Contains(e.Excerpt, "\u00a0") {
+			e.Hint = "this line has a no-break space (U+00A0), as text from a web page may; write a plain space"
+		}
 	}
 	return e
 }

@@ -45,6 +45,7 @@ func (x *substitution) expand(file string, text []byte) []byte {
 		}
 		ast.Walk(e, e.doc.root)
 		e.replaceAll(x)
+		x.notes = append(x.notes, e.notes...)
 		files[i].text, x.errs = []byte(unmarked(strings.Join(e.lines, "\n"))), append(x.errs, e.errs...)
 	}
 	return joinParts(files)
@@ -99,6 +100,7 @@ type expander struct {
 	lookup func(string) (string, bool)
 	values []*ast.StringNode // the values that contain a variable
 	errs   Errors
+	notes  Errors
 }
 
 // visitRoutes handles the routes that func outline has left unparsed. It parses each route that contains a variable,
@@ -224,6 +226,7 @@ func (e *expander) variable(n ast.Node, text string) string {
 		return text
 	}
 	value, ok := e.lookup(name[1])
+	e.noteValue(n, name[1], value)
 	if preset, has := strings.CutPrefix(name[2], ":-"); has {
 		return cmp.Or(value, preset) // as in a shell, an empty value also selects the default
 	}
@@ -241,6 +244,25 @@ func (e *expander) variable(n ast.Node, text string) string {
 		return text
 	}
 	return value
+}
+
+// noteValue adds a note about a value that was probably written for a shell, which would drop a part of it.
+func (e *expander) noteValue(n ast.Node, name, value string) {
+	var has string
+	switch {
+	case len(e.notes) == maxNotes:
+		return
+	case value != "" && quotedLength(value) == len(value):
+		has = "quotes around it"
+	case strings.Trim(value, " \t") != value:
+		has = "a space at its beginning or end"
+	case strings.Contains(value, " #") || strings.Contains(value, "\t#"):
+		has = "a # after a space"
+	default:
+		return
+	}
+	e.notes = append(e.notes, Node{e.doc, n}.note(fmt.Sprintf("the value of variable %s has %s", name, has),
+		"lbd uses everything after the =, so remove what does not belong to the value"))
 }
 
 func (e *expander) reportMissing(n ast.Node, name, state, hint string) {

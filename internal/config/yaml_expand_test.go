@@ -69,3 +69,21 @@ func TestEditsKeepTheVariablesOfAText(t *testing.T) {
 		t.Errorf("got %s, %v; want %s", got, err, want)
 	}
 }
+
+func TestAValueThatWasWrittenForAShellGetsANote(t *testing.T) {
+	const text = "listeners: { web: { bind: \":80\" } }\nroutes: [{ respond: { body: \"${A}\" } }]\n"
+	for value, want := range map[string]string{`"secret"`: "quotes", "secret ": "a space at", "secret # old": "a # after", `"a" secret#`: ""} {
+		var notes Errors
+		c, err := Parse([]byte(text), Options{Notes: &notes, Lookup: func(string) (string, bool) { return value, true }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := ""
+		for _, note := range c.Conceal(notes) {
+			got += note.Error()
+		}
+		if !strings.Contains(got, want) || (got == "") != (want == "") || strings.Contains(got, "secret") {
+			t.Errorf("%q: got %q, want %q", value, got, want)
+		}
+	}
+}

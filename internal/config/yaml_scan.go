@@ -13,7 +13,7 @@ import (
 // scan splits the text into tokens. It bounds their number and nesting depth before the recursive parser gets the
 // tokens.
 func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
-	tokens := tokenize(escapeQuotedTabs(source))
+	tokens := tokenizeWithTabs(source)
 	for _, t := range tokens {
 		t.Position.Line = lineWith(gaps, t.Position.Line)
 	}
@@ -72,11 +72,11 @@ func prefixWith(text string, n int) int {
 	return len(text)
 }
 
-// escapeQuotedTabs writes each tab in double quotes as \t. For each such tab, the scanner would skip one character after
+// tokenizeWithTabs gives the scanner each tab in double quotes as \t. For each such tab, the scanner would skip one character after
 // the closing quote. Only a scanner knows where quotes are, so it first gets the text with spaces in place of the tabs.
-func escapeQuotedTabs(source string) string {
+func tokenizeWithTabs(source string) token.Tokens {
 	if !strings.Contains(source, "\t") {
-		return source
+		return tokenize(source)
 	}
 	var spaced, escaped strings.Builder
 	for line := range strings.Lines(source) {
@@ -84,18 +84,19 @@ func escapeQuotedTabs(source string) string {
 		spaced.WriteString(line[:len(line)-len(content)])
 		spaced.WriteString(strings.ReplaceAll(content, "\t", " "))
 	}
-	if spaced.String() == source {
-		return source
+	tokens := tokenize(spaced.String())
+	if spaced.String() == source || len(tokens) > maxTokens {
+		return tokens
 	}
 	from := 0
-	for t, at := range spansOf(source, tokenize(spaced.String())) {
+	for t, at := range spansOf(source, tokens) {
 		if t.Type == token.DoubleQuoteType {
 			escaped.WriteString(source[from:at.start])
 			escaped.WriteString(quotedPart.ReplaceAllStringFunc(source[at.start:at.end], escapeTab))
 			from = at.end
 		}
 	}
-	return escaped.String() + source[from:]
+	return tokenize(escaped.String() + source[from:])
 }
 
 // quotedPart matches a line break with the white space that YAML drops around it, an escape, or a tab.

@@ -41,7 +41,7 @@ func (n Node) String() string {
 	}
 	text, _ := scalarText(node)
 	if kindOf(node) == "text" && (slices.Contains([]string{"", "true", "false", "null"}, text) ||
-		slices.ContainsFunc([]rune(text), func(r rune) bool { return strings.ContainsRune(" :#,[]{}\"'\n\t", r) })) {
+		strings.ContainsAny(text, " :#,[]{}\"'\n\t")) {
 		return strconv.Quote(text)
 	}
 	return text

@@ -116,6 +116,9 @@ var (
 
 // Parse compiles a text. It treats an unknown name as the name of a group, which the caller must look up.
 func Parse(text string, use Use) (*Template, error) {
+	if !strings.ContainsAny(text, `{$\`) { // the patterns need 80 ns for a byte, and an alias may repeat a long text often
+		return &Template{Use: use, End: text}, nil
+	}
 	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement &&
 		(!use.isField() && use.Into != PlainText || alone.MatchString(text)) {
 		return nil, fmt.Errorf("%s is plain text here; write {%s} for a group of the route's pattern", m[0], m[1])

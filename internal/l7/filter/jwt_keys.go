@@ -1,6 +1,7 @@
 package filter
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
@@ -257,6 +258,9 @@ func parseKeySet(text []byte) (*keySet, error) {
 		Keys []webKey `json:"keys"`
 	}
 	if err := json.Unmarshal(text, &document); err != nil {
+		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+			err = fmt.Errorf("line %d: %w", bytes.Count(text[:syntax.Offset], []byte("\n"))+1, err)
+		}
 		return nil, fmt.Errorf("this is not a JSON Web Key Set: %w", err)
 	}
 	if len(document.Keys) > maxKeys {
