@@ -55,7 +55,8 @@ func (d *document) align(source string, tokens token.Tokens, gaps []gap) token.T
 	}
 	if rest := strings.TrimLeft(source[last.end:], whiteSpace); rest != "" {
 		place.moveTo(len(source) - len(rest))
-		d.refuse(lineWith(gaps, place.line), place.column, key, "the YAML parser skips or changes text", "write the value in quotes, on one line")
+		d.refuse(lineWith(gaps, place.line), place.column, key, "the YAML parser skips or changes text",
+			"write the value in quotes, on one line")
 	}
 	var linked token.Tokens
 	linked.Add(append(out, tokens[aligned:]...)...)

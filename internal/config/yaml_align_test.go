@@ -82,7 +82,9 @@ func TestTheScannerStopsSoonAfterTheLimitOfTokens(t *testing.T) {
 
 func TestALongKeyAboveManyValuesIsRejected(t *testing.T) {
 	key := strings.Repeat("k", 100_000)
-	for _, text := range []string{key + ":\n" + strings.Repeat("- 1\n", 10_000), "{" + key + ": [" + strings.Repeat("{a: 1},", 10_000) + "]}"} {
+	for _, text := range []string{
+		key + ":\n" + strings.Repeat("- 1\n", 10_000), "{" + key + ": [" + strings.Repeat("{a: 1},", 10_000) + "]}",
+	} {
 		if _, err := open("", []byte(text)); err == nil || err.Code != CodeTooLarge {
 			t.Errorf("got %v", err)
 		}
@@ -99,7 +101,8 @@ func TestAliasesThatRepeatTooMuchTextAreRefused(t *testing.T) {
 }
 
 func TestAnErrorNamesANoBreakSpace(t *testing.T) {
-	if _, err := Parse([]byte("listeners:\n  web:\n    bind:\u00a0\":80\"\n"), Options{}); err == nil || !strings.Contains(err.Error(), "U+00A0") {
+	_, err := Parse([]byte("listeners:\n  web:\n    bind:\u00a0\":80\"\n"), Options{})
+	if err == nil || !strings.Contains(err.Error(), "U+00A0") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -167,7 +167,8 @@ func (e *expander) replaceAll(x *substitution) {
 			value := e.expanded(n)
 			pieces, rest = append(pieces, rest[at.Offset+len(source):], value), rest[:at.Offset]
 			values = append(values, expandedValue{
-				column: at.Column, written: utf8.RuneCountInString(source), expanded: utf8.RuneCountInString(value), isSecret: x.lookups > before,
+				column: at.Column, written: utf8.RuneCountInString(source), expanded: utf8.RuneCountInString(value),
+				isSecret: x.lookups > before,
 			})
 		}
 		slices.Reverse(pieces)

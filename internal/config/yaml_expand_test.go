@@ -72,7 +72,9 @@ func TestEditsKeepTheVariablesOfAText(t *testing.T) {
 
 func TestAValueThatWasWrittenForAShellGetsANote(t *testing.T) {
 	const text = "listeners: { web: { bind: \":80\" } }\nroutes: [{ respond: { body: \"${A}\" } }]\n"
-	for value, want := range map[string]string{`"secret"`: "quotes", "secret ": "a space at", "secret # old": "a # after", `"a" secret#`: ""} {
+	for value, want := range map[string]string{
+		`"secret"`: "quotes", "secret ": "a space at", "secret # old": "a # after", `"a" secret#`: "",
+	} {
 		var notes Errors
 		c, err := Parse([]byte(text), Options{Notes: &notes, Lookup: func(string) (string, bool) { return value, true }})
 		if err != nil {

@@ -26,7 +26,8 @@ func AmbiguousLines(text []byte) iter.Seq2[int, netip.Prefix] {
 }
 
 // maskOrRangeEnd matches "/24", "mask 24", "0xffffff00", and the "- 255" that ends a range.
-var maskOrRangeEnd = regexp.MustCompile(`(?i)^[\s,;]*(?:/\s*\d|(?:(?:net)?mask|prefix(?:len)?)[\s=:]*\d|(?:netmask\s+)?0xff|(?:\p{Pd}|to|\.\.)\s*\d{1,3}$)`)
+var maskOrRangeEnd = regexp.MustCompile(
+	`(?i)^[\s,;]*(?:/\s*\d|(?:(?:net)?mask|prefix(?:len)?)[\s=:]*\d|(?:netmask\s+)?0xff|(?:\p{Pd}|to|\.\.)\s*\d{1,3}$)`)
 
 // extends reports whether the columns after a network have a mask, or an address outside the network. A semicolon may
 // separate columns or begin a comment, so only the first word after it counts.
