@@ -92,7 +92,7 @@ type Options struct {
 	// RechecksChanged is called when the result of Monitor.Rechecks or Monitor.ReadOnly may have changed. It must not
 	// block or call the Monitor, and may be nil.
 	RechecksChanged func()
-	MaxProbes       int // limit on concurrent probes; default 256
+	MaxProbes       int // limit on concurrent probes, without those that have stalled; default 256
 	// Served reports whether a backend has recently answered a real request with a status that the check expects. The
 	// Monitor uses the result to distinguish a full accept queue from a dead host. Served may block for a second, and
 	// may be nil.
@@ -123,7 +123,8 @@ type Monitor struct {
 	served          func(id terms.BackendID, within time.Duration) bool
 	excluded        func(terms.BackendID) bool
 	prober          prober
-	maxProbes       int
+	permits         chan struct{} // one element per regular probe that has not stalled; see probeWithPermit
+	sockets         chan struct{} // one element per regular probe
 	epoch           time.Time     // the first tick; see dueAfter
 	verifying       chan struct{} // one element per probe of Verify, which must not delay the regular probes
 	wake            chan struct{} // signalled when the schedule has a new first entry
@@ -134,6 +135,7 @@ type Monitor struct {
 	targets   map[key]*target
 	byPool    map[string][]*target
 	byAddress map[string]int                   // the number of targets whose probes go to each address
+	passedAt  map[string]time.Time             // when a probe last passed, for the addresses with several targets
 	ignored   map[terms.BackendID]bool         // see Ignore
 	failing   map[terms.BackendID]terms.Health // the targets that are down or busy
 	up        upSets                           // cache for Results; any change in a pool deletes the pool's entry
@@ -253,7 +255,8 @@ func New(o Options) *Monitor {
 		served:     o.Served,
 		excluded:   o.Excluded,
 		prober:     prober{own: &ownChecks{byName: o.Func}, dial: o.Dial, asWorker: o.AsWorker, path: o.ProbePath, dialPath: o.DialPath},
-		maxProbes:  o.MaxProbes,
+		permits:    make(chan struct{}, o.MaxProbes),
+		sockets:    make(chan struct{}, max(o.MaxProbes, socketLimit())),
 		epoch:      time.Now(),
 		wake:       make(chan struct{}, 1),
 		hasChanges: make(chan struct{}, 1),
@@ -261,6 +264,7 @@ func New(o Options) *Monitor {
 		targets:    map[key]*target{},
 		byPool:     map[string][]*target{},
 		byAddress:  map[string]int{},
+		passedAt:   map[string]time.Time{},
 		failing:    map[terms.BackendID]terms.Health{},
 		up:         upSets{},
 		sharing:    sharing{pools: map[string]uint64{}},
@@ -303,6 +307,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 		m.byAddress[address]--
 		if m.byAddress[address] == 0 {
 			delete(m.byAddress, address)
+			delete(m.passedAt, address)
 		}
 	}
 	listed := m.list(targets, passed)
@@ -405,6 +410,8 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	t.probes++
 	if !r.OK {
 		t.fails++
+	} else if address := t.address(); m.byAddress[address] > 1 {
+		m.passedAt[address] = time.Now()
 	}
 	if len(t.results) > 0 && r.Detail == t.results[0].Detail {
 		r.Detail = t.results[0].Detail // keep one copy of the text

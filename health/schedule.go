@@ -4,8 +4,11 @@ import (
 	"container/heap"
 	"context"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/terms"
@@ -32,22 +35,69 @@ func (m *Monitor) Run(ctx context.Context) error {
 			}
 			continue
 		}
+		// These wait while the limits are reached. The probes in progress end with ctx.
+		m.sockets <- struct{}{}
+		m.permits <- struct{}{}
 		select {
 		case next <- t:
 			continue
 		default:
 		}
-		if goroutines < m.maxProbes {
-			goroutines++
-			running.Go(func() {
-				for t := range next {
-					m.runProbe(ctx, t)
-				}
-			})
+		if goroutines == cap(m.permits) {
+			// Some probes have stalled. If they only wait for the CPU, further ones would make them time out, so let them run first.
+			runtime.Gosched()
+			running.Go(func() { m.probeWithPermit(ctx, t) })
+			continue
 		}
-		next <- t // waits while MaxProbes are in progress
+		goroutines++
+		running.Go(func() {
+			m.probeWithPermit(ctx, t)
+			for t := range next {
+				m.probeWithPermit(ctx, t)
+			}
+		})
 	}
 	return nil
+}
+
+// stallAfter is how long a probe of a silent address counts towards Options.MaxProbes. With the default of 256, that lets
+// 12 800 such probes start in a second.
+const stallAfter = 20 * time.Millisecond
+
+// probeWithPermit runs a probe, and releases what Run has acquired for it. The permit is released early if the probe
+// stalls, so that a dead host delays no other probes, however many pools list it. While the address answers other probes,
+// the permit is kept: that backend is only slow, and must not get the probes of all its pools at once.
+func (m *Monitor) probeWithPermit(ctx context.Context, t *target) {
+	var isReleased atomic.Bool
+	release := func() {
+		if !isReleased.Swap(true) {
+			<-m.permits
+		}
+	}
+	stalled := time.AfterFunc(stallAfter, func() {
+		if m.isSilent(t) {
+			release()
+		}
+	})
+	m.runProbe(ctx, t)
+	stalled.Stop()
+	release()
+	<-m.sockets
+}
+
+// isSilent reports whether no probe of a target's address has passed within stallAfter.
+func (m *Monitor) isSilent(t *target) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.passedAt[t.address()]) > stallAfter
+}
+
+// socketLimit returns how many probes may be in progress, including stalled ones: half of the files that the process may
+// open, and at most 32 768 to bound the memory.
+func socketLimit() int {
+	var files syscall.Rlimit
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // cannot fail for this resource
+	return int(min(files.Cur/2, 1<<15))
 }
 
 // nextDue removes the first target from the schedule if that target is due. Otherwise nextDue returns how long to wait.

@@ -205,3 +205,40 @@ func TestATargetHoldsNoRoomForFurtherResults(t *testing.T) {
 		}
 	})
 }
+
+func TestADeadHostInManyPoolsIsDownAsSoonAsInOneAndDelaysNoOtherProbe(t *testing.T) {
+	const pools = 2000
+	for name, dead := range map[string]func(pool int) string{
+		"one port":             func(int) string { return "dead:1" },
+		"a port for each pool": func(pool int) string { return fmt.Sprint("dead:", pool) },
+	} {
+		run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+			targets := []Target{testTarget("alive:1")}
+			f.set("alive:1", 200)
+			for i := range pools {
+				target := testTarget(dead(i))
+				target.ID.Pool = fmt.Sprint(i)
+				targets = append(targets, target)
+				f.set(dead(i), 200)
+			}
+			m.Update(targets)
+			after(time.Second)
+			for i := range pools {
+				f.set(dead(i), silent)
+			}
+			c := targets[0].Check
+			after(time.Duration(c.Fall)*c.Interval + c.Timeout)
+			if down, _ := m.Results(); len(down) != pools {
+				t.Errorf("%s: %d of %d backends are down", name, len(down), pools)
+			}
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			times := f.times["alive:1"]
+			for i := range times[1:] {
+				if gap := times[i+1].Sub(times[i]); gap > c.Interval+c.Interval/10 {
+					t.Errorf("%s: the healthy backend had no probe for %v", name, gap)
+				}
+			}
+		})
+	}
+}
