@@ -5,12 +5,8 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
-	"fmt"
 	"log/slog"
-	"net/url"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -25,7 +21,6 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
-	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l4"
 )
 
@@ -112,9 +107,10 @@ func (m monitor) targetsIn(u node.Update, targets []plan.Target) []health.Target
 		pools[t.ID.Pool] = health.Target{}
 	}
 	if u.Config != nil {
+		files := new(certs.State).NewFiles(u.Files)
 		for _, p := range u.Config.Pools {
 			if _, isProbed := pools[p.Name]; isProbed {
-				pools[p.Name] = m.reach(p, u)
+				pools[p.Name] = m.reach(p, u.Config.Limits, files)
 			}
 		}
 	}
@@ -128,47 +124,19 @@ func (m monitor) targetsIn(u node.Update, targets []plan.Target) []health.Target
 }
 
 // reach returns the settings that all of a pool's targets share, so that probes connect in the same way as requests.
-func (m monitor) reach(p *config.Pool, u node.Update) health.Target {
-	t := health.Target{Protocol: p.Protocol, Proxy: p.ProxyProtocol != "", Bind: p.Bind, Limits: u.Config.Limits}
+func (m monitor) reach(p *config.Pool, limits config.Limits, files *certs.Files) health.Target {
+	t := health.Target{Protocol: p.Protocol, Proxy: p.ProxyProtocol != "", Bind: p.Bind, Limits: limits}
 	t.ProxyV1, t.ByRole = p.ProxyProtocol == "v1", p.AwaitsCheck()
-	if p.TLS != nil {
-		var err error
-		t.TLS, err = clientTLS(p.TLS, u.Files)
-		if err != nil { // not expected, because the workers have built the same settings
-			m.log.Error("probe over TLS", "pool", p.Name, "err", err)
-		}
+	if p.TLS == nil {
+		return t
 	}
-	if p.TLS.AcceptsAnyName() {
-		t.TLS.ServerName = ""
-		certs.AcceptAnyName(t.TLS)
-	}
-	if p.TLS.NamedByHost() {
-		t.TLS.ServerName = ""
-		if p.Check != nil {
-			t.TLS.ServerName = (&url.URL{Host: p.Check.Host}).Hostname()
-		}
+	var err error
+	t.TLS, err = files.CheckConfig(p)
+	if err != nil { // not expected, because the workers have built the same settings
+		m.log.Error("probe over TLS", "pool", p.Name, "err", err)
+		t.TLS = certs.DefaultClientConfig(p.Protocol) // never send a check's password in the clear
 	}
 	return t
-}
-
-// clientTLS returns the TLS settings for probing a pool, which are the same as for requests. If the pool sets no server
-// name, each probe supplies its own.
-func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error) {
-	c := &tls.Config{ServerName: t.ServerName, InsecureSkipVerify: t.Insecure}
-	if !t.Insecure {
-		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM(textfile.Decode(files[cmp.Or(t.CA, config.SystemCAs)])) {
-			return c, fmt.Errorf("%s holds no certificate", cmp.Or(t.CA, "the system CA file"))
-		}
-	}
-	if t.Cert != "" {
-		pair, err := tls.X509KeyPair(textfile.Decode(files[t.Cert]), textfile.Decode(files[t.Key]))
-		if err != nil {
-			return c, fmt.Errorf("%s: %w", t.Cert, err)
-		}
-		c.Certificates = []tls.Certificate{pair}
-	}
-	return c, nil
 }
 
 // clusterKeys reads the keys from cluster.key_file. It returns nil if no key file is configured.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
@@ -20,7 +20,7 @@ func TestChecksOfAPoolWithAnyServerNameVerifyTheCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	ca := certtest.New("ca")
-	settings := (monitor{}).reach(c.Pool("app"), node.Update{Config: c, Files: map[string][]byte{c.Pools[0].TLS.CA: ca.PEM()}}).TLS
+	settings := (monitor{}).reach(c.Pool("app"), c.Limits, new(certs.State).NewFiles(map[string][]byte{c.Pools[0].TLS.CA: ca.PEM()})).TLS
 	if settings.ServerName != "" {
 		t.Errorf("probes send the server name %q", settings.ServerName)
 	}

@@ -3,8 +3,8 @@ package daemon
 import (
 	"testing"
 
-	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
 )
 
 func TestChecksOfAPoolNamedByHostSendTheirOwnHost(t *testing.T) {
@@ -14,7 +14,7 @@ func TestChecksOfAPoolNamedByHostSendTheirOwnHost(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := (monitor{}).reach(c.Pool("app"), node.Update{Config: c}).TLS.ServerName; got != want {
+		if got := (monitor{}).reach(c.Pool("app"), c.Limits, new(certs.State).NewFiles(nil)).TLS.ServerName; got != want {
 			t.Errorf("the server name is %q, want %q", got, want)
 		}
 	}

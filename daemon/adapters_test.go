@@ -1,19 +1,29 @@
 package daemon
 
 import (
+	"bufio"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/health"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/terms"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 func TestAProbeComesFromThePoolsBind(t *testing.T) {
@@ -50,6 +60,43 @@ func TestABackendThatSpeaksOnlyHTTP2IsUp(t *testing.T) {
 		if c := firstProbe(t, pool, b.Listener.Addr()); c.To != terms.Up {
 			t.Errorf("in a pool of protocol %s it is %s: %s", protocol, c.To, c.Detail)
 		}
+	}
+}
+
+// Go's server cannot renegotiate. OpenSSL's does when it reads an r on its standard input.
+func TestABackendThatRenegotiatesTLSIsUp(t *testing.T) {
+	t.Parallel()
+	testenv.NeedPrograms(t, "openssl")
+	dir := t.TempDir()
+	if err := certtest.SelfSigned(time.Hour, "app.test").Write(dir, "app"); err != nil {
+		t.Fatal(err)
+	}
+	address := porttest.Address(t)
+	server := exec.CommandContext(t.Context(), "openssl", "s_server", "-tls1_2", "-msg", "-accept", address,
+		"-cert", dir+"/app.pem", "-key", dir+"/app.key")
+	input, _ := server.StdinPipe()
+	output, _ := server.StdoutPipe()
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { server.Wait() })
+	lines := bufio.NewScanner(output)
+	await := func(parts ...string) {
+		for lines.Scan() && slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(lines.Text(), part) }) {
+		}
+	}
+	await("ACCEPT")
+	go func() {
+		await("GET / ")
+		io.WriteString(input, "r\n")
+		await(">>>", "Finished")
+		io.WriteString(input, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+		io.Copy(io.Discard, output)
+	}()
+	backend := net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address))
+	const pool = "tls: { insecure: true }, check: { http: /, interval: 30s, timeout: 30s, rise: 1, fall: 1 }"
+	if c := firstProbe(t, pool, backend); c.To != terms.Up {
+		t.Error(c.Detail)
 	}
 }
 

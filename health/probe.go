@@ -20,6 +20,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/proxyproto"
 	"github.com/cirque-lb/lb/internal/steering"
@@ -200,15 +201,15 @@ func sendHeader(conn net.Conn, header []byte) error {
 // tlsConfig returns the TLS configuration of a probe, which is based on the pool's TLS settings. A check can also use
 // TLS in a pool that has no such settings. In that case the probe does not verify the backend's certificate.
 func (t Target) tlsConfig() *tls.Config {
-	config := &tls.Config{InsecureSkipVerify: true}
-	if t.TLS != nil {
-		config = t.TLS.Clone()
+	c := t.TLS.Clone()
+	if c == nil {
+		c = certs.DefaultClientConfig(cmp.Or(t.Protocol, config.HTTP1))
+		c.InsecureSkipVerify = true
 	}
-	if host, _, err := net.SplitHostPort(cmp.Or(t.Name, t.ID.Address)); err == nil {
-		config.ServerName = cmp.Or(config.ServerName, host)
-	}
-	config.NextProtos = t.protocols()
-	return config
+	name, _, _ := net.SplitHostPort(t.Name)
+	c.ServerName = cmp.Or(c.ServerName, name, certs.BackendHost(t.ID.Address))
+	c.NextProtos = t.protocols()
+	return c
 }
 
 // protocols returns the application protocols (ALPN) that a probe offers: h2, http/1.1 or none. It returns none if the

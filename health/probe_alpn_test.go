@@ -24,3 +24,11 @@ func TestTLSChecksOfferTheProtocolOfThePoolOrNone(t *testing.T) {
 		}
 	}
 }
+
+func TestAProbeVerifiesTheSameNameAsARequest(t *testing.T) {
+	for address, want := range map[string]string{"10.0.0.1:443": "10.0.0.1", "[fe80::1%eth0]:443": "fe80::1", "unix:/run/a.sock": ""} {
+		if got := testTarget(address).tlsConfig().ServerName; got != want {
+			t.Errorf("%s: got %q, want %q", address, got, want)
+		}
+	}
+}

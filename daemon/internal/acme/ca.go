@@ -2,8 +2,6 @@ package acme
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +13,7 @@ import (
 
 	"github.com/mholt/acmez/v3/acme"
 
+	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/textfile"
@@ -100,17 +99,15 @@ var errTooManyRequests = errors.New("the order has exceeded its limit of request
 
 // client returns a client for the configured ACME directory.
 func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
-	settings := &tls.Config{Time: func() time.Time { return c.opts.Now().Add(c.skew()) }}
-	if a.CA != "" {
-		text, err := c.opts.Read(a.CA)
-		if err != nil {
-			return nil, fmt.Errorf("read acme.ca: %w", err)
-		}
-		settings.RootCAs = x509.NewCertPool()
-		if !settings.RootCAs.AppendCertsFromPEM(textfile.Decode(text)) {
-			return nil, fmt.Errorf("read acme.ca: %s holds no certificate", a.CA)
-		}
+	roots, err := certfile.Read(a.CA, c.opts.Read)
+	if err != nil {
+		return nil, fmt.Errorf("read acme.ca: %w", err)
 	}
+	settings, err := certfile.ClientTLS(roots, certfile.File{}, certfile.File{})
+	if err != nil {
+		return nil, fmt.Errorf("read acme.ca: %w", err)
+	}
+	settings.Time = func() time.Time { return c.opts.Now().Add(c.skew()) }
 	m := &meter{ca: c, left: maxRequests + names*perName, polls: map[string]int{}, next: &http.Transport{
 		Proxy: http.ProxyFromEnvironment, TLSClientConfig: settings, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 1,
 		IdleConnTimeout: time.Minute,

@@ -4,14 +4,14 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
-	"fmt"
 	"maps"
 	"net"
 	"net/http"
 	"sync"
 	"time"
 	"weak"
+
+	"github.com/cirque-lb/lb/internal/certfile"
 )
 
 const dialTime = 3 * time.Second
@@ -29,14 +29,14 @@ type clientKey struct {
 	files  [3][sha256.Size]byte
 }
 
-// sharedClient returns the client for a Unix socket, or for TCP if socket is empty. names and texts are the names and
-// contents of the CA, client certificate and key. Sources share clients because servers count idle connections too:
-// together they need only one connection for each request in progress, which maxWatching and atOnce limit.
-func sharedClient(socket string, names []string, texts [][]byte) (*http.Client, error) {
+// sharedClient returns the client for a Unix socket, or for TCP if socket is empty. Sources share clients because servers
+// count idle connections too: together they need only one connection for each request in progress, which maxWatching and
+// atOnce limit.
+func sharedClient(socket string, ca, cert, private certfile.File) (*http.Client, error) {
 	key := clientKey{socket: socket}
-	for i, text := range texts {
-		if names[i] != "" {
-			key.files[i] = sha256.Sum256(text)
+	for i, f := range []certfile.File{ca, cert, private} {
+		if f.Name != "" {
+			key.files[i] = sha256.Sum256(f.Text)
 		}
 	}
 	clients.Lock()
@@ -44,7 +44,7 @@ func sharedClient(socket string, names []string, texts [][]byte) (*http.Client, 
 	if client := clients.byKey[key].Value(); client != nil {
 		return client, nil
 	}
-	secure, err := clientTLS(names, texts)
+	secure, err := certfile.ClientTLS(ca, cert, private)
 	if err != nil {
 		return nil, err
 	}
@@ -52,24 +52,6 @@ func sharedClient(socket string, names []string, texts [][]byte) (*http.Client, 
 	client := newClient(socket, secure)
 	clients.byKey[key] = weak.Make(client)
 	return client, nil
-}
-
-func clientTLS(names []string, texts [][]byte) (*tls.Config, error) {
-	c := &tls.Config{}
-	if names[0] != "" {
-		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM(texts[0]) {
-			return nil, fmt.Errorf("%s holds no certificate", names[0])
-		}
-	}
-	if names[1] != "" {
-		pair, err := tls.X509KeyPair(texts[1], texts[2])
-		if err != nil {
-			return nil, fmt.Errorf("%s and %s: %w", names[1], names[2], err)
-		}
-		c.Certificates = []tls.Certificate{pair}
-	}
-	return c, nil
 }
 
 // newClient returns a client that detects a dead server within a minute, even during a request that waits for changes.

@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/textfile"
@@ -53,27 +54,20 @@ func newRegistry(d config.Discovery, presets ...string) *registry {
 
 // load rereads the token and certificate files, because other programs renew them.
 func (a *registry) load() error {
-	texts := make([][]byte, len(a.files))
+	var files [4]certfile.File
 	for i, name := range append([]string{a.token}, a.files...) {
-		var text []byte
 		var err error
-		if name != "" {
-			text, err = datadir.ReadBounded(name, maxFile)
-		}
-		switch {
-		case err != nil:
+		files[i], err = certfile.Read(name, func(name string) ([]byte, error) { return datadir.ReadBounded(name, maxFile) })
+		if err != nil {
 			return err
-		case i == 0:
-			a.secret = string(bytes.TrimSpace(textfile.Decode(text)))
-		default:
-			texts[i-1] = textfile.Decode(text)
 		}
 	}
+	a.secret = string(bytes.TrimSpace(textfile.Decode(files[0].Text)))
 	a.authorization = ""
 	if a.secret != "" {
 		a.authorization = "Bearer " + a.secret
 	}
-	client, err := sharedClient(a.socket, a.files, texts)
+	client, err := sharedClient(a.socket, files[1], files[2], files[3])
 	if err != nil {
 		return err
 	}

@@ -3,8 +3,6 @@ package otlp
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -14,8 +12,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
-	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 const (
@@ -43,9 +41,9 @@ func (e *Exporter) Prepare(c *config.Config, files map[string][]byte, version st
 	if old := e.collector.Load(); old != nil && reflect.DeepEqual(old.settings, c.Trace) && bytes.Equal(old.cas, cas) {
 		return old, nil
 	}
-	roots := x509.NewCertPool()
-	if name := c.Trace.CAFile(); name != "" && !roots.AppendCertsFromPEM(textfile.Decode(cas)) {
-		return nil, fmt.Errorf("trace: %s holds no certificate", config.FileTitle(name))
+	secure, err := certfile.ClientTLS(certfile.File{Name: config.FileTitle(c.Trace.CAFile()), Text: cas}, certfile.File{}, certfile.File{})
+	if err != nil {
+		return nil, fmt.Errorf("trace: %w", err)
 	}
 	return &Collector{
 		settings: c.Trace, cas: bytes.Clone(cas),
@@ -53,7 +51,7 @@ func (e *Exporter) Prepare(c *config.Config, files map[string][]byte, version st
 			`{"resourceSpans":[{"resource":{"attributes":[%s,%s,%s]},"scopeSpans":[{"scope":{"name":"lbd"},"spans":[`,
 			attribute("service.name", c.Trace.Service), attribute("service.version", version),
 			attribute("service.instance.id", c.Node.Name)),
-		transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, TLSHandshakeTimeout: requestTimeout,
+		transport: &http.Transport{TLSClientConfig: secure, TLSHandshakeTimeout: requestTimeout,
 			IdleConnTimeout: idleTimeout, MaxResponseHeaderBytes: maxResponse},
 	}, nil
 }

@@ -3,7 +3,6 @@ package sharedconfig
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"os"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/textfile"
 )
@@ -43,19 +43,13 @@ func OpenExternal(s *config.StoreSettings) (*External, error) {
 // clientTLS returns the settings for https URLs. Each handshake reads the client certificate, so that a renewal
 // needs no restart.
 func clientTLS(s *config.StoreSettings) (*tls.Config, error) {
-	c := &tls.Config{}
-	if s.CA != "" {
-		text, err := os.ReadFile(s.CA)
-		if err != nil {
-			return nil, err
-		}
-		c.RootCAs = x509.NewCertPool()
-		if !c.RootCAs.AppendCertsFromPEM(textfile.Decode(text)) {
-			return nil, fmt.Errorf("%s has no certificate in PEM format", s.CA)
-		}
+	roots, err := certfile.Read(s.CA, os.ReadFile)
+	if err != nil {
+		return nil, err
 	}
-	if s.Cert == "" {
-		return c, nil
+	c, err := certfile.ClientTLS(roots, certfile.File{}, certfile.File{})
+	if err != nil || s.Cert == "" {
+		return c, err
 	}
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		cert, err := os.ReadFile(s.Cert)
@@ -69,7 +63,7 @@ func clientTLS(s *config.StoreSettings) (*tls.Config, error) {
 		pair, err := tls.X509KeyPair(textfile.Decode(cert), textfile.Decode(key))
 		return &pair, err
 	}
-	_, err := c.GetClientCertificate(nil)
+	_, err = c.GetClientCertificate(nil)
 	return c, err
 }
 

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"net/netip"
+	"net/url"
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/config"
@@ -22,9 +23,9 @@ func caFile(c *config.ClientTLS) string {
 	return c.CA
 }
 
-// backendHost returns the name to verify if the pool has no server_name: the backend's IP
+// BackendHost returns the name to verify if the pool has no server_name and the backend no host name: the backend's IP
 // address.
-func backendHost(address string) string {
+func BackendHost(address string) string {
 	if strings.HasPrefix(address, "unix:") {
 		return ""
 	}
@@ -53,7 +54,7 @@ func DefaultClientConfig(protocol config.PoolProtocol) *tls.Config {
 // ClientConfig builds the TLS configuration for connections to a backend.
 func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, address string) (*tls.Config, error) {
 	cfg := DefaultClientConfig(protocol)
-	cfg.ServerName, cfg.InsecureSkipVerify = cmp.Or(c.ServerName, backendHost(address)), c.Insecure
+	cfg.ServerName, cfg.InsecureSkipVerify = cmp.Or(c.ServerName, BackendHost(address)), c.Insecure
 	cfg.ClientSessionCache = tls.NewLRUClientSessionCache(sessionCacheSize)
 	var err error
 	if name := caFile(c); name != "" {
@@ -68,6 +69,26 @@ func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, 
 			return nil, err
 		}
 		cfg.Certificates = []tls.Certificate{*withLeaf(&certificate.Certificate)}
+	}
+	return cfg, nil
+}
+
+// CheckConfig is ClientConfig for the health checks of a pool with TLS. If the result has no server name, each probe
+// supplies its backend's.
+func (r *Files) CheckConfig(p *config.Pool) (*tls.Config, error) {
+	cfg, err := r.ClientConfig(p.TLS, p.Protocol, "")
+	if err != nil {
+		return nil, err
+	}
+	cfg.ClientSessionCache = nil // a resumed session would not show the certificate that the backend serves now
+	switch {
+	case p.TLS.AcceptsAnyName():
+		cfg.ServerName = ""
+		AcceptAnyName(cfg)
+	case p.TLS.NamedByHost() && p.Check != nil:
+		cfg.ServerName = (&url.URL{Host: p.Check.Host}).Hostname()
+	case p.TLS.NamedByHost():
+		cfg.ServerName = ""
 	}
 	return cfg, nil
 }
