@@ -13,7 +13,8 @@ import (
 
 // ACMESettings selects the CA from which lbd obtains certificates by ACME (RFC 8555).
 type ACMESettings struct {
-	// Email address for the CA's notices about the account. Default: none.
+	// Email address for the CA's notices about the account. lbd sends a changed address to the CA at once. If you remove
+	// the key, the CA keeps the last address. Default: none.
 	Email string `yaml:"email"`
 	// CA that issues the certificates: `letsencrypt`, `staging` or the URL of an ACME directory. Browsers
 	// do not trust `staging`, the test CA of Let's Encrypt. By using a CA you accept its terms of service.
@@ -63,7 +64,7 @@ type ACMERecords struct {
 	// gets the CNAME's target instead.
 	Exec string `yaml:"exec"`
 	// Delay between creating a record and asking the CA to verify it, so that secondary DNS servers can catch up.
-	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..10m"`
+	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..1h"`
 }
 
 // DNSUpdate describes a DNS server for dynamic updates.

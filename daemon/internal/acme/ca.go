@@ -208,9 +208,14 @@ func (m *meter) requestedPause() time.Duration {
 // rejected reports whether the CA rejected the last request permanently. The HTTP status decides this, because not
 // every rejection carries a problem document.
 func (m *meter) rejected() bool {
+	status := m.lastStatus()
+	return status/100 == 4 && status != http.StatusTooManyRequests
+}
+
+func (m *meter) lastStatus() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.status/100 == 4 && m.status != http.StatusTooManyRequests
+	return m.status
 }
 
 func (c *ca) count(result string) {

@@ -45,7 +45,7 @@ func (e *proofError) Unwrap() []error {
 // authorize proves that this cluster serves the domains of an order.
 func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
 	var proofs []proof
-	defer t.removeRecords(ctx)
+	defer t.removeRecords()
 	for _, url := range o.Authorizations {
 		z, err := t.client.GetAuthorization(ctx, t.account, url)
 		if err != nil {

@@ -22,14 +22,19 @@ import (
 const (
 	updateTimeout  = 10 * time.Second // per query
 	programTimeout = 2 * time.Minute
-	recordTTL      = 60 // seconds
+	// changeTimeout is how long a change of one record can take. An update may need a dozen queries, for the aliases, the
+	// zone and the key's algorithm.
+	changeTimeout = programTimeout + 12*updateTimeout
+	stopTimeout   = 10 * time.Second // for all removals together, once lbd is stopping
+	recordTTL     = 60               // seconds
 )
 
 // txtRecord is the answer to a DNS-01 challenge.
 type txtRecord struct {
-	name, value string
-	// created is true if creating the record succeeded. The record may exist even if created is false, because one of
-	// the two update methods may have worked while the other failed.
+	Name  string `json:"name"`
+	Value string `json:"value"`
+	// created is true if this attempt has created the record. The record may exist even if creating it failed, because
+	// one of the two update methods may have worked.
 	created bool
 }
 
@@ -43,10 +48,13 @@ func (t *attempt) createRecord(ctx context.Context, c acme.Challenge) (string, e
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errRecord, err)
 	}
-	r := txtRecord{name: name, value: c.DNS01KeyAuthorization()}
+	r := txtRecord{Name: name, Value: c.DNS01KeyAuthorization()}
+	t.state.Records = append(t.state.Records, r)
+	if err := t.save(); err != nil { // first, so that the record is known after a crash
+		return "", fmt.Errorf("%w: %w", errRecord, err)
+	}
 	err = t.changeRecord(ctx, r, true)
-	r.created = err == nil
-	t.records = append(t.records, r)
+	t.state.Records[len(t.state.Records)-1].created = err == nil
 	switch {
 	case err == nil:
 		return name, nil
@@ -63,7 +71,7 @@ func (t *attempt) createRecord(ctx context.Context, c acme.Challenge) (string, e
 
 // changeRecord creates or removes a record with each configured method: a dynamic update, a program, or both.
 func (t *attempt) changeRecord(ctx context.Context, r txtRecord, add bool) error {
-	name, value := r.name, r.value
+	name, value := r.Name, r.Value
 	if u := t.a.DNS.RFC2136; u != nil {
 		if err := t.m.updateRecord(ctx, u, name, value, add); err != nil {
 			return fmt.Errorf("update %s at %s: %w", name, u.Server, err)
@@ -100,7 +108,7 @@ func runProgram(ctx context.Context, path string, args ...string) (output []byte
 
 // awaitRecords waits until secondary DNS servers have the records.
 func (t *attempt) awaitRecords(ctx context.Context) {
-	if !slices.ContainsFunc(t.records, func(r txtRecord) bool { return r.created }) {
+	if !slices.ContainsFunc(t.state.Records, func(r txtRecord) bool { return r.created }) {
 		return
 	}
 	select {
@@ -109,15 +117,24 @@ func (t *attempt) awaitRecords(ctx context.Context) {
 	}
 }
 
-// removeRecords removes the attempt's DNS challenge records, even if lbd is stopping.
-func (t *attempt) removeRecords(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), updateTimeout)
+// removeRecords removes the order's DNS challenge records, even after the attempt's deadline. It leaves a record to the next
+// attempt if lbd stops first, or if this attempt has created the record and cannot remove it.
+func (t *attempt) removeRecords() {
+	if t.a.DNS == nil {
+		t.state.Records = nil // the configuration has lost the means to remove them
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(t.running))
 	defer cancel()
-	for _, r := range t.records {
-		if err := t.changeRecord(ctx, r, false); err != nil && r.created {
-			t.m.opts.Log.Warn("a DNS challenge record was not removed", "err", errorText(err))
+	defer context.AfterFunc(t.running, func() { time.AfterFunc(stopTimeout, cancel) })()
+	var left []txtRecord
+	for _, r := range t.state.Records {
+		err := t.changeRecord(ctx, r, false)
+		if err != nil && (r.created || ctx.Err() != nil) {
+			t.m.opts.Log.Warn("a DNS challenge record was not removed; the certificate's next order tries again", "err", errorText(err))
+			left = append(left, txtRecord{Name: r.Name, Value: r.Value})
 		}
 	}
+	t.state.Records = left
 }
 
 // updateRecord sends a dynamic update (RFC 2136), signed with TSIG if there is a key.

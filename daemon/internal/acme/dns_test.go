@@ -221,3 +221,32 @@ func TestNoChildOfTheDNSProgramOutlivesIt(t *testing.T) {
 		}
 	}
 }
+
+func TestAnAttemptHasTimeForTheLongestWaitAndEveryProgram(t *testing.T) {
+	const names = 6
+	a := &config.ACMESettings{DNS: &config.ACMERecords{Exec: "hook", Wait: time.Hour}}
+	if got, steps := attemptTimeout(a, names), a.DNS.Wait+names*(2*programTimeout+pollFor); got <= steps {
+		t.Errorf("an attempt has %v for steps of %v", got, steps)
+	}
+}
+
+func TestTheNextAttemptRemovesARecordThatStayed(t *testing.T) {
+	t.Parallel()
+	r := newRack(t, "a.example")
+	zone := t.TempDir()
+	// The CA does not see this zone, so each attempt fails. The program can remove nothing until the file "works" exists.
+	script := fmt.Sprintf("#!/bin/sh\ncd %s\nif [ $1 = add ]; then touch ./$3.txt; else [ -e works ] && rm ./$3.txt; fi\n", zone)
+	os.WriteFile(r.records+"/dns-hook", []byte(script), 0o700)
+	r.acme = ", dns: { wait: 0s, exec: dns-hook }"
+	r.configure(r.ca.Directory, `"*.a.example"`)
+	for attempt, want := range []int{1, 0} {
+		r.start("")
+		r.until("the order fails", func() bool { return len(r.noted("certificate.failed")) > attempt })
+		r.kill("")
+		if left, _ := filepath.Glob(zone + "/*.txt"); len(left) != want {
+			t.Errorf("after attempt %d, the zone has %v", attempt+1, left)
+		}
+		os.WriteFile(zone+"/works", nil, 0o600)
+		r.clock.advance(61 * time.Second)
+	}
+}

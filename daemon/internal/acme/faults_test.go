@@ -125,7 +125,7 @@ func TestAWrongClockAfterARestartIsCorrectedBeforeAnyOrder(t *testing.T) {
 
 func TestASlowClockDoesNotDelayTheRequestForARenewalTime(t *testing.T) {
 	now := time.Now()
-	c := certificate{Check: now.Add(checkMost)}
+	c := certificate{Check: now.Add(checkMost), NotAfter: now.Add(90 * day)}
 	if right, slow := c.needsCheck(now), c.needsCheck(now.Add(-40*24*time.Hour)); right || !slow {
 		t.Errorf("a request is due with the right clock: %t, with a slow one: %t", right, slow)
 	}
@@ -140,5 +140,13 @@ func TestTheErrorsOfAWrongClockEndWithIt(t *testing.T) {
 	}
 	if r := m.renewal(id, "ca"); r.Failures != 0 || !r.Next.Equal(renew) {
 		t.Errorf("got %+v", r)
+	}
+}
+
+func TestTheRenewalTimeOfAnExpiredCertificateIsNotRequested(t *testing.T) {
+	now := time.Now()
+	c := certificate{Check: now.Add(-time.Hour), NotAfter: now}
+	if valid, expired := c.needsCheck(now.Add(-time.Second)), c.needsCheck(now); !valid || expired {
+		t.Errorf("a request is due before the expiry: %t, after it: %t", valid, expired)
 	}
 }

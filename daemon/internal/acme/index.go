@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // buckets is the number of groups into which records are divided when nodes compare their records. An order and its
@@ -61,6 +62,7 @@ type index struct {
 	sums    [buckets]uint64            // the sum of the hashes in each bucket
 	active  map[string]*entry          // orders in progress, by name
 	changed map[string]bool            // the IDs that have changed since takeChanged
+	resumes map[string]time.Time       // the latest order.AccountResumes, by directory
 	versions
 }
 
@@ -84,7 +86,7 @@ func (x *index) get(name string) *entry { return x.buckets[bucketOf(name)][name]
 // set replaces a record, or removes it if e is nil.
 func (x *index) set(name string, e *entry) {
 	if x.active == nil {
-		x.active = map[string]*entry{}
+		x.active, x.resumes = map[string]*entry{}, map[string]time.Time{}
 	}
 	if x.changed == nil {
 		x.changed = map[string]bool{}
@@ -104,6 +106,9 @@ func (x *index) set(name string, e *entry) {
 	}
 	if e.isActive() {
 		x.active[name] = e
+	}
+	if e != nil && e.order != nil && e.order.AccountResumes.After(x.resumes[e.order.Directory]) {
+		x.resumes[e.order.Directory] = e.order.AccountResumes
 	}
 	x.changed[idIn(name)] = true
 	listed := old.isOnDemand() != e.isOnDemand()
@@ -132,6 +137,7 @@ func (x *index) all() iter.Seq[*entry] {
 func (o *order) clone() order {
 	c := *o
 	c.Unable, c.Challenges, c.Rejected = slices.Clone(o.Unable), maps.Clone(o.Challenges), maps.Clone(o.Rejected)
+	c.Records = slices.Clone(o.Records)
 	for name, kinds := range c.Rejected {
 		c.Rejected[name] = slices.Clone(kinds)
 	}

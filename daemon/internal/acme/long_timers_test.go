@@ -46,7 +46,7 @@ func TestPausesAfterErrorsGrowToTwelveHours(t *testing.T) {
 func TestTheRenewalTimeIsRequestedAgainAfterSixHoursOrAtMostADay(t *testing.T) {
 	now := time.Now()
 	for want, retry := range map[time.Duration]*time.Time{6 * time.Hour: nil, day: new(now.Add(30 * day))} {
-		var c certificate
+		c := certificate{NotAfter: now.Add(90 * day)}
 		c.follow(acme.RenewalInfo{RetryAfter: retry}, now)
 		beginsAt(t, fmt.Sprint("the request after ", want), now.Add(want), c.needsCheck)
 	}

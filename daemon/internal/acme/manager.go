@@ -7,7 +7,7 @@
 //
 // order.go implements the steps of an order, and challenge.go chooses the challenges. storage.go keeps the records on
 // disk, and index.go keeps them in memory. replicas.go and fetch.go exchange records between nodes. schedule.go
-// computes when to renew, and when to retry after an error.
+// computes when to renew, and when to retry after an error. rate_limit.go does so after a rate limit.
 package acme
 
 import (
@@ -78,6 +78,7 @@ type Manager struct {
 	lookedAt   time.Time               // when that scan ran
 	soon       map[string]time.Time    // due times that fall before the next full scan, by ID
 	requests   fairshare.Queue[string] // domains that clients asked for, queued for Manager.admit
+	emailTried emailAttempt            // the last attempt to change the account's address
 	// dueSince tracks due jobs that are assigned to other nodes. It maps each job's record name to the time at which
 	// the job became due.
 	dueSince map[string]time.Time
@@ -288,6 +289,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.announceFiles(c)
 		// Order nothing until the account key exists. Another node may still be creating it.
 		if m.storage.read(accountKind+accountID(&c.ACME), new(account)) > 0 {
+			m.considerEmail(ctx, &c.ACME)
 			m.considerAll(ctx, c)
 		}
 	}
@@ -435,7 +437,7 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 	}
 	var o order
 	m.storage.read(orderKind+w.id, &o)
-	for _, at := range []time.Time{issued.Renew, issued.Check, o.Next} {
+	for _, at := range []time.Time{issued.Renew, issued.Check, o.Next, m.heldUntil(w.id, &o, c.ACME.URL(), now)} {
 		if at.After(now) && at.Before(later) {
 			later = at
 		}
@@ -444,12 +446,13 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 }
 
 // start runs work for a certificate in the background, unless work for that certificate is already in progress. If the
-// limit of ordersAtOnce concurrent jobs is reached, start does nothing, and the next tick tries again.
-func (m *Manager) start(id string, work func()) {
+// limit of ordersAtOnce concurrent jobs is reached, start does nothing, and the next tick tries again. It reports whether
+// the work has started.
+func (m *Manager) start(id string, work func()) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.ordering[id] || len(m.ordering) >= ordersAtOnce {
-		return
+		return false
 	}
 	m.ordering[id] = true
 	m.orders.Go(func() {
@@ -459,6 +462,7 @@ func (m *Manager) start(id string, work func()) {
 		delete(m.ordering, id)
 		notify(m.wake)
 	})
+	return true
 }
 
 // noteUnsaved delays the next attempt for a certificate after the retry time could not be saved to disk. The delay is
@@ -481,7 +485,8 @@ func (m *Manager) waitsForDisk(id string, now time.Time) bool {
 func (m *Manager) due(id, directory string, now time.Time) bool {
 	var o order
 	m.storage.read(orderKind+id, &o)
-	return m.needs(id, &o, directory, now) && (!o.waits(now) || o.isAtOtherCA(directory) || m.inherits(&o))
+	return m.needs(id, &o, directory, now) && (!o.waits(now) || o.isAtOtherCA(directory) || m.inherits(&o)) &&
+		m.heldUntil(id, &o, directory, now).IsZero()
 }
 
 // needs reports whether a certificate is missing or should be replaced.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -209,6 +210,7 @@ func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
 	if err != nil {
 		return fmt.Errorf("acme.on_demand.ask: %w", err)
 	}
+	request.Header.Set("User-Agent", httpfield.UserAgent)
 	response, err := asker.Do(request)
 	if err != nil {
 		// Use %v rather than %w. If advise() found the url.Error, it would report that the CA is unreachable.

@@ -78,11 +78,17 @@ type order struct {
 	OnDemand  bool       `json:"on_demand,omitempty"`
 	Admitted  time.Time  `json:"admitted,omitzero"`
 	Requester netip.Addr `json:"requester,omitzero"` // the requesting client's network
+	// Deadline is when the attempt in progress ends at the latest.
+	Deadline time.Time `json:"deadline,omitzero"`
+	// Records lists the DNS records that may still exist. If lbd stops before it has removed them, the next attempt does.
+	Records []txtRecord `json:"records,omitempty"`
+	// AccountResumes is set if the account has placed too many orders. Until then, no node orders a first certificate.
+	AccountResumes time.Time `json:"account_resumes,omitzero"`
 }
 
 const (
-	orderTimeout = 10 * time.Minute
-	maxTries     = 3 // most attempts per order, since the CA may never complete an order
+	orderTimeout = 10 * time.Minute // without the time for each name; see attemptTimeout
+	maxTries     = 3                // most attempts per order, since the CA may never complete an order
 	keepOrder    = 30 * 24 * time.Hour
 	keepExpired  = 7 * 24 * time.Hour
 	spreadFor    = 15 * time.Second // how long an order waits until the other nodes can answer its challenges
@@ -97,16 +103,26 @@ type attempt struct {
 	state   order
 	client  *client
 	account acme.Account
-	records []txtRecord // DNS-01 records to remove afterwards
-	noDNS   error       // set if the update server is unreachable, so that other domains skip that server
+	running context.Context // ends when lbd stops, but not at the attempt's deadline
+	noDNS   error           // set if the update server is unreachable, so that other domains skip that server
+}
+
+// attemptTimeout returns the time limit for an attempt. It leaves each step the time that the step's own limit permits.
+func attemptTimeout(a *config.ACMESettings, names int) time.Duration {
+	limit, perName := orderTimeout, firstPollFor+pollFor
+	if a.DNS != nil {
+		limit += a.DNS.Wait
+		perName += 3 * changeTimeout // to remove the record of an earlier attempt, and to create and remove a new one
+	}
+	return limit + time.Duration(names)*perName
 }
 
 // order makes one attempt to get a certificate, and records the result.
 func (m *Manager) order(ctx context.Context, c *config.Config, id string, names []string) {
-	t := &attempt{m: m, config: c, a: &c.ACME, id: id}
+	t := &attempt{m: m, config: c, a: &c.ACME, id: id, running: ctx}
 	m.storage.read(orderKind+id, &t.state)
 	if t.state.isAtOtherCA(c.ACME.URL()) {
-		t.state.Failures, t.state.Unable = 0, nil
+		t.state.Failures, t.state.Unable, t.state.AccountResumes = 0, nil, time.Time{}
 	}
 	if m.replicas != nil && containsAll(t.state.Unable, m.replicas.live()) {
 		t.state.Unable = nil
@@ -116,17 +132,18 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	// repeat the requests at once.
 	t.state.Names, t.state.Node, t.state.Directory = names, m.opts.Node, c.ACME.URL()
 	t.state.Failures++
-	t.state.Busy = true
+	timeout := attemptTimeout(t.a, len(names))
+	t.state.Busy, t.state.Deadline = true, m.now().Add(timeout).UTC()
 	t.state.Next = m.now().Add(t.pause()).UTC()
 	if err := t.save(); err != nil {
 		m.noteUnsaved(id)
 		m.failed(names, err, "free disk space; lbd does not order a certificate that it cannot save", before.Next.Sub(m.now()))
 		return
 	}
-	limited, cancel := context.WithTimeout(ctx, orderTimeout)
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := t.run(limited)
-	t.state.Busy, t.state.Challenges = false, nil
+	t.state.Busy, t.state.Deadline, t.state.Challenges = false, time.Time{}, nil
 	if t.client != nil {
 		defer t.client.close()
 	}
@@ -144,7 +161,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		// before the node knew the answer. Retry at once; at worst, one more validation fails.
 		t.state.URL, t.state.Rejected, t.state.Next = "", before.Rejected, m.now().UTC()
 	default:
-		wait := t.fail(err)
+		wait := t.fail(err, before.Failures)
 		// Emit the event only after the record is saved. Someone may react to the event by changing the record, and a
 		// later save would overwrite that change.
 		defer m.failed(names, err, t.state.Advice, wait)
@@ -165,9 +182,14 @@ func (t *attempt) save() error {
 	return t.m.storage.save(orderKind+t.id, 0, expires, t.state)
 }
 
-// fail records an error, schedules the next attempt, and returns the time until that attempt.
-func (t *attempt) fail(err error) time.Duration {
+// fail records an error, schedules the next attempt, and returns the time until that attempt. failures is their number
+// before this attempt.
+func (t *attempt) fail(err error, failures int) time.Duration {
 	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a, t.m.opts.Node)
+	if t.isRateLimited(err) {
+		t.state.Failures = failures
+		return t.waitForLimit(err)
+	}
 	next := t.pause()
 	if t.client != nil {
 		next = max(next, t.client.requestedPause())
@@ -181,7 +203,7 @@ func (t *attempt) fail(err error) time.Duration {
 	if (!decided || errors.Is(err, errRecord) && !t.state.OnDemand) && !slices.Contains(t.state.Unable, t.m.opts.Node) {
 		t.state.Unable = append(t.state.Unable, t.m.opts.Node)
 	}
-	passing := !decided || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal
+	passing := !decided || problem.Type == acme.ProblemTypeServerInternal
 	t.state.Tries++
 	if passing && (t.state.URL == "" || t.state.Tries < maxTries) {
 		return next // the next attempt continues this order
@@ -243,6 +265,7 @@ func (t *attempt) run(ctx context.Context) error {
 			return errNotDue
 		}
 	}
+	t.removeRecords()
 	t.account, err = t.m.ca.login(ctx, t.client, t.a, saved)
 	if err != nil {
 		return err
@@ -372,7 +395,7 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	}
 	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.opts.Node, OnDemand: t.state.OnDemand,
 		Admitted:  t.state.Admitted,
-		Requester: t.state.Requester, Rejected: t.state.Rejected}
+		Requester: t.state.Requester, Rejected: t.state.Rejected, Records: t.state.Records}
 	err = t.save()
 	t.m.opts.Note(terms.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
 		Detail: fmt.Sprintf("by %s, valid until %s", leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateOnly))})

@@ -38,12 +38,14 @@ func renewalPause(failures int, left time.Duration) time.Duration {
 }
 
 // pause returns the time until the next attempt, if this one fails.
-func (t *attempt) pause() time.Duration {
+func (t *attempt) pause() time.Duration { return t.pauseAfter(t.state.Failures) }
+
+func (t *attempt) pauseAfter(failures int) time.Duration {
 	var issued certificate
 	if t.m.storage.read(certificateKind+t.id, &issued) == 0 {
-		return pause(t.state.Failures)
+		return pause(failures)
 	}
-	return renewalPause(t.state.Failures, issued.NotAfter.Sub(t.m.now()))
+	return renewalPause(failures, issued.NotAfter.Sub(t.m.now()))
 }
 
 // waits reports whether the next attempt is not due yet. An attempt that is scheduled more than maxPause ahead must
@@ -67,9 +69,9 @@ const (
 
 // needsCheck reports whether to ask the CA for the renewal time again. If the next check is scheduled implausibly far
 // ahead, the clock must be wrong. The check is then due at once, because the CA's response also tells lbd the correct
-// time.
+// time. An expired certificate has no renewal time (RFC 9773, section 4.3).
 func (c *certificate) needsCheck(now time.Time) bool {
-	return !c.Check.IsZero() && (!now.Before(c.Check) || c.Check.Sub(now) > checkMost+skewFrom)
+	return !c.Check.IsZero() && now.Before(c.NotAfter) && (!now.Before(c.Check) || c.Check.Sub(now) > checkMost+skewFrom)
 }
 
 // follow adopts the renewal time that the CA suggests. If the suggested window has not changed, the random time already

@@ -63,7 +63,7 @@ func (m *Manager) takesOver(record string, place int, due bool, now time.Time) b
 func (m *Manager) isUnattended(id, directory string, now time.Time) bool {
 	var o order
 	m.storage.read(orderKind+id, &o)
-	if o.isAtOtherCA(directory) || o.Busy && now.Before(o.Next.Add(orderTimeout)) {
+	if o.isAtOtherCA(directory) || o.Busy && (now.Before(o.Deadline) || now.Before(o.Next.Add(orderTimeout))) {
 		return false
 	}
 	return m.due(id, directory, now)

@@ -67,12 +67,18 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 	if o.Requested {
 		r.Next, r.Reason = time.Time{}, "an operator requested it"
 	}
-	if o.Failures > 0 && o.Error != "" {
+	if o.Error != "" {
 		r.Failures, r.Error, r.Do = o.Failures, o.Error, o.Advice
 		r.Reason = fmt.Sprintf("attempt %d after errors", o.Failures+1)
+		if o.Failures == 0 {
+			r.Reason = "after a rate limit of the CA"
+		}
 	}
 	if o.Next.After(r.Next) {
 		r.Next = o.Next
+	}
+	if held := m.heldUntil(id, &o, directory, m.now()); held.After(r.Next) {
+		r.Next, r.Reason = held, "after the CA's limit on the account's new orders"
 	}
 	return r
 }
@@ -94,6 +100,7 @@ func (m *Manager) Renew(domain string) (found bool, err error) {
 		var o order
 		m.storage.read(orderKind+w.id, &o)
 		o.Names, o.Requested, o.Failures, o.Rejected, o.Next, o.Unable = w.domains, true, 0, nil, time.Time{}, nil
+		o.Error, o.Advice = "", ""
 		if err := m.storage.save(orderKind+w.id, 0, m.now().Add(keepOrder), o); err != nil {
 			return true, err
 		}
@@ -123,7 +130,7 @@ func (m *Manager) Problems() (all []api.Problem) {
 	}
 	first := len(all)
 	for w, r := range m.renewals {
-		if r.Failures > 0 && (!r.Issued || r.Failures >= failuresForProblem) {
+		if r.Error != "" && (!r.Issued || r.Failures >= failuresForProblem) {
 			all = append(all,
 				api.Problem{Subject: "certificate " + strings.Join(w.domains, ", "), Text: "cannot be obtained: " + r.Error, Do: r.Do})
 		}

@@ -103,6 +103,13 @@ func (s *Storage) versions() versions {
 	return s.records.versions
 }
 
+// accountResumes returns the latest order.AccountResumes for a CA.
+func (s *Storage) accountResumes(directory string) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.records.resumes[directory]
+}
+
 // takeChanged returns the IDs whose records have changed since the last call.
 func (s *Storage) takeChanged() map[string]bool {
 	s.mu.Lock()
