@@ -145,16 +145,14 @@ func (s *Session) handle(b []byte, now time.Time) error {
 		return nil // this node accepts no routes, so updates are not parsed
 	case kind == bgp.BGP_MSG_NOTIFICATION:
 		return readNotification(b[bgp.BGP_HEADER_LENGTH:])
+	case kind == bgp.BGP_MSG_OPEN && s.State == OpenSent:
+		return s.receiveOpen(b[bgp.BGP_HEADER_LENGTH:], now)
 	}
 	m, err := bgp.ParseBGPMessage(b)
 	if err != nil {
 		return s.refuse(bgp.BGP_ERROR_MESSAGE_HEADER_ERROR, 0, nil, malformed(err))
 	}
 	switch body := m.Body.(type) {
-	case *bgp.BGPOpen:
-		if s.State == OpenSent {
-			return s.receiveOpen(body, now)
-		}
 	case *bgp.BGPKeepAlive:
 		if s.State == OpenConfirm {
 			s.State = Established
@@ -172,32 +170,30 @@ func (s *Session) handle(b []byte, now time.Time) error {
 	return s.refuse(bgp.BGP_ERROR_FSM_ERROR, 0, nil, errUnexpected)
 }
 
-func (s *Session) receiveOpen(o *bgp.BGPOpen, now time.Time) error {
-	as := uint32(o.MyAS)
+func (s *Session) receiveOpen(body []byte, now time.Time) error {
+	o, err := readOpen(body)
+	if err != nil {
+		return s.refuse(bgp.BGP_ERROR_OPEN_MESSAGE_ERROR, 0, nil, malformed(err))
+	}
+	as := uint32(o.as)
 	multiprotocol := false
-	for _, option := range o.OptParams {
-		list, _ := option.(*bgp.OptionParameterCapability)
-		if list == nil {
-			continue
-		}
-		for _, c := range list.Capability {
-			switch c := c.(type) {
-			case *bgp.CapFourOctetASNumber:
-				as, s.LongAS = c.CapValue, true
-			case *bgp.CapExtendedNexthop:
-				offered := slices.ContainsFunc(c.Tuples, func(t *bgp.CapExtendedNexthopTuple) bool { return *t == ipv4OverIPv6 })
-				s.ExtendedHop = s.ExtendedHop || s.OverIPv6 && offered
-			case *bgp.CapMultiProtocol:
-				multiprotocol = true
-				s.IPv4 = s.IPv4 || c.CapValue == bgp.RF_IPv4_UC
-				s.IPv6 = s.IPv6 || c.CapValue == bgp.RF_IPv6_UC
-			}
+	for _, c := range o.capabilities {
+		switch c := c.(type) {
+		case *bgp.CapFourOctetASNumber:
+			as, s.LongAS = c.CapValue, true
+		case *bgp.CapExtendedNexthop:
+			offered := slices.ContainsFunc(c.Tuples, func(t *bgp.CapExtendedNexthopTuple) bool { return *t == ipv4OverIPv6 })
+			s.ExtendedHop = s.ExtendedHop || s.OverIPv6 && offered
+		case *bgp.CapMultiProtocol:
+			multiprotocol = true
+			s.IPv4 = s.IPv4 || c.CapValue == bgp.RF_IPv4_UC
+			s.IPv6 = s.IPv6 || c.CapValue == bgp.RF_IPv6_UC
 		}
 	}
 	s.IPv4 = s.IPv4 || !multiprotocol
-	hold := time.Duration(o.HoldTime) * time.Second
+	hold := time.Duration(o.holdTime) * time.Second
 	switch {
-	case o.Version != 4:
+	case o.version != 4:
 		return s.refuse(bgp.BGP_ERROR_OPEN_MESSAGE_ERROR, bgp.BGP_ERROR_SUB_UNSUPPORTED_VERSION_NUMBER, []byte{0, 4}, errUnexpected)
 	case as != s.PeerAS:
 		return s.refuse(bgp.BGP_ERROR_OPEN_MESSAGE_ERROR, bgp.BGP_ERROR_SUB_BAD_PEER_AS, nil, wrongAS(as, s.PeerAS))
