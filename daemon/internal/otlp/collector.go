@@ -14,6 +14,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
 const (
@@ -78,7 +79,7 @@ func (c *Collector) post(ctx context.Context, b batch) result {
 	if err != nil {
 		return result{err: err}
 	}
-	req.Header.Set("User-Agent", "lbd")
+	req.Header.Set("User-Agent", httpfield.UserAgent)
 	for name, value := range c.settings.Headers {
 		req.Header.Set(name, value)
 	}

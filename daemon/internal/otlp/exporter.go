@@ -22,7 +22,8 @@ const (
 	batchDelay  = time.Second      // how long a batch waits for more spans
 	maxAttempts = 6                // attempts to send one batch
 	firstRetry  = time.Second      // doubles with each attempt
-	maxRetry    = 30 * time.Second // also bounds Retry-After
+	maxRetry    = time.Hour        // bounds Retry-After
+	lookAgain   = 10 * time.Second // how soon a pause ends once the configuration names another collector
 )
 
 // Exporter queues spans and sends them in batches. Its methods may be called concurrently.
@@ -142,12 +143,15 @@ func (e *Exporter) export(ctx context.Context, b batch) {
 			return
 		}
 		backoff := firstRetry << (attempt - 1)
-		select {
-		case <-time.After(min(max(r.retryAfter, backoff+rand.N(backoff/2)), maxRetry)):
-		case <-e.closing:
-			last = true
-		case <-ctx.Done():
-			return
+		retryAt := time.Now().Add(min(max(r.retryAfter, backoff+rand.N(backoff/2)), maxRetry))
+		for !last && time.Now().Before(retryAt) && e.collector.Load() == c {
+			select {
+			case <-time.After(min(time.Until(retryAt), lookAgain)):
+			case <-e.closing:
+				last = true
+			case <-ctx.Done():
+				return
+			}
 		}
 	}
 }

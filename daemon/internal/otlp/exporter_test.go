@@ -102,11 +102,11 @@ func TestOnlyTemporaryFailuresAreRepeated(t *testing.T) {
 			var requests int
 			var last time.Time
 			e := start(t, func(w http.ResponseWriter, _ *http.Request) {
-				if time.Since(last) < 7*time.Second {
+				if time.Since(last) < 2*time.Minute {
 					t.Errorf("%v: a request came before Retry-After", c.statuses)
 				}
 				requests, last = requests+1, time.Now()
-				w.Header().Set("Retry-After", "7")
+				w.Header().Set("Retry-After", "120")
 				w.WriteHeader(c.statuses[min(requests, len(c.statuses))-1])
 				io.WriteString(w, c.body)
 			})
