@@ -250,7 +250,7 @@ var mysqlErrors = map[uint16]string{
 	1045: "wrong user or password, or the server requires TLS",
 	1047: "the server is not ready for queries",
 	1053: "the server is shutting down",
-	1129: "the server has blocked this node; run FLUSH HOSTS there",
+	1129: "the server has blocked this node; run mysqladmin flush-hosts there",
 	1130: "no user may connect from this node",
 	1203: "the user has too many connections",
 	1226: "the user has reached a resource limit",

@@ -22,8 +22,8 @@ import (
 // Postgres checks a PostgreSQL server, using protocol version 3.0.
 //
 // The check can work without a password, as long as it does not require a primary or a replica. It then passes as soon
-// as the server asks for a password. A server that is starting, stopping or full would have sent an error before that
-// point.
+// as the server asks for a password. A server that is starting or stopping would have sent an error before that point. A full
+// one may not, because it checks the slots that it reserves for superusers only after the password.
 func Postgres(conn net.Conn, c *config.PostgresCheck, startTLS StartTLS) (detail string, err error) {
 	p := postgres{newSession(conn, "PostgreSQL")}
 	if startTLS != nil {
