@@ -258,12 +258,16 @@ func (Headers) FilterName() string { return "headers" }
 // JWT is the stock filter `jwt`.
 // Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway.
 type JWT struct {
-	// Issuer of the tokens, exactly as it appears in their `iss` claim.
+	// Issuer of the tokens, exactly as it appears in their `iss` claim. `https://accounts.google.com` also admits
+	// `accounts.google.com`, and the reverse, because Google uses both.
 	// Required.
 	Issuer string `key:"issuer"`
-	// Names under which the issuer knows this API. A token's `aud` claim must contain one of them.
+	// Names under which the issuer knows this API. A token's `aud` claim, or its `audience_claim`, must contain one of them.
 	// Required.
 	Audience []string `key:"audience"`
+	// Claim that is compared with `audience`. The access tokens of Amazon Cognito have `client_id` in place of `aud`.
+	// Default: aud.
+	AudienceClaim string `key:"audience_claim"`
 	// The issuer's public keys (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL again after 5 minutes.
 	// A token with an unknown key also triggers a fetch, at most once every 3 s. If a fetch fails, lbd keeps the
 	// previous keys.
@@ -673,7 +677,8 @@ type AdminSettings struct {
 
 // ACMESettings selects the CA from which lbd obtains certificates by ACME (RFC 8555).
 type ACMESettings struct {
-	// Email address for the CA's notices about the account. Default: none.
+	// Email address for the CA's notices about the account. lbd sends a changed address to the CA at once. If you remove
+	// the key, the CA keeps the last address. Default: none.
 	Email string `key:"email"`
 	// CA that issues the certificates: `letsencrypt`, `staging` or the URL of an ACME directory. Browsers
 	// do not trust `staging`, the test CA of Let's Encrypt. By using a CA you accept its terms of service.
@@ -1080,7 +1085,7 @@ type ACMERecords struct {
 	// gets the CNAME's target instead.
 	Exec string `key:"exec"`
 	// Delay between creating a record and asking the CA to verify it, so that secondary DNS servers can catch up.
-	// From 0s to 10m. Default: 10s.
+	// From 0s to 1h. Default: 10s.
 	Wait *time.Duration `key:"wait"`
 }
 

@@ -286,6 +286,7 @@ routes: # Rules that assign HTTP requests to pools
       - jwt: # Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway
           issuer: "https://id.example" # Issuer of the tokens, exactly as it appears in their `iss` claim
           audience: api # Names under which the issuer knows this API
+          audience_claim: aud # Claim that is compared with `audience`
           keys: "https://id.example/jwks.json" # The issuer's public keys (JWKS): a file, or a URL that `pool` serves
           pool: id # Pool that serves the URL in `keys`
           claims: { x-user: sub } # Claims to pass to the backend in request headers

@@ -2,6 +2,7 @@ package filter
 
 import (
 	"errors"
+	"fmt"
 	"hash/maphash"
 	"maps"
 	"slices"
@@ -18,10 +19,13 @@ import (
 
 // Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway.
 type jwtSettings struct {
-	// Issuer of the tokens, exactly as it appears in their `iss` claim.
+	// Issuer of the tokens, exactly as it appears in their `iss` claim. `https://accounts.google.com` also admits
+	// `accounts.google.com`, and the reverse, because Google uses both.
 	Issuer string `yaml:"issuer" need:"true" range:"1..1024"`
-	// Names under which the issuer knows this API. A token's `aud` claim must contain one of them.
+	// Names under which the issuer knows this API. A token's `aud` claim, or its `audience_claim`, must contain one of them.
 	Audience []string `yaml:"audience" need:"true" range:"1..16"`
+	// Claim that is compared with `audience`. The access tokens of Amazon Cognito have `client_id` in place of `aud`.
+	AudienceClaim string `yaml:"audience_claim" default:"aud" range:"1..256"`
 	// The issuer's public keys (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL again after 5 minutes.
 	// A token with an unknown key also triggers a fetch, at most once every 3 s. If a fetch fails, lbd keeps the
 	// previous keys.
@@ -53,13 +57,15 @@ func verifyJWT(n config.Node) (l7.Filter, error) {
 
 // tokenVerifier verifies the bearer tokens of the requests on one route.
 type tokenVerifier struct {
-	challenge string // WWW-Authenticate without an error code
-	claims    []claimField
-	names     []string // header names from the `claims` setting, in lower case
-	leeway    time.Duration
-	parser    *jwt.Parser
-	keys      *issuerKeys
-	tokens    l7.Local[bearerToken]
+	challenge         string // WWW-Authenticate without an error code
+	claims            []claimField
+	names             []string // header names from the `claims` setting, in lower case
+	leeway            time.Duration
+	parser            *jwt.Parser
+	issuers, audience []string
+	audienceClaim     string
+	keys              *issuerKeys
+	tokens            l7.Local[bearerToken]
 }
 
 // claimField names a claim, and the request header field that passes its value to the backend.
@@ -76,12 +82,18 @@ type bearerToken struct {
 	arrival <-chan struct{}
 }
 
+// googleIssuers are the two values that Google documents for the issuer of its ID tokens.
+var googleIssuers = []string{"https://accounts.google.com", "accounts.google.com"}
+
 func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 	var c jwtSettings
 	if err := n.Decode(&c); err != nil {
 		return nil, err
 	}
-	v := &tokenVerifier{leeway: c.Leeway}
+	v := &tokenVerifier{leeway: c.Leeway, issuers: []string{c.Issuer}, audience: c.Audience, audienceClaim: c.AudienceClaim}
+	if slices.Contains(googleIssuers, c.Issuer) {
+		v.issuers = googleIssuers
+	}
 	for _, name := range c.Audience {
 		if err := checkValue(n.Key("audience"), "aud", name); err != nil || name == "" || strings.ContainsAny(name, `"\`) {
 			return nil, n.Key("audience").Errorf("audience %q is empty, or has a quote, a backslash or a control character", name)
@@ -104,7 +116,7 @@ func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 		return nil, err
 	}
 	v.parser = jwt.NewParser(jwt.WithValidMethods(slices.Concat(rsaAlgorithms, ecdsaAlgorithms, ed25519Algorithms)),
-		jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audience...), jwt.WithExpirationRequired(), jwt.WithLeeway(c.Leeway),
+		jwt.WithExpirationRequired(), jwt.WithLeeway(c.Leeway),
 		jwt.WithJSONNumber(), jwt.WithTimeFunc(func() time.Time { return v.keys.now() }))
 	return v, nil
 }
@@ -232,6 +244,9 @@ func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (
 	if _, err := v.parser.ParseWithClaims(token, claims, keyOf); err != nil {
 		return nil, err
 	}
+	if err := v.checkParties(claims); err != nil {
+		return nil, err
+	}
 	var fields l7.Header
 	for _, c := range v.claims {
 		if text := claimText(findClaim(claims, c.claim)); text != "" {
@@ -244,4 +259,20 @@ func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (
 	}
 	set.verified.add(hash, allowance{fields, expiry.Add(v.leeway), strings.Clone(token)})
 	return fields, nil
+}
+
+// checkParties fails unless a token is from the issuer and for this API.
+func (v *tokenVerifier) checkParties(claims jwt.MapClaims) error {
+	if issuer, _ := claims["iss"].(string); !slices.Contains(v.issuers, issuer) {
+		return jwt.ErrTokenInvalidIssuer
+	}
+	claim, has := claims[v.audienceClaim]
+	if !has {
+		return fmt.Errorf("the token has no claim %s; set audience_claim to the claim that names this API", v.audienceClaim)
+	}
+	names, _ := jwt.MapClaims{"aud": claim}.GetAudience() // a string or a list of strings; any other value names nobody
+	if !slices.ContainsFunc(names, func(name string) bool { return slices.Contains(v.audience, name) }) {
+		return jwt.ErrTokenInvalidAudience
+	}
+	return nil
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -115,7 +116,10 @@ func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 	k.arrival = make(chan struct{})
 	stock.Of(s).Fetch(&stock.Subrequest{Pool: pool, Request: &l7.Request{
 		Method: "GET", Scheme: k.url.Scheme, Host: k.url.Host, Target: k.url.RequestURI(), Version: l7.HTTP11,
-		Header: l7.Header{{Name: "Accept", Value: "application/json"}},
+		Header: l7.Header{
+			{Name: "Accept", Value: "application/json, application/jwk-set+json"}, // Kubernetes offers only the second type
+			{Name: "User-Agent", Value: httpfield.UserAgent},
+		},
 	}}, keysTimeout, k.fetched)
 	return k.arrival
 }
@@ -304,6 +308,11 @@ var (
 	ed25519Algorithms = []string{"EdDSA"}
 )
 
+// RFC 9864 replaces the name EdDSA by Ed25519. The library finds a token's algorithm only in its global table.
+func init() {
+	jwt.RegisterSigningMethod("Ed25519", func() jwt.SigningMethod { return jwt.SigningMethodEdDSA })
+}
+
 func (w *webKey) parse() (k issuerKey, err error) {
 	k.id = w.ID
 	switch {
@@ -328,10 +337,11 @@ func (w *webKey) parse() (k issuerKey, err error) {
 		err = fmt.Errorf("type %q with curve %q is not supported", w.Type, w.Curve)
 	}
 	if err == nil && w.Algorithm != "" {
-		if !slices.Contains(k.algorithms, w.Algorithm) {
+		method := jwt.GetSigningMethod(w.Algorithm)
+		if method == nil || !slices.Contains(k.algorithms, method.Alg()) {
 			return k, fmt.Errorf("algorithm %q does not fit its type", w.Algorithm)
 		}
-		k.algorithms = []string{w.Algorithm}
+		k.algorithms = []string{method.Alg()}
 	}
 	return k, err
 }

@@ -129,6 +129,9 @@ func (k *keyServer) start(t *testing.T, more string) *proxytest.Proxy {
 		if r.Host != "id.example" || r.URL.String() != "/jwks.json?v=1" || r.Header.Get("Authorization") != "" {
 			t.Errorf("the key server got %s%s with Authorization: %q", r.Host, r.URL, r.Header.Get("Authorization"))
 		}
+		if !strings.Contains(r.Header.Get("Accept"), "application/jwk-set+json") || r.UserAgent() == "" {
+			t.Errorf("Kubernetes or a firewall would reject the header %v", r.Header)
+		}
 		if k.hold != nil {
 			<-k.hold
 		}
