@@ -35,8 +35,10 @@ func newDocker(d config.Discovery) *docker {
 		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker, udp: d.UDP,
 		// One list would not do for Podman. Its filter health=none omits the containers without a check, and its
 		// list does not show their health.
-		running:  "/containers/json" + filters(map[string][]string{"label": label, "status": {"running"}}),
-		notReady: "/containers/json" + filters(map[string][]string{"label": label, "status": {"running"}, "health": {"starting", "unhealthy"}}),
+		running: "/containers/json" + filters(map[string][]string{"label": label, "status": {"running"}}),
+		notReady: "/containers/json" + filters(map[string][]string{
+			"label": label, "status": {"running"}, "health": {"starting", "unhealthy"},
+		}),
 		// Subscribe only to the relevant events. Container health checks, for example, cause exec events that change
 		// nothing. The label is no filter here, because the events of networks lack the container's labels.
 		events: "/events" + filters(map[string][]string{

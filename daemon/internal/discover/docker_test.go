@@ -41,7 +41,8 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 	events := make(chan string, 9)
 	r.responses <- response{
 		request: query("/events",
-			`{"event":["start","die","pause","unpause","health_status","connect","disconnect"],"type":["container","network"]}`), more: events,
+			`{"event":["start","die","pause","unpause","health_status","connect","disconnect"],"type":["container","network"]}`),
+		more: events,
 	}
 	list("[]", "[]")
 	ctx, cancel := context.WithCancel(t.Context())
