@@ -184,7 +184,7 @@ func (r *Reader) explainMiss(i *inquiry) {
 			LongStreak, last, sampledMisses)
 		i.out.Reason = last.String()
 	}
-	if name := r.cache.policy.UnknownField(&r.query); name != "" && r.cache.policy.HasLifetime() && !strings.Contains(text, name) {
+	if name := r.cache.policy.UnknownField(&r.query, r.vary.names); name != "" && r.cache.policy.HasLifetime() && !strings.Contains(text, name) {
 		text += ". The header " + name + " may name a user, so the response is stored only if it states a lifetime"
 	}
 	i.answer(telemetry.CacheMiss, text)

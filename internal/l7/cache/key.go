@@ -276,7 +276,7 @@ func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	if state == cachestore.Fetching && r.cache.Store.OnDisk(r.key) {
 		return o, state // a disk is being read, and may have a response for all users
 	}
-	if !isStored(state) && (r.identified() || r.cache.policy.HasLifetime() && r.cache.policy.IsPersonal(&r.query)) {
+	if !isStored(state) && (r.identified() || r.cache.policy.HasLifetime() && r.cache.policy.IsPersonal(&r.query, r.vary.names)) {
 		r.key = append(r.key, userMark...)
 		o, state = r.look(now)
 	}

@@ -399,7 +399,7 @@ func (r *Reader) waitedForIt() bool {
 // isForOthers reports whether the loaded response is only for anonymous requests, while this request may identify a
 // user, for example by a cookie.
 func (r *Reader) isForOthers() bool {
-	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
+	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query, r.vary.names)
 }
 
 // passStored bypasses the cache for a request that must not get the stored response. A request with only-if-cached gets

@@ -41,7 +41,7 @@ func (r *Reader) sendsMixedField() bool {
 
 // explainReason is httpcache.Reason.Explain, with the name of the field that makes this request personal.
 func (r *Reader) explainReason(reason httpcache.Reason) string {
-	if name := r.cache.policy.UnknownField(&r.query); reason == httpcache.Credentials && name != "" {
+	if name := r.cache.policy.UnknownField(&r.query, r.vary.names); reason == httpcache.Credentials && name != "" {
 		return "the request has the header " + name + ", which may name a user, and the response states no lifetime above 0; " +
 			"list that header in key.header or in harmless"
 	}
@@ -102,7 +102,7 @@ func (l *fieldLosses) worst(now time.Time) string {
 
 // noteLoss counts a request that would have been a hit if it had not been personal.
 func (r *Reader) noteLoss() {
-	if name := r.cache.policy.UnknownField(&r.query); name != "" {
+	if name := r.cache.policy.UnknownField(&r.query, r.vary.names); name != "" {
 		r.cache.losses.lost(name, r.thread.Loop.Time())
 	}
 }

@@ -49,6 +49,33 @@ func TestTTLSharesAResponseOnlyIfEachHeaderIsHarmlessOrInTheKey(t *testing.T) {
 	}
 }
 
+func TestAHeaderInVaryIsPartOfTheKey(t *testing.T) {
+	t.Parallel()
+	backend := origin(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Vary", "X-Tenant-Id")
+		fmt.Fprint(w, r.Header.Get("X-Tenant-Id"), r.Header.Get("X-Role"))
+	})
+	p := proxytest.Start(t, All, fmt.Sprintf("routes: [{ filters: [cache: { ttl: 1h }], pool: app }]\npools: { app: { backends: [%q] } }", backend))
+	for i, c := range []struct {
+		fields []string
+		body   string
+		isHit  bool
+	}{
+		{[]string{"X-Tenant-Id: a"}, "a", false},
+		{[]string{"X-Tenant-Id: a"}, "a", true},
+		{[]string{"X-Tenant-Id: b"}, "b", false},
+		{[]string{"X-Tenant-Id: b"}, "b", true},
+		{[]string{"X-Tenant-Id: a", "X-Role: dmin"}, "admin", false},
+		{[]string{"X-Tenant-Id: a"}, "a", true},
+		{nil, "", false},
+	} {
+		res := getRaw(t, p, "/", c.fields...)
+		if body, status := text(t, res), res.Header.Get("Cache-Status"); body != c.body || strings.Contains(status, "hit") != c.isHit {
+			t.Errorf("request %d with %q: %q, %s", i, c.fields, body, status)
+		}
+	}
+}
+
 func TestTheHeaderThatCostsMostHitsIsNamed(t *testing.T) {
 	t.Parallel()
 	p := startTTL(t, "cache: { ttl: 1h }")

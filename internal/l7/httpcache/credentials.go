@@ -1,6 +1,7 @@
 package httpcache
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 
@@ -10,32 +11,42 @@ import (
 
 // IsPersonal reports whether the backend could tell which user sent q. That is so if q is authenticated, has a cookie,
 // or has a field that is not known to be harmless, such as X-Tenant-Id. Cookies and fields that are part of the cache key
-// are ignored, except for Authorization. So are the proxy's own cookies. IsPersonal allocates nothing.
-func (p *Policy) IsPersonal(q *Request) bool {
-	hasCookie, unknown := p.examine(q)
+// are ignored, except for Authorization. So are the proxy's own cookies, and the unknown fields in vary, which comes
+// from VaryNames. IsPersonal allocates nothing.
+func (p *Policy) IsPersonal(q *Request, vary []byte) bool {
+	hasCookie, unknown := p.examine(q, vary)
 	return q.identified() || hasCookie || unknown != ""
 }
 
 // UnknownField returns the first unknown field of a request that has neither credentials nor cookies, or else "".
-func (p *Policy) UnknownField(q *Request) string {
-	if hasCookie, unknown := p.examine(q); !q.identified() && !hasCookie {
+func (p *Policy) UnknownField(q *Request, vary []byte) string {
+	if hasCookie, unknown := p.examine(q, vary); !q.identified() && !hasCookie {
 		return unknown
 	}
 	return ""
 }
 
 // examine looks for a cookie, and for an unknown field, that are not part of the cache key.
-func (p *Policy) examine(q *Request) (hasCookie bool, unknown string) {
+func (p *Policy) examine(q *Request, vary []byte) (hasCookie bool, unknown string) {
 	for i := 0; i < len(q.Fields) && !p.IgnoresFields && !hasCookie; i++ {
 		switch name := q.Fields[i].Name; {
 		case isHarmless(name), slices.ContainsFunc(p.KeyFields, func(keyed string) bool { return httpfield.SameName(name, keyed) }):
 		case equalFold(name, "cookie"):
 			hasCookie = p.hasOtherCookie(q, i)
-		case unknown == "" && !p.Harmless.Matches(name):
+		case unknown == "" && !p.Harmless.Matches(name) && !variesBy(vary, name):
 			unknown = name
 		}
 	}
 	return hasCookie, unknown
+}
+
+func variesBy(vary []byte, name string) bool {
+	for listed := range bytes.SplitSeq(vary, []byte{','}) {
+		if equalFold(name, string(listed)) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasOtherCookie reports whether q.Fields[i] has a cookie that is neither part of the cache key nor the proxy's own.

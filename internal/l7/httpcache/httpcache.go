@@ -9,7 +9,7 @@
 //	q := NewRequest(method, fields)       // then set q.Identified and q.Reload
 //	q.Bypass(), IsSignedTarget(target)    // whether the request must bypass the cache
 //	AppendVariant(key, names, fields)     // the names come from Vary in this URL's responses
-//	policy.IsPersonal(&q)                 // if so, an Anonymous object must not serve q
+//	policy.IsPersonal(&q, vary)           // if so, an Anonymous object must not serve q
 //	object.Use(&q, now)                   // fresh, stale but usable, or to be validated
 //	object.Answer(&q, stored, length)     // 200, 206, 304 or 416
 //

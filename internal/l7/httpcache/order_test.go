@@ -67,6 +67,6 @@ func TestOrderAndUnrelatedFieldsNeverChangeHowARequestIsServed(t *testing.T) {
 	unrelated := httpfield.NewGlobs([]string{"*q"})
 	expectSameDecision(t, "Cookie: a=b|Cookie: lang=de|X-Token: a|X-Key: a|Accept: a", func(fields []h1.Field) string {
 		q := NewRequest("GET", fields)
-		return fmt.Sprint((&Policy{KeyFields: []string{"x-key"}, KeyCookies: []string{"lang"}, Harmless: unrelated}).IsPersonal(&q))
+		return fmt.Sprint((&Policy{KeyFields: []string{"x-key"}, KeyCookies: []string{"lang"}, Harmless: unrelated}).IsPersonal(&q, nil))
 	})
 }

@@ -91,7 +91,7 @@ func (p *Policy) decide(q *Request, r *Response) (o Object, reasons reasonSet) {
 	servesStale := o.StaleRevalidate > 0 || h.staleError > 0
 	reusable := o.Lifetime > 0 || servesStale || validator
 
-	_, varies := VaryNames(r.Fields)
+	vary, varies := VaryNames(r.Fields)
 	reasons.add(Method, q.Method != "GET")
 	reasons.add(Range, r.Status == 206 || r.Status == 416)
 	reasons.add(Status, r.Status < 200 || r.Status == 304)
@@ -106,7 +106,7 @@ func (p *Policy) decide(q *Request, r *Response) (o Object, reasons reasonSet) {
 	reasons.add(NoLifetime, !stated || !reusable)
 	reasons.add(TooLarge, p.MaxObject > 0 && r.Length > p.MaxObject)
 	reasons.add(EventStream, (assumed || o.Lifetime == 0) && isEventStream(r))
-	reasons.add(Credentials, reasons == 0 && o.Anonymous && p.IsPersonal(q))
+	reasons.add(Credentials, reasons == 0 && o.Anonymous && p.IsPersonal(q, []byte(vary)))
 	return o, reasons
 }
 

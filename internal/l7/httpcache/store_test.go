@@ -260,8 +260,8 @@ func TestStoreChecksTheMethodTheIdentityAndTheSize(t *testing.T) {
 		{Request{Method: "HEAD"}, 0, Method}, {Request{Method: "GET", Identified: true}, 0, Authorization},
 	} {
 		p := Policy{MaxObject: c.limit}
-		if _, got := p.Store(&c.q, responseOf(200, "Cache-Control: max-age=5")); got != c.want || p.IsPersonal(&c.q) != c.q.Identified {
-			t.Errorf("%+v: reason %q, personal: %v", c, got, p.IsPersonal(&c.q))
+		if _, got := p.Store(&c.q, responseOf(200, "Cache-Control: max-age=5")); got != c.want || p.IsPersonal(&c.q, nil) != c.q.Identified {
+			t.Errorf("%+v: reason %q, personal: %v", c, got, p.IsPersonal(&c.q, nil))
 		}
 	}
 }
