@@ -39,7 +39,27 @@ func Parse(text []byte) (_ List, firstErr error) {
 			firstErr = fmt.Errorf("line %d %s", number, problem)
 		}
 	}
+	if firstErr != nil && hasOnlyStrayReturns(text) {
+		firstErr = nil
+	}
 	return Of(all), firstErr
+}
+
+// hasOnlyStrayReturns reports whether the lines of a list end with LF, and each bad line is only the rest of a comment or
+// of a further column after a CR. Stored lists may have those, and an error would keep their nodes from starting.
+func hasOnlyStrayReturns(text []byte) bool {
+	decoded := string(textfile.Decode(text))
+	if !strings.Contains(strings.TrimSpace(decoded), "\n") {
+		return false
+	}
+	for line := range strings.Lines(decoded) {
+		if entry, ok := entryOf(line); ok {
+			if _, problem := parseLine(entry); problem != "" {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 func parseLine(line string) (_ netip.Prefix, problem string) {
@@ -85,13 +105,18 @@ func IsEmpty(text []byte) bool {
 func entries(text []byte) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
 		for number, line := range textfile.Lines(textfile.Decode(text)) {
-			line, _, _ = strings.Cut(line, "#")
-			line = strings.TrimSpace(line)
-			if line != "" && line[0] != ';' && !yield(number, line) {
+			if entry, ok := entryOf(line); ok && !yield(number, entry) {
 				return
 			}
 		}
 	}
+}
+
+// entryOf returns a line without its "#" comment, or false if it is blank or a comment.
+func entryOf(line string) (string, bool) {
+	line, _, _ = strings.Cut(line, "#")
+	line = strings.TrimSpace(line)
+	return line, line != "" && line[0] != ';'
 }
 
 func cutColumn(line string) (first, rest string) {

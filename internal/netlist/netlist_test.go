@@ -86,3 +86,21 @@ func TestAListInUTF16IsRead(t *testing.T) {
 		t.Error("the mark of an empty list was missed")
 	}
 }
+
+func TestAStrayReturnInACommentIsNoError(t *testing.T) {
+	for _, test := range []struct {
+		text     string
+		networks int
+		isValid  bool
+	}{
+		{"# the feed\rof today\n192.0.2.0/24\n", 1, true},
+		{"192.0.2.0/24 ; a\rscanner\r\n10.0.0.0/8 an\roffice\r\n", 2, true},
+		{"# the feed\rof today\n192.0.2.0/24\nwrong\n", 1, false},
+		{"192.0.2.0/24\rwrong\n10.0.0.0/8\n", 2, false},
+		{"# all lines end with CR\r192.0.2.0/24\rwrong\r", 1, false},
+	} {
+		if list, err := Parse([]byte(test.text)); len(list) != test.networks || (err == nil) != test.isValid {
+			t.Errorf("%q: got %v and %v", test.text, list, err)
+		}
+	}
+}
