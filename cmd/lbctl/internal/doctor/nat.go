@@ -26,8 +26,9 @@ func (p *checkedHost) nat() (found []Finding) {
 			forwarding = "net/ipv6/conf/all/forwarding"
 		}
 		switch forwards, _ := p.read("/proc/sys/" + forwarding); {
-		case s.SourcePorts == 0:
-			found = append(found, bad(check, ports, morePorts))
+		case s.SourcePorts == 0: // all services have the same ports, and none until the fast path has set up NAT
+			return []Finding{bad("NAT", "has no source ports, or the fast path has not set it up",
+				"`lbctl status` names the cause; if it is the ports, run "+morePorts)}
 		case s.SourcePorts < fewSourcePorts:
 			found = append(found, warn(check, ports, morePorts))
 		case len(p.interfaces) > 1 && forwards == "0":

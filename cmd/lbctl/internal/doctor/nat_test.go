@@ -3,6 +3,7 @@
 package doctor
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
@@ -21,5 +22,14 @@ func TestDoctorChecksThePortsAndRoutesOfNAT(t *testing.T) {
 		if got := p.nat(); len(got) != 1 || got[0].Result != c.result {
 			t.Errorf("%+v: %+v", c, got)
 		}
+	}
+}
+
+// A fast path that has rejected its tables reports no ports, whatever the kernel's range is.
+func TestDoctorNamesNATWithoutPortsOnce(t *testing.T) {
+	p := hostWith(t, nil)
+	p.daemon = &admin.Status{Services: []admin.Service{{Name: "dns", Forward: "nat"}, {Name: "ntp", Forward: "nat"}}}
+	if got := p.nat(); len(got) != 1 || !strings.Contains(got[0].Fix, "lbctl status") {
+		t.Errorf("got %+v, want one finding that points to the status", got)
 	}
 }
