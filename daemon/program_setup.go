@@ -160,7 +160,7 @@ func (p *program) originOf(file string) node.Origin {
 		},
 	}
 	o.Refuse = append(o.Refuse, func(c *config.Config, files map[string][]byte) config.Errors {
-		return node.FastpathRefusals(file, c, files, supervisor.Slots(c.Workers))
+		return node.FastpathRefusals(c, files, supervisor.Slots(c.Workers))
 	})
 	if p.compiled != nil {
 		o.Compiled, o.PoolsError = p.compiled.Text, p.pools.lastError

@@ -11,7 +11,7 @@ import (
 
 // FastpathRefusals returns the limits of the fast path that a configuration exceeds on this host, with this many worker
 // threads.
-func FastpathRefusals(file string, c *config.Config, files map[string][]byte, slots int) config.Errors {
+func FastpathRefusals(c *config.Config, files map[string][]byte, slots int) config.Errors {
 	addresses, _ := hostAddresses() // without them, every address counts as a VIP
 	f := plan.Observed{Config: c, Addresses: append(addresses, c.Node.Address)}
 	_, lists := c.Protect.Blocks()
@@ -23,5 +23,5 @@ func FastpathRefusals(file string, c *config.Config, files map[string][]byte, sl
 		blocked, _ := netlist.Union{}.Of(lists, files) // ReadFiles has already reported missing or invalid lists
 		f.Listed = blocked.List
 	}
-	return plan.Refusals(file, f, slots)
+	return plan.Refusals(f, slots)
 }

@@ -12,8 +12,9 @@ import (
 )
 
 // Refusals returns the limits of the fast path that a configuration exceeds, if each of its addresses has this many
-// listening sockets. It uses the fields Config, Addresses and Listed.
-func Refusals(file string, f Observed, slots int) (all config.Errors) {
+// listening sockets. It uses the fields Config, Addresses and Listed. The errors name no file, because the objects may be in
+// several, or in the shared configuration.
+func Refusals(f Observed, slots int) (all config.Errors) {
 	c := f.Config
 	if c.Fastpath.Mode == terms.FastpathOff {
 		return nil
@@ -25,7 +26,7 @@ func Refusals(file string, f Observed, slots int) (all config.Errors) {
 	f.Sockets = slices.Repeat([]steering.SteeredBind{{Sockets: make([]int, slots)}}, binds)
 	s, _ := planSteering(f, nil)
 	for _, e := range s.Excesses() {
-		all = append(all, config.Refusal(config.CodeRange, file, fmt.Sprintf("there are %d; %s", e.Have, e.Fix),
+		all = append(all, config.Refusal(config.CodeRange, "", fmt.Sprintf("there are %d; %s", e.Have, e.Fix),
 			"the fast path holds at most %d %s", e.Most, e.What))
 	}
 	return all

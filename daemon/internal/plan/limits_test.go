@@ -55,8 +55,8 @@ func TestEachLimitOfTheFastPathIsARefusal(t *testing.T) {
 		{listeners(65, "192.0.2.10"), 2, "at most 64 ports of the VIP 192.0.2.10"},
 		{listeners(65, "10.0.0.1"), 2, ""},
 	} {
-		got := Refusals("lbd.yaml", Observed{Config: parsed(t, c.text), Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}, c.slots)
-		if c.want == "" && got != nil || c.want != "" && (len(got) != 1 || !strings.HasSuffix(got[0].Message, c.want)) {
+		got := Refusals(Observed{Config: parsed(t, c.text), Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}, c.slots)
+		if c.want == "" && got != nil || c.want != "" && (len(got) != 1 || got[0].Public() != "the fast path holds "+c.want) {
 			t.Errorf("%.120s: got %v, want %q", c.text, got, c.want)
 		}
 	}
