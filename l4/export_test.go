@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"unsafe"
 
 	"github.com/cilium/ebpf"
 
@@ -143,4 +144,15 @@ func FailToLoad(o *Options) {
 	o.load = func(*ebpf.CollectionSpec, ebpf.CollectionOptions) (bpf.Objects, error) {
 		return bpf.Objects{}, errors.New("rejected")
 	}
+}
+
+// NextHopOfPeer returns the MAC address to which the program sends the packets for the first peer.
+func NextHopOfPeer(d *Datapath) [6]byte {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var p bpf.Peer
+	if err := d.kernel.Peers.Lookup(uint32(bpf.Self+1), unsafe.Pointer(&p)); err != nil {
+		panic(err)
+	}
+	return p.MACs[0]
 }

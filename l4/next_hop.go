@@ -35,7 +35,11 @@ type nextHops struct {
 	placed     placement
 	vrfs       []int // indexes of the VRFs in which routes are looked up, in order; 0 is the main table
 	neighbours map[neighbourKey]netlink.Neigh
+	used       linkAddresses
 }
+
+// linkAddresses has the MAC address that the programs use for each next hop, or nil if it is not resolved.
+type linkAddresses map[neighbourKey]net.HardwareAddr
 
 type neighbourKey struct {
 	iface int
@@ -44,7 +48,7 @@ type neighbourKey struct {
 
 func (d *Datapath) findNextHops() (*nextHops, error) {
 	neighbours, err := readNeighbours(d.network)
-	return &nextHops{d.network, d.host, d.placed, d.routingDomains(), neighbours}, err
+	return &nextHops{d.network, d.host, d.placed, d.routingDomains(), neighbours, linkAddresses{}}, err
 }
 
 func readNeighbours(network *netlink.Handle) (map[neighbourKey]netlink.Neigh, error) {
@@ -181,6 +185,7 @@ func (w *nextHops) backend(b *bpf.Backend) (missing error) {
 // macs returns the destination and the source of the frames to a next hop.
 func (w *nextHops) macs(hop nextHop) (macs [2][6]byte, err error) {
 	mac, err := w.neighbour(hop.link.Attrs().Index, hop.gateway)
+	w.used[neighbourKey{hop.link.Attrs().Index, hop.gateway}] = mac
 	if err == nil {
 		copy(macs[0][:], mac)
 		copy(macs[1][:], hop.link.Attrs().HardwareAddr)

@@ -1,9 +1,13 @@
 package l4
 
 import (
+	"bytes"
 	"errors"
+	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb/bpf"
 )
@@ -12,18 +16,25 @@ import (
 func (d *Datapath) runRefresh() {
 	timer := time.NewTimer(refreshEvery)
 	defer timer.Stop()
+	var restsUntil time.Time
 	for retries := 0; ; {
 		select {
 		case <-d.stop:
 			return
 		case <-d.refreshNow:
 			retries = maxRetries
+		case <-d.neighbours.Changed():
+			// Two hosts that fight over an address must not keep a CPU busy.
+			timer.Reset(time.Until(restsUntil))
+			continue
 		case <-timer.C:
+			began := time.Now()
 			d.mu.Lock()
 			_ = d.readHost() // reconcile reports errors
 			complete := d.refreshNextHops()
 			d.refreshNAT()
 			d.mu.Unlock()
+			restsUntil = time.Now().Add(min(10*time.Since(began), refreshEvery))
 			retries--
 			if complete {
 				retries = 0
@@ -94,7 +105,19 @@ func (d *Datapath) refreshNextHops() bool {
 			d.noteMissing(missing)
 		}
 	}
+	d.linkAddresses.Store(&w.used)
 	return len(d.missing) == 0
+}
+
+// hasNewLinkAddress reports whether a next hop has another MAC address than the programs use, as after a gratuitous ARP.
+func (d *Datapath) hasNewLinkAddress(n *netlink.Neigh) bool {
+	all := d.linkAddresses.Load()
+	if all == nil || n.State&reachability == 0 {
+		return false
+	}
+	address, _ := netip.AddrFromSlice(n.IP)
+	used, isNextHop := (*all)[neighbourKey{n.LinkIndex, address.Unmap()}]
+	return isNextHop && !bytes.Equal(used, n.HardwareAddr)
 }
 
 // noteMissing adds to the Report the reason why XDP cannot send to a peer or backend. It ignores a nil error.

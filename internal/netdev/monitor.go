@@ -21,7 +21,7 @@ const (
 	Routing Changes = unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE | unix.RTMGRP_TC | 1<<(unix.RTNLGRP_IPV4_NETCONF-1)
 )
 
-// A Monitor reports that the kernel has changed something. It does not parse the events: its user
+// A Monitor reports that the kernel has changed something. It does not pass on the events: its user
 // compares the whole state, so an event that is lost in a burst has no effect.
 type Monitor struct {
 	network *netlink.Handle
@@ -32,6 +32,23 @@ type Monitor struct {
 
 // Watch subscribes to changes in the network namespace of the caller. It needs no privileges.
 func Watch(changes Changes) (*Monitor, error) {
+	return watch(changes, unix.NLMSG_HDRLEN, func([]byte) bool { return true })
+}
+
+// WatchNeighbours is Watch for the neighbours of which matters approves. Most events only confirm a link address, or are
+// about other hosts.
+func WatchNeighbours(matters func(*netlink.Neigh) bool) (*Monitor, error) {
+	return watch(unix.RTMGRP_NEIGH, 1024, func(event []byte) bool {
+		if len(event) < unix.NLMSG_HDRLEN+unix.SizeofNdMsg {
+			return false
+		}
+		n, err := netlink.NeighDeserialize(event[unix.NLMSG_HDRLEN:])
+		return err == nil && matters(n)
+	})
+}
+
+// watch shows the first size bytes of each event to matters. The kernel discards the rest.
+func watch(changes Changes, size int, matters func([]byte) bool) (*Monitor, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("open netlink: %w", err)
@@ -44,7 +61,7 @@ func Watch(changes Changes) (*Monitor, error) {
 		m.events.Close()
 		return nil, fmt.Errorf("subscribe to changes of the network: %w", err)
 	}
-	m.done.Go(m.receive)
+	m.done.Go(func() { m.receive(make([]byte, size), matters) })
 	return m, nil
 }
 
@@ -60,11 +77,15 @@ func (m *Monitor) Changed() <-chan struct{} {
 // Read lists the interfaces of the monitored namespace.
 func (m *Monitor) Read() (*Host, error) { return Read(m.network) }
 
-func (m *Monitor) receive() {
-	header := make([]byte, unix.NLMSG_HDRLEN) // read only the header; the kernel discards the rest of the event
+func (m *Monitor) receive(event []byte, matters func([]byte) bool) {
 	for {
-		if _, err := m.events.Read(header); err != nil && !errors.Is(err, unix.ENOBUFS) { // ENOBUFS: events were lost
+		n, err := m.events.Read(event)
+		switch {
+		case errors.Is(err, unix.ENOBUFS): // events were lost
+		case err != nil:
 			return
+		case !matters(event[:n]):
+			continue
 		}
 		select {
 		case m.changed <- struct{}{}:
