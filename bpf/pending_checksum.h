@@ -36,6 +36,23 @@ __attribute__((noinline)) int note_pending_checksum(struct xdp_md *ctx)
 	return 0;
 }
 
+/* Adds the next bytes of the frame to a sum. The verifier checks this once, instead of once per round of a loop. */
+__attribute__((noinline)) __u32 add_chunk(struct xdp_md *ctx, __u32 offset, __u32 sum)
+{
+	struct scratch *scratch = this_scratch();
+	__u64 last = bpf_xdp_get_buff_len(ctx) - offset - 1;
+
+	if (!scratch)
+		return sum;	/* unreachable */
+	if (last >= SOCKET_PREFIX)
+		last = SOCKET_PREFIX - 1;
+	asm volatile("" : "+r"(last));	/* else clang removes the mask */
+	last &= SOCKET_PREFIX - 1;
+	scratch->socket[last / 4] = 0;	/* pads to a whole word */
+	bpf_xdp_load_bytes(ctx, offset, scratch->socket, last + 1);
+	return bpf_csum_diff(NULL, 0, scratch->socket, (last & ~3) + 4, sum);
+}
+
 /* Finishes that checksum in a frame that is about to leave. Tunnel headers go in front, so it counts from the end. */
 __attribute__((noinline)) int finish_pending_checksum(struct xdp_md *ctx)
 {
@@ -49,16 +66,8 @@ __attribute__((noinline)) int finish_pending_checksum(struct xdp_md *ctx)
 	field = offset + scratch->pending.at;
 	if (bpf_xdp_load_bytes(ctx, field, &checksum, sizeof(checksum)) || checksum != scratch->pending.value)
 		return 0;	/* the frame is a message about the packet */
-	for (int i = 0; i < MOST_CHUNKS && offset < end; i++, offset += SOCKET_PREFIX) {
-		__u64 last = end - offset > SOCKET_PREFIX ? SOCKET_PREFIX - 1 : end - offset - 1;
-
-		asm volatile("" : "+r"(last));	/* else clang removes the mask */
-		last &= SOCKET_PREFIX - 1;
-		scratch->socket[last / 4] = 0;	/* pads to a whole word */
-		if (bpf_xdp_load_bytes(ctx, offset, scratch->socket, last + 1))
-			return 0;
-		sum = bpf_csum_diff(NULL, 0, scratch->socket, (last & ~3) + 4, sum);
-	}
+	for (__u32 i = 0; i < MOST_CHUNKS && i * SOCKET_PREFIX < scratch->pending.length; i++)
+		sum = add_chunk(ctx, offset + i * SOCKET_PREFIX, sum);
 	checksum = checksum_of(sum);
 	return bpf_xdp_store_bytes(ctx, field, &checksum, sizeof(checksum));
 }
