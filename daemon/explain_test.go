@@ -17,6 +17,7 @@ func TestValidateAndExplainShowAWayAroundAGuardWithoutADaemon(t *testing.T) {
 		"bad.yaml":   "routes: [{ pool: none }]\n",
 		"lbd.yaml": `listeners: { web: { bind: ":80" }, db: { bind: ":993", protocol: tls, pool: app, tls: { certificates: { cert: absent, key: absent } } } }
 routes:
+  - { match: { path: '~\.png$' }, pool: app }
   - { match: { path: /admin, not: { client: { file: office.lst } } }, respond: { status: 403 } }
   - pool: app
 pools: { app: { backends: "10.0.0.1:80" } }
@@ -30,8 +31,8 @@ pools: { app: { backends: "10.0.0.1:80" } }
 		code          int
 	}{
 		{"lbd validate --skip-missing -c lbd.yaml",
-			`lbd.yaml:3:5: note: GET http://any.example/admin.json reaches pool "app" by the route on line 4`, 0},
-		{"lbctl explain -c lbd.yaml http://any.example/admin.json", "route 2 (line 4): pool app\n", 0},
+			`lbd.yaml:4:5: note: GET http://any.example/admin/x.png reaches pool "app" by the route on line 3`, 0},
+		{"lbctl explain -c lbd.yaml http://any.example/admin/x.png", "route 1 (line 3): pool app\n", 0},
 		{"lbctl explain -c lbd.yaml http://any.example/admin", "respond 403\n", 0},
 		{"lbctl explain -c lbd.yaml http://any.example/admin --from 10.1.1.1:1 -o json", `"pool": "app"`, 0},
 		{"lbctl explain -c lbd.yaml tls://any.example:993", "forwards the connection: pool app\n", 0},
