@@ -74,8 +74,8 @@ func TestALimitOfTheCADelaysTheNextAttempt(t *testing.T) {
 		return true
 	})
 	r.start("")
-	r.until("the order fails", func() bool { return len(r.noted("certificate.failed")) == 1 })
-	if got := r.noted("certificate.failed")[0].Detail; !strings.Contains(got, "next attempt in 2h0m0s") {
+	r.until("the order is rejected", func() bool { return len(r.noted("certificate.postponed")) == 1 })
+	if got := r.noted("certificate.postponed")[0].Detail; !strings.Contains(got, "next attempt in 2h0m0s") {
 		t.Errorf("got %q", got)
 	}
 	time.Sleep(2 * tick)

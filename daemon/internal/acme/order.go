@@ -164,7 +164,11 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		wait := t.fail(err, before.Failures)
 		// Emit the event only after the record is saved. Someone may react to the event by changing the record, and a
 		// later save would overwrite that change.
-		defer m.failed(names, err, t.state.Advice, wait)
+		if t.isRateLimited(err) {
+			defer m.postponed(names, err, t.state.Advice, wait)
+		} else {
+			defer m.failed(names, err, t.state.Advice, wait)
+		}
 	}
 	if err := t.save(); err != nil {
 		m.opts.Log.Error("save the state of an order", "err", err)
@@ -216,6 +220,15 @@ func (t *attempt) fail(err error, failures int) time.Duration {
 }
 
 func (m *Manager) failed(names []string, err error, advice string, wait time.Duration) {
+	m.opts.Note(terms.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: describe(err, advice, wait)})
+}
+
+func (m *Manager) postponed(names []string, err error, advice string, wait time.Duration) {
+	m.opts.Note(terms.Event{Kind: "certificate.postponed", Subject: strings.Join(names, " "), Detail: describe(err, advice, wait)})
+}
+
+// describe returns the detail of an event about an attempt that has brought no certificate.
+func describe(err error, advice string, wait time.Duration) string {
 	detail := errorText(err)
 	if advice != "" {
 		detail += "; " + advice
@@ -223,7 +236,7 @@ func (m *Manager) failed(names []string, err error, advice string, wait time.Dur
 	if wait > 0 {
 		detail += "; next attempt in " + wait.Round(time.Second).String()
 	}
-	m.opts.Note(terms.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
+	return detail
 }
 
 // errNotDue ends a renewal that was started only because this node's clock is wrong.

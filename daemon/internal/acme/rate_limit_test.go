@@ -39,9 +39,12 @@ func TestARateLimitIsNoFailureAndPausesOnlyWhatItLimits(t *testing.T) {
 			limit.Store(&detail)
 			r.start("")
 			n, directory := r.nodes[0], r.config.ACME.URL()
-			r.until("the order is rejected", func() bool { return len(r.noted("certificate.failed")) == 1 })
-			if got := r.noted("certificate.failed")[0].Detail; !strings.HasSuffix(got, "next attempt in 36s") {
+			r.until("the order is rejected", func() bool { return len(r.noted("certificate.postponed")) == 1 })
+			if got := r.noted("certificate.postponed")[0].Detail; !strings.HasSuffix(got, "next attempt in 36s") {
 				t.Errorf("got %q", got)
+			}
+			if failed := r.noted("certificate.failed"); len(failed) > 0 {
+				t.Errorf("got the events %v", failed)
 			}
 			status := n.Renewals()["acme: [a.example]"]
 			if status.Failures != 0 || !strings.Contains(status.Error, detail) || len(n.Problems()) != 1 {

@@ -220,7 +220,7 @@ func (n *Node) event(e terms.Event) {
 // example, "down" matches backend.down.
 var warningKinds = []string{
 	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
-	"withdrawn", "busy", "unfollowed",
+	"withdrawn", "busy", "unfollowed", "postponed",
 }
 
 // levelOf returns the log level of an event.
