@@ -185,6 +185,9 @@ func (f fileName) invalid(format string, args ...any) error {
 // notePresent adds an entry for the present content of a file, before the file can fall back.
 func (r *fileReader) notePresent(name string) {
 	switch err := r.failed[name]; {
+	case err == nil && r.opts.Refused[name] != "":
+		// The rest of the file applies, so a refused line is skipped like any other bad line.
+		r.contents[presentPrefix+name] = netlist.WithoutNewAmbiguities(r.opts.Known[Present(r.opts.Known, name)], r.contents[name])
 	case err == nil:
 		r.contents[presentPrefix+name] = r.contents[name]
 	case errors.Is(err, ErrSkipped):
@@ -200,6 +203,8 @@ func (r *fileReader) checkPresent(g *fileGroup) {
 	content := r.contents[presentPrefix+f.name]
 	if err := r.failed[f.name]; err != nil && !errors.Is(err, ErrSkipped) {
 		r.report(f, CodeFileRead, "cannot read %s: %s", f.title(), plainCause(err))
+	} else if why := r.opts.Refused[f.name]; why != "" && g.list {
+		r.report(f, CodeFileContent, "%s is not valid: %s", f.title(), why)
 	} else if !r.isEmpty(f.name, content) {
 		r.check(g, [][]byte{content})
 	}
