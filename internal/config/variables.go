@@ -108,8 +108,12 @@ func ReadVariables(file string) (Variables, error) {
 		}
 		m := assignment.FindStringSubmatch(line)
 		if m == nil {
+			hint := "write NAME=VALUE on one line, without `export` and without a space before the ="
+			if strings.Contains(line, "\x00") {
+				hint = "it " + textfile.ErrNUL.Error()
+			}
 			return nil, Errors{{Code: CodeFileContent, File: file, Line: number, Column: 1, Message: "this line does not set a variable",
-				Hint: "write NAME=VALUE on one line, without `export` and without a space before the ="}}
+				Hint: hint}}
 		}
 		v[m[1]] = m[2]
 	}

@@ -45,6 +45,7 @@ func TestAFileOfVariablesOverridesTheEnvironment(t *testing.T) {
 func TestABadFileOfVariablesIsRejectedWithoutQuotingIt(t *testing.T) {
 	for name, want := range map[string]string{
 		writeVariables(t, "A=1\nexport B=hunter2\n"):               "variables:2:1: ",
+		writeVariables(t, "A\x00=\x001\x00"):                       "NUL byte",
 		writeVariables(t, strings.Repeat("#", maxVariablesFile+1)): "more than",
 		"variables":    "absolute path",
 		"/etc/${NAME}": "without variables",

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"golang.org/x/text/encoding/unicode"
 )
 
 func TestValuesAreReadAsYAMLDefinesThem(t *testing.T) {
@@ -104,5 +106,19 @@ func TestAnErrorNamesANoBreakSpace(t *testing.T) {
 	_, err := Parse([]byte("listeners:\n  web:\n    bind:\u00a0\":80\"\n"), Options{})
 	if err == nil || !strings.Contains(err.Error(), "U+00A0") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestAnErrorNamesANULByte(t *testing.T) {
+	for _, text := range []string{"routes: []\n", "# ü\nroutes: []\n", "---\r\nroutes: []\r\n", `{"routes": []}`, "- 10.0.0.1:80\n"} {
+		for _, order := range []unicode.Endianness{unicode.LittleEndian, unicode.BigEndian} {
+			file, _ := unicode.UTF16(order, unicode.IgnoreBOM).NewEncoder().Bytes([]byte(text))
+			if _, err := Parse(file, Options{}); err == nil || !strings.Contains(err.Error(), "NUL byte") {
+				t.Errorf("the configuration %q: got %v", file, err)
+			}
+			if _, skipped, err := ParseBackends("list", file); !strings.Contains(fmt.Sprint(skipped, err), "NUL byte") {
+				t.Errorf("the backends %q: got %v and %v", file, skipped, err)
+			}
+		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
+
+	"github.com/cirque-lb/lb/internal/textfile"
 )
 
 // The limits of a document.
@@ -429,6 +431,9 @@ func (d *document) errorAt(line, column, width int, code, message, hint string) 
 		e.excerpt(d.lines[at])
 		if (code == CodeSyntax || code == CodeUnknownKey || code == CodeType) && strings.Contains(e.Excerpt, "\u00a0") {
 			e.Hint = "this line has a no-break space (U+00A0), as text from a web page may; write a plain space"
+		}
+		if strings.Contains(d.lines[at], "\x00") {
+			e.Hint = "this line " + textfile.ErrNUL.Error()
 		}
 	}
 	return e

@@ -35,6 +35,9 @@ func Parse(text []byte) (_ List, firstErr error) {
 		if problem == "" {
 			all = append(all, p)
 		} else if firstErr == nil {
+			if strings.Contains(line, "\x00") {
+				problem = textfile.ErrNUL.Error()
+			}
 			// The error does not quote the line, because the configured path might point at a secret, such as a key file.
 			firstErr = fmt.Errorf("line %d %s", number, problem)
 		}

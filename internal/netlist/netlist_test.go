@@ -51,7 +51,7 @@ func TestParseTakesAddressesAndNamesWrongLines(t *testing.T) {
 		t.Errorf("got %v, %v", l, err)
 	}
 	for text, want := range map[string]string{"\noffice": "line 2 is not an address", "<html>": "line 1 is not",
-		"::ffff:10.0.0.1/8":  "line 1 is not",
+		"::ffff:10.0.0.1/8": "line 1 is not", ":\x00:\x001\x00": "line 1 has a NUL byte",
 		"10.0.0.0 255.0.0.0": "two addresses", "10.0.0.1 - 10.0.0.9": "two addresses"} {
 		if _, err := Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
@@ -74,6 +74,13 @@ func TestALineWithASecondAddressOrAMaskIsAmbiguous(t *testing.T) {
 		if got != want {
 			t.Errorf("192.0.2.0%s: got %v, want %v", rest, got, want)
 		}
+	}
+}
+
+func TestOnlyNewAmbiguousLinesAreLeftOut(t *testing.T) {
+	got := WithoutNewAmbiguities([]byte("10.0.0.0 /8"), []byte("192.0.2.0 /24\r\n10.0.0.0 /8\r\n::1\r\n"))
+	if want := "\n10.0.0.0 /8\n::1\n"; string(got) != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

@@ -25,6 +25,9 @@ func Decode(file []byte) []byte {
 	return text
 }
 
+// ErrNUL explains a parser's failure on a text that has a NUL byte. Editors do not show that byte.
+var ErrNUL = errors.New("has a NUL byte, as UTF-16 without a byte order mark has; save the file as UTF-8")
+
 // Lines yields the number and the content of each line of a decoded text. A line ends with LF, CRLF or CR.
 func Lines(text []byte) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {

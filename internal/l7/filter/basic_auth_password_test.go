@@ -1,9 +1,11 @@
 package filter
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -108,5 +110,14 @@ func TestAUserInBothTheSettingsAndTheFileIsLockedOnlyInThatFilter(t *testing.T) 
 	_, inOther := other.hashOf("alice")
 	if err := both.checkOverlap(); inBoth || !inOther || err == nil || err.Error() != "line 2: the name is listed twice" {
 		t.Errorf("alice exists: %v and %v; error: %v", inBoth, inOther, err)
+	}
+}
+
+func TestErrorsInFilesOfUsersAndKeysNameANULByte(t *testing.T) {
+	if _, err := parseUsers([]byte("a\x00:\x00$\x00")); !errors.Is(err, textfile.ErrNUL) {
+		t.Errorf("users: got %v", err)
+	}
+	if _, err := parseKeySet([]byte("{\x00}\x00")); !errors.Is(err, textfile.ErrNUL) {
+		t.Errorf("keys: got %v", err)
 	}
 }

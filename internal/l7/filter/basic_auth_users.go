@@ -61,6 +61,9 @@ func parseUsers(text []byte) (_ *userTable, firstErr error) {
 			err = u.add(name, hash)
 		}
 		u.lines[name] = cmp.Or(u.lines[name], number)
+		if err != nil && strings.Contains(line, "\x00") {
+			err = fmt.Errorf("it %w", textfile.ErrNUL)
+		}
 		if err != nil {
 			locked = append(locked, name)
 			firstErr = cmp.Or(firstErr, fmt.Errorf("line %d: %w", number, err))

@@ -27,6 +27,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/textfile"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -262,7 +263,9 @@ func parseKeySet(text []byte) (*keySet, error) {
 		Keys []webKey `json:"keys"`
 	}
 	if err := json.Unmarshal(text, &document); err != nil {
-		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+		if bytes.Contains(text, []byte{0}) {
+			err = fmt.Errorf("it %w", textfile.ErrNUL)
+		} else if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 			err = fmt.Errorf("line %d: %w", bytes.Count(text[:syntax.Offset], []byte("\n"))+1, err)
 		}
 		return nil, fmt.Errorf("this is not a JSON Web Key Set: %w", err)
