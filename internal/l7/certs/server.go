@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/hkdf"
 	"crypto/sha256"
@@ -320,25 +321,35 @@ func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Cert
 	return bestFor(hello, found), nil
 }
 
-// bestFor returns the first certificate that the client supports. It picks an expired certificate only as a last
-// resort, because directories often keep the old certificate beside the renewed one. If the client supports none, bestFor
-// prefers one that it could use with CBC, so that the log can name allow_cbc.
+// bestFor returns the first valid certificate that the client supports, but ECDSA from a CA goes before RSA, whose
+// signatures cost far more. It picks an expired certificate only as a last resort, because directories
+// often keep the old certificate beside the renewed one. If the client supports none, bestFor prefers one that it could
+// use with CBC, so that the log can name allow_cbc.
 func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificate {
-	var expired, withCBC *tls.Certificate
+	var withRSA, early, expired, withCBC *tls.Certificate
+	now := time.Now()
 	for _, c := range all {
-		if hello.SupportsCertificate(c) != nil {
+		switch {
+		case hello.SupportsCertificate(c) != nil:
 			if needsCBC(hello, c) {
 				withCBC = c
 			}
-			continue
-		}
-		if c.Leaf == nil || time.Now().Before(c.Leaf.NotAfter) {
+		case c.Leaf == nil:
+			return c
+		case !now.Before(c.Leaf.NotAfter):
+			expired = cmp.Or(expired, c)
+		case now.Before(c.Leaf.NotBefore):
+			early = cmp.Or(early, c)
+		case c.Leaf.PublicKeyAlgorithm == x509.RSA:
+			withRSA = cmp.Or(withRSA, c)
+		case withRSA == nil || c.Leaf.PublicKeyAlgorithm == x509.ECDSA && !isSelfSigned(c.Leaf):
 			return c
 		}
-		expired = cmp.Or(expired, c)
 	}
-	return cmp.Or(expired, withCBC, all[0])
+	return cmp.Or(withRSA, early, expired, withCBC, all[0])
 }
+
+func isSelfSigned(c *x509.Certificate) bool { return bytes.Equal(c.RawIssuer, c.RawSubject) }
 
 // HasCertificate reports whether a certificate names a host, which is spelt as in h1.Authority.Name. s may be nil.
 func (s *Server) HasCertificate(host string) bool {
