@@ -179,7 +179,7 @@ type digestSet struct {
 	digests map[[32]byte]struct{}
 }
 
-const maxDigests = 4096
+const maxDigests = 65536
 
 func (s *digestSet) has(digest *[32]byte) bool {
 	s.mu.RLock()
