@@ -26,6 +26,8 @@ type encoder interface {
 //	brotli 5    30 MB/s  23.9 %
 //	gzip 1     200 MB/s  32.0 %
 //	gzip 5     110 MB/s  27.3 %  1.0 MiB
+//
+// zstd runs at level 1, which needs three quarters of the time and half of the memory of level 2, for 7 % more bytes.
 const (
 	gzipLevel   = 5
 	brotliLevel = 3
@@ -50,7 +52,7 @@ func newCoding(name string) *coding {
 	case "zstd":
 		c.newEncoder = func() encoder {
 			// With a concurrency of one the writer starts no goroutine.
-			w, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedDefault),
+			w, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest),
 				zstd.WithWindowSize(1<<windowBits), zstd.WithLowerEncoderMem(true))
 			if err != nil {
 				panic(err)
