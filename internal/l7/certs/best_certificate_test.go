@@ -17,6 +17,7 @@ func TestAValidECDSACertificateGoesBeforeRSA(t *testing.T) {
 		t.Fatal(err)
 	}
 	withRSA := &tls.Certificate{PrivateKey: key, Leaf: &x509.Certificate{PublicKeyAlgorithm: x509.RSA, NotAfter: time.Now().Add(time.Hour)}}
+	withRSA.Leaf.RawIssuer = []byte("CA")
 	ca := certtest.New("CA")
 	valid, expired, early := ca.Issue(time.Hour, "a").TLS(), ca.Issue(-time.Hour, "a").TLS(), ca.Issue(time.Hour, "a").TLS()
 	early.Leaf.NotBefore = time.Now().Add(time.Minute)

@@ -321,8 +321,8 @@ func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Cert
 	return bestFor(hello, found), nil
 }
 
-// bestFor returns the first valid certificate that the client supports, but ECDSA from a CA goes before RSA, whose
-// signatures cost far more. It picks an expired certificate only as a last resort, because directories
+// bestFor returns the first valid certificate that the client supports, but ECDSA goes before RSA, whose signatures cost
+// far more, unless only the one with RSA has a CA. It picks an expired certificate only as a last resort, because directories
 // often keep the old certificate beside the renewed one. If the client supports none, bestFor prefers one that it could
 // use with CBC, so that the log can name allow_cbc.
 func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificate {
@@ -342,7 +342,7 @@ func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificat
 			early = cmp.Or(early, c)
 		case c.Leaf.PublicKeyAlgorithm == x509.RSA:
 			withRSA = cmp.Or(withRSA, c)
-		case withRSA == nil || c.Leaf.PublicKeyAlgorithm == x509.ECDSA && !isSelfSigned(c.Leaf):
+		case withRSA == nil || c.Leaf.PublicKeyAlgorithm == x509.ECDSA && (!isSelfSigned(c.Leaf) || isSelfSigned(withRSA.Leaf)):
 			return c
 		}
 	}
