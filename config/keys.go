@@ -112,7 +112,7 @@ type Cache struct {
 	// neither `key` nor `harmless`.
 	// From 0s to 720h.
 	TTL time.Duration `key:"ttl"`
-	// Request headers that name no user and do not change the response, so that `ttl` applies to requests that have them;
+	// Request headers that name no user and do not change the response, so that `ttl` applies despite them.
 	// `*` matches any text. lbd already knows those of browsers, tracing and the large CDNs.
 	Harmless []string `key:"harmless"`
 	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since

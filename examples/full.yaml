@@ -303,7 +303,7 @@ routes: # Rules that assign HTTP requests to pools
       - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
       - cache: # Store responses and reuse them for later requests (HTTP cache)
           ttl: 10m # How long a response stays fresh if its headers specify no lifetime
-          harmless: [x-app-version] # Request headers that name no user and do not change the response, so that `ttl` applies to requests that have them; `*` matches any text
+          harmless: [x-app-version] # Request headers that name no user and do not change the response, so that `ttl` applies despite them
           heuristic: false # If a response states no lifetime, derive one from Last-Modified
           stale: # When the cache may serve stale responses
             revalidate: 30s # How long after its expiry a response is still served while the cache fetches a new one

@@ -18,7 +18,7 @@ type cacheSettings struct {
 	// 404. Nor does it apply to event streams, or to requests with cookies, credentials or unknown headers that are in
 	// neither `key` nor `harmless`.
 	TTL time.Duration `yaml:"ttl" range:"0s..720h"`
-	// Request headers that name no user and do not change the response, so that `ttl` applies to requests that have them;
+	// Request headers that name no user and do not change the response, so that `ttl` applies despite them.
 	// `*` matches any text. lbd already knows those of browsers, tracing and the large CDNs.
 	Harmless []string `yaml:"harmless" range:"0..100"`
 	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
