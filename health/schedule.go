@@ -75,7 +75,7 @@ func (m *Monitor) probeWithPermit(ctx context.Context, t *target) {
 		}
 	}
 	stalled := time.AfterFunc(stallAfter, func() {
-		if m.isSilent(t) {
+		if m.mayStall(t) {
 			release()
 		}
 	})
@@ -85,10 +85,17 @@ func (m *Monitor) probeWithPermit(ctx context.Context, t *target) {
 	<-m.sockets
 }
 
-// isSilent reports whether no probe of a target's address has passed within stallAfter.
-func (m *Monitor) isSilent(t *target) bool {
+// maxStalledOnPaths limits the stalled probes that take the path of a service. They share 1 024 source ports with those that
+// have a permit, and a path that cannot be probed counts as up.
+const maxStalledOnPaths = 512
+
+// mayStall reports whether no probe of a target's address has passed within stallAfter, and there is room for its probe.
+func (m *Monitor) mayStall(t *target) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if (t.isPath() && !t.Path.IsNAT() || t.Check.IsUDP()) && len(m.sockets) > maxStalledOnPaths {
+		return false
+	}
 	return time.Since(m.passedAt[t.address()]) > stallAfter
 }
 

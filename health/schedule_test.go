@@ -1,13 +1,18 @@
 package health
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/config"
 	workerstate "github.com/cirque-lb/lb/internal/state"
+	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -241,4 +246,34 @@ func TestADeadHostInManyPoolsIsDownAsSoonAsInOneAndDelaysNoOtherProbe(t *testing
 			}
 		})
 	}
+}
+
+func TestProbesOfManyDeadPathsDoNotUseUpTheSourcePorts(t *testing.T) {
+	const paths, ports = 3000, 1024
+	synctest.Test(t, func(t *testing.T) {
+		var probing, refused atomic.Int32
+		m := New(Options{ProbePath: func(ctx context.Context, _ steering.BackendPath) (string, error) {
+			defer probing.Add(-1)
+			if probing.Add(1) > ports {
+				refused.Add(1)
+				return "not probed", nil
+			}
+			<-ctx.Done()
+			return "", ctx.Err()
+		}})
+		var targets []Target
+		for i := range paths {
+			targets = append(targets, Target{
+				ID:    steering.PathID(fmt.Sprint(i), "192.0.2.1:80"),
+				Check: &config.Check{Interval: 2 * time.Second, Timeout: time.Second, Rise: 2, Fall: 3},
+				Path:  steering.BackendPath{Forward: "gue", VIP: steering.VIP{Port: uint16(i + 1), Protocol: terms.TCP}},
+			})
+		}
+		m.Update(targets)
+		go m.Run(t.Context())
+		after(20 * time.Second)
+		if down, _ := m.Results(); len(down) != paths || refused.Load() > 0 {
+			t.Errorf("%d of %d paths are down, and %d probes found no port", len(down), paths, refused.Load())
+		}
+	})
 }
