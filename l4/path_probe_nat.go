@@ -108,9 +108,10 @@ func awaitHost(ctx context.Context, to netip.AddrPort) error {
 	return err
 }
 
-// ping sends an echo request, and waits for any echo reply from that host.
+// ping sends an echo request, and waits for any echo reply from that host. The sequence number is 1, because Linux gives a
+// reply that has only zeros a wrong checksum, and stateful firewalls drop that.
 func ping(ctx context.Context, to netip.Addr) error {
-	network, request, reply := "ip6:58", []byte{128, 7: 0}, byte(129) // the kernel computes the checksum of ICMPv6
+	network, request, reply := "ip6:58", []byte{128, 7: 1}, byte(129) // the kernel computes the checksum of ICMPv6
 	if to.Is4() {
 		network, request[0], reply = "ip4:1", 8, 0
 		binary.BigEndian.PutUint16(request[2:], internetChecksum(request))

@@ -62,3 +62,21 @@ func TestAServerAcceptsNoConnectionFromANATProbe(t *testing.T) {
 	}
 	t.Error("the server has accepted the probes")
 }
+
+func TestTheReplyToANATProbesPingHasARightChecksum(t *testing.T) {
+	t.Parallel()
+	backend := netip.MustParseAddr("127.0.0.78")
+	watcher, err := net.DialIP("ip4:1", nil, &net.IPAddr{IP: backend.AsSlice()})
+	if err != nil {
+		t.Skip(err)
+	}
+	defer watcher.Close()
+	if err := errors.Join(watcher.SetDeadline(time.Now().Add(time.Minute)), ping(t.Context(), backend)); err != nil {
+		t.Fatal(err)
+	}
+	reply := make([]byte, replyBytes)
+	n, _, err := watcher.ReadFrom(reply)
+	if err != nil || internetChecksum(reply[:n]) != 0 {
+		t.Errorf("the reply is %x: %v", reply[:n], err)
+	}
+}
