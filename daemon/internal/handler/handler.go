@@ -220,6 +220,8 @@ func checkReady(s *node.Snapshot) error {
 		return errors.New("withdrawn because of a fault that other nodes do not have")
 	case s.Ready && s.Weight == 0 && len(s.Overrides.Listeners) > 0 && len(s.Sockets) == 0:
 		return errors.New("all listeners are draining")
+	case !s.Ready && s.Unplanned:
+		return errors.New("the fast path has rejected the configuration")
 	case !s.Ready:
 		return errors.New("no listening socket accepts connections")
 	case plan.AwaitsJoin(s.Epochs, s.Name):

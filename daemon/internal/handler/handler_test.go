@@ -556,6 +556,9 @@ func TestANodeThatIsNotReadyReportsTheReason(t *testing.T) {
 	if err := checkReady(s); err == nil || err.Error() != "draining" {
 		t.Errorf("a draining node: %v", err)
 	}
+	if err := checkReady(&node.Snapshot{Serving: true, Unplanned: true}); err == nil || !strings.Contains(err.Error(), "fast path") {
+		t.Errorf("a node without a plan: %v", err)
+	}
 	if err := checkReady(&node.Snapshot{}); err == nil {
 		t.Error("a node that has not begun is ready")
 	}

@@ -37,6 +37,7 @@ type Snapshot struct {
 	State      state.State // the state sent to the workers
 	Ready      bool
 	Stalled    bool // see plan.Desired
+	Unplanned  bool // see plan.Observed
 	Weight     int
 	Drain      DrainStatus
 	Readiness  readiness.State
@@ -92,7 +93,7 @@ func (n *Node) publish(d plan.Desired) {
 		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
 		Owner: n.running.owner, File: n.config.origin.displayName(), Config: c,
 		Overrides: n.overrides, State: d.State, Ready: d.Ready &&
-			!d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Trial: n.running.shownTrial(),
+			!d.Stalled, Stalled: d.Stalled, Unplanned: n.isUnplanned(), Weight: d.Weight, Trial: n.running.shownTrial(),
 		Drain:           DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
 		EmptyListeners:  drainsThat(n.listenerDrains, (*listenerDrain).isEmpty),
 		ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
