@@ -38,14 +38,14 @@ listeners:
   web: { bind: ":%d" }
   mtls: { bind: ":%d", protocol: https, tls: { certificates: [{ cert: site.pem, key: site.key }], client_ca: cas, client_crl: crl } }
 routes:
-  - { match: { path: /users }, filters: [basic_auth: { file: users }], respond: {} }
-  - { match: { path: /keys }, filters: [jwt: { issuer: id, audience: api, keys: keys }], respond: {} }
-  - { match: { path: /guests, client: { file: guests } }, respond: {} }
-  - { match: { path: /staff, not: { client: { file: staff } } }, filters: [access: { deny: 0.0.0.0/0 }], respond: {} }
-  - { match: { path: /staff }, respond: {} }
+  - { match: { listener: web, path: /users }, filters: [basic_auth: { file: users }], respond: {} }
+  - { match: { listener: web, path: /keys }, filters: [jwt: { issuer: id, audience: api, keys: keys }], respond: {} }
+  - { match: { listener: web, path: /guests, client: { file: guests } }, respond: {} }
+  - { match: { listener: web, path: /staff, not: { client: { file: staff } } }, filters: [access: { deny: 0.0.0.0/0 }], respond: {} }
+  - { match: { listener: web, path: /staff }, respond: {} }
   - { match: { path: /cas, listener: mtls }, respond: {} }
-  - { match: { path: /token, header: { x-token: ${TOKEN} } }, respond: {} }
-  - { match: { path: /open }, respond: { body: "%d" } }
+  - { match: { listener: web, path: /token, header: { x-token: ${TOKEN} } }, respond: {} }
+  - { match: { listener: web, path: /open }, respond: { body: "%d" } }
 `
 
 var guardFiles = []string{"users", "keys", "guests", "staff", "cas"}
