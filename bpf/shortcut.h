@@ -86,7 +86,7 @@ INLINE int shortcut(struct xdp_md *ctx, const struct node *node, struct cursor c
 		return result_only(serve_plain(ctx, node, c, p, *served, version));
 	p->vip = vip;
 	why = read_plain(c, p, version);
-	return likely(why == STEER) ? STEER : pass_or_drop(why);
+	return likely(why == STEER) ? STEER : pass_or_drop(why == REASON_BAD_FLAGS ? flags_reason(*served) : why);
 }
 
 /* As read_vip4 and read_vip6, without the lookup of the VIP. */

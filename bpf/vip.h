@@ -82,6 +82,12 @@ INLINE __u64 served_by(const struct packet *p)
 	return served_at(p->vip, p->dport, p->protocol);
 }
 
+/* Leaves the TCP flags at other ports to the kernel, because a SYN-ACK there answers a connection of the node itself. */
+INLINE int flags_reason(__u64 served)
+{
+	return served == NOT_SERVED ? REASON_NO_PORT : REASON_BAD_FLAGS;
+}
+
 /* Returns the number of the service in a result of served_at if it is a NAT service, or 0. */
 INLINE __u32 nat_service(__u64 served)
 {

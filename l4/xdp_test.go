@@ -53,6 +53,8 @@ func TestOtherTrafficPassesUnchanged(t *testing.T) {
 			tcp(1, 80, "S")), terms.XDPNotIP},
 		{"TCP to a VIP's port that nothing serves",
 			frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 81, "S")), terms.XDPNoPort},
+		{"a SYN-ACK for a connection of the node",
+			frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(179, 40000, "SA")), terms.XDPNoPort},
 		{"UDP to a TCP port", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 80), data(4)), terms.XDPNoPort},
 		{"SCTP to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolSCTP), data(40)), terms.XDPNoPort},
 		{"ping to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4),
