@@ -59,7 +59,6 @@ type Conn struct {
 	settingsAcked  bool // the peer has acknowledged our SETTINGS
 	peerConnect    bool
 	goawayReceived bool
-	goawayCode     *ErrCode // nil until this process has received a GOAWAY
 	peerStreams    uint32
 	peerWindow     uint32
 	peerHeaderList uint32 // maximum size of a header list, in bytes
@@ -71,8 +70,10 @@ type Conn struct {
 	resetCount   int
 
 	draining        bool
-	endsHeld        bool    // set by HoldEnds
-	transportFailed bool    // nothing can be sent or received any more
+	endsHeld        bool // set by HoldEnds
+	transportFailed bool // nothing can be sent or received any more
+	hasGoawayCode   bool // this process has received a GOAWAY
+	goawayCode      ErrCode
 	lastAccepted    *uint32 // set by the final GOAWAY; streams with higher IDs are refused
 }
 

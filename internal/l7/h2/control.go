@@ -135,7 +135,7 @@ func (c *Conn) onGoaway(f frame, p []byte) {
 		c.peerProcessed = int(last+1) / 2
 	}
 	code := ErrCode(binary.BigEndian.Uint32(p[4:]))
-	c.goawayCode = &code
+	c.goawayCode, c.hasGoawayCode = code, true
 	for id, s := range c.streams {
 		if id > last {
 			c.drop(s, &StreamError{
@@ -148,8 +148,5 @@ func (c *Conn) onGoaway(f frame, p []byte) {
 
 // GoawayCode returns the code of the server's last GOAWAY, if it has sent one.
 func (c *Conn) GoawayCode() (code ErrCode, ok bool) {
-	if c.goawayCode == nil {
-		return NoError, false
-	}
-	return *c.goawayCode, true
+	return c.goawayCode, c.hasGoawayCode
 }

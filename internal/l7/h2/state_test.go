@@ -25,7 +25,7 @@ var fieldDecisions = map[reflect.Type]struct{ equal, converted, dropped string }
 			"resetCount lastAccepted prioritized earlyPriorities",
 		// see CanExport
 		dropped: "spares handler now err finished retired block section transportFailed allowance lastData batch hasExpired " +
-			"goawayCode",
+			"goawayCode hasGoawayCode",
 	},
 	reflect.TypeFor[Stream](): {
 		equal:     "id recvWindow recvTarget recvCredit pausedBytes length received sendWindow sent priority",
