@@ -110,6 +110,8 @@ func (l *lab) command(name string, args []string, body string) string {
 		}
 	case "content":
 		return string(l.node.Snapshot().Files()[args[0]])
+	case "entries": // without empty lines, which would end a block of the transcript
+		return strings.Join(strings.Fields(string(l.node.Snapshot().Files()[args[0]])), "\n") + "\n"
 	case "cat":
 		text, err := os.ReadFile(filepath.Join(l.dir, args[0]))
 		return string(text) + failure(err)
