@@ -89,7 +89,7 @@ func TestBasicAuthCachesResults(t *testing.T) {
 func TestTheCacheOfBasicAuthIsBounded(t *testing.T) {
 	var v digestSet
 	for i := range maxDigests + 100 {
-		digest := [32]byte{byte(i), byte(i >> 8)}
+		digest := [32]byte{byte(i), byte(i >> 8), byte(i >> 16)}
 		v.add(&digest)
 		if !v.has(&digest) {
 			t.Fatalf("the newest of %d digests is missing", i+1)
