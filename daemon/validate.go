@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/supervisor"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/patterns"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/words"
 )
@@ -55,6 +56,7 @@ func newValidate() *cobra.Command {
 		}
 		missing = append(missing, absent...)
 		notes := append(thisProgram.originOf(*file).Notes(cfg, files), cfg.Conceal(folders.Notes(cfg))...)
+		notes = append(notes, cfg.Conceal(cfg.ExpressionNotes(patterns.HasAutomaton))...)
 		_, err = fmt.Fprintf(c.OutOrStdout(), "%s: ok (%s)\n", *file, contentsOf(cfg))
 		if missing != nil {
 			fmt.Fprintln(c.ErrOrStderr(), "note: not checked, because they are missing: "+words.SomeOf(missing))

@@ -203,6 +203,7 @@ type FilterSpec struct {
 	files    []fileName     // files that the settings name
 	fileUse  fileUse        // which content of these files applies
 	pools    []string       // pools that the settings name
+	searches []string       // regular expressions that the filter runs
 	role     Role           // the roles that the filter declares
 	reserved ReservedFields // request headers that the filter reserves
 	shared   sharedState    // state that the filter shares with other filters

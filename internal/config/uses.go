@@ -54,6 +54,7 @@ type uses struct {
 	skipped  error // see Node.Skips
 	pools    []Node
 	fields   []fieldUse
+	searches []string
 	role     Role
 	reserved ReservedFields
 	shared   sharedState
@@ -75,6 +76,13 @@ type fieldUse struct {
 func (n Node) GoesBy(field string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.fields = append(n.doc.uses.fields, fieldUse{n, field})
+	}
+}
+
+// Searches declares that a filter runs a regular expression; see Config.ExpressionNotes.
+func (n Node) Searches(expression string) {
+	if n.doc != nil && n.doc.uses != nil {
+		n.doc.uses.searches = append(n.doc.uses.searches, expression)
 	}
 }
 

@@ -188,7 +188,7 @@ func (v *validator) filter(f *FilterSpec) {
 	used := &uses{path: "filters." + f.Name}
 	err := check(f.Node.through(used))
 	f.checked, f.files, f.role, f.reserved, f.texts = true, used.files, used.role, used.reserved, used.texts
-	f.shared, f.fileUse = used.shared, used.fileUse
+	f.shared, f.fileUse, f.searches = used.shared, used.fileUse, used.searches
 	v.clusterLimit(f)
 	v.filterPools(f, used.pools)
 	for _, field := range used.fields {
