@@ -218,6 +218,7 @@ type Exchange struct {
 	responseComplete bool   // the backend sent its last byte, or the response is generated
 	headOnly         bool   // the backend's response has no body
 	responsePaused   bool
+	flushDue         bool // see flushLater
 	readsAhead       bool // the pool buffers the response; see mayReadAhead
 	backlog          backlog
 	responseH1       *responseState // storage for a response from an HTTP/1 backend

@@ -325,6 +325,9 @@ func (x *Exchange) responseBodyPhases(k int, p []byte, end bool) {
 		if !x.runPhase(&c, k) {
 			return
 		}
+		if z := x.chain.Filters[i].Compression; z != nil && z.NeedsFlush(&x.Session) {
+			x.flushLater()
+		}
 		p = c.piece
 	}
 	x.forwardResponseBody(p, end)

@@ -94,6 +94,9 @@ func (x *Exchange) attemptsLeft() bool {
 // deadline first, because a gRPC backend knows the client's deadline and may end the call just before the proxy's own
 // timer fires.
 func (x *Exchange) attemptFailed(e *l7.Error) {
+	if x.flushDue && !x.flushBefore(e) {
+		return
+	}
 	if x.pastDeadline() && !x.response.hasBegun() {
 		x.deadlineExceeded()
 		return

@@ -203,6 +203,7 @@ const (
 	eventUpstreamBody
 	eventUpstreamTrailers
 	eventUpstreamFailed
+	eventFlush
 	eventStep
 )
 
@@ -281,6 +282,8 @@ func (x *Exchange) replay(e deferredEvent) {
 		x.UpstreamTrailers(e.header)
 	case eventUpstreamFailed:
 		x.attemptFailed(e.err)
+	case eventFlush:
+		x.flush()
 	case eventStep:
 		if x.Failure == nil {
 			e.step(x)

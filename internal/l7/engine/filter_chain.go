@@ -42,7 +42,6 @@ type Chain struct {
 	cacheAt int // index of the cache, or len(Filters)
 
 	blockingOut           bool // a ResponseBody phase blocks
-	readsChunks           bool // a ResponseBody phase other than compression may rely on the backend's chunks
 	changesIn, changesOut bool // a phase may change the head of the request or response
 	checksAuthorization   bool // see l7.Filter
 	resolvesPath          bool // see Exchange.resolvePath
@@ -81,7 +80,6 @@ func NewChain(filters []Filter) Chain {
 		if c.handler == nil {
 			c.handler = f.Handler
 		}
-		c.readsChunks = c.readsChunks || f.ResponseBody != nil && f.Compression == nil
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
 		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.MaxBody > 0 || f.ReadBody > 0)
 		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)

@@ -68,7 +68,9 @@ type stream struct {
 	coding  *coding
 	enc     encoder
 	out     bytes.Buffer
-	flushes bool // flush after each piece instead of waiting for a whole block
+	flushes bool // the body may be a stream, which must not wait for a whole block
+	// needsFlush is set if flushes is, and the encoder has got input since the last flush.
+	needsFlush bool
 }
 
 func (c *coding) open(flushes bool) *stream {
@@ -77,11 +79,12 @@ func (c *coding) open(flushes bool) *stream {
 		s = &stream{coding: c, enc: c.newEncoder()}
 		s.enc.Reset(&s.out)
 	}
-	s.flushes = flushes
+	s.flushes, s.needsFlush = flushes, false
 	return s
 }
 
-// compress feeds p to the encoder and returns any new output, which is valid until the next call.
+// compress feeds p to the encoder and returns any new output, which is valid until the next call. An empty p
+// asks for a flush.
 func (s *stream) compress(p []byte, end bool) ([]byte, error) {
 	s.out.Reset()
 	if len(p) > 0 {
@@ -93,9 +96,10 @@ func (s *stream) compress(p []byte, end bool) ([]byte, error) {
 	switch {
 	case end:
 		err = s.enc.Close()
-	case s.flushes:
+	case s.needsFlush && len(p) == 0:
 		err = s.enc.Flush()
 	}
+	s.needsFlush = s.flushes && len(p) > 0 && !end
 	return s.out.Bytes(), err
 }
 

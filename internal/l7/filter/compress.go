@@ -29,8 +29,8 @@ type compressSettings struct {
 //	compress: { encodings: [zstd, br, gzip], min: 1KiB, types: ["text/*", application/json] }
 //
 // The client's q-values select the encoding. In a tie, the encoding listed first wins. Responses without a
-// Content-Length are flushed after each piece, so that streams are not delayed. The filter skips responses that are
-// small, already encoded, partial, of an unlisted type or marked no-transform.
+// Content-Length are flushed whenever the backend pauses, so that streams are not delayed. The filter skips responses
+// that are small, already encoded, partial, of an unlisted type or marked no-transform.
 //
 // Each compression takes 1 to 2 MiB, so a route limits how many run at once (see maxStreams). Further responses are
 // sent uncompressed, and counted as the event "busy".
@@ -199,6 +199,12 @@ func (z *compressor) body(s *l7.Session, p []byte, end bool) ([]byte, error) {
 		return p, nil
 	}
 	return st.compress(p, end)
+}
+
+// NeedsFlush implements stock.Compression.
+func (z *compressor) NeedsFlush(s *l7.Session) bool {
+	st := *z.streams.Of(s)
+	return st != nil && st.needsFlush
 }
 
 func (z *compressor) release(s *l7.Session, _ error) {

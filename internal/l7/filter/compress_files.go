@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The methods of stock.Compression.
+// The methods of stock.Compression for folders.
 
 func (z *compressor) Covers(mediaType string, size int64) bool {
 	return size >= max(1, z.min) && z.hasType(mediaType)

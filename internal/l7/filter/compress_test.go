@@ -159,6 +159,9 @@ func TestCompressKeepsEveryByte(t *testing.T) {
 				for k := range p {
 					p[k] = "abcdefgh"[random.IntN(8)]
 				}
+				if random.IntN(3) == 0 {
+					p = nil // a flush
+				}
 				in.Write(p)
 				q, err := s.compress(p, i == pieces-1)
 				if err != nil {

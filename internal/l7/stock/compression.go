@@ -6,7 +6,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Compression lets a folder do the work of the filter compress, once for each file. Any goroutine may call its methods.
+// Compression is what the proxy knows about the filter compress. The first three methods let a folder do the filter's
+// work, once for each file. Any goroutine may call them.
 type Compression interface {
 	// Covers reports whether the filter compresses such a body.
 	Covers(mediaType string, size int64) bool
@@ -14,6 +15,10 @@ type Compression interface {
 	CodingFor(l7.Header) string
 	// Encode compresses a whole body with a coding from CodingFor.
 	Encode(coding string, p []byte) ([]byte, error)
+
+	// NeedsFlush reports whether the filter holds back a part of a body that may be a stream. An empty piece makes its
+	// ResponseBody phase return that part.
+	NeedsFlush(*l7.Session) bool
 }
 
 // Quality returns the q-value of a coding in Accept-Encoding, in thousandths (RFC 9110, section 12.5.3), or -1 if the
