@@ -23,5 +23,5 @@ func Debian(release, pkg, program string) (string, error) {
 	if out, err := exec.Command("sh", "-c", debianScript, "debian.sh", dir, release, pkg, program).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("unpack %s of Debian %s into %s: %w: %s", pkg, release, dir, err, out)
 	}
-	return filepath.Join(dir, "bin", program), nil
+	return filepath.Join(dir, "packages", pkg, program), nil
 }

@@ -1,13 +1,13 @@
 #!/bin/sh
-# debian.sh DIR RELEASE PACKAGE PROGRAM unpacks a package into DIR, and writes DIR/bin/PROGRAM.
+# debian.sh DIR RELEASE PACKAGE PROGRAM unpacks a package into DIR, and writes DIR/packages/PACKAGE/PROGRAM.
 set -eu
 dir=$1 release=$2 package=$3 program=$4
 root=$dir/packages/$package
-mkdir -p "$dir/bin" "$dir/lists/partial" "$dir/archives/partial" "$root"
+mkdir -p "$dir/lists/partial" "$dir/archives/partial" "$root"
 cd "$dir"
 exec 9>lock
 flock 9
-[ ! -x "bin/$program" ] || exit 0
+[ ! -x "$root/$program" ] || exit 0
 
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
 [ -n "$mirror" ] || { echo "apt has no mirror of Debian: run apt-get update"; exit 1; }
@@ -31,8 +31,8 @@ done
 
 # With --argv0, programs that execute themselves again for a reload run this wrapper.
 loader=$(ls "$root"/usr/lib/*-linux-gnu/ld-linux-*)
-cat >"bin/$program" <<WRAPPER
+cat >"$root/$program" <<WRAPPER
 #!/bin/sh
 exec "$loader" --argv0 "\$0" --library-path "$(dirname "$loader")" "$binary" "\$@"
 WRAPPER
-chmod +x "bin/$program"
+chmod +x "$root/$program"

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 )
 
@@ -104,10 +105,12 @@ func HAProxyAt(binary, config string, flags ...string) Proxy {
 }
 
 // RecentNginx is NginxAt for the nginx of Debian unstable, with its module for TCP. See Debian.
-func RecentNginx(config string) (Proxy, error) {
-	const module = "libnginx-mod-stream" // with nginx as a dependency
-	binary, err := Debian("unstable", module, "nginx")
-	file := filepath.Join(binary, "../../packages", module, "usr/lib/nginx/modules/ngx_stream_module.so")
+func RecentNginx(config string) (Proxy, error) { return RecentNginxWith("stream", config) }
+
+// RecentNginxWith is RecentNginx with another module, such as "http_brotli_filter".
+func RecentNginxWith(module, config string) (Proxy, error) {
+	binary, err := Debian("unstable", "libnginx-mod-"+strings.ReplaceAll(module, "_", "-"), "nginx") // nginx is a dependency
+	file := filepath.Join(binary, "../usr/lib/nginx/modules", "ngx_"+module+"_module.so")
 	return NginxAt(binary, "load_module "+file+";"+config), err
 }
 
