@@ -1,69 +1,10 @@
 package admin
 
 import (
-	"cmp"
-	"fmt"
 	"strings"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cirque-lb/lb/internal/stats"
 )
-
-// collector exports the samples of a Control as metrics. It does not declare its metrics in advance, because they
-// depend on the configuration. The Prometheus library calls such a collector "unchecked".
-type collector struct{ control Control }
-
-// Describe sends nothing, which makes the collector unchecked.
-func (collector) Describe(chan<- *prometheus.Desc) {}
-
-// Collect sends each sample once. Invalid and duplicate samples are counted and left out, because such a sample would
-// make the registry reject the whole response.
-func (c collector) Collect(out chan<- prometheus.Metric) {
-	seen := map[string]bool{}
-	// A custom metric brings its own help text, and workers from two builds may report different texts. Prometheus
-	// allows only one text per metric, so remember the first.
-	ownHelps := map[string]string{}
-	left := 0
-	for _, s := range c.control.Samples() {
-		key := s.Name + "\x00" + strings.Join(s.Labels, "\x00")
-		if _, known := ownHelps[s.Name]; !known && s.IsOwn() {
-			ownHelps[s.Name] = s.Help
-		}
-		s.Help = ownHelps[s.Name]
-		m, err := metric(s)
-		if err != nil || seen[key] {
-			left++
-			continue
-		}
-		seen[key] = true
-		out <- m
-	}
-	out <- prometheus.MustNewConstMetric(prometheus.NewDesc("lbd_admin_invalid_samples",
-		help("lbd_admin_invalid_samples"), nil, nil), prometheus.GaugeValue, float64(left))
-}
-
-func metric(s stats.Sample) (prometheus.Metric, error) {
-	if len(s.Labels)%2 != 0 {
-		return nil, fmt.Errorf("%s: a label without a value", s.Name)
-	}
-	var names, values []string
-	for i := 0; i < len(s.Labels); i += 2 {
-		names, values = append(names, s.Labels[i]), append(values, strings.ToValidUTF8(s.Labels[i+1], "?"))
-	}
-	d := prometheus.NewDesc(s.Name, cmp.Or(s.Help, help(s.Name)), names, nil)
-	switch {
-	case s.Buckets != nil:
-		buckets := make(map[float64]uint64, len(s.Buckets))
-		for _, b := range s.Buckets {
-			buckets[b.Le] = b.N
-		}
-		return prometheus.NewConstHistogram(d, s.Count, s.Value, buckets, values...)
-	case s.Gauge:
-		return prometheus.NewConstMetric(d, prometheus.GaugeValue, s.Value, values...)
-	}
-	return prometheus.NewConstMetric(d, prometheus.CounterValue, s.Value, values...)
-}
 
 // help returns the description of a metric. If the metric has none, help derives a description from the metric's name.
 func help(name string) string {

@@ -20,10 +20,9 @@ func ReadOnly(c Control, o Options) http.Handler { return newAPI(c, o, everyUser
 func (a *endpointServer) pages() http.Handler {
 	c := a.control
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(collector{c}, collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", bufferPages(promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+	mux.Handle("GET /metrics", bufferPages(promhttp.HandlerFor(gatherer{c, registry}, promhttp.HandlerOpts{
 		ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: scrapes,
 	})))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "ok") })
