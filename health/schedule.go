@@ -130,11 +130,14 @@ const maxTick = 64 * time.Millisecond
 // manyTargets is the number of targets at one address from which their probes are spread over the whole interval.
 const manyTargets = 10
 
+// fewTargets is the number of targets up to which their probes do no harm if they all start together.
+const fewTargets = 16
+
 // dueAfter returns when to probe a target again, whose last probe began at the given time. The caller holds mu.
 //
 // It shortens the interval by up to 10 % at random, so that the probes of many targets do not coincide, and then takes
 // the nearest tick within that range. The interval is never lengthened, because a failure must be detected within
-// fall x interval + timeout.
+// fall x interval + timeout. One of a few targets rather joins another whose probe is due within that range.
 //
 // New targets are all probed at once, and 10 % would take many rounds to separate them. So if many of them share a
 // backend, the interval after the first pass is shortened by up to 90 %.
@@ -144,6 +147,13 @@ func (m *Monitor) dueAfter(t *target, last time.Time) time.Time {
 	atAddress := m.byAddress[t.address()]
 	if atAddress >= manyTargets && t.probes == 1 && t.state.health == terms.Up && t.state.ok {
 		spread *= 9
+	}
+	if atAddress == 1 && len(m.targets) <= fewTargets {
+		for _, other := range m.due {
+			if at := other.nextProbe.Sub(m.epoch); other != t && latest-spread < at && at <= latest {
+				return other.nextProbe
+			}
+		}
 	}
 	tick := t.tick(spread, atAddress)
 	at := (latest - rand.N(spread)).Round(tick)

@@ -56,6 +56,16 @@ func TestProbesThatFallDueTogetherStartTogether(t *testing.T) {
 	})
 }
 
+func TestTheProbesOfAFewBackendsWakeTheProcessOnce(t *testing.T) {
+	run(t, 0, func(f *fakeBackends, m *Monitor, _ func() []Change) {
+		m.Update(sites(f, 3, 3))
+		after(time.Minute)
+		if counts := perInstant(f.dialTimes()); slices.Min(counts) != 3 {
+			t.Errorf("probes at each instant: %v", counts)
+		}
+	})
+}
+
 func TestTicksKeepTheRangeAndTheMeanOfAnInterval(t *testing.T) {
 	for _, interval := range []time.Duration{minInterval, 333 * time.Millisecond, 1300 * time.Millisecond, 2 * time.Second, time.Minute} {
 		m := New(Options{})
