@@ -12,6 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -71,13 +72,11 @@ func (d *Datapath) startOpenPorts() (err error) {
 }
 
 func (d *Datapath) runOpenPorts() {
-	ticker := time.NewTicker(openPortsEvery)
-	defer ticker.Stop()
 	for {
 		select {
 		case <-d.stop:
 			return
-		case <-ticker.C:
+		case <-pace.After(openPortsEvery):
 		}
 		d.mu.Lock()
 		if len(d.ports.vips) > 0 {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb/bpf"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -256,11 +257,11 @@ func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 
 // sendRequests sends the next heartbeat to each peer. It sends nothing if there is no cluster key, because peers reject
 // packets without the authentication tag derived from that key.
-func (p *prober) sendRequests() {
+func (p *prober) sendRequests() (hasPeers bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.tags) == 0 {
-		return
+		return false
 	}
 	every := uint32(max(paddedEvery, len(p.peers)/paddedEvery))
 	for a, l := range p.peers {
@@ -279,6 +280,7 @@ func (p *prober) sendRequests() {
 			_, _ = p.conn.WriteToUDPAddrPort(slices.Concat(request, padding), to)
 		}
 	}
+	return len(p.peers) > 0
 }
 
 // repeatRequests repeats the heartbeats that have no reply yet, so that a lost packet does not look like a silent peer.
@@ -302,19 +304,22 @@ func (p *prober) repeatRequests() (waiting bool) {
 }
 
 // runRequests sends heartbeats until the stop channel is closed. After each round, it signals on the other channel. It
-// takes none of the Datapath's locks, so a long Apply does not delay the heartbeats.
-func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}) {
+// takes none of the Datapath's locks, so a long Apply does not delay the heartbeats. The rounds of a node without a
+// cluster share their wake-ups with other tasks. Those of a cluster's nodes should not coincide.
+func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}, clustered bool) {
 	defer close(sent)
 	ticker := time.NewTicker(heartbeatEvery)
 	defer ticker.Stop()
 	var again <-chan time.Time
-	for {
+	for due := ticker.C; ; {
+		if !clustered {
+			due = pace.After(heartbeatEvery)
+		}
 		select {
 		case <-stop:
 			return
-		case <-ticker.C:
-			if p != nil {
-				p.sendRequests()
+		case <-due:
+			if p != nil && p.sendRequests() {
 				again = time.After(repeatEvery)
 			}
 			select {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -65,14 +66,12 @@ func (d *Datapath) runReconcile() {
 	if currentNamespace() != d.upkeep.namespace {
 		return // wrong network namespace; happens in tests, where a process uses several
 	}
-	ticker := time.NewTicker(reconcileEvery)
-	defer ticker.Stop()
 	for {
 		select {
 		case <-d.stop:
 			return
 		case <-d.monitor.Changed():
-		case <-ticker.C:
+		case <-pace.After(reconcileEvery):
 		}
 		start := time.Now()
 		pause := reconcilePause

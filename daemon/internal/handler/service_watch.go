@@ -11,6 +11,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
@@ -43,15 +44,15 @@ type sizeLoss struct{ size, rounds int }
 
 // RunTraffic reads the counters of the services until ctx ends.
 func (w *ServiceWatch) RunTraffic(ctx context.Context, read func() []steering.ServiceTraffic) {
-	repeat(ctx, func() time.Duration {
+	repeat(ctx, func() <-chan time.Time {
 		reading := read()
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.traffic.Add(time.Now(), reading)
 		if len(reading) == 0 {
-			return withoutServices
+			return pace.After(withoutServices)
 		}
-		return readServicesEvery
+		return time.After(readServicesEvery)
 	})
 }
 
@@ -60,21 +61,21 @@ type SizeProbe func(context.Context, steering.BackendPath) (size int, lost bool,
 
 // RunSizes sends large probes until ctx ends. The keys of the paths are results of steering.PathID.
 func (w *ServiceWatch) RunSizes(ctx context.Context, paths func() map[terms.BackendID]steering.BackendPath, probe SizeProbe) {
-	repeat(ctx, func() time.Duration {
+	repeat(ctx, func() <-chan time.Time {
 		all := paths()
 		w.probeSizes(ctx, all, probe)
 		if len(all) == 0 {
-			return withoutServices
+			return pace.After(withoutServices)
 		}
-		return probeSizesEvery * time.Duration(1+len(all)/sizeBatch)
+		return time.After(probeSizesEvery * time.Duration(1+len(all)/sizeBatch))
 	})
 }
 
-// repeat calls f until ctx ends, and pauses after each call for as long as f says.
-func repeat(ctx context.Context, f func() time.Duration) {
+// repeat calls f until ctx ends, and waits after each call for the channel that f returns.
+func repeat(ctx context.Context, f func() <-chan time.Time) {
 	for {
 		select {
-		case <-time.After(f()):
+		case <-f():
 		case <-ctx.Done():
 			return
 		}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/words"
 )
@@ -131,13 +132,20 @@ func (t *Traffic) Run(ctx context.Context) error {
 		if hurried > 0 {
 			pause = hurriedEvery
 		}
+		pause = min(max(pause, loadShare*took), maxPause)
+		var due <-chan time.Time
+		if len(t.history) == 0 && pause == measureEvery {
+			due = pace.After(measureEvery) // a quiet node shares its wake-ups
+		} else {
+			due = time.After(pause - time.Since(last))
+		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-t.hurries:
 			hurried = hurriedReadings
 			continue
-		case <-time.After(min(max(pause, loadShare*took), maxPause) - time.Since(last)):
+		case <-due:
 		}
 		now := time.Now()
 		t.add(t.take(t.isPending(now)), last, now)

@@ -15,6 +15,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/pace"
 )
 
 // All workers encrypt TLS session tickets with the same keys, which change every hour. A
@@ -72,11 +73,9 @@ const ticketTick = 20 * time.Second
 
 // runTickets sends every worker the keys of the current hour.
 func (sv *Supervisor) runTickets() {
-	tick := time.NewTicker(ticketTick)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-pace.After(ticketTick):
 			_ = each(sv.connected(), func(w *worker) error { return sv.sendTickets(sv.ctx, w, w.conn) })
 		case <-sv.ctx.Done():
 			return

@@ -8,6 +8,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/pace"
 )
 
 // A worker writes the time at which its event loops last ran into an eBPF array. The eBPF
@@ -44,7 +46,8 @@ func (p *process) mapHeartbeat(fds []int) error {
 
 // runHeartbeat periodically writes the current time while any event loop is running, until the process exits.
 func (p *process) runHeartbeat() {
-	for range time.Tick(heartbeatEvery) {
+	for {
+		<-pace.After(heartbeatEvery)
 		for _, last := range p.server.LastIterations() {
 			if time.Since(last) < servingWithin {
 				p.heartbeat.Load().write()
