@@ -63,8 +63,10 @@ func (b *Builds) setAgainst(path string) (err error) {
 
 // OnlyFlag declares -only. The result reports whether it selects a row.
 func OnlyFlag() func(row string) bool {
-	text := flag.String("only", "", "run only the rows whose name contains this")
-	return func(row string) bool { return strings.Contains(row, *text) }
+	text := flag.String("only", "", "run only the rows whose name contains this; separate several texts by |")
+	return func(row string) bool {
+		return slices.ContainsFunc(strings.Split(*text, "|"), func(part string) bool { return strings.Contains(row, part) })
+	}
 }
 
 // ErrNoRow keeps a mistyped flag from passing as a success.

@@ -1,0 +1,115 @@
+package main
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+)
+
+// page is a Markdown text, in which a table is one block and any other line is a block too.
+type page []block
+
+type block struct {
+	line  string
+	table [][]string // the headings, then the rows
+}
+
+func parsePage(text string) (p page) {
+	for line := range strings.Lines(text) {
+		line = strings.TrimSuffix(line, "\n")
+		if !strings.HasPrefix(line, "|") {
+			p = append(p, block{line: line})
+			continue
+		}
+		cells := strings.Split(strings.TrimSuffix(line[1:], "|"), "|")
+		for i := range cells {
+			cells[i] = strings.TrimSpace(cells[i])
+		}
+		switch last := len(p) - 1; {
+		case last < 0 || p[last].table == nil:
+			p = append(p, block{table: [][]string{cells}})
+		case cells[0] != "---":
+			p[last].table = append(p[last].table, cells)
+		case len(p[last].table) > 1: // the line before began another table
+			t := p[last].table
+			p[last].table = t[:len(t)-1]
+			p = append(p, block{table: t[len(t)-1:]})
+		}
+	}
+	return p
+}
+
+func (p page) String() string {
+	var text strings.Builder
+	for _, b := range p {
+		if b.table == nil {
+			text.WriteString(b.line + "\n")
+		}
+		for i, cells := range b.table {
+			text.WriteString(strings.ReplaceAll("| "+strings.Join(cells, " | ")+" |\n", "  ", " "))
+			if i == 0 {
+				text.WriteString(strings.Repeat("|---", len(cells)) + "|\n")
+			}
+		}
+	}
+	return text.String()
+}
+
+// commands yields the position and the text of each shell block with one line.
+func (p page) commands() iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		for i := 1; i+1 < len(p); i++ {
+			if p[i-1].line == "```sh" && p[i+1].line == "```" && !yield(i, p[i].line) {
+				return
+			}
+		}
+	}
+}
+
+// update replaces the tables of the command at a position by those in its output.
+func (p page) update(at int, output page) error {
+	for i := at + 2; i < len(p) && !strings.HasPrefix(p[i].line, "#") && p[i].line != "```sh"; i++ {
+		if p[i].table == nil {
+			continue
+		}
+		headings := p[i].table[0]
+		k := slices.IndexFunc(output, func(b block) bool { return len(b.table) > 1 && b.table[0][0] == headings[0] })
+		if k < 0 {
+			return fmt.Errorf("it has printed no rows below %q", headings[0])
+		}
+		fresh := make([][]string, len(output[k].table))
+		for _, heading := range headings {
+			column := slices.Index(output[k].table[0], heading)
+			if column < 0 {
+				return fmt.Errorf("its table %q has no column %q", headings[0], heading)
+			}
+			for row, cells := range output[k].table {
+				fresh[row] = append(fresh[row], cells[column])
+			}
+		}
+		p[i].table = fresh
+	}
+	return nil
+}
+
+func (p page) setMachine(description string) {
+	const label = "**Machine:** "
+	if i := slices.IndexFunc(p, func(b block) bool { return strings.HasPrefix(b.line, label) }); i >= 0 {
+		p[i].line = label + description
+	}
+}
+
+// cell returns a cell of a table that begins with the heading `table`. `row` is the beginning of the row's first cell.
+func (p page) cell(table, row, column string) (string, error) {
+	for _, b := range p {
+		if b.table == nil || b.table[0][0] != table {
+			continue
+		}
+		k := slices.Index(b.table[0], column)
+		if i := slices.IndexFunc(b.table[1:], func(cells []string) bool { return strings.HasPrefix(cells[0], row) }); i >= 0 && k >= 0 {
+			return b.table[1+i][k], nil
+		}
+	}
+	return "", fmt.Errorf("no table %q has the row %q and the column %q", table, row, column)
+}
