@@ -83,7 +83,7 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 	if back := lc.state.reverted; back != nil {
 		action = revertAction(*back)
 	}
-	lc.host.use(first)
+	lc.use(first)
 	r := lc.record(first, edit{action: action, ChangeOptions: api.ChangeOptions{By: by}})
 	_, err := lc.apply(ctx, first, func() error {
 		if same {
@@ -398,7 +398,7 @@ func differs(now running, changes []api.Difference) error {
 func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then running, err error) {
 	// Error messages must name the generation that this node really serves. Do not take it from the argument `now`,
 	// which may be a newer revision that this node has not applied yet.
-	inUse := lc.host.Snapshot().Generation
+	inUse := lc.current().name()
 	then = running{since: lc.now()}
 	then.source, err = e.next(now)
 	if err != nil {
@@ -508,7 +508,7 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 	// If lbd is stopping, skip this step without an error, because the change is already saved and in use.
 	lc.host.doUnlessStopped(func() {
 		release()
-		lc.host.use(then)
+		lc.use(then)
 		lc.follow(then.listed)
 		if then.generation == now.generation {
 			return

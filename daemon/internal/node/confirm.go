@@ -71,7 +71,7 @@ func (lc *Lifecycle) Confirm(ctx context.Context, a api.ChangeOptions) (api.Chan
 	}
 	lc.host.doUnlessStopped(func() {
 		now.trial, lc.reversion.err = nil, nil
-		lc.host.use(now)
+		lc.use(now)
 		lc.host.event(terms.Event{Kind: "config.confirmed", Subject: now.generation.String(), Detail: "by " + a.By})
 	})
 	return api.ChangeResult{Generation: now.generation}, nil

@@ -118,7 +118,7 @@ func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, e
 			return next, err
 		}})
 	return api.ChangeResult{
-		Generation: lc.host.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true,
+		Generation: lc.current().name(), Changed: len(done.Changes) > 0, DryRun: true,
 		Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Upgrade: done.Upgrade,
 	}, err
 }

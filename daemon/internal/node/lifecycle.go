@@ -20,8 +20,8 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// Lifecycle takes a configuration from its text to the workers. Each command supplies only the next text, in the
-// form of an edit. All edits then go through the same steps, which are in change.go:
+// Lifecycle owns the running configuration, and takes a new one from its text to the workers. Each command supplies only the
+// next text, in the form of an edit. All edits then go through the same steps, which are in change.go:
 //
 //	build     parses the text, and reads the files that it names
 //	preview   compares the result with the running configuration, and rejects harmful changes (review.go)
@@ -47,7 +47,8 @@ type Lifecycle struct {
 	store     sharedconfig.Store
 	collector *collector.Tuner
 
-	replica *sharedconfig.Replica // nil on a standalone node
+	running atomic.Pointer[running] // stored only by the node's loop
+	replica *sharedconfig.Replica   // nil on a standalone node
 	// changes allows only one change to the configuration or the workers at a time.
 	changes     semaphore
 	edits       semaphore // held after `changes` by those changes that can remove a backend; see applyShift
@@ -95,8 +96,8 @@ type host interface {
 	// holdSteering stops the loop from updating the datapath's steering until release is called. release may be called
 	// more than once.
 	holdSteering() (release func())
-	// use makes r the running configuration. Only the loop may call it.
-	use(r running)
+	// follow makes the node act on a new running configuration. Only the loop may call it.
+	follow(r running)
 }
 
 // workerFacts is the part of Supervisor that a Lifecycle reads.
@@ -112,6 +113,10 @@ func newLifecycle(h host, o Options) *Lifecycle {
 		workers: o.Supervisor, finder: o.Discovery, issuer: o.Certificates, calls: o.Calls, cluster: o.Cluster, store: o.Store,
 		filesChanged: make(chan struct{}, 1),
 	}
+	lc.running.Store(&running{
+		source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation,
+		listed: lc.booted, config: lc.booted, trial: o.State.trial,
+	})
 	lc.loadFollowed()
 	if lc.store != nil {
 		lc.openReplica(o.Cluster.FileSecrets)
@@ -124,7 +129,13 @@ func newLifecycle(h host, o Options) *Lifecycle {
 }
 
 // current returns the configuration that the workers serve.
-func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
+func (lc *Lifecycle) current() running { return *lc.running.Load() }
+
+// use makes r the running configuration. Only the node's loop may call it.
+func (lc *Lifecycle) use(r running) {
+	lc.running.Store(&r)
+	lc.host.follow(r)
+}
 
 // start launches goroutines that watch the files and the store, and run other nodes' dry runs, until ctx ends.
 // Lifecycle.wait blocks until they have exited.

@@ -33,7 +33,7 @@ func (n *Node) holdSteering() (release func()) {
 	return sync.OnceFunc(n.sockets.Unlock)
 }
 
-func (n *Node) use(r running) {
+func (n *Node) follow(r running) {
 	before := n.running
 	n.running = r
 	n.datapath.force = true

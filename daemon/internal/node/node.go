@@ -127,7 +127,7 @@ type Node struct {
 	replica   *sharedconfig.Replica // belongs to Node.config, and is only read here; nil on a standalone node
 
 	// Owned by the loop in Node.Run.
-	running        running
+	running        running // the loop's copy of Lifecycle.running
 	overrides      datadir.Overrides
 	banned         banView
 	nodeDrain      nodeDrain
@@ -223,10 +223,6 @@ func New(o Options) (*Node, error) {
 	if t := o.State.trial; t != nil { // move the deadline to this process's monotonic clock
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
 	}
-	n.running = running{
-		source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation,
-		listed: c, config: c, trial: o.State.trial,
-	}
 	n.openParts()
 	n.pinned.ledger = retention.New(c.Node.Name)
 	n.loadVIPHistory()
@@ -262,7 +258,7 @@ func (n *Node) openParts() {
 	n.bans, warnings[4] = ban.New(ban.Options{Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Changed: n.Wake})
 	n.overrides.Backends = n.backends.State().Backends
 	n.config = newLifecycle(n, o)
-	n.replica = n.config.replica
+	n.running, n.replica = n.config.current(), n.config.replica
 	for _, w := range warnings {
 		if w != "" {
 			n.loadWarnings = append(n.loadWarnings, w)
