@@ -32,7 +32,7 @@ type Origin struct {
 	// Probe sends synthetic requests through the routes, and returns notes about any requests that end up in the wrong
 	// place.
 	Probe func(c *config.Config, files map[string][]byte) (config.Errors, error)
-	// Refuse has the checks for faults that a released build accepted; see refusals.go. Each returns values of config.Refusal.
+	// Refuse has the checks for faults that a released build accepted; see config_refusals.go. Each returns values of config.Refusal.
 	Refuse []func(c *config.Config, files map[string][]byte) config.Errors
 }
 

@@ -21,10 +21,10 @@ import (
 )
 
 // Lifecycle owns the running configuration, and takes a new one from its text to the workers. Each command supplies only the
-// next text, in the form of an edit. All edits then go through the same steps, which are in change.go:
+// next text, in the form of an edit. All edits then go through the same steps, which are in config_change.go:
 //
 //	build     parses the text, and reads the files that it names
-//	preview   compares the result with the running configuration, and rejects harmful changes (review.go)
+//	preview   compares the result with the running configuration, and rejects harmful changes (config_review.go)
 //	switchTo  has the workers build it, saves it, and hands it to the node
 //
 // A Lifecycle knows nothing about packets, sockets or health checks, and reaches the rest of the node only through the

@@ -13,7 +13,7 @@ import (
 )
 
 // With a shared configuration, lbd uses the shared version of each file and ignores the copy on the node's disk, unless
-// the node follows it (followed_files.go). The two can differ for two reasons. Either someone has edited the copy and
+// the node follows it (config_followed_files.go). The two can differ for two reasons. Either someone has edited the copy and
 // wrongly expects an effect, or another node has updated the shared file. lbd does not guess the reason from the
 // modification time. The status lists every copy that differs. It raises a problem only if lbd saw the copy being
 // edited, or if the copy is a renewal of the shared certificate.
