@@ -9,4 +9,7 @@
 //	err = p.Accept(0, "web", fd)       // a listening socket for thread 0
 //
 // A reload repeats Prepare and Commit. Filters do not need this package: see package l7.
+//
+// The tests here span the packages below internal/l7. The first word of a test file is its subject, such as cache, h2 or
+// upstream, and the harness files have what they share.
 package proxy
