@@ -10,8 +10,8 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/cirque-lb/lb/daemon/internal/handler"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/daemon/internal/traffic"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -36,11 +36,11 @@ func (d *daemon) probePath(ctx context.Context, path steering.BackendPath) (deta
 
 // watchServices compares the backends of the services and sends large probes, starting once the node serves. It returns
 // nil without a fast path.
-func (d *daemon) watchServices(ctx context.Context) *handler.ServiceWatch {
+func (d *daemon) watchServices(ctx context.Context) *traffic.ServiceWatch {
 	if d.datapath == nil {
 		return nil
 	}
-	w := new(handler.ServiceWatch)
+	w := new(traffic.ServiceWatch)
 	d.work.Go(func() {
 		select {
 		case <-d.node.Serving():

@@ -6,14 +6,14 @@ import (
 	"context"
 	"path/filepath"
 
-	"github.com/cirque-lb/lb/daemon/internal/handler"
+	"github.com/cirque-lb/lb/daemon/internal/traffic"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
 // runTimeline records traffic for the dashboard and the status, starting once the node serves.
-func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
-	o := handler.TimelineOptions{
+func (d *daemon) runTimeline(ctx context.Context) *traffic.Timeline {
+	o := traffic.TimelineOptions{
 		Workers: d.supervisor, Packets: func() []stats.Sample { return nil },
 		File: filepath.Join(d.config.Node.RunDir, "timeline.json"), HistoryFile: filepath.Join(d.config.Node.RunDir, "traffic.json"),
 		Now: wallClock, Log: d.log,
@@ -21,7 +21,7 @@ func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
 	if d.datapath != nil {
 		o.Packets = d.datapath.PacketSamples
 	}
-	r := handler.NewTimeline(o)
+	r := traffic.NewTimeline(o)
 	d.work.Go(func() {
 		select {
 		case <-d.node.Serving():

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/daemon/internal/readiness"
+	"github.com/cirque-lb/lb/daemon/internal/traffic"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -31,10 +32,10 @@ type Parts struct {
 	Node         *node.Node
 	Workers      Workers
 	Certificates *acme.Manager
-	Timeline     *Timeline
-	Services     *ServiceWatch // nil without a fast path
-	Keys         *Keyring      // nil on a standalone node
-	Packets      Capturer      // nil without a fast path
+	Timeline     *traffic.Timeline
+	Services     *traffic.ServiceWatch // nil without a fast path
+	Keys         *Keyring              // nil on a standalone node
+	Packets      Capturer              // nil without a fast path
 	// NATConnections lists or closes the flows of NAT services. It is nil without a fast path.
 	NATConnections func(stats.ConnectionQuery) (stats.Connections, error)
 	Lookups        *l4.NeighbourCheck     // nil if netlink is not available
@@ -88,7 +89,7 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	reports := c.parts.Node.Reports()
 	out := statusOf(&s, counters, reports, packets)
 	relateProblems(&out)
-	c.parts.Timeline.count(counters)
+	c.parts.Timeline.Count(counters)
 	out.Recent = c.recentTraffic(&s)
 	out.Problems = append(out.Problems, c.parts.Problems...)
 	crashes := c.parts.Workers.CrashesSince(c.parts.Now().Add(-readiness.CrashMemory))
@@ -109,7 +110,7 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	}
 	out.Problems = append(out.Problems, unselectedVIPs(s.Config.Announce.BGP, s.Reach)...)
 	if c.parts.Services != nil {
-		c.parts.Services.addTo(&out)
+		c.parts.Services.AddTo(&out)
 	}
 	if c.parts.Lookups != nil {
 		out.Problems = append(out.Problems, lookupProblems(c.parts.Lookups.Unanswered())...)

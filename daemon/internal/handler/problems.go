@@ -4,12 +4,10 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/verdict"
@@ -30,9 +28,9 @@ func (c adminHandler) recentTraffic(s *node.Snapshot) *verdict.Report {
 			}
 		}
 	}
-	r := c.parts.Timeline.report(s.Name, inService)
+	r := c.parts.Timeline.Report(s.Name, inService)
 	if c.parts.Services != nil {
-		r.Stalls = c.parts.Services.stalls()
+		r.Stalls = c.parts.Services.Stalls()
 	}
 	return r
 }
@@ -53,11 +51,11 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 		select {
 		case <-ctx.Done():
 			return
-		case counters = <-p.Timeline.stepped:
+		case counters = <-p.Timeline.Steps():
 		}
 		now := p.Node.Snapshot()
 		if now.State.Draining && !now.State.Leaving { // an operator has drained the node
-			p.Timeline.forgetPlaces()
+			p.Timeline.ForgetPlaces()
 		}
 		status := c.statusOf(*now, counters, nil)
 		if pause <= 0 {
@@ -66,7 +64,7 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 			if len(peers) > 0 {
 				inSum, _ = verdict.Judge(append([]*verdict.Report{status.Recent}, peers...)...)
 			}
-			p.Timeline.clusterProblems.Store(&inSum)
+			p.Timeline.ClusterProblems.Store(&inSum)
 			pause = 1 + len(peers)/peersPerStep
 		}
 		// lbd is stopping. Do not report the parts that have already shut down as problems.
@@ -83,7 +81,7 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 // with verdict.Fold, so each is listed separately.
 func (c adminHandler) watchedProblems(s admin.Status) []api.Problem {
 	own, _ := verdict.Judge(s.Recent)
-	if inSum := c.parts.Timeline.clusterProblems.Load(); inSum != nil {
+	if inSum := c.parts.Timeline.ClusterProblems.Load(); inSum != nil {
 		return slices.Concat(s.Problems, *inSum, own)
 	}
 	return append(s.Problems, own...)
@@ -122,51 +120,4 @@ func problemSamples(problems []api.Problem) []stats.Sample {
 		}
 	}
 	return all
-}
-
-// RecordChanges passes each change of the configuration to the timeline, until the context ends. The node must be serving.
-func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
-	before := n.Snapshot().Config
-	r.configured(before)
-	events, more := n.Events(0)
-	for after := uint64(0); ; {
-		if len(events) > 0 {
-			after = events[len(events)-1].Seq
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-more:
-		}
-		events, more = n.Events(after)
-		text := lastChange(events)
-		// Call n.Turn to wait for one iteration of the node's loop, so that the snapshot below includes the change.
-		if text == "" || n.Turn() != nil {
-			continue
-		}
-		now := n.Snapshot().Config
-		r.changed(text, verdict.EditedRoutes(before, now))
-		if !slices.Equal(before.Routes, now.Routes) || !hasSameListeners(before, now) {
-			r.configured(now)
-		}
-		before = now
-	}
-}
-
-func hasSameListeners(a, b *config.Config) bool {
-	return slices.EqualFunc(a.Listeners, b.Listeners, func(x, y *config.Listener) bool { return x.Name == y.Name })
-}
-
-// lastChange describes the last change among some events, or returns "".
-func lastChange(events []terms.Event) string {
-	for _, e := range slices.Backward(events) {
-		at := " at " + e.Time.UTC().Format(time.TimeOnly) + " UTC"
-		switch e.Kind {
-		case "config.applied", "config.replicated", "config.reverted":
-			return "generation " + e.Subject + at + ", " + e.Detail
-		case "files.renewed":
-			return "the change of " + e.Subject + at
-		}
-	}
-	return ""
 }

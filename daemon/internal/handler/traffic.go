@@ -23,7 +23,7 @@ func (c adminHandler) Points(after int) ([]admin.Point, int) { return c.parts.Ti
 // Earlier returns the counters as they were a few seconds ago, so that the caller can compute rates.
 func (c adminHandler) Earlier() (admin.Counters, bool) {
 	r, ok := c.parts.Timeline.Earlier()
-	return admin.Counters{Traffic: trafficOf(c.parts.Node.Snapshot(), r.stats, nil, r.packets, r.time), Cache: cacheOf(r.stats.Samples)}, ok
+	return admin.Counters{Traffic: trafficOf(c.parts.Node.Snapshot(), r.Stats, nil, r.Packets, r.Time), Cache: cacheOf(r.Stats.Samples)}, ok
 }
 
 func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {

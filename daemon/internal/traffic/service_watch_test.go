@@ -1,4 +1,4 @@
-package handler
+package traffic
 
 import (
 	"context"
@@ -22,7 +22,7 @@ func TestLargeProbesRaiseAProblemOnlyAfterThreeLossesInARow(t *testing.T) {
 			return 1500, round == 'L', nil
 		})
 		s := admin.Status{Services: []admin.Service{{Name: "web", Pool: "app"}}}
-		w.addTo(&s)
+		w.AddTo(&s)
 		if len(s.Problems) == 1 && s.Problems[0].Subject == "backend app/10.0.0.1:80" {
 			got += "P"
 		} else {

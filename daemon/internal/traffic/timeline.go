@@ -1,4 +1,6 @@
-package handler
+// Package traffic watches a node's traffic over time, so that package verdict can judge it and the dashboard can draw it.
+// [Timeline] follows the proxy, and [ServiceWatch] the L4 services.
+package traffic
 
 import (
 	"cmp"
@@ -61,18 +63,17 @@ type TimelineWorkers interface {
 
 // Reading holds a node's counters at one moment. Do not modify them.
 type Reading struct {
-	time    time.Time
-	stats   stats.Stats
-	packets []stats.Sample
+	Time    time.Time
+	Stats   stats.Stats
+	Packets []stats.Sample
 }
 
 // Timeline computes a point from each pair of consecutive readings.
 type Timeline struct {
 	options TimelineOptions
-	// stepped passes the latest counters from Run to RecordProblems.
 	stepped chan stats.Stats
-	// clusterProblems is what RecordProblems last found in the combined traffic of all nodes.
-	clusterProblems atomic.Pointer[[]api.Problem]
+	// ClusterProblems is what was last found in the combined traffic of all nodes.
+	ClusterProblems atomic.Pointer[[]api.Problem]
 
 	mu           sync.Mutex    // guards the fields below
 	points       []admin.Point // oldest first
@@ -119,13 +120,13 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 	first := r.reading(r.options.Workers.Stats())
 	r.mu.Lock()
 	r.before, r.last = first, first
-	r.history.Begin(first.time, first.stats)
+	r.history.Begin(first.Time, first.Stats)
 	if len(r.points) > 0 {
 		what := "the upgrade or restart of lbd"
 		if generation != "" {
 			what = "generation " + generation
 		}
-		r.change = what + " at " + first.time.UTC().Format(time.TimeOnly) + " UTC"
+		r.change = what + " at " + first.Time.UTC().Format(time.TimeOnly) + " UTC"
 		r.history.Changed(r.change, edits)
 	}
 	r.mu.Unlock()
@@ -148,10 +149,10 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 		point := now.since(then)
 		point.Change, r.change = r.change, ""
 		r.add(point)
-		r.history.Advance(reading.time, reading.stats)
+		r.history.Advance(reading.Time, reading.Stats)
 		r.mu.Unlock()
 		select {
-		case r.stepped <- reading.stats:
+		case r.stepped <- reading.Stats:
 		default:
 		}
 		then, busy = now, now.latency.Total() != then.latency.Total()
@@ -161,8 +162,11 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 	}
 }
 
+// Steps delivers the counters after each new point.
+func (r *Timeline) Steps() <-chan stats.Stats { return r.stepped }
+
 func (r *Timeline) reading(s stats.Stats) Reading {
-	return Reading{time: r.options.Now(), stats: s, packets: r.options.Packets()}
+	return Reading{Time: r.options.Now(), Stats: s, Packets: r.options.Packets()}
 }
 
 // add appends a point. It removes the points that are too old, and any points that lie in the future because the clock
@@ -200,17 +204,17 @@ func (r *Timeline) Points(after int) (points []admin.Point, last int) {
 func (r *Timeline) Earlier() (Reading, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.options.Now().Sub(r.last.time) < minWindow {
+	if r.options.Now().Sub(r.last.Time) < minWindow {
 		return r.before, true
 	}
-	return r.last, !r.last.time.IsZero()
+	return r.last, !r.last.Time.IsZero()
 }
 
-// count updates the history with s. It does nothing until Run has begun.
-func (r *Timeline) count(s stats.Stats) {
+// Count updates the history with s. It does nothing until Run has begun.
+func (r *Timeline) Count(s stats.Stats) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.last.time.IsZero() {
+	if !r.last.Time.IsZero() {
 		r.history.Add(r.options.Now(), s)
 	}
 }
@@ -218,12 +222,12 @@ func (r *Timeline) count(s stats.Stats) {
 // changed marks a change in the graphs and in the history.
 func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
 	if len(edits) > 0 {
-		r.count(r.options.Workers.Stats())
+		r.Count(r.options.Workers.Stats())
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.change = text
-	if !r.last.time.IsZero() {
+	if !r.last.Time.IsZero() {
 		r.history.Changed(text, edits)
 	}
 }
@@ -244,18 +248,18 @@ func (r *Timeline) configured(c *config.Config) {
 	r.history.Configured(c)
 }
 
-// forgetPlaces calls verdict.History.ForgetPlaces.
-func (r *Timeline) forgetPlaces() {
+// ForgetPlaces calls verdict.History.ForgetPlaces.
+func (r *Timeline) ForgetPlaces() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.history.ForgetPlaces()
 }
 
-// report implements verdict.History.Report. The report is empty until Run has begun.
-func (r *Timeline) report(node string, inService map[terms.BackendID]bool) *verdict.Report {
+// Report implements verdict.History.Report. The report is empty until Run has begun.
+func (r *Timeline) Report(node string, inService map[terms.BackendID]bool) *verdict.Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.last.time.IsZero() {
+	if r.last.Time.IsZero() {
 		return &verdict.Report{Node: node}
 	}
 	return r.history.Report(node, inService, r.pools)
@@ -276,13 +280,13 @@ type totals struct {
 
 func totalsOf(r Reading) totals {
 	t := totals{
-		time: r.time, classes: map[string]float64{}, requests: map[string]float64{}, errors: map[string]float64{},
+		time: r.Time, classes: map[string]float64{}, requests: map[string]float64{}, errors: map[string]float64{},
 		packets: map[string]float64{},
 	}
-	for _, x := range r.packets {
+	for _, x := range r.Packets {
 		t.packets[x.Label("verdict")] += x.Value
 	}
-	for _, x := range r.stats.Samples {
+	for _, x := range r.Stats.Samples {
 		listener := x.Label("listener")
 		// Skip the internal listeners that serve other nodes. Their names are in parentheses.
 		if strings.HasPrefix(listener, "(") {

@@ -1,4 +1,4 @@
-package handler
+package traffic
 
 import (
 	"context"
@@ -84,8 +84,8 @@ func TestTheRecorderKeepsTheRatesOfTheLastHour(t *testing.T) {
 		if got, _ := r.Points(last - 2); !cmp.Equal(got, points[maxPoints-2:]) {
 			t.Errorf("got %d points after the third last one, want the last two", len(got))
 		}
-		if then, ok := r.Earlier(); !ok || time.Since(then.time) != step+time.Second {
-			t.Errorf("the earlier counters are %v old, want the second last ones", time.Since(then.time))
+		if then, ok := r.Earlier(); !ok || time.Since(then.Time) != step+time.Second {
+			t.Errorf("the earlier counters are %v old, want the second last ones", time.Since(then.Time))
 		}
 	})
 }

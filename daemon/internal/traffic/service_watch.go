@@ -1,4 +1,4 @@
-package handler
+package traffic
 
 import (
 	"context"
@@ -106,15 +106,16 @@ func (w *ServiceWatch) probeSizes(ctx context.Context, paths map[terms.BackendID
 	w.losses = losses
 }
 
-func (w *ServiceWatch) stalls() map[string]map[string]verdict.Stall {
+// Stalls returns verdict.Services.Stalls.
+func (w *ServiceWatch) Stalls() map[string]map[string]verdict.Stall {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.traffic.Stalls()
 }
 
-// addTo adds the paths that lose large packets to the problems, and separates the SYNs that opened no connection from
+// AddTo adds the paths that lose large packets to the problems, and separates the SYNs that opened no connection from
 // the connections.
-func (w *ServiceWatch) addTo(out *admin.Status) {
+func (w *ServiceWatch) AddTo(out *admin.Status) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	byPathPool := map[string]*admin.Service{}
