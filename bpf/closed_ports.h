@@ -8,7 +8,6 @@
 #include "vip.h"
 
 #define OPEN_PORTS 262144
-#define LOOPBACK_IFINDEX 1
 
 /*
  * An address with port and protocol 0 is a VIP whose other ports are closed. The other keys are the exceptions: sockets

@@ -42,6 +42,7 @@ const (
 	datapathMapMessage          = "message"
 	datapathMapNatEntries       = "nat_entries"
 	datapathMapNatKey           = "nat_key"
+	datapathMapNatProgram       = "nat_program"
 	datapathMapNeighbourReplies = "neighbour_replies"
 	datapathMapNode             = "node"
 	datapathMapOpenPorts        = "open_ports"
@@ -157,6 +158,7 @@ type datapathMapSpecs struct {
 	Message          *ebpf.MapSpec `ebpf:"message"`
 	NatEntries       *ebpf.MapSpec `ebpf:"nat_entries"`
 	NatKey           *ebpf.MapSpec `ebpf:"nat_key"`
+	NatProgram       *ebpf.MapSpec `ebpf:"nat_program"`
 	NeighbourReplies *ebpf.MapSpec `ebpf:"neighbour_replies"`
 	Node             *ebpf.MapSpec `ebpf:"node"`
 	OpenPorts        *ebpf.MapSpec `ebpf:"open_ports"`
@@ -236,6 +238,7 @@ type datapathMaps struct {
 	Message          *ebpf.Map `ebpf:"message"`
 	NatEntries       *ebpf.Map `ebpf:"nat_entries"`
 	NatKey           *ebpf.Map `ebpf:"nat_key"`
+	NatProgram       *ebpf.Map `ebpf:"nat_program"`
 	NeighbourReplies *ebpf.Map `ebpf:"neighbour_replies"`
 	Node             *ebpf.Map `ebpf:"node"`
 	OpenPorts        *ebpf.Map `ebpf:"open_ports"`
@@ -291,6 +294,7 @@ func (m *datapathMaps) Close() error {
 		m.Message,
 		m.NatEntries,
 		m.NatKey,
+		m.NatProgram,
 		m.NeighbourReplies,
 		m.Node,
 		m.OpenPorts,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * The flow table of NAT services. nat.c writes it, and user space removes expired entries
- * (l4/nat_table.go). The XDP program reads it as it reads the sockets of proxied connections: to
+ * The flow table of NAT services. nat.c writes it, and sweeps remove expired entries
+ * (nat_sweep.h). The XDP program reads it as it reads the sockets of proxied connections: to
  * find out whether this node or a previous owner of the row has a flow.
  */
 #pragma once

@@ -445,6 +445,10 @@ type FastpathSettings struct {
 	// bytes of kernel memory.
 	// From 16 to 4194304. Default: 262144.
 	NATFlows int `key:"nat_flows"`
+	// Translate the packets of `nat` services in XDP where that bypasses none of your filters and qdiscs. With `false`,
+	// they all pass through traffic control, where tcpdump sees them, at several times the CPU time.
+	// Default: true.
+	NATInXDP *bool `key:"nat_in_xdp"`
 }
 
 // AnnounceSettings selects how the network learns which node receives the packets to VIPs.

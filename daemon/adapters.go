@@ -210,7 +210,7 @@ func pathOptions(c *config.Config) l4.Options {
 	o := l4.Options{
 		Mode: c.Fastpath.Mode, Required: c.Fastpath.Required, Interfaces: c.Fastpath.Interfaces,
 		Pins: c.Fastpath.Pins, Address: c.Node.Address, Clustered: c.Cluster != nil, RunDir: c.Node.RunDir, NATFlows: c.Fastpath.NATFlows,
-		HasWorkers: supervisor.HasWorkers,
+		NATInTC: !c.Fastpath.NATInXDP, HasWorkers: supervisor.HasWorkers,
 	}
 	if c.Announce.L2 != nil {
 		o.Announce = c.Announce.L2.Interfaces
@@ -241,6 +241,7 @@ func (d *datapath) Fastpath() node.Fastpath {
 	r := d.Report()
 	f := node.Fastpath{Mode: string(r.Mode()), Interfaces: map[string]string{}, Problems: r.Problems}
 	f.Loaded, f.Unprivileged, f.Notes, f.HasVIPs = r.Loaded, r.Unprivileged, r.Notes, r.HasVIPs
+	f.NAT = r.NAT
 	var reasons []string
 	if len(r.Waiting) > 0 {
 		reasons = append(reasons, "XDP is not on "+strings.Join(r.Waiting, ", ")+" yet, because attaching can reset the link: "+

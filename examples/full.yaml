@@ -23,6 +23,7 @@ fastpath: # The fast path: eBPF programs in the kernel that direct packets to a 
   interfaces: [eth0] # Network interfaces that receive packets to VIPs
   pins: /sys/fs/bpf/lbd/edge-1 # Directory in the BPF file system that keeps programs and maps across restarts
   nat_flows: 262144 # Maximum number of flows in all `nat` services on this node
+  nat_in_xdp: true # Translate the packets of `nat` services in XDP where that bypasses none of your filters and qdiscs
 
 announce: # How this node tells the network to send it the packets for virtual IP addresses (VIPs)
   l2: # Answer ARP and neighbour discovery for VIPs, for networks whose router cannot spread traffic over the nodes

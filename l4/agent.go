@@ -103,7 +103,7 @@ func (d *Datapath) defaultInterfaces() []netlink.Link {
 func (d *Datapath) setFilter(l netlink.Link, filter *netlink.BpfFilter, program *ebpf.Program, wanted bool) (err error) {
 	if wanted {
 		err = keepFilter(d.network, l, filter, program)
-		d.agentObstacles.find(d.network, l, filter, "lbd's agent", d.packetsOfVIPs())
+		d.agentObstacles.find(d, l, filter, "lbd's agent", d.packetsOfVIPs())
 	} else if attachedProgram(d.network, l, filter) != 0 {
 		err = d.network.FilterDel(filter)
 	}

@@ -156,3 +156,10 @@ func NextHopOfPeer(d *Datapath) [6]byte {
 	}
 	return p.MACs[0]
 }
+
+// ConfirmNATNeighbours does now what each refresh does.
+func ConfirmNATNeighbours(d *Datapath) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.confirmNATNeighbours()
+}

@@ -27,9 +27,9 @@ type obstacles struct {
 
 // find adds the obstacles before one of lbd's filters, which an operator knows as `name`. samples are IP packets that
 // the filter must get.
-func (o *obstacles) find(network *netlink.Handle, l netlink.Link, own *netlink.BpfFilter, name string, samples [][]byte) {
+func (o *obstacles) find(d *Datapath, l netlink.Link, own *netlink.BpfFilter, name string, samples [][]byte) {
 	fix := fmt.Sprintf("end its action with `continue`, or give it a priority above %d", agentPriority)
-	for _, f := range filtersAt(network, l, own.Parent) {
+	for _, f := range filtersAt(d.network, l, own.Parent) {
 		a := f.Attrs()
 		if a.Priority > own.Priority || !slices.Contains([]uint16{unix.ETH_P_ALL, unix.ETH_P_IP, unix.ETH_P_IPV6}, a.Protocol) {
 			continue
@@ -43,7 +43,7 @@ func (o *obstacles) find(network *netlink.Handle, l netlink.Link, own *netlink.B
 					filterName(l, f, own.Parent), name, fix))
 		}
 	}
-	for _, program := range foreignTCXPrograms(l, own.Parent) {
+	for _, program := range d.foreignTCXPrograms(l, own.Parent) {
 		o.possible = appendNew(o.possible, fmt.Sprintf("the tcx program %s on %s runs before %s; if a service fails, check that it returns TCX_NEXT",
 			program, l.Attrs().Name, name))
 	}
@@ -138,7 +138,7 @@ func matches(f netlink.Filter, packet []byte) bool {
 }
 
 // foreignTCXPrograms names the programs that other software has attached by TCX. They all run before the first filter.
-func foreignTCXPrograms(l netlink.Link, parent uint32) (names []string) {
+func (d *Datapath) foreignTCXPrograms(l netlink.Link, parent uint32) (names []string) {
 	hook := ebpf.AttachTCXIngress
 	if parent == netlink.HANDLE_MIN_EGRESS {
 		hook = ebpf.AttachTCXEgress
@@ -147,8 +147,14 @@ func foreignTCXPrograms(l netlink.Link, parent uint32) (names []string) {
 	if err != nil {
 		return nil // TCX needs Linux 6.6
 	}
+	var own ebpf.ProgramID // without CAP_SYS_ADMIN, the kernel does not tell the name for an ID
+	if d.kernel.FindNeighbour != nil {
+		if info, err := d.kernel.FindNeighbour.Info(); err == nil {
+			own, _ = info.ID()
+		}
+	}
 	for _, p := range attached.Programs {
-		if name := programName(p.ID); name != bpf.FindNeighbour {
+		if name := programName(p.ID); p.ID != own && name != bpf.FindNeighbour {
 			names = append(names, name)
 		}
 	}

@@ -15,7 +15,8 @@ type inlet struct {
 	name       string       // as configured, so it may be an alternative name
 	link       netlink.Link // nil if the interface does not exist
 	named      bool         // listed in Options.Interfaces, not added automatically
-	toBackends bool         // only messages from agents arrive here
+	toBackends bool         // only backends and their agents send packets here
+	forNAT     bool         // one of the natCards, and nothing else
 }
 
 // inlets returns the interfaces whose packets the XDP program must see:
@@ -23,13 +24,15 @@ type inlet struct {
 //   - those that announce VIPs, or lead to routers
 //   - those that carry the tunnel between nodes
 //   - those on which backends answer searches (see search.go)
+//   - those on which XDP translates the replies of backends (see nat_cards.go)
 func (d *Datapath) inlets() (all []inlet) {
 	if len(d.options.Interfaces)+len(d.uplinks) == 0 {
 		return nil
 	}
 	names := slices.Concat(d.clientNames(), d.tunnelInterfaces())
-	for i, name := range slices.Concat(names, d.searchInterfaces()) {
-		in := inlet{name, d.host.Named(name), i < len(d.options.Interfaces), i >= len(names)}
+	needed := slices.Concat(names, d.searchInterfaces())
+	for i, name := range slices.Concat(needed, d.natCardNames()) {
+		in := inlet{name, d.host.Named(name), i < len(d.options.Interfaces), i >= len(names), i >= len(needed)}
 		if !slices.ContainsFunc(all, func(o inlet) bool { return o.name == name || !in.named && in.link != nil && o.link == in.link }) {
 			all = append(all, in)
 		}

@@ -54,12 +54,12 @@ func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
 			attached[a.Index] = true
 		}
 		if fromClients[a.Index] {
-			d.nat.obstacles.find(network, l, filter, "NAT", requests)
+			d.nat.obstacles.find(d, l, filter, "NAT", requests)
 		} else if toBackends[a.Index] {
-			d.nat.obstacles.find(network, l, filter, "NAT", replies)
+			d.nat.obstacles.find(d, l, filter, "NAT", replies)
 		}
 	}
-	d.nat.attached = attached
+	d.nat.attached, d.nat.replaced = attached, len(errs) == 0
 	return errs
 }
 
@@ -93,7 +93,7 @@ func routedAt(h *netdev.Host, inlets []inlet) map[int]bool {
 		}
 	}
 	for _, in := range inlets {
-		if in.link != nil {
+		if in.link != nil && !in.forNAT {
 			add(in.link)
 		}
 	}

@@ -69,7 +69,7 @@ func TestNATCarries20000DatagramsASecondToPort53OfOneBackend(t *testing.T) {
 			t.Parallel()
 			r := newNATRig(t, resolver4)
 			r.d.flows.close()
-			if err := r.d.flows.open(r.kernel, 0); err != nil {
+			if err := r.d.flows.open(r.kernel, &r.d.nat.NATObjects, 0); err != nil {
 				t.Fatal(err)
 			}
 			r.usePorts("1024-10239")

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cilium/ebpf"
 	"github.com/gopacket/gopacket"
 	"github.com/gopacket/gopacket/layers"
 
@@ -21,10 +20,11 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// A natRig runs the program of NAT services with one backend, b1:8080, and one source port, 2000.
+// A natRig runs the programs of NAT services with one backend, b1:8080, and one source port, 2000.
 type natRig struct {
 	*rig
 	d *Datapath
+	*hooks
 }
 
 func newNATRig(t *testing.T, vip steering.VIP) natRig { return newNATRigWith(t, vip, time.Hour) }
@@ -36,31 +36,18 @@ func newNATRigWith(t *testing.T, vip steering.VIP, idleTimeout time.Duration) na
 }
 
 func newNATRigOf(t *testing.T, s steering.SteeredService) natRig {
-	r := natRig{rig: newRig(t, edge1).serve(s).reachAll(func(b *bpf.Backend) { b.Ifindex = 1 })}
+	r := natRig{hooks: newHooks(t)}
+	r.rig = newRig(t, edge1).serve(s).reachAll(func(b *bpf.Backend) { b.Ifindex = r.card })
 	r.d = &Datapath{kernel: r.kernel, options: Options{NATFlows: 16}}
 	if err := r.d.prepareNAT(services(s), r.have); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { r.d.nat.close(); r.d.flows.close() })
+	t.Cleanup(func() { r.d.flows.close(); r.d.nat.close() })
+	r.offerLinks(r.d.nat)
 	if err := r.d.nat.Ports.Put(uint32(0), unusedPorts("1024 65535", "2000")); err != nil {
 		t.Fatal(err)
 	}
 	return r
-}
-
-// translate returns the IP packet that the program sends; nil: none.
-func (r natRig) translate(f []byte) []byte {
-	const redirected = 7 // TC_ACT_REDIRECT
-	clear(f[:6])         // the address of lo, at which test frames arrive
-	run := ebpf.RunOptions{Data: f, DataOut: make([]byte, len(f)+256)}
-	verdict, err := r.d.nat.Translate.Run(&run)
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	if verdict != redirected {
-		return nil
-	}
-	return run.DataOut[14:]
 }
 
 func flowTo(vip steering.VIP, port uint16) steering.Tuple {

@@ -27,6 +27,7 @@ type placement struct {
 // programs from all other interfaces. Attachments that are already right are left alone.
 func (d *Datapath) place() {
 	d.findUplinks()
+	d.keepNATCards()
 	inlets, before := d.inlets(), d.placed
 	d.placed = placement{modes: map[int]terms.FastpathMode{}, finders: map[int]bool{}}
 	candidates := map[int]bool{}
@@ -94,7 +95,7 @@ func (d *Datapath) placeFinders(before map[int]bool) {
 		}
 		d.placed.finders[attrs.Index] = true
 		if d.attach.noTCX {
-			d.placed.obstacles.find(d.network, l, neighbourFilter(l, d.options.Pins), "lbd's filter for neighbours", d.packetsOfVIPs())
+			d.placed.obstacles.find(d, l, neighbourFilter(l, d.options.Pins), "lbd's filter for neighbours", d.packetsOfVIPs())
 		}
 		if lacked && before[attrs.Index] {
 			d.repaired(attrs.Name, "attached the program in traffic control again")
@@ -130,7 +131,11 @@ func (d *Datapath) placeAt(in inlet) (terms.FastpathMode, string) {
 			return terms.FastpathNative, "the program runs on " + trunk.Attrs().Name
 		}
 	}
-	result := d.placeOn(l, d.options.Mode)
+	mode := d.options.Mode
+	if in.forNAT && mode == terms.FastpathAuto {
+		mode = terms.FastpathNative // generic XDP does not translate
+	}
+	result := d.placeOn(l, mode)
 	return result.mode, result.why
 }
 

@@ -152,11 +152,13 @@ func (d *Datapath) followPaths() {
 	}
 }
 
-// reconcileHost sets routes, sysctls, offloads, hashes and multicast groups.
+// reconcileHost sets routes, the hook of NAT, sysctls, offloads, hashes and multicast groups.
 func (d *Datapath) reconcileHost() {
 	d.upkeep.problems, d.upkeep.notes = d.vrfProblems(), d.reconcileHashes()
 	d.closePorts(d.steering, d.applied.routes)
-	errs := []error{d.reconcileRoutes(), d.reconcileSysctls(len(d.applied.routes) > 0), d.reconcileOffloads(), d.placeAgent(), d.ports.err}
+	errs := []error{
+		d.reconcileRoutes(), d.placeNAT(), d.reconcileSysctls(len(d.applied.routes) > 0), d.reconcileOffloads(), d.placeAgent(), d.ports.err,
+	}
 	// Ignore the error. Netlink events also make the code that announces VIPs call ReplyFor, and that code reports the
 	// error.
 	_ = d.reconcileReplies()

@@ -33,6 +33,7 @@ func (d *Datapath) runRefresh() {
 			_ = d.readHost() // reconcile reports errors
 			complete := d.refreshNextHops()
 			d.refreshNAT()
+			d.confirmNATNeighbours()
 			d.mu.Unlock()
 			restsUntil = time.Now().Add(min(10*time.Since(began), refreshEvery))
 			retries--
@@ -99,7 +100,7 @@ func (d *Datapath) refreshNextHops() bool {
 		missing := w.backend(&b)
 		d.kernel.storeBackend(n, b)
 		if d.applied.translates(v) && b.Ifindex != 0 {
-			continue // NAT needs only the route, because the kernel sends its packets
+			continue // NAT needs only the route, because its programs find the next hop
 		}
 		if v.keeps() { // do not report a missing next hop for a backend that is down
 			d.noteMissing(missing)

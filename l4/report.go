@@ -26,6 +26,8 @@ type Report struct {
 	HasVIPs      bool `json:"has_vips,omitempty"`     // some VIP has its route
 	// Waiting names the interfaces towards routers that get XDP once the node is drained.
 	Waiting []string `json:"waiting,omitempty"`
+	// NAT says where each NAT service is translated, keyed by its name.
+	NAT map[string]steering.Translation `json:"nat,omitempty"`
 }
 
 // InterfaceReport is how XDP runs on one interface.
@@ -135,6 +137,9 @@ func (d *Datapath) Report() Report {
 	r := d.report
 	r.Loaded, r.HasVIPs = d.kernel != nil, len(d.applied.routes) > 0
 	r.Interfaces, r.MSS = slices.Clone(r.Interfaces), d.mss
+	if d.nat != nil {
+		r.NAT = maps.Clone(d.nat.xdp.reports)
+	}
 	r.Notes = slices.Concat(d.upkeep.notes, d.silentNotes(), d.reversePathNotes(), d.natNotes(), d.agentObstacles.possible, d.placed.obstacles.possible,
 		slices.Sorted(maps.Keys(d.notes)))
 	r.Problems = slices.Concat(r.Problems, d.placed.problems, d.placed.obstacles.certain, d.upkeep.problems, d.problems,

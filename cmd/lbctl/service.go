@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/words"
 	"github.com/spf13/cobra"
 )
 
@@ -50,13 +52,28 @@ func (c *ctl) serviceShow() *cobra.Command {
 		}
 		for _, one := range s.Services {
 			if one.Name == args[0] {
-				return c.show(one, memberTable(one))
+				return c.showService(one)
 			}
 		}
 		return &admin.Error{Status: 404, Code: admin.CodeNotFound, Detail: fmt.Sprintf("no service is named %q", args[0]),
 			Hint: "`lbctl service list` lists the services"}
 	}
 	return c.coverCluster(cmd)
+}
+
+func (c *ctl) showService(s admin.Service) error {
+	if err := c.show(s, memberTable(s)); err != nil || c.format != "table" && c.format != "wide" {
+		return err
+	}
+	hooks := map[string]string{"xdp": "in XDP", "tc": "in traffic control", "xdp+tc": "partly in traffic control"}
+	for _, t := range s.Translations {
+		line := fmt.Sprintf("translated %s on %s", cmp.Or(hooks[t.Hook], "in "+t.Hook), words.SomeOf(t.Nodes))
+		if t.Why != "" {
+			line += ": " + t.Why
+		}
+		fmt.Fprintln(c.out, line)
+	}
+	return nil
 }
 
 func memberTable(s admin.Service) *table {

@@ -236,6 +236,8 @@ func addServices(sum, more []Service) []Service {
 			m.Packets, m.Bytes, m.Connections, m.Flows = m.Packets+o.Packets, m.Bytes+o.Bytes, m.Connections+o.Connections, m.Flows+o.Flows
 			m.Incomplete += o.Incomplete
 		})
+		s.Translations = addByKey(s.Translations, o.Translations, func(t Translation) string { return t.Hook + t.Why },
+			func(t *Translation, o Translation) { t.Nodes = append(t.Nodes, o.Nodes...) })
 	})
 }
 

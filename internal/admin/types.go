@@ -144,6 +144,15 @@ type Service struct {
 	Flows int `json:"flows,omitempty"` // for NAT, the flows open on this node
 	// SourcePorts is the number of source ports for NAT, which limits the number of flows to each backend.
 	SourcePorts int `json:"source_ports,omitempty"`
+	// Translations says where the nodes translate the packets of a NAT service.
+	Translations []Translation `json:"translations,omitempty"`
+}
+
+// Translation names the nodes that translate the packets of a NAT service at the same hook, for the same reason.
+type Translation struct {
+	Hook  string   `json:"hook"`          // "xdp", "tc" for traffic control, or "xdp+tc" if that depends on the interfaces
+	Why   string   `json:"why,omitempty"` // reason, unless the hook is xdp
+	Nodes []string `json:"nodes"`
 }
 
 // ServiceBackend holds the share and the counters of one backend of a service.

@@ -154,6 +154,9 @@ type FastpathSettings struct {
 	// Maximum number of flows in all `nat` services on this node. Further new flows are dropped. A flow takes about 400
 	// bytes of kernel memory.
 	NATFlows int `yaml:"nat_flows" default:"262144" range:"16..4194304"`
+	// Translate the packets of `nat` services in XDP where that bypasses none of your filters and qdiscs. With `false`,
+	// they all pass through traffic control, where tcpdump sees them, at several times the CPU time.
+	NATInXDP bool `yaml:"nat_in_xdp" default:"true"`
 
 	findsInterfaces bool
 }

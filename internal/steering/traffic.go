@@ -17,3 +17,9 @@ type BackendTraffic struct {
 	SYNs   uint64
 	Later  uint64 // all other packets
 }
+
+// Translation says where a node translates the packets of a NAT service.
+type Translation struct {
+	Hook string `json:"hook"`          // "xdp", "tc" for traffic control, or "xdp+tc" if that depends on the interfaces
+	Why  string `json:"why,omitempty"` // reason, unless the hook is xdp
+}

@@ -27,7 +27,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		Workers: append([]api.Worker{}, s.Workers...), Drains: stats.Drains, Nodes: nodesOf(s, stats),
 		VIPs: append([]steering.Reach{}, s.Reach...), Problems: append([]api.Problem{}, s.Problems...), Notes: s.Notes,
 	}
-	out.Services = servicesOf(s.Config, out.Pools, packets)
+	out.Services = servicesOf(s, out.Pools, packets)
 	if !s.SharedGeneration.IsZero() {
 		out.SharedGeneration = s.SharedGeneration.String()
 	}
@@ -171,7 +171,8 @@ func targetText(r *config.Route, canaries map[string]float64) string {
 }
 
 // servicesOf lists the L4 services with the number of usable backends.
-func servicesOf(c *config.Config, pools []admin.Pool, packets []stats.Sample) []admin.Service {
+func servicesOf(s *node.Snapshot, pools []admin.Pool, packets []stats.Sample) []admin.Service {
+	c := s.Config
 	all := make([]admin.Service, 0, len(c.Services))
 	for _, v := range c.Services {
 		one := admin.Service{
@@ -189,6 +190,9 @@ func servicesOf(c *config.Config, pools []admin.Pool, packets []stats.Sample) []
 		}
 		if i := slices.IndexFunc(packets, func(x stats.Sample) bool { return x.Name == "lbd_nat_source_ports" }); i >= 0 && v.IsNAT() {
 			one.SourcePorts = int(packets[i].Value)
+		}
+		if t, known := s.Fastpath.NAT[v.Name]; known {
+			one.Translations = []admin.Translation{{Hook: t.Hook, Why: t.Why, Nodes: []string{c.Node.Name}}}
 		}
 		all = append(all, one)
 	}

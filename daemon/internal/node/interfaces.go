@@ -131,6 +131,8 @@ type Fastpath struct {
 	Problems   []string          // problems that an operator can fix
 	Notes      []string          // limitations that this host cannot avoid
 
+	NAT map[string]steering.Translation // keyed by the name of a NAT service
+
 	HasVIPs      bool // the kernel has the route of some VIP
 	Unprivileged bool // the mode is off because lbd may not load eBPF programs
 }
