@@ -58,7 +58,7 @@ func measureRates(network *lan.LAN) (*driver.Table, error) {
 		}
 		var own, other outcomes
 		for o, s := range map[*outcomes]subject{&own: nat, &other: nftables} {
-			p, err := newPath(network, s)
+			p, err := newPath(network, s, veths)
 			if err != nil {
 				return nil, err
 			}
@@ -95,7 +95,7 @@ func (p *path) connectSteadily(real, unfinishing int, o *outcomes) error {
 	for ; o.opened < int(steady.Seconds())*real; time.Sleep(time.Millisecond) {
 		due := min(time.Since(began), *steady).Seconds()
 		for n := 0; n < burst && o.opened < int(due*float64(real)); n++ {
-			fd, err := p.open(unix.SOCK_STREAM, closingPort)
+			fd, err := p.open(unix.SOCK_STREAM, vip, closingPort)
 			if err != nil {
 				return err
 			}
