@@ -165,6 +165,7 @@ func (d *daemon) open() error {
 	d.loadHealthFile()
 	d.discovery = discover.New(discover.Options{Note: note})
 	d.traffic = readiness.NewTraffic((&trafficCounter{daemon: d}).take, func() { d.node.Wake() })
+	d.traffic.Standalone = c.Cluster == nil
 	if c.Cluster != nil {
 		d.identity = d.bootID()
 		d.cluster, err = d.openCluster(keys, note)

@@ -85,6 +85,10 @@ type PoolCounts struct{ Reached, Unconnected uint64 }
 // Traffic compares the attempts of real clients with their successes. A node without a cluster uses a Traffic in place
 // of a Controller. All methods may be called concurrently.
 type Traffic struct {
+	// Standalone means that the node has no cluster from which it could withdraw. So while it has no traffic, it reads the
+	// counts only every maxPause. Set it before Run.
+	Standalone bool
+
 	take           func(pending bool) Counts
 	changed        func()
 	hurries        chan struct{} // see hurry
@@ -133,19 +137,13 @@ func (t *Traffic) Run(ctx context.Context) error {
 			pause = hurriedEvery
 		}
 		pause = min(max(pause, loadShare*took), maxPause)
-		var due <-chan time.Time
-		if len(t.history) == 0 && pause == measureEvery {
-			due = pace.After(measureEvery) // a quiet node shares its wake-ups
-		} else {
-			due = time.After(pause - time.Since(last))
-		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-t.hurries:
 			hurried = hurriedReadings
 			continue
-		case <-due:
+		case <-t.nextReading(pause, last):
 		}
 		now := time.Now()
 		t.add(t.take(t.isPending(now)), last, now)
@@ -155,6 +153,18 @@ func (t *Traffic) Run(ctx context.Context) error {
 			signal(t.hurriedReading)
 		}
 	}
+}
+
+// nextReading returns a channel that fires about a pause after the last reading. A quiet node shares its wake-ups with
+// other tasks.
+func (t *Traffic) nextReading(pause time.Duration, last time.Time) <-chan time.Time {
+	switch {
+	case len(t.history) > 0 || pause != measureEvery:
+		return time.After(pause - time.Since(last))
+	case t.Standalone:
+		return pace.After(maxPause)
+	}
+	return pace.After(measureEvery)
 }
 
 // hurry makes the next readings follow sooner.

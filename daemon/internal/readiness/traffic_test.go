@@ -1,6 +1,7 @@
 package readiness
 
 import (
+	"context"
 	"math"
 	"net/netip"
 	"slices"
@@ -242,5 +243,26 @@ func TestAHandshakeCancelsOnlyFaultsOfItsOwnPath(t *testing.T) {
 		if got := h.latest.Load().checks[handshakeCheck+Check(targetName(c.broken))].failed; got != c.fails {
 			t.Errorf("while %s works, the check of %s fails: %t", c.working, c.broken, got)
 		}
+	}
+}
+
+func TestOnlyAQuietStandaloneNodeReadsItsCountsLessOften(t *testing.T) {
+	for _, c := range []struct {
+		standalone     bool
+		syns, readings uint64
+	}{{false, 0, 20}, {true, 0, 5}, {true, 1, 17}} {
+		synctest.Test(t, func(t *testing.T) {
+			var readings uint64
+			traffic := NewTraffic(func(bool) Counts {
+				readings++
+				return Counts{Clients: map[netip.AddrPort]steering.Handshakes{web: {SYNs: c.syns}}}
+			}, func() {})
+			traffic.Standalone = c.standalone
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second+time.Millisecond)
+			defer cancel()
+			if err := traffic.Run(ctx); err != nil || readings-1 != c.readings { // the first reading is discarded
+				t.Errorf("%+v: %d readings, %v", c, readings-1, err)
+			}
+		})
 	}
 }
