@@ -74,13 +74,16 @@ func (m *Monitor) probeWithPermit(ctx context.Context, t *target) {
 			<-m.permits
 		}
 	}
-	stalled := time.AfterFunc(stallAfter, func() {
-		if m.mayStall(t) {
-			release()
-		}
-	})
+	// A timer wakes the process even after it was stopped. The first few probes need none, because they leave enough permits.
+	if len(m.permits) > cap(m.permits)/64 {
+		stalled := time.AfterFunc(stallAfter, func() {
+			if m.mayStall(t) {
+				release()
+			}
+		})
+		defer stalled.Stop()
+	}
 	m.runProbe(ctx, t)
-	stalled.Stop()
 	release()
 	<-m.sockets
 }
