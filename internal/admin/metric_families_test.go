@@ -1,7 +1,9 @@
 package admin
 
 import (
+	"compress/gzip"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net/http/httptest"
 	"strings"
@@ -36,6 +38,25 @@ func TestThePageOfMetricsEqualsThatOfTheLibrarysRegistry(t *testing.T) {
 		registry.MustRegister(constMetrics(f.sample))
 		if diff := cmp.Diff(scrape(registry), scrape(gatherer{f, prometheus.NewRegistry()})); diff != "" {
 			t.Fatalf("seed %d: want -, got +\n%s", seed, diff)
+		}
+	}
+}
+
+func TestMetricsAreCompressedForAClientThatAcceptsGzip(t *testing.T) {
+	pages := ReadOnly(newFake(), Options{})
+	for accepted, want := range map[string]string{"": "", "gzip;q=0": "", "gzip": "gzip", "zstd, gzip": "gzip"} {
+		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", "/metrics", nil)
+		r.Header.Set("Accept-Encoding", accepted)
+		pages.ServeHTTP(w, r)
+		if got := w.Header().Get("Content-Encoding"); got != want {
+			t.Fatalf("%q: got the coding %q, want %q", accepted, got, want)
+		}
+		var body io.Reader = w.Body
+		if want != "" {
+			body, _ = gzip.NewReader(body)
+		}
+		if page, err := io.ReadAll(body); err != nil || !strings.Contains(string(page), "lbd_admin_invalid_samples") {
+			t.Errorf("%q: got %.80q, %v", accepted, page, err)
 		}
 	}
 }
