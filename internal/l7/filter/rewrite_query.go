@@ -3,13 +3,13 @@ package filter
 import (
 	"maps"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/l7/patterns"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
 	"github.com/cirque-lb/lb/internal/urlquery"
@@ -29,7 +29,7 @@ type queryEdits struct {
 type queryRewriter struct {
 	to      []queryPiece // the query part of the "to" setting; nil if it has none
 	prefix  string
-	pattern *regexp.Regexp          // the compiled "regex" setting; nil if "prefix" is used instead
+	pattern *patterns.Matcher       // the compiled "regex" setting; nil if "prefix" is used instead
 	removed []string                // the parameter names in query.remove and query.set
 	set     []*placeholder.Template // the values in query.set; Use.Field holds the escaped parameter name
 }
@@ -79,9 +79,8 @@ func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bo
 		return "", nil, isBelow(path, q.prefix)
 	}
 	for _, spelling := range [2]string{urlpath.Normal(path), urlpath.Canonical(path)} {
-		groups = q.pattern.FindStringSubmatchIndex(spelling)
-		if groups != nil {
-			return spelling, groups, true
+		if q.pattern.MatchString(spelling) { // much faster than the search for the groups
+			return spelling, q.pattern.FindStringSubmatchIndex(spelling), true
 		}
 	}
 	return "", nil, false
@@ -185,8 +184,8 @@ func (q *queryRewriter) compileTo(n config.Node, regex, to string) (err error) {
 	}
 	end := 0
 	if regex != "" {
-		q.pattern = regexp.MustCompile(regex) // cannot panic: pathRewriter has already compiled this regex
-		err = checkGroups(n, q.pattern, to)
+		q.pattern, _ = patterns.Compile(regex, 0) // pathRewriter has already compiled this regex
+		err = checkGroups(n, q.pattern.Regexp, to)
 		for _, at := range reference.FindAllStringIndex(to, -1) {
 			name := strings.Trim(to[at[0]:at[1]], "${}")
 			switch group, notNumber := strconv.Atoi(name); {
