@@ -203,10 +203,18 @@ func (t *Thread) WriteChunk(to loop.Transport, p []byte) {
 		return
 	}
 	t.Scratch = h1.AppendChunkHeader(t.Scratch[:0], len(p))
+	if len(p) <= maxCopiedChunk {
+		t.Scratch = append(append(t.Scratch, p...), crlf...)
+		to.Write(t.Scratch)
+		return
+	}
 	to.Write(t.Scratch)
 	to.Write(p)
 	to.Write(crlf)
 }
+
+// maxCopiedChunk is the size up to which copying a chunk costs less than two more calls of Write.
+const maxCopiedChunk = 512
 
 var crlf = []byte("\r\n")
 
