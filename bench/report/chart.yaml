@@ -25,7 +25,7 @@
 - title: CPU time to forward a TCP packet
   detail: and its reply; with DSR, the server replies directly
   unit: ns
-  table: ns of CPU for
+  table: ns of CPU, on veths
   row: a TCP packet
   bars:
     - { name: Cirque DSR, column: "`gue`" }
