@@ -41,8 +41,7 @@ func (s *Server) findCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, 
 	return s.Names.GetCertificate(hello)
 }
 
-// ask calls a certificate callback registered with AskFirst. The handshake gives up its CPU slot meanwhile, so that a
-// slow callback, such as a database query, does not delay other handshakes.
+// ask calls a certificate callback registered with AskFirst. It may block.
 func (st *State) ask(get func(*tls.ClientHelloInfo) (*tls.Certificate, error), hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	var owner fairshare.Client
 	wire, isTCP := hello.Conn.(*tlsconn.Wire)
@@ -55,11 +54,11 @@ func (st *State) ask(get func(*tls.ClientHelloInfo) (*tls.Certificate, error), h
 		return nil, tlsconn.ErrTooManyHandshakes
 	}
 	defer st.callbacks.Release(owner)
-	// A QUIC handshake holds a CPU slot only while it signs, so there is no slot to release here.
-	if !isTCP {
+	if !isTCP { // a QUIC handshake has a goroutine of its own
 		return get(hello)
 	}
-	wire.ReleaseSlot()
-	defer wire.AcquireSlot()
-	return get(hello)
+	var found *tls.Certificate
+	var err error
+	wire.Await(func() { found, err = get(hello) })
+	return found, err
 }

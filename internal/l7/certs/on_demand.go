@@ -147,25 +147,29 @@ func (s *Server) serverFor(w *tlsconn.Wire, serverName string) *Server {
 		return s
 	}
 	defer p.requested.end(entry)
-	w.ReleaseSlot()
+	w.Await(func() { s = s.awaitCertificate(name, entry.Value) })
+	return s
+}
+
+// awaitCertificate returns the listener's Server once it has a certificate for name. It returns s after MaxWait, or when
+// the handshake is displaced by that of another client.
+func (s *Server) awaitCertificate(name string, displaced <-chan struct{}) *Server {
+	p := s.store
 	late := time.NewTimer(p.MaxWait)
 	defer late.Stop()
-	for waits := true; waits; {
+	for {
 		changed := p.requested.next()
 		if _, now := p.current(s.listener); now != nil && now.Names.find(name) != nil {
-			s = now
-			break
+			return now
 		}
 		select {
 		case <-changed:
-		case <-entry.Value:
-			waits = false
+		case <-displaced:
+			return s
 		case <-late.C:
-			waits = false
+			return s
 		}
 	}
-	w.AcquireSlot()
-	return s
 }
 
 // current returns the running configuration, and the named listener's Server, which is nil if there is none.

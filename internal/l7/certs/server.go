@@ -79,22 +79,24 @@ func (st *State) Commit(cfg *config.Config, listeners map[string]*Server) {
 func Fixed(c *tls.Config) *Server {
 	get := c.GetConfigForClient
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		hello.Conn.(*tlsconn.Wire).AcquireSlot()
+		w := hello.Conn.(*tlsconn.Wire)
+		if err := w.AdmitPeer(); err != nil {
+			return nil, err
+		}
+		w.ComputeAside()
 		return get(hello)
 	}
 	return &Server{config: c, ticketConfig: c}
 }
 
 // Accept starts a handshake, as tlsconn.Accept describes.
-func (s *Server) Accept(
-	l *loop.Loop, gates *tlsconn.Gates, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error),
-) *tlsconn.Conn {
+func (s *Server) Accept(on *tlsconn.Scheduler, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error)) *tlsconn.Conn {
 	var value any = s
 	if s.Names.hasAddresses {
 		local, _ := loop.LocalAddr(raw.FD()) // on error, the client gets the default certificate
 		value = addressed{s, local.Addr()}
 	}
-	return tlsconn.Accept(l, gates, raw, s.ticketConfig, takeOver, owner, value, done)
+	return tlsconn.Accept(on, raw, s.ticketConfig, takeOver, owner, value, done)
 }
 
 // ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3. If the client's certificate is not
@@ -113,6 +115,9 @@ func (s *Server) ConfigForQUIC(noteChains func([][]*x509.Certificate)) *tls.Conf
 
 // configForTCP returns the configuration for the handshake on w.
 func (s *Server) configForTCP(w *tlsconn.Wire) *tls.Config {
+	if s.config.ClientAuth != tls.NoClientCert {
+		w.ComputeAside()
+	}
 	if len(s.usageExempt) == 0 {
 		return s.config
 	}

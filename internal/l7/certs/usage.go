@@ -13,7 +13,7 @@ import (
 
 // verifyInPlaceOfTLS changes c, which is a copy of s.config for one handshake, so that s verifies the client's
 // certificate. crypto/tls would insist on the usage clientAuth. It still checks that the client has the key, but reports
-// no chains. So noteChains gets them, on the handshake's goroutine, once the client is admitted.
+// no chains. So noteChains gets them, during the handshake, once the client is admitted.
 func (s *Server) verifyInPlaceOfTLS(c *tls.Config, noteChains func([][]*x509.Certificate)) {
 	c.ClientAuth = tls.RequestClientCert
 	if s.config.ClientAuth == tls.RequireAndVerifyClientCert {

@@ -73,7 +73,7 @@ type Engine struct {
 	overflowLogged atomic.Int64
 	Bans           Bans
 	Refusals       Refusals
-	Handshakes     *tlsconn.Gates
+	Handshakes     *tlsconn.Shared
 	Certificates   certs.State
 	blocking       *sync.Map            // maps a blockingKey to a weak pointer to its counter
 	Delayed        fairshare.Counter    // counts the requests that are waiting because of Session.Delay
@@ -128,7 +128,7 @@ func New(o Options) (*Engine, error) {
 		kept:        map[terms.BackendID]int{},
 		blocking:    new(sync.Map),
 		filterTimes: map[string]*telemetry.PhaseTimes{},
-		slowStarts:  slowStarts{}, Handshakes: tlsconn.NewGates(o.Threads), attempts: make(attemptBatches, o.Threads),
+		slowStarts:  slowStarts{}, Handshakes: tlsconn.NewShared(o.Threads), attempts: make(attemptBatches, o.Threads),
 	}
 	if err := p.openLimits(o.Limits); err != nil {
 		return nil, err
@@ -359,6 +359,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 	for i, t := range en.Threads {
 		running.Go(func() {
 			errs[i] = t.Loop.Run(ctx)
+			t.Handshakes.Close()
 			t.streams.stop()
 			cancel() // stop all loops, because nothing serves the failed loop's connections any more
 		})

@@ -18,6 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -27,6 +28,8 @@ type Thread struct {
 	Engine *Engine
 	Index  int
 	Loop   *loop.Loop
+
+	Handshakes *tlsconn.Scheduler
 
 	Scratch        []byte // buffer in which heads are encoded
 	exchanges      freelist.List[Exchange, *Exchange]
@@ -86,6 +89,7 @@ func newThread(p *Engine, index int, clock func() time.Time) (*Thread, error) {
 	l.UseClock(clock)
 	t := &Thread{Engine: p, Index: index, Loop: l, H2: newThreadH2(), Scratch: make([]byte, 0, 4<<10), Dials: map[Dial]struct{}{},
 		bound: map[*ConnectionOwner][]boundConnection{}, writeQueues: map[writeQueueKey]*writeQueue{}}
+	t.Handshakes = tlsconn.NewScheduler(l, p.Handshakes)
 	t.streams.cancels = map[*bridge.Stream]func(){}
 	t.random.Seed(rand.Uint64(), rand.Uint64())
 	l.Set(&t.sweeper, SweepEvery, t)

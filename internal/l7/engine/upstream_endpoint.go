@@ -272,7 +272,7 @@ func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1)
 		}
 		moved.Transport = &moved.Conn
 		if secure, ok := c.Transport.(*tlsconn.Conn); ok {
-			secure.MoveTo(t.Loop, &moved.Conn, moved)
+			secure.MoveTo(t.Handshakes, &moved.Conn, moved)
 			moved.Transport = secure
 		}
 		return moved
@@ -369,7 +369,7 @@ func (c *clientTLS) start(t *Thread, raw *loop.Conn, u loop.User, serverName str
 // dialTLS calls tlsconn.Dial with the engine's settings.
 func (t *Thread) dialTLS(raw *loop.Conn, c *tls.Config, u loop.User, done func(err error)) *tlsconn.Conn {
 	var secure *tlsconn.Conn
-	secure = tlsconn.Dial(t.Loop, t.Engine.Handshakes, raw, c, t.Engine.View.Load().Config.Workers.RecordLayer, func(err error) {
+	secure = tlsconn.Dial(t.Handshakes, raw, c, t.Engine.View.Load().Config.Workers.RecordLayer, func(err error) {
 		if why := secure.Fallback(); why != "" {
 			t.Tally.Event("lbd_tls_fallbacks_total", "peer", "backend", "reason", why)
 		}

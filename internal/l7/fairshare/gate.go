@@ -10,34 +10,20 @@ import (
 // ErrFull means that a Gate's queue is full. The error goes to the client that has the most waiters in the queue.
 var ErrFull = errors.New("the client has used its share of the queue")
 
-// Gate is a semaphore whose waiters are in a Queue. It is safe for concurrent use.
+// Gate is a semaphore whose waiters are in a Backlog. It is safe for concurrent use.
 type Gate struct {
 	slots, maxWaiting int
 
 	mu      sync.Mutex
 	used    int
-	waiting Queue[waiter]
-
-	isStanding bool      // a waiter has waited for standingAfter, and the queue has not been empty since
-	since      time.Time // start of the current counting period, which lasts about shortWait
-	served     int       // waiters that have got a slot in that period
-	lastServed int       // value of served in the previous period
+	waiting Backlog[chan error] // each waiter gets its result on its channel
+	start   time.Time           // the origin of the times in waiting
 }
-
-type waiter struct {
-	result chan error
-	since  time.Time
-}
-
-// As in CoDel (RFC 8289), a queue is useful for absorbing a burst, but a "standing" queue, which never empties, only
-// adds delay.
-const (
-	standingAfter = time.Second
-	shortWait     = 500 * time.Millisecond
-)
 
 // NewGate returns a gate with the given number of slots. At most maxWaiting callers can wait for a slot.
-func NewGate(slots, maxWaiting int) *Gate { return &Gate{slots: slots, maxWaiting: maxWaiting} }
+func NewGate(slots, maxWaiting int) *Gate {
+	return &Gate{slots: slots, maxWaiting: maxWaiting, start: time.Now()}
+}
 
 // Acquire waits for a slot. If it returns nil, the caller must call Release. It returns ErrFull if the queue overflows
 // and c has the most waiters. That can also happen during the wait, when another client needs room in the queue. If ctx
@@ -49,13 +35,13 @@ func (g *Gate) Acquire(ctx context.Context, c Client) error {
 		g.mu.Unlock()
 		return nil
 	}
-	own, dropped := g.waiting.Add(waiter{make(chan error, 1), time.Now()}, c, g.maxWaiting)
+	own, dropped := g.waiting.Add(make(chan error, 1), c, g.maxWaiting, time.Since(g.start))
 	if dropped != nil {
-		dropped.Value.result <- ErrFull
+		dropped.Value <- ErrFull
 	}
 	g.mu.Unlock()
 	select {
-	case err := <-own.Value.result:
+	case err := <-own.Value:
 		return err
 	case <-ctx.Done():
 	}
@@ -63,7 +49,7 @@ func (g *Gate) Acquire(ctx context.Context, c Client) error {
 	defer g.mu.Unlock()
 	g.waiting.Remove(own)
 	select {
-	case err := <-own.Value.result: // the result arrived meanwhile
+	case err := <-own.Value: // the result arrived meanwhile
 		return err
 	default:
 		return ctx.Err()
@@ -81,32 +67,23 @@ func (g *Gate) TryAcquire() bool {
 	return true
 }
 
-// IsCongested reports whether c should give up instead of waiting. It should if the gate has been overloaded for a
-// second and c's estimated wait is over half a second. Clients take turns, so the estimate assumes that c waits behind
-// its own waiters plus one from each other client.
+// IsCongested is Backlog.IsCongested for the waiters.
 func (g *Gate) IsCongested(c Client) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.isStanding && g.waiting.ahead(c.Network) > max(g.served, g.lastServed)
+	return g.waiting.IsCongested(c)
 }
 
 // Release passes a slot to the next waiter.
 func (g *Gate) Release() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	next := g.waiting.Pop(0)
+	next := g.waiting.Pop(time.Since(g.start))
 	if next == nil {
 		g.used--
-		g.isStanding = false
 		return
 	}
-	now := time.Now()
-	if now.Sub(g.since) >= shortWait {
-		g.since, g.lastServed, g.served = now, g.served, 0
-	}
-	g.served++
-	g.isStanding = g.isStanding || now.Sub(next.Value.since) >= standingAfter
-	next.Value.result <- nil
+	next.Value <- nil
 }
 
 // Load returns the number of slots in use and the number of waiters.

@@ -60,6 +60,7 @@ type Loop struct {
 	wheel    wheel
 	dirty    []*Conn  // connections with output to flush in this turn
 	deferred []Runner // work to run at the end of this turn
+	last     Runner   // see Last
 	spare    buffers
 
 	dialsStarted int // connections begun in this turn
@@ -219,7 +220,16 @@ func (l *Loop) turn() error {
 	l.wheel.advance(l.now)
 	l.startQueuedDials()
 	l.runDeferred()
+	l.runLast()
 	return nil
+}
+
+func (l *Loop) runLast() {
+	if r := l.last; r != nil {
+		l.last = nil
+		r.RunLater()
+		l.runDeferred()
+	}
 }
 
 // Simulate replaces Run in simulations that use testing/synctest. It sets the loop's clock to the given time. Then it
@@ -230,8 +240,9 @@ func (l *Loop) Simulate(now time.Duration) {
 	l.wheel.advance(l.now)
 	for range maxRounds {
 		l.runDeferred()
+		l.runLast()
 		l.mu.Lock()
-		isDone := len(l.posted) == 0
+		isDone := len(l.posted) == 0 && l.last == nil
 		l.mu.Unlock()
 		if isDone {
 			return
@@ -318,6 +329,10 @@ func (l *Loop) flush() {
 
 // Later runs r at the end of this turn, after all events.
 func (l *Loop) Later(r Runner) { l.deferred = append(l.deferred, r) }
+
+// Last runs r after the output of this turn has been sent. If r calls Last again, the loop first handles its events. This
+// lets long work proceed piece by piece. A loop has only one such Runner.
+func (l *Loop) Last(r Runner) { l.last = r }
 
 // Now returns the loop time at the start of this turn. Loop time is measured from a moment that all loops share.
 func (l *Loop) Now() time.Duration { return l.now }

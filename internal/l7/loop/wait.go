@@ -59,7 +59,7 @@ func (l *Loop) wait() (n int, err error) {
 
 // unfinished reports whether the last turn left work to do.
 func (l *Loop) unfinished() bool {
-	return len(l.deferred) > 0 || len(l.dirty) > 0 || len(l.priorityDials) > 0 ||
+	return l.last != nil || len(l.deferred) > 0 || len(l.dirty) > 0 || len(l.priorityDials) > 0 ||
 		len(l.queuedDials) > 0 && l.memoryPressure.level() == pressureNone
 }
 

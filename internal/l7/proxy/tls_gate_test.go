@@ -3,64 +3,81 @@ package proxy
 import (
 	"crypto/tls"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 	"github.com/cirque-lb/lb/internal/testing/poll"
-	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-// holdGate takes every slot for new clients, until release is called.
+// holdGate makes new clients wait, until release is called.
 func holdGate(l *lab) (release func()) {
-	gate, held := l.proxy.engine.Handshakes.Full, 0
-	l.await(func() bool { return usedSlots(l) == 0 })
-	for gate.TryAcquire() {
-		held++
-	}
-	return func() {
-		for range held {
-			gate.Release()
+	hold := func(isHeld bool) {
+		for i, t := range l.proxy.engine.Threads {
+			l.runOnThread(i, func() { t.Handshakes.Hold(isHeld) })
 		}
 	}
+	hold(true)
+	return func() { hold(false) }
 }
 
-func usedSlots(l *lab) (sum int) {
-	g := l.proxy.engine.Handshakes
-	for _, gate := range []*fairshare.Gate{g.Full, g.Resumed, g.Begun} {
-		used, _ := gate.Load()
-		sum += used
+func handshakeLoad(l *lab) (used, waiting int) {
+	for i, t := range l.proxy.engine.Threads {
+		l.runOnThread(i, func() {
+			u, w := t.Handshakes.Load()
+			used, waiting = used+u, waiting+w
+		})
 	}
-	return sum
+	return used, waiting
+}
+
+func usedSlots(l *lab) int {
+	used, _ := handshakeLoad(l)
+	return used
 }
 
 func awaitWaitingHandshakes(l *lab, want int) {
-	l.await(func() bool { _, n := l.proxy.engine.Handshakes.Full.Load(); return n == want })
+	l.await(func() bool { _, n := handshakeLoad(l); return n == want })
+}
+
+// fillGate lines up as many clients from 127.0.0.1 as may wait.
+func fillGate(l *lab) (release func()) {
+	release = holdGate(l)
+	client, server := net.Pipe()
+	defer server.Close()
+	go tls.Client(client, &tls.Config{ServerName: "a.example", CurvePreferences: []tls.CurveID{tls.X25519}}).Handshake()
+	hello := make([]byte, 4096)
+	n, _ := server.Read(hello)
+	for range tlsconn.MaxWaitingHandshakes {
+		l.dial().send(string(hello[:n]))
+	}
+	awaitWaitingHandshakes(l, tlsconn.MaxWaitingHandshakes)
+	return release
 }
 
 func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 	t.Parallel()
 	a := newAuthority("ca")
-	l := startLabTLS(t, a, labOptions{}, listenerTLS("", startOrigin(t, respondWith(ok)).addr))
-	gate, release := l.proxy.engine.Handshakes.Full, holdGate(l)
-	for range tlsconn.MaxWaitingHandshakes {
-		go func() {
-			if err := gate.Acquire(t.Context(), fairshare.Client{}); err == fairshare.ErrFull {
-				release() // two slots: one for each client
-			}
-		}()
+	l := startLabTLS(t, a, labOptions{}, listenerTLS("", closedPort(t)))
+	release, result := fillGate(l), make(chan error)
+	visitor, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}).Dial("tcp", l.addr)
+	if err != nil {
+		t.Fatal(err)
 	}
-	awaitWaitingHandshakes(l, tlsconn.MaxWaitingHandshakes)
-	p, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
-	p.get("/").want(t, "200", "ok")
+	defer visitor.Close()
+	go func() { result <- tls.Client(visitor, &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"}).Handshake() }()
+	l.await(func() bool { return handshakeFailures(l)["overload"] == 1 })
+	release()
+	if err := <-result; err != nil {
+		t.Error(err)
+	}
 }
 
 func TestOnlyNewClientsWaitBehindACrowd(t *testing.T) {
-	testenv.SkipIfShort(t)
 	t.Parallel()
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		t.Run(tls.VersionName(version), func(t *testing.T) {
@@ -87,7 +104,11 @@ func TestOnlyNewClientsWaitBehindACrowd(t *testing.T) {
 			if err := l.proxy.SetTicketKeys([][32]byte{{1}}); err != nil {
 				t.Fatal(err)
 			}
-			if err := tls.Client(l.dial().Conn, c).Handshake(); err == nil {
+			late, result := tls.Client(l.dial().Conn, c), make(chan error)
+			go func() { result <- late.Handshake() }()
+			awaitWaitingHandshakes(l, 1)
+			l.outlast(tlsconn.MaxWait)
+			if <-result == nil {
 				t.Error("a client got a signature without a slot")
 			}
 			l.await(func() bool { return handshakeFailures(l)["overload"] == 1 })

@@ -181,7 +181,7 @@ func startEcho(t *testing.T, l *lab, piece int, config *tls.Config) (*tls.Conn, 
 			panic(err)
 		}
 		secure := l.proxy.engine.View.Load().Listeners["web"].Secure
-		e.c = secure.Accept(th.Loop, th.Engine.Handshakes, raw, true, fairshare.Client{}, func(err error) {
+		e.c = secure.Accept(th.Handshakes, raw, true, fairshare.Client{}, func(err error) {
 			if err != nil {
 				e.ended <- err
 			}

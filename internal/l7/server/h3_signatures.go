@@ -15,7 +15,7 @@ import (
 // Otherwise hundreds of handshakes could compete with the event loops for the CPU. Package quic limits how many
 // handshakes can be waiting. A handshake with a remote key takes no slot, and is counted in remote instead.
 //
-// TCP handshakes have a separate queue, Engine.Handshakes. If QUIC shared it, forged packets could fill it and lock out
+// TCP handshakes have a separate queue, tlsconn.Scheduler. If QUIC shared it, forged packets could fill it and lock out
 // TCP clients.
 func limitSignatures(c *tls.Config, slots *fairshare.Gate, remote *fairshare.Counter) {
 	find := c.GetCertificate
@@ -52,8 +52,10 @@ func (s limitedSigner) Sign(random io.Reader, digest []byte, o crypto.SignerOpts
 		defer s.remote.Release(s.owner)
 		return s.Signer.Sign(random, digest, o)
 	}
-	if err := tlsconn.AwaitSlot(s.handshake, s.slots, s.owner); err != nil {
-		return nil, err
+	ctx, cancel := context.WithTimeout(s.handshake, tlsconn.MaxWait)
+	defer cancel()
+	if s.slots.Acquire(ctx, s.owner) != nil {
+		return nil, tlsconn.ErrTooManyHandshakes
 	}
 	defer s.slots.Release()
 	return s.Signer.Sign(random, digest, o)

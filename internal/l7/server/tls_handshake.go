@@ -35,7 +35,7 @@ func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received [
 		return
 	}
 	takeOver := t.Engine.View.Load().Config.Workers.RecordLayer
-	s.Transport = l.Secure.Accept(t.Loop, t.Engine.Handshakes, &s.Raw, takeOver, fairshare.Of(client.peer()), s.handshakeDone)
+	s.Transport = l.Secure.Accept(t.Handshakes, &s.Raw, takeOver, fairshare.Of(client.peer()), s.handshakeDone)
 	t.Clients.add(s)
 	t.Loop.Set(&s.timer, t.Server.Timeouts.Handshake, s)
 	if len(received) > 0 {

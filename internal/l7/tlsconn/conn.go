@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"io"
-	"net"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
@@ -17,7 +16,7 @@ import (
 
 // Conn is a transport that runs TLS on top of a loop.Conn.
 //
-// crypto/tls performs the handshake on a separate goroutine. It does not use the socket, but reads and writes in-memory
+// crypto/tls performs the handshake in a coroutine. It does not use the socket, but reads and writes in-memory
 // buffers (see Wire). After the handshake, everything runs on the loop. Output is collected, and is encrypted at the
 // end of each loop iteration.
 //
@@ -82,14 +81,14 @@ var _ loop.Transport = (*Conn)(nil)
 // When the handshake ends, the done callback runs on the loop, always after Accept has returned. Closing the connection
 // first cancels the callback.
 //
-// The callbacks in config get the connection's *Wire as ClientHelloInfo.Conn. They must use Wire.Admit and
-// Wire.LimitSignature. The value argument is passed to them in Wire.Value.
+// The callbacks in config get the connection's *Wire as ClientHelloInfo.Conn. They run on the loop, so they
+// must use Wire.Admit, Wire.LimitSignature, Wire.ComputeAside and Wire.Await.
+// The value argument is passed to them in Wire.Value.
 //
 // If takeOver is set, package tlsrecord may replace crypto/tls after the handshake. Session tickets then use the keys
 // in config, even if config.GetConfigForClient returns other keys.
-func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
-	done func(error)) *Conn {
-	c := newConn(l, gates, raw, done)
+func Accept(s *Scheduler, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any, done func(error)) *Conn {
+	c := newConn(s, raw, done)
 	c.Wire.Owner, c.Wire.Value, c.Wire.isServer = owner, value, true
 	if takeOver {
 		c.Wire.capture, c.Wire.config, config = new(tlsrecord.Capture), config, capturing
@@ -97,7 +96,7 @@ func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, take
 	c.conn = tls.Server(c.Wire, config)
 	ctx, cancel := context.WithCancel(context.Background())
 	c.Wire.cancel = cancel
-	go c.handshake(ctx)
+	c.newHandshake(ctx).awaitInput()
 	return c
 }
 
@@ -116,8 +115,8 @@ var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo)
 }}
 
 // Dial is like Accept, for the client side of a handshake.
-func Dial(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
-	c := newConn(l, gates, raw, done)
+func Dial(s *Scheduler, raw *loop.Conn, config *tls.Config, takeOver bool, done func(error)) *Conn {
+	c := newConn(s, raw, done)
 	if takeOver {
 		c.Wire.capture = new(tlsrecord.Capture)
 		config = c.Wire.capture.Client(config)
@@ -126,14 +125,22 @@ func Dial(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOv
 	if config.Renegotiation != tls.RenegotiateNever {
 		c.records = new(recordScanner)
 	}
-	go c.handshake(context.Background())
+	h := c.newHandshake(context.Background())
+	h.isCostly = len(config.Certificates) > 0 && !isQuick(config.Certificates[0].PrivateKey)
+	if !config.InsecureSkipVerify || config.VerifyConnection != nil {
+		h.costlyAfter = shortFlight
+	}
+	h.queue(&s.begun)
 	return c
 }
 
-func newConn(l *loop.Loop, gates *Gates, raw *loop.Conn, done func(error)) *Conn {
-	c := &Conn{raw: raw, loop: l, Wire: new(Wire), onHandshake: done}
-	c.Wire.init(c)
-	c.Wire.gates = gates
+// shortFlight is enough bytes for a backend to resume a session with X25519MLKEM768, or to send one small certificate.
+// A longer answer may hold a chain that takes milliseconds to verify.
+const shortFlight = 1500
+
+func newConn(s *Scheduler, raw *loop.Conn, done func(error)) *Conn {
+	c := &Conn{raw: raw, loop: s.loop, onHandshake: done}
+	c.Wire = &Wire{conn: c, scheduler: s}
 	raw.SetUser(c)
 	return c
 }
@@ -141,38 +148,26 @@ func newConn(l *loop.Loop, gates *Gates, raw *loop.Conn, done func(error)) *Conn
 // Protocol returns the application protocol (ALPN) after the handshake, or "".
 func (c *Conn) Protocol() string { return c.State().NegotiatedProtocol }
 
-// handshake runs on its own goroutine until the handshake ends, fails or is interrupted by
-// a timeout or Close.
-func (c *Conn) handshake(ctx context.Context) {
-	if !c.Wire.isServer {
-		c.Wire.AcquireSlot()
-	}
-	err := c.conn.HandshakeContext(ctx)
-	c.Wire.ReleaseSlot()
-	if err != nil {
-		err = cmp.Or(c.Wire.rejected, c.Wire.trueCause(err))
-	}
-	c.loop.Post(func() { c.handshakeDone(err) })
+// newHandshake prepares the first handshake of the connection.
+func (c *Conn) newHandshake(ctx context.Context) *handshake {
+	var err error
+	return c.Wire.newHandshake(func() {
+		err = c.conn.HandshakeContext(ctx)
+		if errors.Is(err, ErrTooManyHandshakes) {
+			c.Wire.rejected = ErrTooManyHandshakes
+		}
+	}, func() { c.handshakeDone(err) })
 }
 
-// handshakeDone handles the end of the handshake. From here on only the loop uses the
-// connection.
+// handshakeDone handles the end of the handshake.
 func (c *Conn) handshakeDone(err error) {
-	if c.state == tlsClosed {
-		return
-	}
-	if errors.Is(err, ErrTooManyHandshakes) {
-		// Close without the alert. undici, got and Java's HttpClient give up at an alert, but try again after a close.
-		c.Wire.output = nil
-	}
-	c.Wire.flush()
-	c.Wire.open, c.Wire.cancel = true, nil
+	c.Wire.cancel = nil
 	done := c.onHandshake
 	c.onHandshake = nil
 	if err != nil {
 		c.state = tlsEnded
 		c.raw.Push() // send the alert
-		done(err)
+		done(cmp.Or(c.Wire.rejected, c.Wire.trueCause(err)))
 		return
 	}
 	c.state = tlsOpen
@@ -290,7 +285,7 @@ func (c *Conn) endInput(err error) {
 func (c *Conn) Ended(err error) {
 	switch {
 	case c.state == tlsHandshaking, c.state == tlsRenegotiating:
-		c.Wire.failReads(truncated(err))
+		c.Wire.handshake.endInput(truncated(err))
 	case c.state == tlsClosed:
 	case err != io.EOF:
 		c.endInput(err) // neither direction works any more
@@ -503,10 +498,11 @@ func (c *Conn) Release() {
 	if c.state == tlsHandshaking && c.Wire.cancel != nil {
 		c.Wire.cancel()
 	}
-	if c.state == tlsHandshaking || c.state == tlsRenegotiating {
-		c.Wire.failReads(net.ErrClosed)
-	}
+	isShaking := c.state == tlsHandshaking || c.state == tlsRenegotiating
 	c.state = tlsClosed
+	if isShaking {
+		c.Wire.handshake.abort()
+	}
 	c.loop.Stop(&c.shrinker)
 	c.dropInput()
 	if c.plaintext != nil {
@@ -515,10 +511,13 @@ func (c *Conn) Release() {
 	}
 }
 
-// MoveTo moves an idle connection to another thread. raw is the connection on that thread's
-// loop.
-func (c *Conn) MoveTo(l *loop.Loop, raw *loop.Conn, u loop.User) {
-	c.loop, c.raw = l, raw
+// MoveTo moves an idle connection to another thread. s is that thread's scheduler, and raw is the
+// connection on its loop.
+func (c *Conn) MoveTo(s *Scheduler, raw *loop.Conn, u loop.User) {
+	c.loop, c.raw = s.loop, raw
+	if c.Wire != nil {
+		c.Wire.scheduler = s
+	}
 	c.SetUser(u)
 	raw.SetUser(c)
 }

@@ -49,12 +49,8 @@ func RemoteAlert(code uint8) error {
 }
 
 // NoteServerName records the name in a ClientHello, because crypto/tls reports the name only after accepting the
-// version and the cipher.
-func (w *Wire) NoteServerName(name string) {
-	w.Mu.Lock()
-	defer w.Mu.Unlock()
-	w.serverName = name
-}
+// version and the cipher. Call it before Admit, while the handshake is certain to run on the loop.
+func (w *Wire) NoteServerName(name string) { w.serverName = name }
 
 // NoteCause records why the handshake is about to fail. The cause replaces the error from crypto/tls. Call NoteCause only
 // from a callback of the handshake.
@@ -65,7 +61,5 @@ func (c *Conn) RequestedName() string {
 	if c.Wire == nil {
 		return c.State().ServerName
 	}
-	c.Wire.Mu.Lock()
-	defer c.Wire.Mu.Unlock()
 	return c.Wire.serverName
 }

@@ -2,7 +2,7 @@ package tlsconn
 
 // IIS and Apache may request a client certificate only after they have read a request that needs the certificate. They
 // do so by a second handshake within the TLS 1.2 connection (RFC 5246, section 7.4.1.1). crypto/tls performs that
-// handshake inside Read, so Read must be able to block. Therefore, when a handshake record arrives, a goroutine reads
+// handshake inside Read, so Read must be able to block. Therefore, when a handshake record arrives, a coroutine reads
 // from the connection until the backend's Finished message has arrived. Writes wait until then.
 
 // recordScanner finds the boundaries and types of TLS 1.2 records from their headers, which are not encrypted.
@@ -64,37 +64,32 @@ func (c *Conn) receive(p []byte) {
 	c.readAvailable()
 }
 
-// renegotiate starts the second handshake on a goroutine.
+// renegotiate starts the second handshake.
 func (c *Conn) renegotiate() {
-	first := c.renegotiation
-	c.state, c.renegotiation, c.Wire.open, c.Wire.renegotiated = tlsRenegotiating, nil, false, false
-	c.feedHandshake(first)
-	go func() {
-		early := make([]byte, recordSize)
-		c.Wire.AcquireSlot()
+	first, early := c.renegotiation, make([]byte, recordSize)
+	c.state, c.renegotiation = tlsRenegotiating, nil
+	h := c.Wire.newHandshake(func() {
 		n, _ := c.conn.Read(early) // ignore errors: the next read returns the same one
-		c.Wire.ReleaseSlot()
-		c.loop.Post(func() { c.renegotiated(early[:n]) })
-	}()
+		early = early[:n]
+	}, func() { c.renegotiated(early) })
+	h.isCostly, h.ended, c.Wire.renegotiated = true, c.Wire.readErr, false
+	c.feedHandshake(first)
+	h.queue(&h.scheduler.begun)
 }
 
 // feedHandshake passes input to the handshake in progress.
 func (c *Conn) feedHandshake(p []byte) {
-	finished := false
+	h := c.Wire.handshake
 	if c.records != nil {
-		_, finished = c.records.scan(p, false)
+		_, finished := c.records.scan(p, false)
+		h.renegotiated = h.renegotiated || finished && c.state == tlsRenegotiating
 	}
-	c.Wire.addInput(p, finished && c.state == tlsRenegotiating)
+	h.addInput(p)
 }
 
 // renegotiated runs on the loop when the second handshake has ended. Its argument holds any application data that was
 // read after the handshake. If the handshake failed, the next Read reports the error.
 func (c *Conn) renegotiated(early []byte) {
-	if c.state == tlsClosed {
-		return
-	}
-	c.Wire.flush()
-	c.Wire.open = true
 	c.state = tlsOpen
 	c.readAhead = early
 	c.flushPlaintext()

@@ -59,5 +59,5 @@ func (c *Conn) State() tls.ConnectionState {
 }
 
 // NoteChains records the chains of a peer's certificate that the caller has verified in place of crypto/tls. State then
-// reports them. Call NoteChains only from the handshake's goroutine.
+// reports them. Call NoteChains only from a callback of the handshake.
 func (w *Wire) NoteChains(chains [][]*x509.Certificate) { w.chains = chains }

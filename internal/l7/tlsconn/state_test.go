@@ -116,9 +116,9 @@ func connect(l *loop.Loop, dials, takeOver bool, client, server *tls.Config) *en
 	e, done := &end{loop: l}, make(chan error, 1)
 	e.run(func() {
 		if raw, report := e.socket(), func(err error) { done <- err }; dials {
-			e.c, e.peer = Dial(l, NewGates(1), raw, client, takeOver, report), tls.Server(e.file, server)
+			e.c, e.peer = Dial(NewScheduler(l, NewShared(1)), raw, client, takeOver, report), tls.Server(e.file, server)
 		} else {
-			e.c, e.peer = Accept(l, NewGates(1), raw, server, takeOver, fairshare.Client{}, nil, report), tls.Client(e.file, client)
+			e.c, e.peer = Accept(NewScheduler(l, NewShared(1)), raw, server, takeOver, fairshare.Client{}, nil, report), tls.Client(e.file, client)
 		}
 		e.c.SetUser(e)
 	})

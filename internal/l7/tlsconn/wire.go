@@ -5,15 +5,14 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"net"
-	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
 )
 
-// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the handshake, Read blocks until there
-// is input. After the handshake, Read runs on the event loop, so it returns errWouldBlock if there is no input. Write
+// Wire is the net.Conn below a tls.Conn. It works on buffers in memory. During the handshake, Read suspends the
+// coroutine until there is input. After the handshake, it returns errWouldBlock if there is no input. Write
 // always accepts all bytes, because crypto/tls cannot recover from a write error.
 type Wire struct {
 	conn     *Conn
@@ -22,11 +21,9 @@ type Wire struct {
 	Owner    fairshare.Client   // zero for a backend
 	cancel   context.CancelFunc // ends the context of a server's callbacks; nil after the handshake
 
-	// Only the handshake's goroutine uses these.
-	gates      *Gates
-	slot       *fairshare.Gate // the gate at which the handshake holds a slot, or nil
-	admittedBy *fairshare.Gate // nil until Admit
-	// rejected is the error with which a gate ended the handshake. It is saved here because crypto/tls keeps only the
+	scheduler *Scheduler
+	handshake *handshake // nil unless a handshake is in progress
+	// rejected is the error with which the scheduler ended the handshake. It is saved here because crypto/tls keeps only the
 	// text of an error from a signer. NoteCause sets it too.
 	rejected error
 
@@ -38,10 +35,9 @@ type Wire struct {
 	muted bool
 
 	lastRead   [alertLength]byte     // the last bytes that the handshake read; see trueCause
-	serverName string                // guarded by Mu
+	serverName string                // see NoteServerName
 	chains     [][]*x509.Certificate // see NoteChains
 
-	open     bool   // the handshake is over, so only the loop uses the Wire
 	gather   bool   // writes are collected until flush
 	Input    []byte // received bytes in memory that the Wire owns
 	borrowed []byte // received bytes that are valid during the current call only
@@ -49,16 +45,8 @@ type Wire struct {
 	ticket   []byte // a record to send before the next write; see withholdTicket
 	readErr  error  // what reads return once all input is consumed
 
-	Mu           sync.Mutex // guards Input, output, readErr and socketPaused during the handshake
-	ready        sync.Cond  // signalled when Input or readErr changes
-	stopWaiting  func()     // ends the wait at a gate; may be nil
-	socketPaused bool       // the socket is paused until Input has been read
-	renegotiated bool       // the backend has finished its part of a renegotiation, so reads do not block
-	flushQueued  bool       // flushHandshake is posted to the loop
+	renegotiated bool // the backend has finished its part of a renegotiation, so reads do not wait
 }
-
-// maxHandshakeInput bounds the input that waits for the handshake.
-const maxHandshakeInput = 64 << 10
 
 // errWouldBlock means that no input is available. It is a temporary net.Error, so crypto/tls does not mark the
 // connection as failed.
@@ -70,14 +58,9 @@ func (wouldBlock) Error() string   { return "not yet" }
 func (wouldBlock) Timeout() bool   { return false }
 func (wouldBlock) Temporary() bool { return true }
 
-func (w *Wire) init(c *Conn) {
-	w.conn = c
-	w.ready.L = &w.Mu
-}
-
 // Read implements net.Conn.
 func (w *Wire) Read(p []byte) (int, error) {
-	if !w.open {
+	if w.handshake != nil {
 		return w.readHandshake(p)
 	}
 	if len(w.Input) > 0 {
@@ -99,24 +82,11 @@ func (w *Wire) Read(p []byte) (int, error) {
 	return 0, errWouldBlock
 }
 
-// readHandshake blocks until there is input. It releases the handshake's slot meanwhile, so that other handshakes can
-// compute.
+// readHandshake waits until there is input.
 func (w *Wire) readHandshake(p []byte) (int, error) {
-	w.Mu.Lock()
-	defer w.Mu.Unlock()
-	if len(w.Input) == 0 && w.readErr == nil && !w.renegotiated {
-		w.queueFlush()
-		w.ReleaseSlot()
-		for len(w.Input) == 0 && w.readErr == nil && !w.renegotiated {
-			w.ready.Wait()
-		}
-		w.Mu.Unlock()
-		// Take a slot again. The exception is a server that is still reading the ClientHello: it gets its first slot
-		// later, in Admit.
-		if !w.isServer || w.admittedBy != nil {
-			w.AcquireSlot()
-		}
-		w.Mu.Lock()
+	h := w.handshake
+	for len(w.Input) == 0 && w.readErr == nil && !w.renegotiated {
+		h.suspend(h.awaitInput)
 	}
 	if len(w.Input) == 0 {
 		if w.readErr == nil {
@@ -132,43 +102,17 @@ func (w *Wire) readHandshake(p []byte) (int, error) {
 	w.Input = w.Input[n:]
 	if len(w.Input) == 0 {
 		w.Input = nil
-		if w.socketPaused {
-			w.socketPaused = false
-			w.conn.loop.Post(w.conn.resumeRaw)
-		}
 	}
 	return n, nil
 }
 
-// queueFlush makes the loop send what the handshake wrote.
-func (w *Wire) queueFlush() {
-	if len(w.output) > 0 && !w.flushQueued {
-		w.flushQueued = true
-		w.conn.loop.Post(w.flushHandshake)
-	}
-}
-
-func (w *Wire) flushHandshake() {
-	if w.conn.state != tlsClosed {
-		w.flush()
-	}
-}
-
-// flush sends the output.
+// flush sends the output that was gathered after the handshake.
 func (w *Wire) flush() {
-	if w.open {
-		if w.output != nil {
-			w.conn.raw.Write(w.output)
-			w.conn.loop.Recycle(w.output[:0])
-			w.output = nil
-		}
-		return
+	if w.output != nil {
+		w.conn.raw.Write(w.output)
+		w.conn.loop.Recycle(w.output[:0])
+		w.output = nil
 	}
-	w.Mu.Lock()
-	out := w.output
-	w.output, w.flushQueued = nil, false
-	w.Mu.Unlock()
-	w.conn.raw.Write(out)
 }
 
 // Write implements net.Conn.
@@ -183,7 +127,7 @@ func (w *Wire) Write(p []byte) (int, error) {
 		w.write(w.ticket)
 		w.ticket = nil
 	}
-	if !w.open && w.isServer {
+	if w.handshake != nil && w.isServer {
 		w.write(w.withholdTicket(p))
 	} else {
 		w.write(p)
@@ -193,42 +137,13 @@ func (w *Wire) Write(p []byte) (int, error) {
 
 func (w *Wire) write(p []byte) {
 	switch {
-	case !w.open:
-		w.Mu.Lock()
+	case w.handshake != nil:
 		w.output = append(w.output, p...)
-		w.Mu.Unlock()
 	case w.gather:
 		w.output = w.conn.loop.Append(w.output, p)
 	default:
 		w.conn.raw.Write(p)
 	}
-}
-
-// addInput passes p to the handshake, and runs on the loop. During a renegotiation, the caller passes renewed = true if
-// p completes the backend's Finished message.
-func (w *Wire) addInput(p []byte, renewed bool) {
-	w.Mu.Lock()
-	defer w.Mu.Unlock()
-	w.renegotiated = w.renegotiated || renewed
-	w.Input = append(w.Input, p...)
-	if len(w.Input) > maxHandshakeInput && !w.socketPaused {
-		w.socketPaused = true
-		w.conn.raw.Pause()
-	}
-	w.ready.Signal()
-}
-
-// failReads makes reads return err, which ends the handshake.
-func (w *Wire) failReads(err error) {
-	w.Mu.Lock()
-	defer w.Mu.Unlock()
-	if w.readErr == nil {
-		w.readErr = err
-	}
-	if w.stopWaiting != nil {
-		w.stopWaiting()
-	}
-	w.ready.Signal()
 }
 
 // borrow lets Read use p without a copy, until copyBorrowed is called.
