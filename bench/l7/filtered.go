@@ -59,7 +59,7 @@ func against(older string) []row {
 		},
 		who: []string{name, noFilter}, subject: noFilter, targets: []target{{total, name, 1.01, 0}}},
 		againstWithCache(older), againstOverTLS(older, "a request of 1 KiB", wrk, "/", 1.0),
-		againstOverTLS(older, "a handshake", handshakes, "", 1.05)}
+		againstOverTLS(older, "a handshake", handshakes(classic), "", 1.05)}
 }
 
 func againstWithCache(older string) row {

@@ -5,8 +5,8 @@
 // responses of 1 KiB also have Pingora; its first build takes several minutes.
 //
 // All do the same work in the same run: the proxy is pinned to one core, load generator and
-// origin to another, logs are off, connections are kept, and TLS is 1.3 with X25519 and
-// AES-128-GCM for all. Rounds alternate between the proxies, and medians count. The last lines
+// origin to another, logs are off, connections are kept, and TLS is 1.3 with AES-128-GCM
+// for all. Rounds alternate between the proxies, and medians count. The last lines
 // have every target with its measurement. The exit status is 1 if a target was missed. Start at
 // rows, then measure.
 package main
@@ -93,9 +93,9 @@ var rows = []row{
 		targets: []target{{total, "nginx", 1.0, 0}}},
 	{name: "HTTPS, HTTP/1 keep-alive, 1 MiB", load: wrkFew, on: onTLS, path: "/1MiB", who: peers,
 		targets: []target{{total, "nginx", 1.0, 0}}},
-	{name: "new TLS connections, ECDSA P-256, no resumption", load: handshakes, on: onTLS, who: peers,
-		targets: []target{{total, "nginx", 1.5, 0}}},
-	{name: "new TLS connections, RSA 2048, no resumption", load: handshakes, on: onRSA, who: peers},
+	newConnections(onTLS, classic, 1.0), newConnections(onTLS, hybrid, 1.0),
+	newConnections(onTLS, classicResumed, 1.0), newConnections(onTLS, hybridResumed, 1.0),
+	newConnections(onRSA, classic, 1.15), newConnections(onRSA, hybrid, 1.15),
 	{name: "1 MiB bodies, plain", load: wrkFew, on: onPlain, path: "/1MiB", who: peers,
 		targets: []target{{total, "haproxy", 1.0, 0}}},
 	{name: "access log on", load: wrk, on: onPlain, path: "/", who: []string{"lbd", logging},
@@ -128,7 +128,7 @@ var (
 	objects = flag.Int("objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
 	profile = flag.String("profile", "",
 		"instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
-	shake = flag.String("shake", "", "shake hands with this address, and nothing else")
+	shake = flag.String("shake", "", "internal: only make the handshakes in the argument, with this address")
 )
 
 func main() { driver.Main(run) }
@@ -136,7 +136,7 @@ func main() { driver.Main(run) }
 func run() error {
 	p := plan{rounds: rounds.Count, length: rounds.Length, lbd: builds.LBD, older: builds.Against, objects: *objects}
 	if *shake != "" {
-		shakeHands(*shake, p.length)
+		shakeHands(*shake, flag.Arg(0), p.length)
 		return nil
 	}
 	if *quick {

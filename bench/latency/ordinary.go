@@ -29,11 +29,11 @@ type load struct {
 
 var loads = []load{
 	{name: "nothing", target: result{cpu: 1.1}},
-	{name: "100 new connections a second", connects: true, target: result{cpu: 1.1, p99: 1.15}},
+	{name: "100 new connections a second", connects: true, target: result{cpu: 1.1, p99: 1.1}},
 	{name: "and 8 000 idle ones", connects: true, idle: 8000, target: result{p99: 1.5, memory: 0.4}},
 	{name: "new, all with HTTP/2", connects: true, http2: true},
 	{name: "new, resumed", connects: true, resumes: true},
-	{name: "new, with RSA", connects: true, rsa: true},
+	{name: "new, with RSA", connects: true, rsa: true, target: result{p99: 1.1}},
 	{name: "new, on both cores", connects: true, twoCores: true},
 	{name: "100 compressed pages a second", pages: true},
 }
