@@ -6,11 +6,11 @@ import (
 	"math"
 	"net"
 	"os"
-	"runtime"
 	"slices"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/seccomp"
 )
 
 // confine restricts this process's file access (Landlock) and system calls (seccomp), before the process reads any
@@ -37,93 +37,37 @@ func confine(g Grants, resolver *savedResolver) error {
 // restrictCalls installs a seccomp filter that lets the process use descriptors, sockets, memory and threads. Unless g
 // has Exec, the process can neither start programs nor control other processes.
 func restrictCalls(g Grants) error {
-	if auditArch == 0 {
-		return fmt.Errorf("lbd has no seccomp filter for %s", runtime.GOARCH)
-	}
-	program := seccompFilter(uint32(os.Getpid()), g)
-	filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
-	// Installing a filter requires no_new_privs, which the supervisor has already set.
-	//
-	// Before version 5.16, Linux turns off speculative store bypass for a process with a filter, which slows down the
-	// whole process. SPEC_ALLOW prevents that.
-	const flags = unix.SECCOMP_FILTER_FLAG_TSYNC | unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW
-	thread, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&filter)))
-	switch {
-	case errno != 0:
-		return fmt.Errorf("seccomp: %w", errno)
-	case thread != 0:
-		return fmt.Errorf("seccomp: thread %d has another filter", thread)
-	}
-	return nil
-}
-
-// Offsets in struct seccomp_data. Each argument has 64 bits, but the filter reads only the low 32, which come first on
-// amd64 and arm64. That is safe, because the kernel also uses only the low 32 bits of the arguments in question.
-const (
-	seccompNumber = 0
-	seccompArch   = 4
-	seccompArg0   = 16
-	seccompArg1   = 24
-	seccompArg2   = 32
-)
-
-// These are the filter's verdicts. A rejected call returns an error instead of killing the process, because a library
-// may only be probing for a feature.
-const (
-	allowCall  = unix.SECCOMP_RET_ALLOW
-	rejectCall = unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)
-	hideCall   = unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)
-)
-
-// seccompFilter returns the filter program for the process with this pid (seccomp(2)). Since Linux 5.11, system calls
-// that are permitted regardless of their arguments do not have to run the program at all.
-func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
-	p := []unix.SockFilter{load(seccompArch), jump(unix.BPF_JEQ, auditArch, 1, 0), result(rejectCall), load(seccompNumber)}
-	on := func(call uint32, then ...unix.SockFilter) {
-		p = append(append(p, jump(unix.BPF_JEQ, call, 0, len(then))), then...)
-	}
+	f, pid := seccomp.NewFilter(), uint32(os.Getpid())
 	if len(g.Exec) > 0 {
 		// The worker may start other programs, so allow every system call and restrict only setsockopt. Child programs
 		// inherit the filter, and no allow list would suit them all.
-		on(unix.SYS_SETSOCKOPT, socketOptions()...)
-		return append(p, result(allowCall))
+		f.On(unix.SYS_SETSOCKOPT, socketOptions()...)
+		return f.Install(seccomp.Allow)
 	}
-	for _, call := range slices.Concat(permittedCalls, permittedArchCalls) {
-		on(call, result(allowCall))
-	}
-	on(unix.SYS_CLONE, load(seccompArg0), jump(unix.BPF_JSET, unix.CLONE_THREAD, 0, 1), result(allowCall), result(rejectCall))
-	// Pretend that clone3 does not exist, because the filter cannot read its flags. C libraries then fall back on
-	// clone.
-	on(unix.SYS_CLONE3, result(hideCall))
-	only := func(values ...uint32) []unix.SockFilter {
-		return byArgument(seccompArg0, values, allowCall, rejectCall)
-	}
-	on(unix.SYS_KILL, only(pid)...)
-	on(unix.SYS_TGKILL, only(pid)...)
-	on(unix.SYS_PRLIMIT64, only(0, pid)...)
-	on(unix.SYS_SCHED_SETAFFINITY, only(0)...)
-	on(unix.SYS_SOCKET, only(unix.AF_INET, unix.AF_INET6, unix.AF_UNIX, unix.AF_NETLINK)...)
-	on(unix.SYS_SOCKETPAIR, only(unix.AF_UNIX)...)
-	on(unix.SYS_PRCTL, only(unix.PR_SET_VMA, unix.PR_SET_NAME, unix.PR_GET_NAME, unix.PR_GET_DUMPABLE)...)
-	on(unix.SYS_FCNTL, byArgument(seccompArg1, permittedFcntls, allowCall, rejectCall)...)
-	on(unix.SYS_IOCTL, byArgument(seccompArg1, permittedIoctls, allowCall, rejectCall)...)
-	on(unix.SYS_SETSOCKOPT, socketOptions()...)
+	f.Allow(slices.Concat(permittedCalls, permittedArchCalls)...)
+	f.AllowThreads(pid)
+	f.AllowOnly(unix.SYS_KILL, pid)
+	f.AllowOnly(unix.SYS_PRLIMIT64, 0, pid)
+	f.AllowOnly(unix.SYS_SCHED_SETAFFINITY, 0)
+	f.AllowOnly(unix.SYS_SOCKET, unix.AF_INET, unix.AF_INET6, unix.AF_UNIX, unix.AF_NETLINK)
+	f.AllowOnly(unix.SYS_SOCKETPAIR, unix.AF_UNIX)
+	f.AllowOnly(unix.SYS_PRCTL, unix.PR_SET_VMA, unix.PR_SET_NAME, unix.PR_GET_NAME, unix.PR_GET_DUMPABLE)
+	f.On(unix.SYS_FCNTL, seccomp.ByArgument(seccomp.Arg1, permittedFcntls, seccomp.Allow, seccomp.Reject)...)
+	f.On(unix.SYS_IOCTL, seccomp.ByArgument(seccomp.Arg1, permittedIoctls, seccomp.Allow, seccomp.Reject)...)
+	f.On(unix.SYS_SETSOCKOPT, socketOptions()...)
 	if len(g.Write) > 0 {
-		for _, call := range writeCalls {
-			on(call, result(allowCall))
-		}
+		f.Allow(writeCalls...)
 	}
-	return append(p, result(rejectCall))
+	return f.Install(seccomp.Reject)
 }
 
 // socketOptions returns the instructions for setsockopt(2).
-func socketOptions() []unix.SockFilter {
-	p := []unix.SockFilter{load(seccompArg1)}
+func socketOptions() seccomp.Filter {
+	f := seccomp.Filter{seccomp.Load(seccomp.Arg1)}
 	for _, o := range rejectedOptions {
-		then := byArgument(seccompArg2, o.names, rejectCall, allowCall)
-		p = append(append(p, jump(unix.BPF_JEQ, o.level, 0, len(then))), then...)
+		f.On(o.level, seccomp.ByArgument(seccomp.Arg2, o.names, seccomp.Reject, seccomp.Allow)...)
 	}
-	return append(p, result(allowCall))
+	return append(f, seccomp.Result(seccomp.Allow))
 }
 
 // The permitted commands of fcntl(2) and ioctl(2). Other commands could make the kernel send signals to another process
@@ -157,26 +101,3 @@ const (
 	tcpAOAddKey = 38
 	tcpAOInfo   = 40
 )
-
-// byArgument returns instructions that compare the argument at offset with values. The verdict is `listed` if the
-// argument equals one of the values, and `other` if not.
-func byArgument(offset uint32, values []uint32, listed, other uint32) []unix.SockFilter {
-	p := []unix.SockFilter{load(offset)}
-	for i, v := range values {
-		p = append(p, jump(unix.BPF_JEQ, v, len(values)-i, 0))
-	}
-	return append(p, result(other), result(listed))
-}
-
-func load(offset uint32) unix.SockFilter {
-	return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offset}
-}
-
-// jump returns an instruction that skips ifTrue instructions if the test succeeds, and ifFalse otherwise.
-func jump(test uint16, value uint32, ifTrue, ifFalse int) unix.SockFilter {
-	return unix.SockFilter{Code: unix.BPF_JMP | test | unix.BPF_K, K: value, Jt: uint8(ifTrue), Jf: uint8(ifFalse)}
-}
-
-func result(action uint32) unix.SockFilter {
-	return unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: action}
-}

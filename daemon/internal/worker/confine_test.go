@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/privilege"
+	"github.com/cirque-lb/lb/internal/seccomp"
 )
 
 // inOwnProcess runs the test again in a new process, because a confinement is permanent. There it
@@ -39,7 +40,7 @@ func inOwnProcess(t *testing.T) (dir string) {
 
 // The calls have an invalid descriptor, so the kernel returns EBADF for those that the filter permits.
 func TestAWorkerCannotSignalByDescriptorsOrFilterSharedSockets(t *testing.T) {
-	if auditArch == 0 {
+	if !seccomp.IsSupported() {
 		t.Skip("no seccomp filter for", runtime.GOARCH)
 	}
 	if inOwnProcess(t) == "" {

@@ -2,8 +2,6 @@ package worker
 
 import "golang.org/x/sys/unix"
 
-const auditArch = unix.AUDIT_ARCH_X86_64
-
 // permittedArchCalls are older calls that the Go runtime and C libraries use on this architecture.
 var permittedArchCalls = []uint32{
 	unix.SYS_ARCH_PRCTL, unix.SYS_EPOLL_WAIT, unix.SYS_POLL, unix.SYS_SELECT, unix.SYS_OPEN, unix.SYS_STAT, unix.SYS_LSTAT,

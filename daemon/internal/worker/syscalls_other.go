@@ -2,7 +2,5 @@
 
 package worker
 
-// auditArch is 0 on architectures without a seccomp filter.
-const auditArch = 0
-
+// These architectures have no seccomp filter.
 var permittedCalls, permittedArchCalls, writeCalls []uint32
