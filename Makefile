@@ -22,7 +22,7 @@ NEEDS_LINUX  = $(if $(filter-out Linux,$(SYSTEM)),$(error lbd needs Linux, and t
 run: ## the quickstart: lbd with three demo backends; no root
 	$(NEEDS_LINUX)
 	@echo "Building; the first time takes a few minutes."
-	@$(BUILD) ./cmd/lbd ./cmd/lbctl ./examples/demo
+	@$(BUILD) ./cmd/lbd ./cmd/lbctl ./cmd/lbd-signer ./examples/demo
 	@bin/demo
 
 # Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.
@@ -46,10 +46,10 @@ test: build ## the short tests, as root with those for packets; LBD_TEST_THOROUG
 	  $(GO) run ./internal/testreport $(if $(SKIPS),-skips $(SKIPS)) \
 	  $(GO) test -json -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(TEST_FLAGS) $(ARGS) $(SLOWEST) $$packages
 
-build: ## bin/lbd, bin/lbctl, and bin/lbd-store for clusters
+build: ## bin/lbd, bin/lbctl, bin/lbd-signer for RSA keys, and bin/lbd-store for clusters
 	$(NEEDS_LINUX)
 	@echo "Building; the first time takes a few minutes."
-	@$(BUILD) ./cmd/lbd ./cmd/lbctl ./cmd/lbd-store
+	@$(BUILD) ./cmd/lbd ./cmd/lbctl ./cmd/lbd-signer ./cmd/lbd-store
 
 lab: build ## as root: a scripted tour of a cluster in network namespaces; KEEP=1 keeps it, SMOKE=1 is short
 	$(GO) run ./test/lab $(if $(KEEP),-keep) $(if $(SMOKE),-smoke) $(ARGS)

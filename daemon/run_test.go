@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -110,6 +111,7 @@ type site struct {
 	pool []string
 	out  *safeBuffer
 
+	program     string   // replaces lbdPath
 	enter       []string // a prefix of the command line, such as ip netns exec
 	environment []string // besides our own
 	uid         uint32   // user of lbd; 0: the current one
@@ -166,7 +168,7 @@ pools:
 
 // command returns a command of lbd whose output is recorded.
 func (s *site) command(args ...string) *exec.Cmd {
-	all := slices.Concat(s.enter, []string{lbdPath}, args)
+	all := slices.Concat(s.enter, []string{cmp.Or(s.program, lbdPath)}, args)
 	c := exec.Command(all[0], all[1:]...)
 	c.Stdout, c.Stderr = s.out, s.out
 	c.Env = append(os.Environ(), "LBD_DATA_DIR="+filepath.Join(s.dir, "default-data")) // an invalid file names none
@@ -241,7 +243,8 @@ type workerStatus struct {
 	PID         int    `json:"pid"`
 	State       string `json:"state"`
 	Connections int
-	Adopted     bool `json:"adopted"`
+	Adopted     bool   `json:"adopted"`
+	RSASigner   string `json:"rsa_signer"`
 }
 
 func (s *site) workers() []workerStatus {

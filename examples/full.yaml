@@ -15,6 +15,7 @@ workers: # Worker processes, which serve the listeners
   threads: auto # Number of threads in each worker process
   user: lbd # User that worker processes run as
   record_layer: true # Use lbd's own TLS code to encrypt and decrypt data after the handshake
+  rsa_signer: true # Make RSA signatures with the host's OpenSSL, in the helper process `lbd-signer`
   locality: true # Keep the work for a connection close to the CPU that receives its packets
 
 fastpath: # The fast path: eBPF programs in the kernel that direct packets to a node, a worker or a backend

@@ -26,6 +26,7 @@ rpm:
   summary: L4/L7 load balancer with an XDP fast path
 contents:
   - { src: dist/stage/lbd, dst: /usr/sbin/lbd, file_info: { mode: 0755 } }
+  - { src: dist/stage/lbd-signer, dst: /usr/sbin/lbd-signer, file_info: { mode: 0755 } }
   - { src: dist/stage/lbd-store, dst: /usr/sbin/lbd-store, file_info: { mode: 0755 } }
   - { src: dist/stage/lbctl, dst: /usr/bin/lbctl, file_info: { mode: 0755 } }
   - { dst: /etc/lbd, type: dir }

@@ -140,5 +140,6 @@ func workerTable(all []api.Worker) *table {
 	for _, w := range all {
 		t.add(w.Name, w.Name, w.PID, w.State, w.Connections, w.Version, age(w.Since), w.Generation, w.Slots, w.Restarts, w.Detail)
 	}
+	t = withColumn(t, 6, "RSA", all, func(w api.Worker) string { return w.RSASigner })
 	return withColumn(t, 0, "NODE", all, func(w api.Worker) string { return w.Node })
 }

@@ -53,6 +53,9 @@ type Worker struct {
 	// Lagging is set if the worker's event loops are falling behind: for most of the last few seconds, they ran more
 	// than 100 ms late.
 	Lagging bool `json:"lagging,omitempty"`
+	// RSASigner is "libcrypto" while lbd-signer makes the worker's RSA signatures, and "go" while the worker makes them
+	// itself. It is empty if no RSA key is in use.
+	RSASigner string `json:"rsa_signer,omitempty"`
 	// A QUIC connection ID contains the number of the UDP socket that serves the connection. QUICSockets holds this
 	// worker's socket numbers, as QUICSockets[listener][thread].
 	QUICSockets map[string][]uint16 `json:"-"`

@@ -130,6 +130,9 @@ type WorkerSettings struct {
 	// Use lbd's own TLS code to encrypt and decrypt data after the handshake. With `false`, new connections keep using
 	// Go's crypto/tls. They then need more memory, and cannot move to a new worker in an upgrade.
 	RecordLayer bool `yaml:"record_layer" default:"true"`
+	// Make RSA signatures with the host's OpenSSL, in the helper process `lbd-signer`. With `false`, or if the helper cannot
+	// run, workers make them by themselves, which is slower.
+	RSASigner bool `yaml:"rsa_signer" default:"true"`
 	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
 	// nodes, and assigns each connection to a thread according to its receive queue on the network card. lbd uses each
 	// of these two techniques only if the host's layout gives every process or thread an equal share.

@@ -16,7 +16,7 @@ var licenseFile = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice)([-_.].*)?
 // include them. Go has the same text as its modules under golang.org/x.
 func (r release) licenses() error {
 	list, err := r.goCommand(runtime.GOARCH, "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}\n{{end}}{{end}}",
-		"./cmd/lbd", "./cmd/lbctl", "./cmd/lbd-store").Output()
+		"./cmd/lbd", "./cmd/lbctl", "./cmd/lbd-signer", "./cmd/lbd-store").Output()
 	if err != nil {
 		return fmt.Errorf("list the modules: %w", err)
 	}

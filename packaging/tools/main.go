@@ -122,7 +122,7 @@ func (r release) prepare() error {
 // do not change the result.
 func (r release) compile(arch string) error {
 	return r.goCommand(arch, "build", "-ldflags=-s -w -X main.version="+r.version, "-o", stage+
-		"/", "./cmd/lbd", "./cmd/lbctl", "./cmd/lbd-store").Run()
+		"/", "./cmd/lbd", "./cmd/lbctl", "./cmd/lbd-signer", "./cmd/lbd-store").Run()
 }
 
 func (r release) goCommand(arch string, args ...string) *exec.Cmd {

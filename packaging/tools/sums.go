@@ -20,7 +20,7 @@ func (r release) materials(arch string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	for _, program := range []string{"lbctl", "lbd-store"} {
+	for _, program := range []string{"lbctl", "lbd-signer", "lbd-store"} {
 		more, err := r.modules(program)
 		if err != nil {
 			return "", err

@@ -42,6 +42,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		operation[LogsRequest, none](OpLogs),
 		operation[DrainRequest, none](OpDrain),
 		operation[int, none](OpDescriptor),
+		operation[int, none](OpSigner),
 		operation[api.ProfileRequest, []byte](OpProfile),
 	}
 	withoutFormat := []string{OpAbort, OpHeartbeat, OpTake, OpGive, OpDetach, OpBye} // no body, or that of OpStats

@@ -52,6 +52,7 @@ const (
 	OpDetach     = "detach"     // the supervisor will disconnect as planned
 	OpDescriptor = "descriptor" // return a descriptor named in HelloReply, or FDBinary   int -> + fd
 	OpProfile    = "profile"    // record a profile                 api.ProfileRequest -> []byte
+	OpSigner     = "signer"     // give this thread a socket to lbd-signer   int + fd
 	OpRefused    = "refused"    // sent by the worker: these backends have refused connections []terms.BackendID
 	OpBye        = "bye"        // sent by the worker before it exits stats.Stats
 )
@@ -123,6 +124,8 @@ type Pong struct {
 	// Idle is the time since any event loop handled an event, in ms. It is 0 if a loop is busy.
 	Idle         int64                      `json:"idle,omitempty"`
 	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
+	Signer       string                     `json:"signer,omitempty"`               // see api.Worker
+	WantsSigner  bool                       `json:"wants_signer,omitempty"`         // the worker asks for a new lbd-signer
 	stats.BanReport
 }
 

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// The supervisor is privileged, and a worker may be compromised. So a worker may only send replies and OpBye. The one
-// thing that it can ask for is certificates, by listing them in a Pong.
+// The supervisor is privileged, and a worker may be compromised. So a worker may only send replies and OpBye. All
+// that it can ask for is certificates and a signer, in a Pong.
 //
 // Conn validates every reply with decode and checkReply. If a reply carries unexpected descriptors (see
 // returnsDescriptors), Conn closes them.
@@ -54,6 +54,9 @@ func checkReply(reply any) error {
 	case *Pong:
 		r.LoopAges = r.LoopAges[:min(len(r.LoopAges), maxThreads)]
 		r.Certificates = slices.DeleteFunc(r.Certificates, func(c stats.CertificateRequest) bool { return !isDomain(c.Domain) })
+		if !isCode(r.Signer) {
+			r.Signer = ""
+		}
 		r.Offenders = r.Offenders[:min(len(r.Offenders), stats.MaxOffenders)]
 		r.Active = r.Active[:min(len(r.Active), stats.SampleSize)]
 	case *[]terms.BackendID:

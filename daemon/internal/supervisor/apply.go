@@ -79,6 +79,9 @@ func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
 	defer sv.mu.Unlock()
 	user, locality := sv.user, sv.locality
 	sv.user, sv.locality = c.Workers.User, c.Workers.Locality
+	if !c.Workers.RSASigner {
+		delete(sv.notes, signerName)
+	}
 	return func() {
 		restore()
 		sv.mu.Lock()

@@ -59,6 +59,7 @@ type worker struct {
 	handled     chan struct{} // closed when handleExit has finished
 
 	stateChanged chan struct{} // signals runState to send the state
+	signerWanted chan struct{} // signals runSigner
 
 	// Guarded by Supervisor.mu.
 	conn           *control.Conn
@@ -79,6 +80,7 @@ type worker struct {
 	stats          stats.Stats
 	finalStats     bool // stats came from the worker's final message
 	detail         string
+	signer         string // see api.Worker
 }
 
 // connect dials the control socket of a worker, and exchanges hello messages. ctx must have a deadline, which for a new
@@ -259,6 +261,7 @@ func (w *worker) info() api.Worker {
 	i := api.Worker{
 		Name: w.name(), PID: w.pid, State: string(w.phase), Generation: w.generation, Connections: w.stats.Connections, Slots: []int{},
 		Version: w.version, Since: w.started, Adopted: w.adopted, Detail: w.detail, Lagging: w.lag.isLagging && w.phase == ready,
+		RSASigner: w.signer,
 	}
 	for _, g := range w.assigned {
 		i.Slots = append(i.Slots, g.Slot)

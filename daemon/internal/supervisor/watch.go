@@ -243,8 +243,10 @@ func (sv *Supervisor) restart(set *workerSet, index int) error {
 	return nil
 }
 
-// watch pings a worker and sends it every new state, until the worker exits.
+// watch pings a worker, sends it every new state, and starts its signers, until the worker exits.
 func (sv *Supervisor) watch(w *worker) {
+	w.signerWanted = make(chan struct{}, 1)
+	sv.run(func() { sv.runSigner(w) })
 	sv.run(func() { sv.runPing(w) })
 	sv.run(func() { sv.runState(w) })
 }
@@ -339,6 +341,10 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	for _, r := range p.Certificates {
 		sv.certificates.Add(r.Domain, fairshare.Client{Network: r.Network}, maxCertificateRequests)
 		wake(sv.requested)
+	}
+	w.signer = p.Signer
+	if p.WantsSigner && w.phase == ready && w.goroutine == nil {
+		wake(w.signerWanted)
 	}
 	onDemand := sv.update == nil || sv.update.Config == nil || sv.update.Config.ACME.OnDemand != nil
 	if !onDemand && w.phase == ready && !slices.Contains(stuck, true) {

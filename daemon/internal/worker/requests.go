@@ -138,6 +138,8 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		return nil, nil, decodeAndRun(m, p.setResolverFiles)
 	case control.OpHeartbeat:
 		return nil, nil, p.mapHeartbeat(m.Fds)
+	case control.OpSigner:
+		return nil, nil, p.attachSigner(m)
 	case control.OpLogs:
 		return nil, nil, decodeAndRun(m, func(r control.LogsRequest) error { return p.logs(r, m.Fds) })
 	case control.OpTake:
@@ -219,6 +221,9 @@ func (p *process) pong() control.Pong {
 	out := control.Pong{Certificates: p.server.CertificateRequests(), BanReport: p.server.BanReport()}
 	if s, ok := p.server.(interface{ Idle() time.Duration }); ok {
 		out.Idle = s.Idle().Milliseconds()
+	}
+	if s, ok := p.server.(signerUser); ok {
+		out.Signer, out.WantsSigner = s.Signer()
 	}
 	for _, last := range p.server.LastIterations() {
 		out.LoopAges = append(out.LoopAges, time.Since(last).Milliseconds())

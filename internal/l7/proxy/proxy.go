@@ -149,6 +149,7 @@ func (p *Proxy) Commit(s *Snapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.engine.Commit(s)
+	p.enableSigner(s.Config.Workers.RSASigner)
 	p.server.FollowListeners(s)
 	p.filters.Commit(s)
 	p.server.SetMemoryLimit(s.Config)

@@ -128,7 +128,7 @@ func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) 
 		return nil, tlsconn.ErrTooManyHandshakes
 	}
 	c := l.Secure.ConfigForQUIC(func(chains [][]*x509.Certificate) { quic.NoteChains(hello, chains) })
-	limitSignatures(c, a.thread.H3.Signing, &a.thread.H3.remote)
+	limitSignatures(c, a.thread.H3.Signing, &a.thread.H3.remote, &a.thread.Handshakes.RSA)
 	return c, nil
 }
 

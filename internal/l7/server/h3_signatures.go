@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"crypto"
+	"crypto/rsa"
 	"crypto/tls"
 	"io"
 	"net"
@@ -17,7 +18,7 @@ import (
 //
 // TCP handshakes have a separate queue, tlsconn.Scheduler. If QUIC shared it, forged packets could fill it and lock out
 // TCP clients.
-func limitSignatures(c *tls.Config, slots *fairshare.Gate, remote *fairshare.Counter) {
+func limitSignatures(c *tls.Config, slots *fairshare.Gate, remote *fairshare.Counter, helper *tlsconn.RSASigner) {
 	find := c.GetCertificate
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		found, err := find(hello)
@@ -26,7 +27,7 @@ func limitSignatures(c *tls.Config, slots *fairshare.Gate, remote *fairshare.Cou
 		}
 		limited := *found
 		if signer, ok := found.PrivateKey.(crypto.Signer); ok {
-			limited.PrivateKey = limitedSigner{signer, slots, remote, ownerOf(hello), hello.Context()}
+			limited.PrivateKey = limitedSigner{signer, slots, remote, helper, ownerOf(hello), hello.Context()}
 		}
 		return &limited, nil
 	}
@@ -40,6 +41,7 @@ type limitedSigner struct {
 	crypto.Signer
 	slots     *fairshare.Gate
 	remote    *fairshare.Counter
+	helper    *tlsconn.RSASigner
 	owner     fairshare.Client
 	handshake context.Context
 }
@@ -58,5 +60,10 @@ func (s limitedSigner) Sign(random io.Reader, digest []byte, o crypto.SignerOpts
 		return nil, tlsconn.ErrTooManyHandshakes
 	}
 	defer s.slots.Release()
+	if key, isRSA := s.Signer.(*rsa.PrivateKey); isRSA {
+		if signature := s.helper.Sign(s.handshake, key, digest, o); signature != nil {
+			return signature, nil
+		}
+	}
 	return s.Signer.Sign(random, digest, o)
 }

@@ -19,6 +19,7 @@ import (
 type Scheduler struct {
 	loop   *loop.Loop
 	shared *Shared
+	RSA    RSASigner
 
 	// full is the lane of new clients. It covers the work from the ClientHello to the server's signature.
 	full lane
@@ -72,7 +73,7 @@ func NewShared(threads int) *Shared {
 
 // NewScheduler returns the scheduler for l. Call Close after the loop has ended.
 func NewScheduler(l *loop.Loop, shared *Shared) *Scheduler {
-	s := &Scheduler{loop: l, shared: shared,
+	s := &Scheduler{loop: l, shared: shared, RSA: RSASigner{loop: l},
 		full:    lane{maxWaiting: MaxWaitingHandshakes, slots: laneSlots},
 		resumed: lane{maxWaiting: MaxWaitingHandshakes, slots: laneSlots},
 		begun:   lane{maxWaiting: math.MaxInt, slots: math.MaxInt},

@@ -8,6 +8,8 @@ import (
 	"crypto/rsa"
 	"crypto/tls"
 	"io"
+
+	"github.com/cirque-lb/lb/internal/signer"
 )
 
 // MaxRemoteSignatures is a soft limit on the handshakes that wait for a remote key; see fairshare.Counter.
@@ -19,12 +21,12 @@ const MaxRemoteSignatures = 1024
 // Without this, a new client could bypass that lane. It could offer an invalid ticket, enter through the lane of
 // resumptions, and still get a full handshake.
 func (w *Wire) LimitSignature(c *tls.Certificate) *tls.Certificate {
-	signer, ok := c.PrivateKey.(crypto.Signer)
+	key, ok := c.PrivateKey.(crypto.Signer)
 	if !ok {
 		return c // crypto/tls will report the unusable key
 	}
 	limited := *c
-	limited.PrivateKey = limitedSigner{signer, w}
+	limited.PrivateKey = limitedSigner{key, w}
 	return &limited
 }
 
@@ -42,10 +44,33 @@ func (s limitedSigner) SignMessage(random io.Reader, message []byte, o crypto.Si
 	if IsRemote(s.Signer) {
 		return s.signRemotely(random, message, o)
 	}
+	if key, isRSA := s.Signer.(*rsa.PrivateKey); isRSA && signer.Supports(o.HashFunc()) {
+		if signature := h.askHelper(key, message, o); signature != nil {
+			return signature, nil
+		}
+	}
 	if !isQuick(s.Signer) {
 		h.leaveLoop()
 	}
 	return crypto.SignMessage(s.Signer, random, message, o)
+}
+
+// askHelper suspends the handshake until lbd-signer has signed. The handshake keeps its slot meanwhile. If the result is
+// nil, the step continues aside.
+func (h *handshake) askHelper(key *rsa.PrivateKey, message []byte, o crypto.SignerOpts) (signature []byte) {
+	hash := o.HashFunc().New()
+	hash.Write(message)
+	h.suspend(func() {
+		h.scheduler.RSA.request(key, hash.Sum(nil), o, func(result []byte) {
+			signature = result
+			if signature == nil {
+				h.stepAside()
+				return
+			}
+			h.queue(&h.scheduler.begun)
+		})
+	})
+	return signature
 }
 
 func (s limitedSigner) signRemotely(random io.Reader, message []byte, o crypto.SignerOpts) (signature []byte, err error) {

@@ -5,9 +5,11 @@ package certtest
 
 import (
 	"bytes"
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
@@ -89,6 +91,12 @@ func SelfSigned(validity time.Duration, names ...string) Pair {
 	return pair(sign(template, template, key, key), key)
 }
 
+// SelfSignedRSA is like SelfSigned, with a key of RSA 2048.
+func SelfSignedRSA(validity time.Duration, names ...string) Pair {
+	template, key := leaf(validity, names[0], names...), must(rsa.GenerateKey(rand.Reader, 2048))
+	return pair(sign(template, template, key, key), key)
+}
+
 // TLS returns the pair as a tls.Certificate.
 func (p Pair) TLS() tls.Certificate { return must(tls.X509KeyPair(p.Cert, p.Key)) }
 
@@ -125,11 +133,11 @@ func leaf(validity time.Duration, subject string, names ...string) *x509.Certifi
 
 func newKey() *ecdsa.PrivateKey { return must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader)) }
 
-func sign(c, by *x509.Certificate, key, signer *ecdsa.PrivateKey) []byte {
-	return must(x509.CreateCertificate(rand.Reader, c, by, &key.PublicKey, signer))
+func sign(c, by *x509.Certificate, key, signer crypto.Signer) []byte {
+	return must(x509.CreateCertificate(rand.Reader, c, by, key.Public(), signer))
 }
 
-func pair(der []byte, key *ecdsa.PrivateKey) Pair {
+func pair(der []byte, key crypto.Signer) Pair {
 	return Pair{block("CERTIFICATE", der), block("PRIVATE KEY", must(x509.MarshalPKCS8PrivateKey(key)))}
 }
 

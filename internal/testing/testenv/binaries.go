@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-// Binary returns the absolute path of lbd, lbctl or lbd-store. Without LBD_TEST_BIN, the first call builds them.
+// Binary returns the absolute path of lbd, lbctl, lbd-signer or lbd-store. Without LBD_TEST_BIN, the first call builds them.
 func Binary(t testing.TB, name string) string {
 	t.Helper()
 	dir, err := binaries()
