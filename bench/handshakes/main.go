@@ -29,7 +29,7 @@ import (
 var (
 	builds, only = driver.BuildFlags(), driver.OnlyFlag()
 
-	bits   = flag.Int("bits", 3072, "the size of the RSA key")
+	bits   = flag.Int("bits", 4096, "the size of the RSA key")
 	length = flag.Duration("length", 10*time.Second, "how long each crowd lasts")
 )
 
