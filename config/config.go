@@ -59,6 +59,13 @@ type Values []string
 // Absent, as the only element of Values, requires the header, parameter or cookie to be absent.
 const Absent = "\x00absent"
 
+// ValuesIn returns an element of Values that matches the values in a file, which has one on each line.
+func ValuesIn(file string) string { return "\x00file " + file }
+
+// ContainsAnyIn returns an element of Values that matches if a line of the file occurs anywhere in the value, in upper or
+// lower case.
+func ContainsAnyIn(file string) string { return "\x00contains " + file }
+
 // CheckFunc is a health check. It gets a backend's address, such as "10.0.0.1:80", and returns nil if the backend is
 // healthy. lbctl shows the text of a returned error, even to users with read-only access.
 //

@@ -63,10 +63,10 @@ type Config struct {
 type Access struct {
 	// Networks whose requests are allowed. If this key is set, clients that are in neither `allow` nor `deny`
 	// get a 403.
-	Allow *[]string `key:"allow"`
+	Allow *[]Network `key:"allow"`
 	// Networks whose requests get a 403. If a client is in both `allow` and `deny`, the longest matching prefix
-	// decides.
-	Deny []string `key:"deny"`
+	// decides. If a file makes them equally long, `deny` wins.
+	Deny []Network `key:"deny"`
 }
 
 // FilterName implements Filter.
@@ -472,8 +472,8 @@ type ProtectSettings struct {
 	// such as `{ file: abusers.lst }` blocks the networks in that file, except those in `allow`.
 	Block []Network `key:"block"`
 	// Source networks that are exempt from rate limits and bans. They also override a larger network in `block`. For
-	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16.
-	Allow []string `key:"allow"`
+	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16. The limit includes the networks in files.
+	Allow []Network `key:"allow"`
 	// Named rules that ban a client after it has received too many responses with certain statuses, such as 401. Their
 	// bans apply on all nodes. The rules never ban networks in `allow`, trusted proxies, nodes or backends.
 	// This key is experimental.
@@ -926,6 +926,14 @@ type Service struct {
 	Fragments string `key:"fragments"`
 }
 
+// Network is one network, or a file that lists networks.
+type Network struct {
+	// Network, such as `10.0.0.0/8`.
+	Prefix string `key:"network"`
+	// File with a network or an address on each line; `#` begins a comment. lbd reads it again when it changes.
+	File string `key:"file"`
+}
+
 // CacheStale has the settings of Cache.Stale.
 type CacheStale struct {
 	// How long after its expiry a response is still served while the cache fetches a new one.
@@ -1003,14 +1011,6 @@ type BGPSettings struct {
 	// Routers that get a route for each VIP while this node is ready. lbd accepts no routes from them.
 	// Required.
 	Peers []BGPPeer `key:"peers"`
-}
-
-// Network is one network, or a file that lists networks.
-type Network struct {
-	// Network, such as `10.0.0.0/8`.
-	Prefix string `key:"network"`
-	// File with a network or an address on each line; `#` begins a comment. lbd reads it again when it changes.
-	File string `key:"file"`
 }
 
 // BanRule bans clients that get too many responses with certain statuses.
@@ -1192,7 +1192,7 @@ type QUIC struct {
 type ProxyProtocol struct {
 	// Networks whose connections must begin with a PROXY header. Connections from other networks must not send one.
 	// Required.
-	From []string `key:"from"`
+	From []Network `key:"from"`
 }
 
 // Match is a set of conditions that must all hold. An omitted field matches all requests.
@@ -1215,7 +1215,8 @@ type Match struct {
 	// The request must use one of these methods.
 	Method []string `key:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
-	// alternatives, `true` (present) or `false` (absent).
+	// alternatives, `true` (present) or `false` (absent). `{ file: keys.lst }` stands for the values in a file, and
+	// `{ contains: { file: bots.lst } }` finds a file's lines anywhere in the value, in upper or lower case.
 	Header map[string]Values `key:"header"`
 	// Query parameters that the request must match, by name. Write their values in the same way as in `header`. lbd
 	// decodes the request's percent escapes before it compares.
@@ -1683,7 +1684,8 @@ type Conditions struct {
 	// The request must use one of these methods.
 	Method []string `key:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
-	// alternatives, `true` (present) or `false` (absent).
+	// alternatives, `true` (present) or `false` (absent). `{ file: keys.lst }` stands for the values in a file, and
+	// `{ contains: { file: bots.lst } }` finds a file's lines anywhere in the value, in upper or lower case.
 	Header map[string]Values `key:"header"`
 	// Query parameters that the request must match, by name. Write their values in the same way as in `header`. lbd
 	// decodes the request's percent escapes before it compares.

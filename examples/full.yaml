@@ -49,7 +49,9 @@ protect: # Block lists and rate limits by source address, for all listeners and 
   block: # Source networks whose packets are dropped
     - network: 203.0.113.0/24 # Network, such as `10.0.0.0/8`
     - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
-  allow: ["203.0.113.7/32"] # Source networks that are exempt from rate limits and bans
+  allow: # Source networks that are exempt from rate limits and bans
+    - network: 203.0.113.7/32 # Network, such as `10.0.0.0/8`
+    - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
   ban: # Named rules that ban a client after it has received too many responses with certain statuses, such as 401
     logins:
       statuses: "401,429" # Response statuses that count towards a ban, such as 401 and 429
@@ -191,7 +193,9 @@ listeners: # Addresses on which lbd accepts connections, by name
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
       allow_cbc: false # Also accept the TLS 1.2 cipher suites with AES-CBC and SHA-1, which old clients need and security scans report
     proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front of lbd
-      from: ["10.9.0.0/16"] # Networks whose connections must begin with a PROXY header
+      from: # Networks whose connections must begin with a PROXY header
+        - network: 10.9.0.0/16 # Network, such as `10.0.0.0/8`
+        - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
     early_hints: navigations # Clients that receive interim responses such as 103 Early Hints: navigations, all or off
     passthrough: { vpn.example: vpn } # Map from server names (SNI) to pools
     keepalive_timeout: 75s # Time without a request after which an HTTP connection is closed
@@ -258,8 +262,12 @@ routes: # Rules that assign HTTP requests to pools
           status: 500-599 # Response statuses for which the page is sent
           backends: false # Also replace backend responses that have one of these statuses, except for gRPC responses
       - access: # Allow or reject requests by the client's network
-          allow: ["10.0.0.0/8"] # Networks whose requests are allowed
-          deny: ["10.6.0.0/16"] # Networks whose requests get a 403
+          allow: # Networks whose requests are allowed
+            - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`
+            - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
+          deny: # Networks whose requests get a 403
+            - network: 10.6.0.0/16 # Network, such as `10.0.0.0/8`
+            - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
       - rate_limit: # Limit the request rate and the number of concurrent requests
           rate: 600/m # Average number of requests per second, minute or hour, such as `5/s`, `10/m` or `100/h`
           burst: 100 # Number of requests that may arrive at once without exceeding the rate limit

@@ -171,8 +171,8 @@ type ProtectSettings struct {
 	// such as `{ file: abusers.lst }` blocks the networks in that file, except those in `allow`.
 	Block []Network `yaml:"block" range:"0..30000"`
 	// Source networks that are exempt from rate limits and bans. They also override a larger network in `block`. For
-	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16.
-	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
+	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16. The limit includes the networks in files.
+	Allow []Network `yaml:"allow" range:"0..30000"`
 	// Named rules that ban a client after it has received too many responses with certain statuses, such as 401. Their
 	// bans apply on all nodes. The rules never ban networks in `allow`, trusted proxies, nodes or backends.
 	// This key is experimental.

@@ -43,8 +43,8 @@ func BuildTime(text []byte, files map[string][]byte) time.Duration {
 // fileGroup is a set of files that are used and checked together, such as a certificate and its key.
 type fileGroup struct {
 	files []fileName
-	local bool    // the files belong to the node, so a cluster does not share them
-	list  bool    // the file is a list of networks
+	local bool // the files belong to the node, so a cluster does not share them
+	list  listKind
 	use   fileUse // zero stands for useLastGood; with another use, the group has one file
 	// check validates the contents. It returns the index of the faulty file with a code and a message, or an empty code
 	// if all are valid. It is no closure, because checkKey identifies it by its address.
@@ -56,20 +56,22 @@ type fileGroup struct {
 
 // fileName is a file name and the position of that name in the document.
 type fileName struct {
-	name string
-	at   Error // only the position is set
+	name    string
+	at      Error   // only the position is set
+	listUse fileUse // set if a filter uses the file as a list of networks
 }
 
 // fileAt pairs a file name with its position in the document. To find the position, it needs a pointer to the struct
 // field into which the name was decoded.
-func (v *validator) fileAt(name string, at any) fileName {
-	place := v.places[at]
+func (v *validator) fileAt(name string, at any) fileName { return v.fileAtNode(name, v.places[at]) }
+
+func (v *validator) fileAtNode(name string, place Node) fileName {
 	if place.doc == nil {
-		return fileName{name, Error{File: v.options.File}}
+		return fileName{name: name, at: Error{File: v.options.File}}
 	}
 	position := place.doc.errorNode(place.node, "", "", "")
 	position.Excerpt = strings.Clone(position.Excerpt) // a reused piece must not keep the whole text of its generation
-	return fileName{name, *position}
+	return fileName{name: name, at: *position}
 }
 
 // files lists the files that the document names, with their checks.
@@ -82,6 +84,9 @@ func (v *validator) files() []fileGroup {
 	verifiers := map[[2]string]bool{} // many listeners may have the same files
 	v.config.pieces = make(map[textDigest]*checkedPiece, len(v.pieces))
 	for _, l := range v.config.Listeners {
+		if l.ProxyProtocol != nil {
+			all = append(all, v.networkFiles(l.ProxyProtocol.From, useLastGood)...)
+		}
 		if l.TLS == nil {
 			continue
 		}
@@ -102,7 +107,7 @@ func (v *validator) files() []fileGroup {
 	for f := range v.config.allFilters {
 		if len(f.files) > 0 && !judged[f.Settings()] {
 			judged[f.Settings()] = true
-			all = append(all, fileGroup{files: f.files, use: f.fileUse, judge: f.judgeFiles})
+			all = append(all, f.fileGroups()...)
 		}
 	}
 	all = append(all, v.config.responseFiles()...)
@@ -185,22 +190,27 @@ func (c *Config) SharedFileGroups(yield func([]string) bool) {
 	}
 }
 
-// Lists returns the names of the files that are lists of networks, sorted.
-func (c *Config) Lists() []string {
-	names := map[string]bool{}
-	for _, g := range c.files {
-		if g.list {
-			names[g.files[0].name] = true
-		}
-	}
-	return keys(names)
-}
-
 // NamesFilesLike reports whether two configurations name the same files, in the same groups.
 func (c *Config) NamesFilesLike(other *Config) bool {
 	return slices.EqualFunc(c.files, other.files, func(a, b fileGroup) bool {
 		return a.use == b.use && slices.EqualFunc(a.files, b.files, func(x, y fileName) bool { return x.name == y.name })
 	})
+}
+
+// fileGroups returns a group for each of the filter's lists of networks, and one for its other files.
+func (f *FilterSpec) fileGroups() (all []fileGroup) {
+	others := fileGroup{use: f.fileUse, judge: f.judgeFiles}
+	for _, file := range f.files {
+		if file.listUse != 0 {
+			all = append(all, listGroup(file, listOfNetworks, file.listUse))
+		} else {
+			others.files = append(others.files, file)
+		}
+	}
+	if others.files != nil {
+		all = append(all, others)
+	}
+	return all
 }
 
 // judgeFiles lets the filter check its files.
@@ -491,7 +501,7 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 	pair := func(cert, key string) *fileGroup {
 		r.read(cert)
 		r.read(key)
-		return &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair}
+		return &fileGroup{files: []fileName{{name: cert, at: f.at}, {name: key, at: f.at}}, check: checkPair}
 	}
 	listing := r.opts.Known[f.name]
 	// Use the new listing only if it has certificates. An empty one fails its check later, and ReadFiles then restores

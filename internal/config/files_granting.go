@@ -89,26 +89,34 @@ func (r *Route) IsClosed() bool {
 
 // conditionLists returns the files that conditions name. A list only grants if a client gains nothing by leaving it.
 func (c *Config) conditionLists() (all []fileGroup) {
-	uses := map[string]fileUse{}
-	add := func(networks []Network, onlyGrants bool) {
+	uses, seen := map[string]fileUse{}, map[string]map[listKind]bool{}
+	addFile := func(f fileName, kind listKind, use fileUse) {
+		if uses[f.name] == 0 {
+			seen[f.name] = map[listKind]bool{}
+		}
+		if !seen[f.name][kind] {
+			all = append(all, listGroup(f, kind, use))
+		}
+		uses[f.name], seen[f.name][kind] = uses[f.name]|use, true
+	}
+	add := func(c *Conditions, onlyGrants bool) {
 		use := useBoth
 		if onlyGrants {
 			use = usePresent
 		}
-		for _, n := range networks {
-			if n.named == nil {
-				continue
+		for _, n := range c.Client {
+			if n.named != nil {
+				addFile(*n.named, listOfNetworks, use)
 			}
-			if uses[n.File] == 0 {
-				all = append(all, fileGroup{files: []fileName{*n.named}, list: true, check: checkNetworks})
-			}
-			uses[n.File] |= use
+		}
+		for _, f := range c.valueFiles {
+			addFile(f, listOfValues, use)
 		}
 	}
 	addMatch := func(m *Match, matchGrants, exclusionGrants bool) {
-		add(m.Client, matchGrants)
+		add(&m.Conditions, matchGrants)
 		for i := range m.Not {
-			add(m.Not[i].Client, exclusionGrants)
+			add(&m.Not[i], exclusionGrants)
 		}
 	}
 	restricts := func(f FilterSpec) bool { return f.role.Has(Authorizes | AddsNoRights) }
@@ -203,7 +211,7 @@ func (r *fileReader) checkPresent(g *fileGroup) {
 	content := r.contents[presentPrefix+f.name]
 	if err := r.failed[f.name]; err != nil && !errors.Is(err, ErrSkipped) {
 		r.report(f, CodeFileRead, "cannot read %s: %s", f.title(), plainCause(err))
-	} else if why := r.opts.Refused[f.name]; why != "" && g.list {
+	} else if why := r.opts.Refused[f.name]; why != "" && g.list != 0 {
 		r.report(f, CodeFileContent, "%s is not valid: %s", f.title(), why)
 	} else if !r.isEmpty(f.name, content) {
 		r.check(g, [][]byte{content})

@@ -26,7 +26,8 @@ type parsedFile struct {
 func (p ParsedFiles) Unchanged(contents map[string][]byte) ParsedFiles {
 	kept := ParsedFiles{}
 	for key, f := range p {
-		if bytes.Equal(f.content, contents[Present(contents, key.name)]) {
+		if now := contents[Present(contents, key.name)]; bytes.Equal(f.content, now) {
+			f.content = now // in a worker, the old slice would keep all files of its generation in memory
 			kept[key] = f
 		}
 	}

@@ -14,12 +14,19 @@ import (
 // MatchKey identifies a route across processes. The key includes all values in the conditions. Those values can be
 // secrets, so the key must not be displayed.
 func MatchKey(m Match) string {
-	return renderMatch(m, func(name, value string) string { return name + "=" + value })
+	return renderMatch(m, func(what, name string, values Values) string { return what + " " + name + "=" + valuesText(values) })
 }
 
 // MatchText returns the conditions without the values of headers, query parameters and cookies, which can be secrets.
 func MatchText(m Match) string {
-	return renderMatch(m, func(name, _ string) string { return name })
+	return renderMatch(m, withoutValues)
+}
+
+func withoutValues(what, name string, values Values) string {
+	if len(values) == 0 {
+		return "no " + what + " " + name
+	}
+	return what + " " + name
 }
 
 // ConditionsText formats a filter's when and unless conditions, as MatchText does.
@@ -81,7 +88,10 @@ func (r *Route) ownLabel() string {
 		return r.Name
 	}
 	omits := false
-	text := renderMatch(r.Match, func(name, _ string) string { omits = true; return name })
+	text := renderMatch(r.Match, func(what, name string, values Values) string {
+		omits = true
+		return withoutValues(what, name, values)
+	})
 	if omits && r.Pool != "" {
 		text += " (pool " + r.Pool + ")"
 	}
@@ -93,7 +103,7 @@ func (r *Route) ownLabel() string {
 }
 
 // renderMatch formats a route's conditions. pair formats each header, query parameter and cookie.
-func renderMatch(m Match, pair func(name, value string) string) string {
+func renderMatch(m Match, pair func(what, name string, values Values) string) string {
 	parts := conditionTexts(&m.Conditions, pair)
 	if len(m.Listener) > 0 {
 		parts = slices.Insert(parts, 0, "listener "+strings.Join(m.Listener, "|"))
@@ -107,7 +117,7 @@ func renderMatch(m Match, pair func(name, value string) string) string {
 	return strings.Join(parts, ", ")
 }
 
-func conditionTexts(m *Conditions, pair func(name, value string) string) (parts []string) {
+func conditionTexts(m *Conditions, pair func(what, name string, values Values) string) (parts []string) {
 	list := func(what string, values []string) {
 		if len(values) > 0 {
 			parts = append(parts, what+" "+strings.Join(values, "|"))
@@ -128,8 +138,7 @@ func conditionTexts(m *Conditions, pair func(name, value string) string) (parts 
 		of   map[string]Values
 	}{{"header", m.Header}, {"query", m.Query}, {"cookie", m.Cookie}} {
 		for _, name := range slices.Sorted(maps.Keys(p.of)) {
-			text, _ := p.of[name].MarshalText()
-			parts = append(parts, p.what+" "+pair(name, string(text)))
+			parts = append(parts, pair(p.what, name, p.of[name]))
 		}
 	}
 	return parts

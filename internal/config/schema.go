@@ -73,7 +73,7 @@ func (b *schemaBuilder) value(t reflect.Type, f field) object {
 	case t == reflect.TypeFor[File](), t == reflect.TypeFor[Source]():
 		return object{"type": "string"}
 	case t == reflect.TypeFor[Values]():
-		return object{"type": []string{"string", "boolean", "array"}, "items": object{"type": "string"}}
+		return object{"type": []string{"string", "boolean", "array", "object"}, "items": object{"type": []string{"string", "object"}}}
 	case t == reflect.TypeFor[FilterSpec]():
 		return b.filter()
 	case t.Kind() == reflect.Pointer:

@@ -233,7 +233,7 @@ const (
 // ProxyProtocol lists the networks whose connections begin with a PROXY header.
 type ProxyProtocol struct {
 	// Networks whose connections must begin with a PROXY header. Connections from other networks must not send one.
-	From []netip.Prefix `yaml:"from" need:"true"`
+	From []Network `yaml:"from" need:"true"`
 }
 
 // Service is an L4 service: packets go to the backends without a proxy in between.

@@ -3,21 +3,34 @@ package config
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/clientaddr"
+	"github.com/cirque-lb/lb/internal/netlist"
 )
 
 // Blocks splits the entries of p.Block into two lists: networks, and names of files that contain networks.
 func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
-	for _, n := range p.Block {
-		if n.File == "" {
-			networks = append(networks, n.Prefix)
-		} else {
-			files = append(files, n.File)
-		}
+	return SplitNetworks(p.Block)
+}
+
+// maxAllowed bounds protect.allow together with its files, because the fast path keeps these networks in one map with the bans.
+const maxAllowed = 30000
+
+// Allowed returns the first maxAllowed networks of p.Allow. The written ones come before those in files.
+func (p ProtectSettings) Allowed(contents map[string][]byte) []netip.Prefix {
+	all := p.allAllowed(contents)
+	return all[:min(len(all), maxAllowed)]
+}
+
+func (p ProtectSettings) allAllowed(contents map[string][]byte) []netip.Prefix {
+	all, files := SplitNetworks(p.Allow)
+	for _, name := range files {
+		listed, _ := netlist.ParseAll(contents[Present(contents, name)]) // ReadFiles reports bad lines
+		all = append(all, listed...)
 	}
-	return networks, files
+	return all
 }
 
 // ClientNetwork returns the network that counts as one client for address a: the address itself for an IPv4 host, or
@@ -27,14 +40,18 @@ func (p *ProtectSettings) ClientNetwork(a netip.Addr) netip.Prefix {
 }
 
 // protect checks the section, and returns its files.
-func (v *validator) protect(p *ProtectSettings) (files []fileGroup) {
-	v.networks(p.Block)
-	for _, n := range p.Block {
-		if n.named != nil {
-			files = append(files, fileGroup{files: []fileName{*n.named}, list: true, check: checkNetworks})
+func (v *validator) protect(p *ProtectSettings) []fileGroup {
+	files := v.networkFiles(p.Allow, usePresent)
+	for _, g := range slices.Clone(files) {
+		judge := func(_ FileOptions, contents map[string][]byte) error {
+			if count := len(p.allAllowed(contents)); count > maxAllowed {
+				return g.files[0].invalid("brings protect.allow to %d networks, and only %d apply; list wider networks", count, maxAllowed)
+			}
+			return nil
 		}
+		files = append(files, fileGroup{files: g.files, use: usePresent, judge: judge})
 	}
-	return files
+	return append(files, v.networkFiles(p.Block, useLastGood)...)
 }
 
 // BanRule bans clients that get too many responses with certain statuses.

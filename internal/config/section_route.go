@@ -168,17 +168,20 @@ type Conditions struct {
 	// The request must use one of these methods.
 	Method []string `yaml:"method" restricts:"true"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
-	// alternatives, `true` (present) or `false` (absent).
+	// alternatives, `true` (present) or `false` (absent). `{ file: keys.lst }` stands for the values in a file, and
+	// `{ contains: { file: bots.lst } }` finds a file's lines anywhere in the value, in upper or lower case.
 	Header map[string]Values `yaml:"header" restricts:"true"`
 	// Query parameters that the request must match, by name. Write their values in the same way as in `header`. lbd
 	// decodes the request's percent escapes before it compares.
 	Query map[string]Values `yaml:"query" restricts:"true"`
 	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
 	Cookie map[string]Values `yaml:"cookie" restricts:"true"`
+
+	valueFiles []fileName // the files that Header, Query and Cookie name
 }
 
-// Values lists exact values and, with a leading "~", patterns. One entry must match. If the list is empty, the header,
-// parameter or cookie must be absent.
+// Values lists exact values and, with a leading "~", patterns. An entry may also name a file; see AsValueFile. One entry
+// must match. If the list is empty, the header, parameter or cookie must be absent.
 type Values []string
 
 // Network is one network, or a file that lists networks.

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"net/netip"
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/netlist"
@@ -18,22 +17,11 @@ type TrustedProxies struct {
 
 // Networks returns all networks of the proxies. files holds the contents of the files that From names.
 func (t *TrustedProxies) Networks(files map[string][]byte) (netlist.List, error) {
-	var all []netip.Prefix
-	for _, n := range t.From {
-		l, err := netlist.List{n.Prefix}, error(nil)
-		if n.File != "" {
-			l, err = (&netlist.Files{Contents: files}).List(n.File)
-		}
-		all = append(all, l...)
-		if err != nil {
-			return nil, err
-		}
-	}
-	return netlist.Of(all), nil
+	return JoinNetworks(t.From, files)
 }
 
 // trusted checks the proxies, and returns their files.
-func (v *validator) trusted(t *TrustedProxies) (files []fileGroup) {
+func (v *validator) trusted(t *TrustedProxies) []fileGroup {
 	switch name := &t.Header; {
 	case !v.has(name):
 	case !validToken(*name) || strings.EqualFold(*name, "forwarded") || strings.EqualFold(*name, "host"):
@@ -42,11 +30,5 @@ func (v *validator) trusted(t *TrustedProxies) (files []fileGroup) {
 	default:
 		v.arrives(v.places[name], CodeText, *name)
 	}
-	v.networks(t.From)
-	for _, n := range t.From {
-		if n.named != nil {
-			files = append(files, fileGroup{files: []fileName{*n.named}, list: true, check: checkNetworks})
-		}
-	}
-	return files
+	return v.networkFiles(t.From, useLastGood)
 }

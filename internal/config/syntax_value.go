@@ -59,7 +59,7 @@ func acceptsValue(list []string, value string) bool {
 		if one == value || one == anyValue {
 			return true
 		}
-		if !strings.HasPrefix(one, "~") || strings.HasPrefix(value, "~") {
+		if _, isFile := AsValueFile(value); isFile || !strings.HasPrefix(one, "~") || strings.HasPrefix(value, "~") {
 			return false
 		}
 		matches, _ := regexp.MatchString(one[1:], value) // valueProblem has checked that the pattern compiles
@@ -69,6 +69,12 @@ func acceptsValue(list []string, value string) bool {
 
 // valuesText formats a list as it is written in YAML. Different lists give different texts.
 func valuesText(list []string) string {
+	list = slices.Clone(list)
+	for i := range list {
+		if f, ok := AsValueFile(list[i]); ok {
+			list[i] = f.String()
+		}
+	}
 	switch {
 	case len(list) == 0:
 		return "false"

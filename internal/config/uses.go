@@ -264,7 +264,7 @@ func (d *decoder) file(n ast.Node, f *File) {
 	if u == nil {
 		return
 	}
-	u.files = append(u.files, fileName{name, *d.doc.errorNode(n, "", "", "")})
+	u.files = append(u.files, fileName{name: name, at: *d.doc.errorNode(n, "", "", "")})
 	if u.contents == nil {
 		return
 	}

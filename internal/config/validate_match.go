@@ -10,7 +10,6 @@ import (
 	"github.com/goccy/go-yaml/ast"
 
 	"github.com/cirque-lb/lb/internal/config/placeholder"
-	"github.com/cirque-lb/lb/internal/netlist"
 )
 
 func (v *validator) match(m *Match) {
@@ -112,7 +111,7 @@ func (r *Route) MatchesByFile() bool {
 
 func (m *Match) namesFile() bool {
 	names := func(c Conditions) bool {
-		return slices.ContainsFunc(c.Client, func(n Network) bool { return n.named != nil })
+		return c.valueFiles != nil || slices.ContainsFunc(c.Client, func(n Network) bool { return n.named != nil })
 	}
 	return names(m.Conditions) || slices.ContainsFunc(m.Not, names)
 }
@@ -131,21 +130,28 @@ func (v *validator) conditions(m *Conditions) {
 		v.matchPath(&m.Path[i])
 	}
 	v.networks(m.Client)
-	v.values(&m.Header, "header", v.matchHeader)
-	v.values(&m.Query, "query parameter", v.matchQuery)
-	v.values(&m.Cookie, "cookie", v.matchCookie)
+	m.valueFiles = slices.Concat(v.values(&m.Header, "header", v.matchHeader),
+		v.values(&m.Query, "query parameter", v.matchQuery), v.values(&m.Cookie, "cookie", v.matchCookie))
 }
 
 // values checks the conditions on headers, parameters or cookies. For each name, it passes the exact values (those that
-// are not regular expressions) to the callback.
-func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
+// are neither regular expressions nor files) to the callback. It returns the files.
+func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) (files []fileName) {
 	for _, name := range keys(*m) {
 		at := v.keyAt(m, name)
 		// Header names are left out here, because the method v.arrives checks them for "*".
 		if strings.Contains(name, "*") && what != "header" {
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: * is not a wildcard in a name", what, name)
 		}
+		var exact []string
 		for _, value := range (*m)[name] {
+			if f, ok := AsValueFile(value); ok {
+				files = append(files, v.fileAtNode(f.Name, v.places[m].Key(name)))
+				continue
+			}
+			if !strings.HasPrefix(value, "~") {
+				exact = append(exact, value)
+			}
 			if problem, hint := valueProblem(value); problem != "" {
 				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
 			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
@@ -153,13 +159,18 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 					"%s %q: placeholders are not expanded here", what, name)
 			}
 		}
-		check(at, name, slices.DeleteFunc(slices.Clone((*m)[name]), func(value string) bool { return strings.HasPrefix(value, "~") }))
+		check(at, name, exact)
 	}
+	return files
 }
 
 func (l *Values) decodeNode(d *decoder, n ast.Node) {
 	if b, ok := n.(*ast.BoolNode); !ok {
-		d.value(n, reflect.ValueOf((*[]string)(l)).Elem(), field{key: "a value"})
+		var elements []valueElement
+		d.value(n, reflect.ValueOf(&elements).Elem(), field{key: "a value"})
+		for _, e := range elements {
+			*l = append(*l, string(e))
+		}
 		if len(*l) == 0 && !d.failed[n] {
 			d.errorf(n, CodeEmpty, "write false (in Go, config.Absent) for a name that must be absent", "this list has no value")
 		}
@@ -180,26 +191,6 @@ func (n Network) MarshalText() ([]byte, error) {
 		return []byte("file " + n.File), nil
 	}
 	return n.Prefix.MarshalText()
-}
-
-// networks checks a list of networks, and records the positions of the file names in the list.
-func (v *validator) networks(all []Network) {
-	for i := range all {
-		if n := &all[i]; v.has(&n.File) == v.has(&n.Prefix) {
-			v.errorf(n, CodeMatch, "write 10.0.0.0/8 or { file: FILE }", "a client needs exactly one of network and file")
-		} else if v.has(&n.File) {
-			named := v.fileAt(n.File, &n.File)
-			n.named = &named
-		}
-	}
-}
-
-// checkNetworks checks a file of networks.
-func checkNetworks(contents [][]byte) (at int, code, message string) {
-	if _, err := netlist.Parse(contents[0]); err != nil {
-		return 0, CodeFileContent, "is not a list of networks: " + err.Error()
-	}
-	return 0, "", ""
 }
 
 // keyAt returns the position of a key in a YAML mapping. The first argument points to the field that the mapping was

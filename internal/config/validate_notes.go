@@ -92,7 +92,8 @@ func (v *validator) noteRoute(r *Route) {
 		}
 	}
 	for name, values := range r.Match.Header {
-		if strings.EqualFold(name, "cookie") && len(values) > 0 && !strings.HasPrefix(values[0], "~") {
+		if strings.EqualFold(name, "cookie") && len(values) > 0 && !strings.HasPrefix(values[0], "~") &&
+			!strings.HasPrefix(values[0], containsMark) {
 			v.noteNode(v.config.placeIn(r, func(r *Route) any { return &r.Match.Header }).key(name), "write cookie: { NAME: VALUE }",
 				"this matches only requests that have no other cookie")
 		}
@@ -162,7 +163,7 @@ func (v *validator) noteNot(r *Route) {
 	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
 		return
 	}
-	conditions := conditionTexts(&(*not)[0], func(name, _ string) string { return name })
+	conditions := conditionTexts(&(*not)[0], withoutValues)
 	if len(conditions) < 2 {
 		return
 	}

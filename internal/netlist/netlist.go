@@ -28,8 +28,13 @@ type List []netip.Prefix
 // 192.0.2.7/24 means 192.0.2.0/24.
 //
 // The error names the first bad line. Even then, the list has the networks of all other lines.
-func Parse(text []byte) (_ List, firstErr error) {
-	var all List
+func Parse(text []byte) (List, error) {
+	all, err := ParseAll(text)
+	return Of(all), err
+}
+
+// ParseAll is like Parse, but returns the network of each line, even if it lies within another.
+func ParseAll(text []byte) (all []netip.Prefix, firstErr error) {
 	for number, line := range entries(text) {
 		p, problem := parseLine(line)
 		if problem == "" {
@@ -45,7 +50,7 @@ func Parse(text []byte) (_ List, firstErr error) {
 	if firstErr != nil && hasOnlyStrayReturns(text) {
 		firstErr = nil
 	}
-	return Of(all), firstErr
+	return all, firstErr
 }
 
 // hasOnlyStrayReturns reports whether the lines of a list end with LF, and each bad line is only the rest of a comment or
@@ -149,7 +154,7 @@ func parseNetwork(line string) (netip.Prefix, error) {
 // Of builds a List by sorting the networks and dropping those that lie within another. The prefixes must already be
 // masked (see netip.Prefix.Masked). Of modifies and reuses the slice.
 func Of(all []netip.Prefix) List {
-	slices.SortFunc(all, func(a, b netip.Prefix) int { return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits()) })
+	slices.SortFunc(all, outerFirst)
 	kept := all[:0]
 	for _, p := range all {
 		if len(kept) == 0 || !kept[len(kept)-1].Contains(p.Addr()) {
@@ -158,6 +163,9 @@ func Of(all []netip.Prefix) List {
 	}
 	return kept
 }
+
+// outerFirst orders networks by their address, and puts each before those that it contains.
+func outerFirst(a, b netip.Prefix) int { return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits()) }
 
 // Contains reports whether any of the networks contains the address, which must not be an IPv4-mapped IPv6 address.
 func (l List) Contains(a netip.Addr) bool {

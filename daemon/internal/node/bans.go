@@ -79,7 +79,7 @@ func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	if err != nil {
 		return nil, fail(Busy, "ban networks instead of single addresses, or put long lists into a file of protect.block", "%v", err)
 	}
-	r.Except = slices.DeleteFunc(slices.Clone(s.Config.Protect.Allow), func(p netip.Prefix) bool { return !p.Overlaps(r.Network) })
+	r.Except = slices.DeleteFunc(slices.Clone(s.running.allowed), func(p netip.Prefix) bool { return !p.Overlaps(r.Network) })
 	detail := fmt.Sprintf("until %s by %s", formatTime(r.Until), by)
 	if reason != "" {
 		detail += ": " + reason

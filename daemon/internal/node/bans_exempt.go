@@ -20,7 +20,7 @@ type exemptions struct {
 }
 
 func newExemptions(c *config.Config, files map[string][]byte, nodes []netip.Addr) *exemptions {
-	e := &exemptions{allowed: netlist.Of(slices.Clone(c.Protect.Allow))}
+	e := &exemptions{allowed: netlist.Of(c.Protect.Allowed(files))}
 	host := func(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a.Unmap(), a.Unmap().BitLen()) }
 	for _, a := range append([]netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()}, nodes...) {
 		e.nodes = append(e.nodes, host(a))
@@ -37,7 +37,8 @@ func newExemptions(c *config.Config, files map[string][]byte, nodes []netip.Addr
 	e.proxies, _ = c.Trusted.Networks(files) // the files were already validated
 	for _, l := range c.Listeners {
 		if l.ProxyProtocol != nil {
-			e.proxies = append(e.proxies, l.ProxyProtocol.From...)
+			senders, _ := config.JoinNetworks(l.ProxyProtocol.From, files)
+			e.proxies = append(e.proxies, senders...)
 		}
 	}
 	e.nodes, e.backends, e.proxies = netlist.Of(e.nodes), netlist.Of(e.backends), netlist.Of(e.proxies)

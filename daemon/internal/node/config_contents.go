@@ -197,6 +197,7 @@ func (r running) withContents(last running, contents map[string][]byte) running 
 	r.filesDigest = hex.EncodeToString(sum[:])
 	_, lists := r.listed.Protect.Blocks()
 	r.blocked, _ = last.blocked.Of(lists, contents) // ReadFiles has already reported missing or invalid lists
+	r.allowed = r.listed.Protect.Allowed(contents)
 	r.onDisk, r.blankGrants = r.filesOnDisk(), r.blankGrantingFiles()
 	r.parts = r.ownParts(last)
 	r.certs = r.certificates(len(last.certs))

@@ -2,6 +2,7 @@ package node
 
 import (
 	"crypto/sha256"
+	"net/netip"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
@@ -19,6 +20,7 @@ type running struct {
 	found       []byte                       // the discovered backends, as JSON for the workers
 	contents    map[string][]byte            // the contents of the files that the configuration names, by name
 	blocked     netlist.Union                // the networks in the files of protect.block
+	allowed     []netip.Prefix               // protect.allow with its files
 	known       map[string]*knownFile        // data derived from each file, by name
 	stamps      map[string]stamp             // each file's stamp at the time the file was read
 	onDisk      []string                     // files that the shared configuration names but does not include

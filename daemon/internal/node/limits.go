@@ -13,7 +13,7 @@ import (
 // threads.
 func FastpathRefusals(c *config.Config, files map[string][]byte, slots int) config.Errors {
 	addresses, _ := hostAddresses() // without them, every address counts as a VIP
-	f := plan.Observed{Config: c, Addresses: append(addresses, c.Node.Address)}
+	f := plan.Observed{Config: c, Addresses: append(addresses, c.Node.Address), Allowed: c.Protect.Allowed(files)}
 	_, lists := c.Protect.Blocks()
 	lines := 0
 	for _, name := range lists {

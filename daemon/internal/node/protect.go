@@ -62,7 +62,7 @@ func (s *Snapshot) BanOf(client netip.Addr) (longest api.Ban, banned bool) {
 			longest, banned = b, true
 		}
 	}
-	return longest, banned && longestMatch(s.Config.Protect.Allow, client).Bits() < 0
+	return longest, banned && longestMatch(s.running.allowed, client).Bits() < 0
 }
 
 // WhyBlocked names the ban or the protect.block entry that drops packets from source, or returns "".
@@ -74,7 +74,7 @@ func (s *Snapshot) WhyBlocked(source netip.Addr) string {
 	}
 	p, source := s.Config.Protect, source.Unmap()
 	blocks, files := p.Blocks()
-	allowed := longestMatch(p.Allow, source)
+	allowed := longestMatch(s.running.allowed, source)
 	if blocked := longestMatch(blocks, source); blocked.Bits() > allowed.Bits() {
 		why = append(why, fmt.Sprint("protect blocks ", blocked))
 	} else if listed, ok := s.running.blocked.Overlapping(netip.PrefixFrom(source, source.BitLen())); ok && !allowed.IsValid() {

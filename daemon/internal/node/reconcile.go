@@ -89,6 +89,7 @@ func (n *Node) observe() plan.Observed {
 		LeavingBackends:      n.removals.leaving(),
 		Sockets:              n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),
 		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active, Listed: n.running.blocked.List,
+		Allowed: n.running.allowed,
 	}
 	now := n.fastpath()
 	if now.Forwards() != n.observed.fastpath.Forwards() {

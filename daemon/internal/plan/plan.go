@@ -32,6 +32,7 @@ type Observed struct {
 	Canaries  map[string]float64 // each canary's share of the requests
 	Banned    []netip.Prefix     // networks with an active ban
 	Listed    []netip.Prefix     // networks from the files in protect.block
+	Allowed   []netip.Prefix     // protect.allow with its files
 	Leaving   bool               // draining after SIGTERM; this drain does not survive a restart
 	Overdue   bool               // the drain has exceeded drain.timeout
 	Empty     bool               // the drain is complete
@@ -287,7 +288,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	s.Services = services(f)
 	notes = slices.Concat(notes, serviceNotes(f), cutDiscovered(s.Services, f.Config))
 	s.VIPs = NATVIPs(s.Services)
-	s.Sources, s.Limits = protect(f.Config.Protect, f.Banned)
+	s.Sources, s.Limits = protect(f.Config.Protect, f.Banned, f.Allowed)
 	s.Listed, s.Protected = f.Listed, protectedBinds(f)
 	s.ForwardLimit = f.Config.Protect.UnknownFlowsPerSecond
 	s.Fragments, s.DropFragments = fragments(f, config.FragmentsHash), fragments(f, config.FragmentsDrop)

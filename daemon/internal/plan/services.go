@@ -182,13 +182,13 @@ func fragments(f Observed, value config.Fragments) (vips []netip.Addr) {
 }
 
 // protect returns the blocked and exempt networks, and the limits per source.
-func protect(p config.ProtectSettings, banned []netip.Prefix) ([]steering.SteeredSource, steering.SourceLimits) {
+func protect(p config.ProtectSettings, banned, allowed []netip.Prefix) ([]steering.SteeredSource, steering.SourceLimits) {
 	var sources []steering.SteeredSource
 	blocks, _ := p.Blocks()
 	for _, prefix := range slices.Concat(blocks, banned) {
 		sources = append(sources, steering.SteeredSource{Prefix: prefix, Blocked: true})
 	}
-	for _, prefix := range p.Allow {
+	for _, prefix := range allowed {
 		sources = append(sources, steering.SteeredSource{Prefix: prefix, Exempt: true})
 	}
 	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond, IPv6Prefix: p.IPv6Prefix}

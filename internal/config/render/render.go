@@ -197,6 +197,13 @@ func (w *writer) mapping(indent, place string, v reflect.Value) {
 func (w *writer) scalar(place string, v any, unit string) (string, bool) {
 	switch v := v.(type) {
 	case string:
+		if f, ok := config.AsValueFile(v); ok {
+			text := "{ file: " + w.quote(place, f.Name) + " }"
+			if f.Contains {
+				text = "{ contains: " + text + " }"
+			}
+			return text, true
+		}
 		return w.quote(place, v), true
 	case bool, int, uint32, time.Duration, setting.Bytes, setting.Share:
 		return fmt.Sprint(v), true

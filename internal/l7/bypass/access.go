@@ -12,11 +12,13 @@ import (
 func (s *search) futileDenials(filters []config.FilterSpec) {
 	for i := range filters {
 		f := &filters[i]
-		var allow, deny []netip.Prefix
+		var allow, deny []config.Network
 		if f.Name != "access" || !isCheck(*f) || f.Node.Key("allow").Decode(&allow) != nil || f.Node.Key("deny").Decode(&deny) != nil {
 			continue
 		}
-		if inner, outer := allowedInDenied(allow, deny); inner.IsValid() && len(s.notes) < maxNotes {
+		allowed, _ := config.SplitNetworks(allow)
+		denied, _ := config.SplitNetworks(deny)
+		if inner, outer := allowedInDenied(allowed, denied); inner.IsValid() && len(s.notes) < maxNotes {
 			s.notes = append(s.notes,
 				s.config.NoteAtFilter(f, fmt.Sprintf("%s passes although deny has %s, because the longest prefix decides", inner, outer),
 					fmt.Sprintf("remove %s from allow; or %s from deny, where it has no effect", inner, outer)))

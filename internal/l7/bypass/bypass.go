@@ -137,7 +137,7 @@ func (s *search) applies(f *config.FilterSpec, o outcome) bool {
 		return true
 	}
 	if s.conditions[f] == nil {
-		c, err := route.NewCondition(f, f.Role(), s.router.Networks)
+		c, err := route.NewCondition(f, f.Role(), s.router.Files)
 		if err != nil {
 			s.err = err
 			return true

@@ -53,9 +53,9 @@ func (s *search) requestFor(matches ...*config.Match) (_ request, ok bool) {
 		if len(m.Client) > 0 {
 			r.client = s.sampleClient(m.Client[0])
 		}
-		sampleValues(m.Header, func(name, value string) { r.header.Add(name, value) })
-		sampleValues(m.Cookie, func(name, value string) { cookies = append(cookies, name+"="+value) })
-		sampleValues(m.Query, query.Set)
+		s.sampleValues(m.Header, func(name, value string) { r.header.Add(name, value) })
+		s.sampleValues(m.Cookie, func(name, value string) { cookies = append(cookies, name+"="+value) })
+		s.sampleValues(m.Query, query.Set)
 	}
 	if len(listeners) == 0 {
 		return r, false
@@ -124,13 +124,13 @@ func (s *search) sampleClient(n config.Network) netip.Addr {
 	if n.File == "" {
 		return n.Prefix.Addr()
 	}
-	if list, err := s.router.Networks.List(n.File); err == nil && len(list) > 0 {
+	if list, err := s.router.Files.List(n.File); err == nil && len(list) > 0 {
 		return list[0].Addr()
 	}
 	return stranger
 }
 
-func sampleValues(conditions map[string]config.Values, add func(name, value string)) {
+func (s *search) sampleValues(conditions map[string]config.Values, add func(name, value string)) {
 	for _, name := range slices.Sorted(maps.Keys(conditions)) {
 		if len(conditions[name]) == 0 {
 			continue
@@ -138,6 +138,8 @@ func sampleValues(conditions map[string]config.Values, add func(name, value stri
 		value := conditions[name][0]
 		if pattern, ok := strings.CutPrefix(value, "~"); ok {
 			value = cmp.Or(textsOf(pattern)[0], "x")
+		} else if f, ok := config.AsValueFile(value); ok {
+			value = s.router.Files.SampleValue(f)
 		}
 		add(name, value)
 	}

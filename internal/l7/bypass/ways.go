@@ -156,7 +156,7 @@ func (s *search) earlierRoutes(g *guard) {
 			continue
 		}
 		if scope == nil {
-			scope, s.err = route.NewRule(&config.Route{Match: config.Match{Conditions: g.match.Conditions}}, 0, nil, s.router.Networks)
+			scope, s.err = route.NewRule(&config.Route{Match: config.Match{Conditions: g.match.Conditions}}, 0, nil, s.router.Files)
 			if s.err != nil {
 				return
 			}

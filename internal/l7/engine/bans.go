@@ -142,10 +142,10 @@ type banRule struct {
 	allowed netlist.List
 }
 
-func (en *Engine) banRules(c *config.Config) (all []banRule) {
+func (en *Engine) banRules(c *config.Config, allowed []netip.Prefix) (all []banRule) {
 	for _, r := range c.Protect.Ban {
 		all = append(all,
-			banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil), netlist.Of(slices.Clone(c.Protect.Allow))})
+			banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil), netlist.Of(slices.Clone(allowed))})
 	}
 	return all
 }

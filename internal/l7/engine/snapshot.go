@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"net/netip"
 	"slices"
 	"unique"
 
@@ -25,7 +26,8 @@ type Snapshot struct {
 	via        httpmsg.ViaTexts
 	trusted    *clientip.Proxies
 	banRules   []banRule
-	Blocked    netlist.Union // the networks listed in the protect.block files
+	Blocked    netlist.Union  // the networks listed in the protect.block files
+	Allowed    []netip.Prefix // protect.allow with its files
 	Cleaner    clientip.Cleaner
 	guards     *guards // nil if no filter sets a header field that clients may also send
 	Redact     telemetry.Redactor
@@ -58,6 +60,8 @@ type Listener struct {
 	Index  *route.Table  // the route table; nil if the protocol has no routes
 	Common *Common       // nil if the listener has no filters or timeouts of its own
 	Secure *certs.Server // nil without TLS
+	// ProxySenders holds the networks of proxy_protocol.from.
+	ProxySenders netlist.List
 	// Pool is the default destination on a tcp or tls listener. This pool gets the connections whose server name
 	// selects no other pool.
 	Pool *Pool

@@ -76,13 +76,13 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	}
 	s.Routes = routes
 	var err error
-	if s.https, err = route.NewHTTPS(sitesOf(s), &filters.networks); err != nil {
+	if s.https, err = route.NewHTTPS(sitesOf(s), filters.lists); err != nil {
 		return nil, err
 	}
 	if v := sb.Engine.View.Load(); v != nil {
 		s.formerBinds = formerBinds(v.Snapshot, s)
 	}
-	s.banRules = sb.Engine.banRules(s.Config)
+	s.banRules = sb.Engine.banRules(s.Config, s.Allowed)
 	s.Background, s.Unstarted = filters.background(), filters.unstarted
 	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
 	s.digestReserved()
@@ -109,12 +109,19 @@ func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (er
 	if err != nil {
 		return fmt.Errorf("protect.block: %w", err)
 	}
+	s.Allowed = s.Config.Protect.Allowed(secrets.Files)
 	s.serverTLS, s.challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets)
 	if err != nil {
 		return err
 	}
 	for _, c := range s.Config.Listeners {
-		s.Listeners[c.Name] = &Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.serverTLS[c.Name]}
+		l := &Listener{Config: c, Pool: s.ByName[c.Pool], Secure: s.serverTLS[c.Name]}
+		if c.ProxyProtocol != nil {
+			if l.ProxySenders, err = config.JoinNetworks(c.ProxyProtocol.From, secrets.Files); err != nil {
+				return fmt.Errorf("listener %s: proxy_protocol: %w", c.Name, err)
+			}
+		}
+		s.Listeners[c.Name] = l
 	}
 	return nil
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/clientip"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -18,7 +17,7 @@ import (
 type filterBuilder struct {
 	*SnapshotBuilder
 	files    *certs.Files
-	networks netlist.Files
+	lists    *route.Files
 	parsed   config.ParsedFiles
 	old, new map[filterKey]Filter
 	// built lists the newly built filters that have a Run function, including those that have no filterKey.
@@ -33,7 +32,7 @@ type filterBuilder struct {
 
 func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
 	b := &filterBuilder{SnapshotBuilder: sb, files: files, config: c, new: map[filterKey]Filter{}}
-	b.onePool, b.networks.Contents = map[string][]Split{}, files.Files
+	b.onePool, b.lists = map[string][]Split{}, route.NewFiles(files.Files)
 	if v := sb.Engine.View.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.filters, v.Routes[:len(v.Config.Routes)], make(map[filterKey]Filter, len(v.filters))
 		b.oldListeners, b.parsed = v.Listeners, v.parsed
@@ -58,7 +57,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 	r := &Route{Route: stock.Route{Route: l7.Route{Name: c.Label()}, Config: c}, index: index, retry: newRetryOn(c.Retry)}
 	if len(c.Filters) == 0 {
 		var err error
-		r.rule, err = route.NewRule(c, index, nil, &b.networks)
+		r.rule, err = route.NewRule(c, index, nil, b.lists)
 		r.Chain = &noFilters
 		return r, err
 	}
@@ -73,7 +72,7 @@ func (b *filterBuilder) route(c *config.Route, index int) (*Route, error) {
 	for i := range roles {
 		roles[i] = r.Chain.Filters[i].Role()
 	}
-	r.rule, err = route.NewRule(c, index, roles, &b.networks)
+	r.rule, err = route.NewRule(c, index, roles, b.lists)
 	return r, err
 }
 
@@ -85,7 +84,7 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 		spec := &r.Config.Filters[i]
 		filters[i], err = b.filter(r, match, spec)
 		if err == nil {
-			filters[i].Condition, err = route.NewCondition(spec, filters[i].Role(), &b.networks)
+			filters[i].Condition, err = route.NewCondition(spec, filters[i].Role(), b.lists)
 		}
 		if err != nil {
 			return fmt.Errorf("filters[%d]: %w", i, err)

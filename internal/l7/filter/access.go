@@ -1,13 +1,12 @@
 package filter
 
 import (
-	"cmp"
 	"net/netip"
-	"slices"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -15,10 +14,10 @@ import (
 type accessSettings struct {
 	// Networks whose requests are allowed. If this key is set, clients that are in neither `allow` nor `deny`
 	// get a 403.
-	Allow []netip.Prefix `yaml:"allow" range:"1..10000" restricts:"true"`
+	Allow []config.Network `yaml:"allow" range:"1..10000" restricts:"true"`
 	// Networks whose requests get a 403. If a client is in both `allow` and `deny`, the longest matching prefix
-	// decides.
-	Deny []netip.Prefix `yaml:"deny" range:"0..10000"`
+	// decides. If a file makes them equally long, `deny` wins.
+	Deny []config.Network `yaml:"deny" range:"0..10000"`
 }
 
 // access allows requests or responds with 403, by the address of the client:
@@ -36,19 +35,20 @@ func access(n config.Node) (l7.Filter, error) {
 	if len(c.Allow)+len(c.Deny) == 0 {
 		return l7.Filter{}, n.Errorf("access needs allow, deny or both")
 	}
-	var list networks
-	for _, p := range c.Allow {
-		list.add(p, true)
+	if both := inBoth(c.Allow, c.Deny); both.IsValid() {
+		return l7.Filter{}, n.Key("deny").Errorf("%s is both allowed and denied", both)
 	}
-	for _, p := range c.Deny {
-		if list.allowed[p] {
-			return l7.Filter{}, n.Key("deny").Errorf("%s is both allowed and denied", p)
-		}
-		list.add(p, false)
+	allow, err := n.Key("allow").NetworkTrees(c.Allow, true)
+	if err != nil {
+		return l7.Filter{}, err
+	}
+	deny, err := n.Key("deny").NetworkTrees(c.Deny, false)
+	if err != nil {
+		return l7.Filter{}, err
 	}
 	allowOthers := len(c.Allow) == 0
 	check := func(client netip.Addr) error {
-		if list.lookup(client, allowOthers) {
+		if denied := longestPrefix(deny, client); denied < 0 && allowOthers || longestPrefix(allow, client) > denied {
 			return nil
 		}
 		return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied}
@@ -73,42 +73,25 @@ func access(n config.Node) (l7.Filter, error) {
 	}, stock.Extras{Admits: check}), nil
 }
 
-// networks finds the longest prefix that contains an address. A lookup takes one map access
-// for each prefix length in use.
-type networks struct {
-	allowed map[netip.Prefix]bool
-	lengths [2][]int // prefix lengths of IPv4 and of IPv6, longest first
-}
-
-func (l *networks) add(p netip.Prefix, allowed bool) {
-	if l.allowed == nil {
-		l.allowed = map[netip.Prefix]bool{}
+// inBoth returns a network that is written in both lists, or an invalid one.
+func inBoth(allow, deny []config.Network) netip.Prefix {
+	allowed := map[netip.Prefix]bool{}
+	for _, n := range allow {
+		allowed[n.Prefix] = n.File == ""
 	}
-	l.allowed[p] = allowed
-	lengths := &l.lengths[family(p.Addr())]
-	if at, found := slices.BinarySearchFunc(*lengths, p.Bits(), func(a, b int) int { return cmp.Compare(b, a) }); !found {
-		*lengths = slices.Insert(*lengths, at, p.Bits())
-	}
-}
-
-func family(a netip.Addr) int {
-	if a.Is4() {
-		return 0
-	}
-	return 1
-}
-
-// lookup reports whether an address is allowed. If none of the networks contains the address, it returns the argument
-// `others`.
-func (l *networks) lookup(a netip.Addr, others bool) bool {
-	for _, bits := range l.lengths[family(a)] {
-		p, err := a.Prefix(bits)
-		if err != nil {
-			break // clients on a Unix socket have no address
-		}
-		if allowed, ok := l.allowed[p]; ok {
-			return allowed
+	for _, n := range deny {
+		if allowed[n.Prefix] {
+			return n.Prefix
 		}
 	}
-	return others
+	return netip.Prefix{}
+}
+
+// longestPrefix returns the length of the longest prefix that contains the client, or -1.
+func longestPrefix(trees []netlist.Tree, client netip.Addr) int {
+	bits := -1
+	for _, t := range trees {
+		bits = max(bits, t.Longest(client))
+	}
+	return bits
 }

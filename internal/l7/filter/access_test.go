@@ -6,8 +6,6 @@ import (
 	"net/netip"
 	"testing"
 
-	"pgregory.net/rapid"
-
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 	"github.com/cirque-lb/lb/l7"
@@ -68,38 +66,6 @@ func TestAccessRejectsAConnectionOnlyIfItCarriesNoRequests(t *testing.T) {
 }
 
 // The result of a lookup equals that of a comparison with every network.
-func TestNetworksFindTheLongestPrefix(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		addr := rapid.Custom(func(t *rapid.T) netip.Addr {
-			if rapid.Bool().Draw(t, "four") {
-				return netip.AddrFrom4([4]byte{10, byte(rapid.IntRange(0, 3).Draw(t, "b")), 0, byte(rapid.IntRange(0, 3).Draw(t, "d"))})
-			}
-			return netip.AddrFrom16([16]byte{0x20, 1, 15: byte(rapid.IntRange(0, 3).Draw(t, "p"))})
-		})
-		var list networks
-		allowed := map[netip.Prefix]bool{}
-		for range rapid.IntRange(0, 12).Draw(t, "networks") {
-			a := addr.Draw(t, "network")
-			p, _ := a.Prefix(rapid.IntRange(0, a.BitLen()).Draw(t, "bits"))
-			if _, twice := allowed[p]; twice {
-				continue
-			}
-			allowed[p] = rapid.Bool().Draw(t, "allowed")
-			list.add(p, allowed[p])
-		}
-		a, others := addr.Draw(t, "address"), rapid.Bool().Draw(t, "others")
-		want, bits := others, -1
-		for p, v := range allowed {
-			if p.Contains(a) && p.Bits() > bits {
-				want, bits = v, p.Bits()
-			}
-		}
-		if got := list.lookup(a, others); got != want {
-			t.Fatalf("%v in %v: got %v, want %v", a, allowed, got, want)
-		}
-	})
-}
-
 func TestAccessUsesTheClientThatTrustedProxiesName(t *testing.T) {
 	p := proxytest.Start(t, All,
 		"trusted: [127.0.0.0/8]\nroutes: [ { filters: [ access: { deny: [203.0.113.0/24] } ], respond: { body: in } } ]")

@@ -16,7 +16,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -89,7 +88,7 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	}
 	if out.Refused == nil {
 		readings := route.ReadingsOf(s, host, l.Normalize)
-		err = out.selectFilters(l, &readings, router.Networks)
+		err = out.selectFilters(l, &readings, router.Files)
 	}
 	return out, err
 }
@@ -106,14 +105,14 @@ func certificatesOf(c *config.Config, files map[string][]byte) func(listener, ho
 }
 
 // selectFilters sets Applied and Skipped, or Refused.
-func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, networks *netlist.Files) error {
+func (e *Explanation) selectFilters(l *config.Listener, r *route.Readings, files *route.Files) error {
 	filters := l.Filters
 	if e.Route != nil {
 		filters = slices.Concat(filters, e.Route.Filters)
 	}
 	for i := range filters {
 		f, applies := &filters[i], true
-		c, err := route.NewCondition(f, f.Role(), networks)
+		c, err := route.NewCondition(f, f.Role(), files)
 		if err != nil {
 			return fmt.Errorf("filter %s: %w", f.Name, err)
 		}

@@ -153,7 +153,7 @@ func (p *Proxy) Commit(s *Snapshot) {
 	p.server.FollowListeners(s)
 	p.filters.Commit(s)
 	p.server.SetMemoryLimit(s.Config)
-	p.server.SetProtection(s.Config.Protect, s.Blocked.List)
+	p.server.SetProtection(s.Config.Protect, s.Blocked.List, s.Allowed)
 	p.server.SetBans(p.banned)
 	p.followPeers()
 }

@@ -9,14 +9,14 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
-// While a file with a list of networks is bad, nobody knows whether a client that is now missing from it was removed on
+// While a file with a list is bad, nobody knows whether a client that is now missing from it was removed on
 // purpose. And a list can admit its clients or shut them out, depending on the routes around it. So such a client is
 // looked up twice. The present content decides, unless the last good content is known to give the client less.
 // A list under `not` keeps shutting the client out of its route.
 
 // newClients returns one list for each file of networks, and one more for the networks written in the configuration.
 // It also returns the last good contents of the files that are bad.
-func newClients(networks []config.Network, files *netlist.Files) (lists, lastGood []netlist.List, _ error) {
+func newClients(networks []config.Network, files *Files) (lists, lastGood []netlist.List, _ error) {
 	var listed []netip.Prefix
 	for _, n := range networks {
 		if n.File == "" {

@@ -9,7 +9,6 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
-	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -89,7 +88,7 @@ func (m *listenerMatcher) isOn(listener string) bool {
 
 // NewCondition compiles the conditions of a filter with the given role, or returns nil if the filter has no conditions.
 // files holds the files that the conditions name.
-func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) (c *Condition, err error) {
+func NewCondition(f *config.FilterSpec, role config.Role, files *Files) (c *Condition, err error) {
 	if !f.IsConditional() {
 		return nil, nil
 	}
@@ -107,7 +106,7 @@ func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) 
 	return c, err
 }
 
-func newListenerMatchers(list []config.Match, files *netlist.Files) (all []listenerMatcher, _ error) {
+func newListenerMatchers(list []config.Match, files *Files) (all []listenerMatcher, _ error) {
 	for i := range list {
 		m, err := newMatcher(&list[i].Conditions, list[i].Not, i, files)
 		if err != nil {

@@ -145,7 +145,7 @@ func (m *matcher) conditions() [][]condition {
 		}
 		kind := [...]uint64{fromHeader: byField, fromQuery: byQuery, fromCookie: byCookie}[c.source]
 		oneOf := []condition{{name: conditionOf(kind, c.name, "").name, anyValue: true}}
-		if !c.anyValue && c.patterns == nil {
+		if !c.anyValue && c.patterns == nil && c.lists == nil {
 			oneOf = nil
 			for _, value := range c.exact {
 				oneOf = append(oneOf, conditionOf(kind, c.name, value))

@@ -75,7 +75,7 @@ func TestOtherSpellingsWidenOnlyTheWhenOfAGuard(t *testing.T) {
 	} {
 		x, c := routerOf(t, `listeners: { web: { bind: "127.0.0.1:1" } }`+"\nroutes: [{ filters: ["+filter+"], pool: app }]")
 		f := &c.Routes[0].Filters[0]
-		condition, err := NewCondition(f, f.Role(), x.Networks)
+		condition, err := NewCondition(f, f.Role(), x.Files)
 		if err != nil {
 			t.Fatal(err)
 		}

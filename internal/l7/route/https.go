@@ -13,7 +13,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
-	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -39,7 +38,7 @@ type Site struct {
 }
 
 // NewHTTPS returns nil if no request can need HTTPS. files holds the files that the listeners' conditions name.
-func NewHTTPS(sites []*Site, files *netlist.Files) (_ *HTTPS, err error) {
+func NewHTTPS(sites []*Site, files *Files) (_ *HTTPS, err error) {
 	h, isNeeded := &HTTPS{plain: map[string]*Site{}}, false
 	for _, site := range sites {
 		if site.logins, err = loginsOf(site.Config.Filters, site.Roles, files); err != nil {
@@ -59,7 +58,7 @@ func NewHTTPS(sites []*Site, files *netlist.Files) (_ *HTTPS, err error) {
 }
 
 // loginsOf returns the conditions of the filters that ask for credentials. An entry is nil if its filter always applies.
-func loginsOf(filters []config.FilterSpec, roles []config.Role, files *netlist.Files) (all []*Condition, _ error) {
+func loginsOf(filters []config.FilterSpec, roles []config.Role, files *Files) (all []*Condition, _ error) {
 	for i, role := range roles {
 		if role.Has(config.Authenticates) {
 			c, err := NewCondition(&filters[i], role, files)

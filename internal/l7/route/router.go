@@ -7,14 +7,13 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/clientip"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/l7"
 )
 
 // Router selects routes for made-up requests, without a proxy. It is not safe for concurrent use.
 type Router struct {
-	Rules    []*Rule // one for each configured route
-	Networks *netlist.Files
+	Rules []*Rule // one for each configured route
+	Files *Files
 
 	trusted *clientip.Proxies
 	cleaner clientip.Cleaner
@@ -30,7 +29,7 @@ func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 		return nil, fmt.Errorf("trusted: %w", err)
 	}
 	x := &Router{
-		Networks: &netlist.Files{Contents: files}, trusted: trusted,
+		Files: NewFiles(files), trusted: trusted,
 		cleaner: clientip.Cleaner{Proxies: trusted, KeepsUnderscores: c.ProxyHeaders.Underscores},
 		pools:   GroupPools(c), tables: map[*config.Listener]*Table{},
 	}
@@ -43,7 +42,7 @@ func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 		}
 	}
 	for i, spec := range c.Routes {
-		rule, err := NewRule(spec, i, rolesOf(spec.Filters), x.Networks)
+		rule, err := NewRule(spec, i, rolesOf(spec.Filters), x.Files)
 		if err != nil {
 			return nil, fmt.Errorf("routes[%d]: %w", i, err)
 		}
@@ -91,7 +90,7 @@ func (x *Router) HTTPS(listeners []*config.Listener, hasCertificate func(listene
 			Config: l, Table: table, Roles: rolesOf(l.Filters), HasCertificate: func(host string) bool { return hasCertificate(l.Name, host) },
 		})
 	}
-	return NewHTTPS(sites, x.Networks)
+	return NewHTTPS(sites, x.Files)
 }
 
 func rolesOf(filters []config.FilterSpec) (roles []config.Role) {

@@ -32,7 +32,7 @@ type Rule struct {
 
 // NewRule compiles the route at a position in the configuration. roles holds each filter's role, and files holds the
 // files that the route's conditions name. It fails if a pattern or a file is invalid.
-func NewRule(c *config.Route, position int, roles []config.Role, files *netlist.Files) (r *Rule, err error) {
+func NewRule(c *config.Route, position int, roles []config.Role, files *Files) (r *Rule, err error) {
 	r = &Rule{Config: c, Position: position}
 	for i, role := range roles {
 		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
@@ -93,11 +93,11 @@ type rareConditions struct {
 var noConditions rareConditions
 
 // newMatcher compiles the conditions of the route at a position.
-func newMatcher(m *config.Conditions, not []config.Conditions, position int, files *netlist.Files) (out matcher, err error) {
+func newMatcher(m *config.Conditions, not []config.Conditions, position int, files *Files) (out matcher, err error) {
 	out.rareConditions = &noConditions
 	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
 		out.rareConditions = &rareConditions{methods: m.Method}
-		out.values, err = newValueMatches(m, position)
+		out.values, err = newValueMatches(m, position, files)
 		if err != nil {
 			return out, err
 		}

@@ -34,7 +34,7 @@ type lookup struct {
 	unclear error // see Table.withSpellings
 
 	isListed     bool // a list of networks has the client; set by matchClient
-	wasListed    bool // a bad list lacks the client, but its last good content has it; set by matchClient
+	wasListed    bool // a bad list lacks the client, but its last good content has it; set by matchClient and isListed
 	usesLastGood bool // such a client counts as listed
 }
 

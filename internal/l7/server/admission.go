@@ -257,15 +257,7 @@ func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client 
 // expectsProxyHeader reports whether a connection from this address begins with a PROXY header. The answer depends only
 // on the configured networks. If the proxy detected the header instead, any client could forge its address.
 func expectsProxyHeader(l *engine.Listener, from netip.Addr) bool {
-	if l.Config.ProxyProtocol == nil {
-		return false
-	}
-	for _, network := range l.Config.ProxyProtocol.From {
-		if network.Contains(from) {
-			return true
-		}
-	}
-	return false
+	return l.ProxySenders.Contains(from)
 }
 
 // soleClient returns the peer's address, or an invalid address if the peer carries traffic for many clients.

@@ -32,7 +32,7 @@ type sourceRate struct {
 }
 
 // SetProtection applies the configuration's protect section, and closes the connections from blocked sources.
-func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List) {
+func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List, allowed []netip.Prefix) {
 	if !c.LimitsSources() {
 		srv.protection.Store(nil)
 		return
@@ -41,11 +41,11 @@ func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List)
 	p := &protection{
 		settings:    c,
 		inFiles:     inFiles,
-		blocked:     make(map[netip.Prefix]bool, len(c.Block)+len(c.Allow)),
+		blocked:     make(map[netip.Prefix]bool, len(c.Block)+len(allowed)),
 		connections: sourceRate{srv.Limits.Counts("protect connections", nil), c.SYNsPerSecond},
 		packets:     sourceRate{srv.Limits.Counts("protect packets", nil), c.PacketsPerSecond},
 	}
-	for i, prefix := range slices.Concat(blocks, c.Allow) {
+	for i, prefix := range slices.Concat(blocks, allowed) {
 		p.blocked[prefix.Masked()] = i < len(blocks)
 		p.lengths = append(p.lengths, prefix.Bits())
 	}
@@ -61,7 +61,7 @@ func (srv *Server) SetProtection(c config.ProtectSettings, inFiles netlist.List)
 func (srv *Server) SetBans(banned []netip.Prefix) {
 	var allowed []netip.Prefix
 	if v := srv.View.Load(); v != nil {
-		allowed = v.Config.Protect.Allow
+		allowed = v.Allowed
 	}
 	if srv.Bans.Set(banned, allowed) && srv.View.Load() != nil {
 		srv.OnEachThread((*Thread).closeBlocked)

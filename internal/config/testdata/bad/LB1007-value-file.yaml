@@ -1,0 +1,2 @@
+routes:
+  - { match: { header: { user-agent: { contains: bot } } }, respond: {} }

@@ -1,0 +1,2 @@
+routes:
+  - { match: { header: { user-agent: { file: page.html } } }, respond: {} }

@@ -1,0 +1,57 @@
+package route
+
+import (
+	"fmt"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/netlist"
+	"github.com/cirque-lb/lb/internal/valuelist"
+)
+
+// Files compiles the files that conditions name, each of them once. It is not for concurrent use.
+type Files struct {
+	netlist.Files
+	values map[config.ValueFile]valueFile
+}
+
+type valueFile struct {
+	valuelist.Set
+	sample string // the first line, or ""
+}
+
+// NewFiles takes a result of config.ReadFiles.
+func NewFiles(contents map[string][]byte) *Files {
+	return &Files{Files: netlist.Files{Contents: contents}, values: map[config.ValueFile]valueFile{}}
+}
+
+// valueSets returns the present content of a list of values. If the file is bad, it also returns the last good content.
+func (f *Files) valueSets(list config.ValueFile) (present, lastGood valuelist.Set, _ error) {
+	if _, read := f.Contents[list.Name]; !read {
+		return nil, nil, fmt.Errorf("file %s was not read", list.Name)
+	}
+	if key := config.Present(f.Contents, list.Name); key != list.Name {
+		lastGood, list.Name = f.valueFile(list).Set, key
+	}
+	return f.valueFile(list).Set, lastGood, nil
+}
+
+// SampleValue returns a value that the list matches, or "" if it is empty.
+func (f *Files) SampleValue(list config.ValueFile) string { return f.valueFile(list).sample }
+
+func (f *Files) valueFile(list config.ValueFile) valueFile {
+	compiled, known := f.values[list]
+	if known {
+		return compiled
+	}
+	lines, _ := valuelist.Parse(f.Contents[list.Name]) // the reader of the file has reported bad lines
+	if len(lines) > 0 {
+		compiled.sample = lines[0]
+	}
+	if list.Contains {
+		compiled.Set = valuelist.Substrings(lines)
+	} else {
+		compiled.Set = valuelist.Whole(lines)
+	}
+	f.values[list] = compiled
+	return compiled
+}
