@@ -40,6 +40,7 @@ const (
 	CORSRejected    Reason = "cors_rejected"    // 403: a preflight request asks for an origin, method or header that is not allowed
 	Unauthorized    Reason = "unauthorized"     // 401: no credentials, or wrong ones
 	Overload        Reason = "overload"         // 503: a pool has no free connection, or another limit of lbd is reached
+	Challenged      Reason = "challenged"       // 503: a browser without a pass got the page of the filter challenge
 	ConnectionLimit Reason = "connection_limit" // the connection limit of the node or the listener is reached
 	ClientLimit     Reason = "client_limit"     // limits.per_client is reached
 	SourceBlocked   Reason = "source_blocked"   // the client is in protect.block or banned (403 behind a trusted proxy)

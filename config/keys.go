@@ -146,6 +146,20 @@ type Cache struct {
 // FilterName implements Filter.
 func (Cache) FilterName() string { return "cache" }
 
+// Challenge is the stock filter `challenge`.
+// Keep a site usable while scrapers overload its pool. A browser without lbd's cookie then gets a small page that sets it and
+// reloads, and the cookie orders the pool's queue. The pool needs `connections.adaptive` or a fixed limit. Experimental.
+type Challenge struct {
+	// Also send the page without an overload. The filter then needs `unless`, which exempts search engines and may be empty.
+	Always bool `key:"always"`
+	// HTML file in UTF-8 that replaces the page's text. `{link}` in it stands for the URL by which visitors without scripts
+	// continue; if it is missing, lbd adds such a link. lbd always adds the script.
+	Page string `key:"page"`
+}
+
+// FilterName implements Filter.
+func (Challenge) FilterName() string { return "challenge" }
+
 // Compress is the stock filter `compress`.
 // Compress responses for clients that accept it.
 type Compress struct {

@@ -310,6 +310,9 @@ routes: # Rules that assign HTTP requests to pools
           max_age: 10m # How long browsers may cache the response to a preflight request
       - body: # Limit the size of request bodies
           max: 50MiB # Maximum size of a request body
+      - challenge: # Keep a site usable while scrapers overload its pool
+          always: false # Also send the page without an overload
+          page: /etc/lbd/busy.html # HTML file in UTF-8 that replaces the page's text
       - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
       - cache: # Store responses and reuse them for later requests (HTTP cache)
           ttl: 10m # How long a response stays fresh if its headers specify no lifetime

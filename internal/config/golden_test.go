@@ -58,6 +58,8 @@ var testFilters = map[string]func(Node) error{
 	"counts":  func(n Node) error { n.Shares("site", "per_second: "+n.String()); return nil },
 	"stamp":   func(n Node) error { n.Declare(PerRequest); return nil },
 	"serves":  func(n Node) error { n.Declare(Handles); return nil },
+	"asks":    func(n Node) error { n.Declare(Challenges); return nil },
+	"insists": func(n Node) error { n.Declare(Challenges | AlwaysChallenges); return nil },
 	"signs":   func(n Node) error { n.Declare(BlocksUpstream); return nil },
 	"sulky":   func(Node) error { return errors.New("not today") },
 	"rehost": func(n Node) error {

@@ -79,7 +79,7 @@ var keyHints = map[string]string{
 	"filters":                            "write filters in a listener, for all its requests, or in a route",
 	"listeners.*.timeout.connect":        "write connections: { connect_timeout: 2s } in the pool",
 	"listeners.*.timeout.client":         "write keepalive_timeout or head_timeout in the listener, or idle",
-	"routes.*.priority":                  "the order of routes decides: the first match wins",
+	"routes.*.priority":                  "the first matching route wins; in the queue of a pool with `challenge`, routes take turns",
 	"routes.*.return":                    "write respond: { status: 404 }, or redirect: { scheme: https }",
 	"routes.*.redir":                     "write redirect: { host: NAME }, or { scheme: https }",
 	"routes.*.root":                      "write files: /FOLDER, and append the route's prefix to nginx's root",

@@ -220,7 +220,7 @@ type FilterConditions struct {
 	When []Match `yaml:"when" range:"1..100"`
 	// Skip the filter in this list item for requests that match these conditions. Write them as in `when`. A request
 	// that matches both `when` and `unless` skips the filter.
-	Unless []Match `yaml:"unless" range:"1..100"`
+	Unless []Match `yaml:"unless" range:"0..100"`
 }
 
 // IsConditional reports whether some requests may skip the filter.

@@ -110,23 +110,25 @@ type Role uint32
 // The roles. In the comments below, "it" is the filter. A filter that authorizes or identifies must precede a filter
 // that caches.
 const (
-	Authorizes      Role = 1 << iota // it rejects clients
-	Identifies                       // it identifies the user, so the backend's response may differ per user
-	Caches                           // it is a cache, so on a hit the later filters do not run
-	CountsInCluster                  // it counts across the cluster, so it must reach the other nodes
-	RewritesPath                     // the backend gets a different path from the one that selected the route
-	AddsNoRights                     // it gives a request no additional rights at the backend
-	Connects                         // it accepts or rejects connections, so it also works on tcp and tls listeners
-	OnlyConnects                     // it handles connections only
-	MayGuard                         // it may treat clients differently, and has not set Filter.Cacheable
-	Picks                            // it selects backends, so its route needs no pool
-	Certifies                        // it supplies certificates, so its listener needs no files
-	PerRequest                       // it gives each response a value that a cache must not repeat
-	SelectsPool                      // it may select a pool that the program adds later, so its route needs none
-	Handles                          // it serves requests in place of a pool
-	BlocksUpstream                   // its Upstream phase may block, so a cache cannot run it to build a key
-	Authenticates                    // it asks clients for credentials
-	LimitsRate                       // it only limits how many requests pass
+	Authorizes       Role = 1 << iota // it rejects clients
+	Identifies                        // it identifies the user, so the backend's response may differ per user
+	Caches                            // it is a cache, so on a hit the later filters do not run
+	CountsInCluster                   // it counts across the cluster, so it must reach the other nodes
+	RewritesPath                      // the backend gets a different path from the one that selected the route
+	AddsNoRights                      // it gives a request no additional rights at the backend
+	Connects                          // it accepts or rejects connections, so it also works on tcp and tls listeners
+	OnlyConnects                      // it handles connections only
+	MayGuard                          // it may treat clients differently, and has not set Filter.Cacheable
+	Picks                             // it selects backends, so its route needs no pool
+	Certifies                         // it supplies certificates, so its listener needs no files
+	PerRequest                        // it gives each response a value that a cache must not repeat
+	SelectsPool                       // it may select a pool that the program adds later, so its route needs none
+	Handles                           // it serves requests in place of a pool
+	BlocksUpstream                    // its Upstream phase may block, so a cache cannot run it to build a key
+	Authenticates                     // it asks clients for credentials
+	LimitsRate                        // it only limits how many requests pass
+	Challenges                        // it orders the queue of the pool by a cookie
+	AlwaysChallenges                  // it asks for that cookie without an overload too
 )
 
 // Has reports whether r includes one of the roles in other.

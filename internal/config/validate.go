@@ -55,6 +55,7 @@ func (v *validator) all() {
 			v.pool(p)
 		}
 	}
+	v.challenges()
 	v.missingBackends()
 	v.fallbacks()
 	v.routesNamedByHost()

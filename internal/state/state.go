@@ -95,7 +95,7 @@ type State struct {
 	// Listeners lists the draining listeners, which reject new connections and ask open ones to close. The value is
 	// true once drain.timeout has passed, and the remaining connections are then closed.
 	Listeners map[string]bool `json:"listeners,omitempty"`
-	// SessionKey is the secret for sticky session cookies, and is the same on all nodes. If SessionKey is nil, each
+	// SessionKey is the secret for the cookies of lbd, and is the same on all nodes. If SessionKey is nil, each
 	// process creates its own key.
 	SessionKey []byte `json:"session_key,omitempty"`
 	// QUICSecret is the secret for QUIC connection IDs and resets, and is the same on all nodes. It is nil if no

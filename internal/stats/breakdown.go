@@ -7,7 +7,8 @@ import (
 )
 
 // CodeClasses lists the values of the metric label code_class. A request that got no response counts as "none". A TCP
-// connection has no status code, so it counts as "none" if it failed, and as "other" if it succeeded.
+// connection has no status code, so it counts as "none" if it failed, and as "other" if it succeeded. So does
+// the page of a challenge.
 var CodeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
 
 // Limits on the series in a Breakdown. A node's Breakdown is the sum of those of its workers. The workers have a higher

@@ -13,6 +13,9 @@ type Overload struct {
 	Waiting    int                `json:"waiting,omitempty"`
 	InBackends bool               `json:"in_backends,omitempty"` // the latencies show a long queue inside the backends
 	Adaptive   bool               `json:"adaptive,omitempty"`    // the pool sets `adaptive` and has no explicit limit
+	HasQueue   bool               `json:"has_queue,omitempty"`   // see config.Pool.HasQueue
+	Challenges bool               `json:"challenges,omitempty"`  // the filter challenge has turned on
+	FromNew    int                `json:"from_new,omitempty"`    // the part of Requests from clients that the pool has not served recently
 	Requests   int                `json:"requests"`              // requests that arrived recently
 	Clients    map[netip.Addr]int `json:"clients,omitempty"`     // request counts of the busiest client networks
 

@@ -30,7 +30,7 @@ func (r *Report) notes() []string {
 					pool, r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
 		}
 	}
-	return slices.Concat(truncateList(silent), truncateList(uncached))
+	return slices.Concat(truncateList(silent), truncateList(uncached), truncateList(r.challengeNotes()))
 }
 
 const (

@@ -32,6 +32,9 @@ type Queue struct {
 	// These are as in stats.Overload.
 	InBackends  bool               `json:"in_backends,omitempty"`
 	Adaptive    bool               `json:"adaptive,omitempty"`
+	HasQueue    bool               `json:"has_queue,omitempty"`
+	Challenges  bool               `json:"challenges,omitempty"`
+	FromNew     int                `json:"from_new,omitempty"`
 	Requests    int                `json:"requests,omitempty"`
 	Clients     map[netip.Addr]int `json:"clients,omitempty"`
 	SlowClients int                `json:"slow_clients,omitempty"`
@@ -46,6 +49,8 @@ func (q *Queue) add(more Queue) {
 	q.Waiting += more.Waiting
 	q.Active += more.Active
 	q.Requests += more.Requests
+	q.FromNew += more.FromNew
+	q.HasQueue, q.Challenges = q.HasQueue || more.HasQueue, q.Challenges || more.Challenges
 	q.InBackends, q.Adaptive = q.InBackends || more.InBackends, q.Adaptive || more.Adaptive
 	q.SlowClients, q.Unanswered, q.Buffers = q.SlowClients+more.SlowClients, q.Unanswered+more.Unanswered, q.Buffers || more.Buffers
 	merge(&q.Clients, more.Clients, func(sum *int, n int) { *sum += n })
@@ -65,6 +70,7 @@ func queuesOf(now, then stats.Stats) map[string]Queue {
 	}
 	for _, o := range now.Overloads {
 		add(o.Pool, Queue{InBackends: o.InBackends, Adaptive: o.Adaptive, Requests: o.Requests, Clients: o.Clients,
+			HasQueue: o.HasQueue, Challenges: o.Challenges, FromNew: o.FromNew,
 			SlowClients: o.SlowClients, Unanswered: o.Unanswered, Buffers: o.Buffers})
 	}
 	for labels, n := range samplesSince(now, then, "lbd_upstream_queued_requests_total", "pool", "outcome") {
@@ -110,25 +116,22 @@ func (r *Report) overloadedPools() (all []api.Problem) {
 		// second.
 		isLong := func(queue int) bool { return queue >= minFailures && float64(queue) >= q.Served/seconds }
 		var evidence string
-		do := "add backends, or raise the limits in `connections` of the pool"
+		// A queue inside the backends is tested first, because it is the cause of one that then forms in lbd.
+		isInBackends := q.InBackends && isLong(q.Active)
 		switch rejected := int(r.Long.Queues[pool].Rejected); {
+		case isInBackends:
+			evidence = fmt.Sprintf("%d wait in the backends", q.Active)
 		case isLong(q.Waiting):
 			evidence = fmt.Sprintf("%d wait in lbd", q.Waiting)
 		case q.Rejected > 0 && rejected >= minFailures:
 			evidence = fmt.Sprintf("%s found no free backend in the last %s", words.Plural(rejected, "request"), r.Long.Length)
-		case q.InBackends && isLong(q.Active):
-			evidence = fmt.Sprintf("%d wait in the backends", q.Active)
-			do = "add backends, or set `connections: { adaptive: true }` in the pool so that regular visitors are served; " +
-				"leave it off" + whereAdaptiveHarms
 		default:
 			continue
 		}
-		if q.Adaptive {
-			do = "add backends, cache more, or give heavy clients a `rate_limit`; turn `adaptive` off" + whereAdaptiveHarms
-		}
-		text := fmt.Sprintf("is overloaded: %.0f requests a second arrive, and it serves %.0f; %s",
-			max(q.Offered, 0)/seconds, q.Served/seconds, evidence)
-		all = append(all, api.Problem{Subject: "pool " + pool, Kind: KindOverload, Text: text + q.heaviestClients(), Do: do})
+		who, cure := q.causes()
+		text := fmt.Sprintf("is overloaded: %.0f requests a second arrive, and it serves %.0f; %s%s",
+			max(q.Offered, 0)/seconds, q.Served/seconds, evidence, who)
+		all = append(all, api.Problem{Subject: "pool " + pool, Kind: KindOverload, Text: text, Do: cure + q.limitAdvice(isInBackends)})
 	}
 	return all
 }
@@ -151,14 +154,56 @@ func (q *Queue) slowClients(pool string) api.Problem {
 			words.Plural(q.SlowClients, "slow transfer"), words.Plural(q.Unanswered+q.Waiting, "other request"))}
 }
 
-func (q *Queue) heaviestClients() string {
-	if len(q.Clients) == 0 {
-		return ""
+// limitAdvice says how to change the pool's limit. Raising it helps only while the backends have room.
+func (q *Queue) limitAdvice(isInBackends bool) string {
+	switch {
+	case q.Adaptive:
+		return "add backends, or cache more; turn `adaptive` off" + whereAdaptiveHarms
+	case isInBackends && q.HasQueue:
+		return "add backends, or lower the limits in `connections` of the pool, so that the queue forms in lbd"
+	case isInBackends:
+		return "add backends, or set `connections: { adaptive: true }` in the pool so that regular visitors are served; " +
+			"leave it off" + whereAdaptiveHarms
 	}
+	return "add backends, or raise the limits in `connections` of the pool if the backends have room"
+}
+
+const (
+	heavyShare = 0.05 // of the requests, from which a client is named
+	newShare   = 0.5  // of the requests, from which new addresses count as the cause
+)
+
+// causes tells a few heavy clients from many new addresses, and returns the cure for those. Both results may be empty.
+func (q *Queue) causes() (who, cure string) {
+	share := func(requests int) float64 { return float64(requests) / float64(max(q.Requests, 1)) }
 	order := func(a, b netip.Addr) int { return cmp.Or(cmp.Compare(q.Clients[b], q.Clients[a]), a.Compare(b)) }
 	var names []string
+	fromHeavy := 0
 	for _, client := range slices.SortedFunc(maps.Keys(q.Clients), order)[:min(3, len(q.Clients))] {
-		names = append(names, fmt.Sprintf("%s (%.0f %%)", client, 100*float64(q.Clients[client])/float64(max(q.Requests, 1))))
+		if n := q.Clients[client]; share(n) >= heavyShare {
+			names, fromHeavy = append(names, fmt.Sprintf("%s (%.0f %%)", client, 100*share(n))), fromHeavy+n
+		}
 	}
-	return "; the heaviest clients: " + strings.Join(names, ", ")
+	if names != nil {
+		who, cure = "; the heaviest clients: "+strings.Join(names, ", "), "give heavy clients a `rate_limit`; "
+	}
+	if share(q.FromNew) < newShare || share(fromHeavy) >= newShare {
+		return who, cure
+	}
+	who += fmt.Sprintf("; %.0f %% come from new addresses", 100*share(q.FromNew))
+	cure = "`lbctl top clients --group agent` shows who they are; against scrapers, add the filter `challenge`; "
+	if q.Challenges {
+		cure = "they get past the challenge, so deny them by what `lbctl top clients --group agent` shows; "
+	}
+	return who, cure
+}
+
+// challengeNotes names the pools whose challenge is on.
+func (r *Report) challengeNotes() (all []string) {
+	for _, pool := range sortedKeys(r.Short.Queues) {
+		if r.Short.Queues[pool].Challenges {
+			all = append(all, "pool "+pool+" challenges browsers without a pass, because they would overload it")
+		}
+	}
+	return all
 }

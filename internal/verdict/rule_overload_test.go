@@ -22,6 +22,9 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 			"240 requests a second arrive, and it serves 120; 200 wait in lbd; the heaviest clients: 192.0.2.1 (60 %)", "rate_limit"},
 		{stats.Overload{InBackends: true}, 600,
 			500, "240 requests a second arrive, and it serves 120; 1000 wait in the backends", "adaptive: true"},
+		{stats.Overload{InBackends: true, Waiting: 400}, 600, 500, "1000 wait in the backends", "adaptive: true"},
+		{stats.Overload{InBackends: true, Waiting: 400, HasQueue: true}, 600, 500, "1000 wait in the backends", "lower the limits"},
+		{stats.Overload{Waiting: 400, HasQueue: true}, 300, 20, "200 wait in lbd", "raise the limits"},
 		{stats.Overload{Waiting: 40, Adaptive: true}, 300, 20, "", ""}, // a short queue
 		{stats.Overload{InBackends: true}, 300, 3, "", ""},             // it has drained
 		{stats.Overload{SlowClients: 70, Unanswered: 1}, 300, 71, "held by slow clients: its backends wait for 140 slow", "buffer: true"},
@@ -41,6 +44,24 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 		if len(got) != min(1, len(c.text)) ||
 			len(got) == 1 && !(strings.Contains(got[0].Text, c.text) && strings.Contains(got[0].Do, c.do)) {
 			t.Errorf("got %+v, want %q", got, c.text)
+		}
+	}
+}
+
+func TestManyNewAddressesAreToldFromAFewHeavyOnes(t *testing.T) {
+	for _, c := range []struct {
+		heaviest, fromNew int
+		challenges        bool
+		who, cure         string
+	}{
+		{1, 90, false, "; 90 % come from new addresses", "add the filter `challenge`"},
+		{1, 90, true, "; 90 % come from new addresses", "past the challenge"},
+		{80, 60, false, "; the heaviest clients: 192.0.2.1 (80 %)", "rate_limit"},
+		{1, 10, false, "", ""},
+	} {
+		q := Queue{Requests: 100, FromNew: c.fromNew, Challenges: c.challenges, Clients: map[netip.Addr]int{netip.MustParseAddr("192.0.2.1"): c.heaviest}}
+		if who, cure := q.causes(); who != c.who || !strings.Contains(cure, c.cure) || c.cure == "" && cure != "" {
+			t.Errorf("%+v: got %q and %q", c, who, cure)
 		}
 	}
 }

@@ -37,7 +37,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "pool {{ $labels.pool }} gets more requests than it can serve"
-          do: "lbctl status shows both rates and the heaviest clients"
+          do: "lbctl status shows both rates, and who causes the load"
       - alert: CirquePoolDown
         expr: sum by (instance, pool) (lbd_backend_up unless lbd_backend_draining == 1) == 0
         for: 30s

@@ -31,7 +31,7 @@ tests:
         alertname: CirquePoolOverloaded
         exp_alerts:
           - exp_labels: { severity: warning, pool: app }
-            exp_annotations: { summary: "pool app gets more requests than it can serve", do: "lbctl status shows both rates and the heaviest clients" }
+            exp_annotations: { summary: "pool app gets more requests than it can serve", do: "lbctl status shows both rates, and who causes the load" }
       - eval_time: 10m
         alertname: CirqueCertificateExpires
         exp_alerts:

@@ -212,10 +212,10 @@ func WorkerState(f Observed) state.State {
 	return s
 }
 
-// sessionKey returns the key for sticky session cookies, or nil if no pool uses such cookies. The key is derived from
+// sessionKey returns the key for the cookies of sticky sessions and challenges, or nil if there are none. It is derived from
 // the seed, which all nodes share and which survives restarts and cluster key rotation.
 func sessionKey(f Observed) []byte {
-	if !slices.ContainsFunc(f.Config.Pools, func(p *config.Pool) bool { return p.Sticky != nil }) {
+	if !slices.ContainsFunc(f.Config.Pools, func(p *config.Pool) bool { return p.Sticky != nil }) && !f.Config.HasChallenge() {
 		return nil
 	}
 	return secretFrom(f, "lb sticky sessions")

@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/l7/engine"
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
@@ -79,8 +81,8 @@ func (f *fetch) addressOwner(r *engine.Internal) {
 	b := f.owner.node.Backend
 	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.Pool, b
 	f.request.Header.Del(peers.Field) // in case the client sent this field itself
-	f.request.Header.Add(peers.Field,
-		NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
+	q := NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload, pass: f.parent.Pass()}
+	f.request.Header.Add(peers.Field, q.Encode())
 	f.parsed = nil
 	f.owner.silent = true
 	f.thread.Loop.Set(&f.timer, f.thread.cache.OwnerWait, f)
@@ -286,14 +288,16 @@ func (f *fetch) countOwner(r ownerResult) { f.thread.Counts.owners[r].Add(1) }
 
 // NodeQuery is what a node sends with a request to the owner of a response.
 type NodeQuery struct {
-	Key        []byte // without the part that depends on Vary
-	rules      string // rules digest of the client's route, see RouteCache
-	identified bool   // the client's user is known, see httpcache.Request
-	reload     bool   // honour the client's Cache-Control
-	owned      bool   // the receiving node considers itself the owner; not sent
+	Key        []byte         // without the part that depends on Vary
+	rules      string         // rules digest of the client's route, see RouteCache
+	identified bool           // the client's user is known, see httpcache.Request
+	reload     bool           // honour the client's Cache-Control
+	pass       challenge.Pass // gives the fetch the client's lane in the pool's queue
+	owned      bool           // the receiving node considers itself the owner; not sent
 }
 
-// Encode returns the value of peers.Field: flags, a colon, the rules, a dot and the key in base64.
+// Encode returns the value of peers.Field: flags, a colon, the rules, a dot and the key in base64. A pass follows the
+// flags as "+ID+ISSUED", in hexadecimal.
 func (q NodeQuery) Encode() string {
 	text := make([]byte, 0, 4+len(q.rules)+base64.RawURLEncoding.EncodedLen(len(q.Key)))
 	if q.identified {
@@ -301,6 +305,9 @@ func (q NodeQuery) Encode() string {
 	}
 	if q.reload {
 		text = append(text, 'r')
+	}
+	if q.pass.IsValid() {
+		text = fmt.Appendf(text, "+%x+%x", q.pass.ID, q.pass.Issued)
 	}
 	text = append(append(text, ':'), q.rules...)
 	return string(base64.RawURLEncoding.AppendEncode(append(text, '.'), q.Key))
@@ -313,5 +320,10 @@ func readNodeQuery(text string) (*NodeQuery, error) {
 	if err == nil && len(key) == 0 {
 		err = errors.New("no key")
 	}
-	return &NodeQuery{Key: key, rules: rules, identified: strings.Contains(flags, "u"), reload: strings.Contains(flags, "r")}, err
+	flags, pass, hasPass := strings.Cut(flags, "+")
+	q := &NodeQuery{Key: key, rules: rules, identified: strings.Contains(flags, "u"), reload: strings.Contains(flags, "r")}
+	if hasPass && err == nil {
+		_, err = fmt.Sscanf(pass, "%x+%x", &q.pass.ID, &q.pass.Issued)
+	}
+	return q, err
 }

@@ -33,6 +33,7 @@ func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 		q.owned = n != nil && n.Backend == nil
 	}
 	x.Assign(to.route, to.pool)
+	x.UsePass(q.pass)
 	r := to.cache.newReader(x)
 	r.fromNode = q
 	r.handle()

@@ -306,6 +306,8 @@ func (r *Reader) miss(now time.Time) bool {
 		return r.pass(reason)
 	}
 	switch {
+	case r.x.IsChallenged():
+		return r.pass(httpcache.Challenged)
 	case r.hasMoved():
 		return r.pass(httpcache.UncacheableBefore)
 	case r.failures > 1:
@@ -424,6 +426,10 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 		o.Release()
 		r.failWith(errNotStored)
 		return true
+	}
+	if r.x.IsChallenged() {
+		o.Release()
+		return r.pass(httpcache.Challenged)
 	}
 	if r.hasMoved() {
 		o.Release()

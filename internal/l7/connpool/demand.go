@@ -19,6 +19,7 @@ const (
 	Served Rank = iota // the pool has recently responded to the client
 	New
 	Heavy // the client sends far more requests than the others; see Demand.Add
+	Last  // the client is beyond the budget of its pass, and also yields to all other lanes
 	Ranks // the number of ranks
 )
 
@@ -34,6 +35,7 @@ type Demand struct {
 	requests map[netip.Addr]int
 	total    int // the sum of all counts in the requests map
 	all      int // like total, but not reduced by forgetUpTo
+	unserved int // the part of `all` from clients that the pool has not served recently
 	halvedAt time.Duration
 }
 
@@ -45,8 +47,8 @@ const (
 	heavyRequests, heavyFactor = 100, 8
 )
 
-// Add counts a request, and reports whether the request's client is heavy.
-func (d *Demand) Add(network netip.Addr, now time.Duration) (isHeavy bool) {
+// Add counts a request, and returns its rank. wasServed says whether the pool has recently responded to the client.
+func (d *Demand) Add(network netip.Addr, wasServed bool, now time.Duration) Rank {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.decay(now)
@@ -60,7 +62,14 @@ func (d *Demand) Add(network netip.Addr, now time.Duration) (isHeavy bool) {
 	d.total++
 	d.all++
 	own, others := d.requests[network], len(d.requests)-1
-	return own > heavyRequests && own*others >= heavyFactor*(d.total-own)
+	switch {
+	case own > heavyRequests && own*others >= heavyFactor*(d.total-own):
+		return Heavy
+	case wasServed:
+		return Served
+	}
+	d.unserved++
+	return New
 }
 
 // forgetUpTo makes room in the map by subtracting n from every count. Networks with at most n requests drop out, and
@@ -70,7 +79,7 @@ func (d *Demand) forgetUpTo(n int) { d.reduce(func(count int) int { return count
 func (d *Demand) decay(now time.Duration) {
 	if halvings := (now - d.halvedAt) / halfLife; halvings > 0 {
 		d.halvedAt = now
-		d.all >>= halvings
+		d.all, d.unserved = d.all>>halvings, d.unserved>>halvings
 		d.reduce(func(count int) int { return count >> halvings })
 	}
 }
@@ -87,9 +96,9 @@ func (d *Demand) reduce(to func(int) int) {
 	}
 }
 
-// Heaviest returns the n networks that have made the most requests recently, with their counts, and the total for all
-// networks.
-func (d *Demand) Heaviest(n int, now time.Duration) (counts map[netip.Addr]int, total int) {
+// Heaviest returns the n networks that have made the most requests recently, with their counts. It also returns the total
+// for all networks, and how many of those requests had the rank New.
+func (d *Demand) Heaviest(n int, now time.Duration) (counts map[netip.Addr]int, total, fromNew int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.decay(now)
@@ -98,5 +107,5 @@ func (d *Demand) Heaviest(n int, now time.Duration) (counts map[netip.Addr]int, 
 	for _, network := range all[:min(n, len(all))] {
 		counts[network] = d.requests[network]
 	}
-	return counts, d.all
+	return counts, d.all, d.unserved
 }

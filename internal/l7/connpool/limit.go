@@ -346,6 +346,8 @@ func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
 	window := l.window
 	if rank == Served || rank == New && isTurnOfNew(l.sinceNew) {
 		window = 1.5*window + 2
+	} else if rank == Last {
+		window = max(1, window/2) // enough to keep the backends busy, but it builds no queue in front of the others
 	}
 	if !l.IsOn() || float64(l.leases.held) < math.Round(window) {
 		return true

@@ -12,8 +12,8 @@ import (
 // Requests and TCP connections wait when their backend has reached its limit of connections or requests. This file
 // orders these waiters, and wakes each waiter on its own event loop.
 
-// Queue holds the waiters for one pool, or the waiters that need one particular address. Waiters are ordered by Rank.
-// Within a rank, clients take turns (see fairshare.Queue). If each client has just one request waiting, that amounts to
+// Queue holds the waiters for one pool, or the waiters that need one particular address. Lanes take turns, and the waiters
+// of a lane are ordered by Rank. Within a rank, clients take turns (see fairshare.Queue). If each client has just one request waiting, that amounts to
 // first come, first served. All threads, and all pools that use the address, share this one order. However, the thread
 // on which room appears gets a small head start; see OtherThreadDelay. Operations take constant time in the number of
 // entries.
@@ -29,7 +29,7 @@ type Queue struct {
 	mu          sync.Mutex   // guards the fields below, and the links of entries
 	subqueues   []*subqueue
 	wakeLists   map[*loop.Loop]*wakeList
-	sinceNew    int           // how many waiters have been served since the last one of rank New
+	turns       *turns        // nil until the first entry
 	newestUntil time.Duration // until this loop time, the newest go first
 }
 
@@ -54,6 +54,7 @@ type Ticket struct {
 	Backend Backend
 	Pool    any // waiters with the same Pool share the limit that Backend.HasRoom checks
 	Client  fairshare.Client
+	Lane    Lane
 	Rank    Rank
 	MaxWait time.Duration // how long the waiter waits before it gives up; 0 if a long wait is no sign of overload
 	Loop    *loop.Loop    // the waiter's event loop
@@ -85,6 +86,9 @@ func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	wasEmpty = q.Count.Add(1) == 1
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	if q.turns == nil {
+		q.turns = new(turns)
+	}
 	p.position.Value, p.subqueue = p, q.subqueue(p)
 	for _, l := range q.subqueues {
 		if first := l.first(); first != nil && p.Since-first.Since > first.MaxWait*3/4 {
@@ -152,11 +156,12 @@ func (q *Queue) Promote(p *QueueEntry) bool {
 	return true
 }
 
-// subqueue holds the entries for one pool and rank on one thread.
+// subqueue holds the entries for one pool, lane and rank on one thread.
 type subqueue struct {
 	waiting  fairshare.Queue[*QueueEntry]
 	restored entryList // entries that were woken but found no room; they go first
 	pool     any
+	lane     Lane
 	rank     Rank
 	thread   *loop.Loop
 	blocked  bool // the thread's HTTP/2 connections were full at the last wake-up
@@ -215,7 +220,7 @@ type wakeList struct {
 func (q *Queue) subqueue(p *QueueEntry) *subqueue {
 	var empty *subqueue
 	for _, l := range q.subqueues {
-		if l.pool == p.Pool && l.rank == p.Rank && l.thread == p.Loop {
+		if l.pool == p.Pool && l.lane == p.Lane && l.rank == p.Rank && l.thread == p.Loop {
 			return l
 		}
 		if l.first() == nil {
@@ -226,7 +231,7 @@ func (q *Queue) subqueue(p *QueueEntry) *subqueue {
 		empty = new(subqueue)
 		q.subqueues = append(q.subqueues, empty)
 	}
-	empty.pool, empty.rank, empty.thread, empty.blocked = p.Pool, p.Rank, p.Loop, false
+	empty.pool, empty.lane, empty.rank, empty.thread, empty.blocked = p.Pool, p.Lane, p.Rank, p.Loop, false
 	return empty
 }
 
@@ -253,10 +258,7 @@ func (q *Queue) WakeNext(t *loop.Loop) {
 	}
 	p := l.take(t.Now())
 	p.woken = true
-	q.sinceNew++
-	if p.Rank == New {
-		q.sinceNew = 0
-	}
+	q.turns.take(p.Lane, p.Rank)
 	d := q.wakeList(p.Loop)
 	d.entries.add(p)
 	switch {
@@ -287,9 +289,9 @@ func (q *Queue) nextSubqueue(t *loop.Loop) *subqueue {
 		switch {
 		case l.first().promoted:
 			return l
-		case next == nil || q.precedes(l.rank, next.rank):
+		case next == nil || q.precedes(l, next):
 			next, own = l, nil
-		case l.rank != next.rank:
+		case l.lane != next.lane || l.rank != next.rank:
 			continue
 		case l.lead(next, newestFirst) > 0:
 			next = l
@@ -304,13 +306,16 @@ func (q *Queue) nextSubqueue(t *loop.Loop) *subqueue {
 	return next
 }
 
-// precedes reports whether waiters of rank a are served before those of rank b. The lower rank goes first, except when
-// it is the new clients' turn. The caller holds mu.
-func (q *Queue) precedes(a, b Rank) bool {
-	if isTurnOfNew(q.sinceNew) && (a == New || b == New) {
-		return b != New
+// precedes reports whether the waiters of a are served before those of b. Within a lane the lower rank goes first, except
+// when it is the new clients' turn. The caller holds mu.
+func (q *Queue) precedes(a, b *subqueue) bool {
+	switch {
+	case a.lane != b.lane && a.rank != Last && b.rank != Last:
+		return q.turns.precedes(a.lane, b.lane)
+	case isTurnOfNew(q.turns.sinceNew) && (a.rank == New || b.rank == New):
+		return b.rank != New
 	}
-	return a < b
+	return a.rank < b.rank
 }
 
 // wakeList returns the wake list of a thread. The caller holds mu.

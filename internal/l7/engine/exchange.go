@@ -150,6 +150,7 @@ type Exchange struct {
 	Owner      *ConnectionOwner
 	QueueEntry QueueEntry // in use while the attempt waits for a full backend
 	admission  admissionState
+	visit      visit
 	writeQueue *writeQueue // nil unless the request is a write that a restart has delayed
 
 	Timeout config.RouteTimeout // the route's and the listener's timeouts, combined

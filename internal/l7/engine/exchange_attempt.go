@@ -56,6 +56,9 @@ func (x *Exchange) dispatch() {
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
 		return
 	}
+	if x.chain.challenge != nil && x.sendChallenge(pool) {
+		return
+	}
 	if x.chain.handler != nil {
 		x.callHandler(pool)
 		return
@@ -272,6 +275,9 @@ func (x *Exchange) leaveQueue(outcome string) {
 	e := &x.QueueEntry
 	waited := e.Leave(outcome)
 	x.admission.queueTime += waited
+	if outcome == outcomeGone && waited >= longQueueTime && !x.admission.forRestart {
+		x.admission.abandonedAfter = waited
+	}
 	if e.backend == nil && !x.admission.forRestart && e.pool.Config.Connections.DefaultWait {
 		x.admission.delayedFor += waited
 	}

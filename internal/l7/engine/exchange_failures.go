@@ -1,9 +1,11 @@
 package engine
 
 import (
+	"fmt"
 	"net/netip"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
@@ -24,6 +26,8 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 		x.Thread.Tally.Failed(x.Route.configured(), cause)
 	case wasCut(o):
 		cause.Rejected = o.Source == l7.FromClient
+	case x.admission.abandonedAfter > 0 && o.Reason == lb.ClientAbort:
+		cause.Reason, o.Err = lb.Overload, fmt.Errorf("the client gave up after %v in the pool's queue", x.admission.abandonedAfter.Round(time.Millisecond))
 	default:
 		return
 	}

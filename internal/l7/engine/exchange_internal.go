@@ -8,6 +8,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -62,12 +63,16 @@ type Parent struct {
 	poolsFrom *View
 	trace     telemetry.TraceContext
 	client    netip.Addr
+	pass      challenge.Pass
 }
 
 // AsParent returns the request's configuration, trace span and client, for use by an internal request.
 func (x *Exchange) AsParent() Parent {
-	return Parent{x.View, x.poolsFrom, x.trace.context(), x.Session.Client()}
+	return Parent{x.View, x.poolsFrom, x.trace.context(), x.Session.Client(), x.visit.pass}
 }
+
+// Pass returns the pass of the client that caused the request.
+func (p Parent) Pass() challenge.Pass { return p.pass }
 
 // InternalClient is the downstream of an internal request.
 type InternalClient interface {
@@ -92,7 +97,7 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	}
 	x.SetPool(r.Pool)
 	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
-	x.Parsed, x.affinity, x.PendingMirror = r.Parsed, r.Affinity, r.Mirror
+	x.Parsed, x.affinity, x.PendingMirror, x.visit.pass = r.Parsed, r.Affinity, r.Mirror, r.Parent.pass
 	x.admission.hasFallback, x.early.backend, x.folder.guarded = r.HasFallback, r.Picked, r.IsGuarded
 	if r.Kind == KindFetch {
 		x.poolsFrom = cmp.Or(r.Parent.poolsFrom, x.View)

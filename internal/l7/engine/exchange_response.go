@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/l7/grpc"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
@@ -51,6 +52,11 @@ func (x *Exchange) sendResponseHead() {
 	}
 	if !x.generated {
 		x.setSessionCookie(res)
+	}
+	if x.visit.isAnswered {
+		challenge.Protect(&res.Header)
+	} else if x.chain.challenge != nil {
+		x.givePass(res)
 	}
 
 	if x.response.isTunnel() {

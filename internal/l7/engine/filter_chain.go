@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/internal/l7/bridge"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/route"
@@ -50,8 +51,9 @@ type Chain struct {
 	// Authorization. They are taken from the filters' Identity settings. See the guards type.
 	guarded []string
 
-	handler  bridge.Handler // nil unless a filter serves the requests in place of a pool
-	variants *variants      // nil if no filter has a condition
+	handler   bridge.Handler      // nil unless a filter serves the requests in place of a pool
+	challenge *challenge.Settings // those of the last such filter, or nil
+	variants  *variants           // nil if no filter has a condition
 }
 
 // Filters returns the request's filter chain.
@@ -64,6 +66,9 @@ func NewChain(filters []Filter) Chain {
 		f := &filters[i]
 		if f.Cache != nil {
 			c.cacheAt = i
+		}
+		if f.Challenge != nil {
+			c.challenge = f.Challenge
 		}
 		if !f.ReadOnly {
 			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil ||

@@ -50,15 +50,16 @@ func (en *Engine) overloads(backends []stats.BackendLoad) (all []stats.Overload)
 	}
 	now := en.Threads[0].Loop.Clock()
 	for name, p := range en.pools {
-		o := stats.Overload{Pool: name, InBackends: p.limit.SeesQueue(now)}
+		o := stats.Overload{Pool: name, InBackends: p.limit.SeesQueue(now), Challenges: p.challenge.IsOn(en.Threads[0].Loop.WallClock())}
 		for rank := range p.byRank {
 			o.Waiting += int(p.byRank[rank].Load())
 		}
 		o.SlowClients, o.Unanswered = en.waitsOf(name)
-		if (o.Waiting+o.SlowClients+o.Unanswered > 0 || o.InBackends || atBackend[name]) && len(all) < stats.MaxOverloads {
+		if (o.Waiting+o.SlowClients+o.Unanswered > 0 || o.InBackends || o.Challenges || atBackend[name]) && len(all) < stats.MaxOverloads {
 			current := p.current.Load()
 			o.Adaptive, o.Buffers = current.hasAdaptiveLimit(), current != nil && current.Config.Buffer
-			o.Clients, o.Requests = p.demand.Heaviest(stats.MaxHeavyClients, now)
+			o.HasQueue = current != nil && current.Config.HasQueue()
+			o.Clients, o.Requests, o.FromNew = p.demand.Heaviest(stats.MaxHeavyClients, now)
 			all = append(all, o)
 		}
 	}

@@ -20,6 +20,9 @@ func (x *Exchange) receive(req *l7.Request) {
 	if x.kind != KindPeer {
 		req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
 		x.client = x.Session.Client()
+		if x.View.signer != nil {
+			x.takePass(req)
+		}
 	}
 }
 

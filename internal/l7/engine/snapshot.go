@@ -30,6 +30,7 @@ type Snapshot struct {
 	Allowed    []netip.Prefix // protect.allow with its files
 	Cleaner    clientip.Cleaner
 	guards     *guards // nil if no filter sets a header field that clients may also send
+	challenged challengedPools
 	Redact     telemetry.Redactor
 	Listeners  map[string]*Listener
 	https      *route.HTTPS // may be nil

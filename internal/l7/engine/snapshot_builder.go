@@ -85,6 +85,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	s.banRules = sb.Engine.banRules(s.Config, s.Allowed)
 	s.Background, s.Unstarted = filters.background(), filters.unstarted
 	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
+	s.challenged = newChallengedPools(s)
 	s.digestReserved()
 	if err := filters.joinRoutes(s); err != nil {
 		return nil, err

@@ -13,7 +13,7 @@ import (
 
 // record counts a request and writes its log line. record is called once per request, when the request ends.
 func (t *Thread) record(x *Exchange) {
-	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror {
+	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror && !x.visit.isAnswered {
 		t.recordCanary(x)
 	}
 	if x.internal != nil { // an internal request is not logged, only the request that caused it

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/loop"
@@ -23,25 +24,29 @@ import (
 
 // admission holds the state with which a pool decides whether a request may proceed or must wait.
 type admission struct {
-	limit   connpool.Limit
-	key     uint64 // a per-node secret that visitKey mixes in
-	outage  outage
-	demand  connpool.Demand
-	waiting connpool.Queue
-	byRank  [connpool.Ranks]atomic.Int64 // counts the requests waiting for the limit, by rank
+	limit     connpool.Limit
+	key       uint64 // a per-node secret that visitKey mixes in
+	outage    outage
+	demand    connpool.Demand
+	waiting   connpool.Queue
+	byRank    [connpool.Ranks]atomic.Int64 // counts the requests waiting for the limit, by rank
+	challenge challenge.Switch
 }
 
 // admissionState is one request's state in its pool's admission control.
 type admissionState struct {
-	pool        *poolState // the pool that issued the permit, or nil
-	permit      connpool.Permit
-	queueTime   time.Duration // the total of its waits in queues
-	delayedFor  time.Duration // the part of queueTime that connections.wait did not limit; see waitLeft
-	class       connpool.Class
-	rank        connpool.Rank
-	isRanked    bool
-	forRestart  bool // the request waits for an outage to end, not for the limit
-	hasFallback bool // see Internal.HasFallback
+	pool           *poolState // the pool that issued the permit, or nil
+	permit         connpool.Permit
+	queueTime      time.Duration // the total of its waits in queues
+	delayedFor     time.Duration // the part of queueTime that connections.wait did not limit; see waitLeft
+	abandonedAfter time.Duration // the long wait in a queue during which the client has left, or 0
+	class          connpool.Class
+	rank           connpool.Rank
+	lane           connpool.Lane
+	isRanked       bool
+	hasLanes       bool // the pool is behind a challenge
+	forRestart     bool // the request waits for an outage to end, not for the limit
+	hasFallback    bool // see Internal.HasFallback
 }
 
 // hasAdaptiveLimit reports whether p uses an adaptive concurrency limit. Configuring an explicit limit turns the
@@ -79,8 +84,12 @@ func (x *Exchange) admit(p *Pool) bool {
 		p.limit.CountArrival(a.class)
 		return true
 	}
-	if !p.hasWaitersBefore(x.rankAt(p)) && x.admission.acquirePermit(x.Thread.Loop, p) {
+	x.rankAt(p)
+	if !p.hasWaitersBefore(a.limitRank()) && a.acquirePermit(x.Thread.Loop, p) {
 		return true
+	}
+	if a.hasLanes {
+		p.challenge.NoteOverload(x.Thread.Loop.Time())
 	}
 	if left := x.longestDelay(p) - x.admission.queueTime; left > 0 {
 		x.awaitAdmission(p, left, forRoom)
@@ -121,6 +130,15 @@ func errorOverloaded(p *Pool) *l7.Error {
 	return &l7.Error{Status: 503, Reason: lb.Overload, RetryAfter: p.Config.Connections.Wait}
 }
 
+// limitRank returns the rank with which the request asks the adaptive limit. With lanes, no rank gets a larger window or
+// passes the queue, because it would take the turns of the other lanes.
+func (a *admissionState) limitRank() connpool.Rank {
+	if a.hasLanes {
+		return max(a.rank, connpool.Heavy)
+	}
+	return a.rank
+}
+
 func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
 	for r := range rank + 1 {
 		if a.byRank[r].Load() > 0 {
@@ -131,7 +149,7 @@ func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
 }
 
 func (a *admissionState) acquirePermit(l *loop.Loop, p *Pool) bool {
-	permit, ok := p.limit.Acquire(a.rank, l.Now())
+	permit, ok := p.limit.Acquire(a.limitRank(), l.Now())
 	if ok {
 		a.releasePermit(l) // after a fallback, the request may still hold a permit for the previous pool
 		a.pool, a.permit = p.poolState, permit
@@ -216,17 +234,22 @@ func (a *admission) visitKey(network netip.Addr) uint64 {
 	return mix(mix(mix(binary.BigEndian.Uint64(b[:])) ^ binary.BigEndian.Uint64(b[8:])))
 }
 
-// rankAt returns the request's rank in p's queues. The first call also adds the request to p.demand.
+// rankAt returns the request's rank in p's queues. The first call also selects its lane, and adds it to p.demand.
 func (x *Exchange) rankAt(p *Pool) connpool.Rank {
-	a, t, visitor := &x.admission, x.Thread, x.visitor()
-	if a.isRanked || !visitor.IsValid() {
+	a, t := &x.admission, x.Thread
+	if a.isRanked {
 		return a.rank
 	}
-	a.isRanked = true
-	if p.demand.Add(visitor, t.Loop.Now()) {
-		a.rank = connpool.Heavy
-	} else if !t.Engine.Limits.HasVisited(p.visitKey(visitor), t.Loop.Time().Unix()) {
-		a.rank = connpool.New
+	a.isRanked, a.hasLanes = true, x.View.challenged[p.Name]
+	if visitor := x.visitor(); visitor.IsValid() {
+		a.rank = p.demand.Add(visitor, t.Engine.Limits.HasVisited(p.visitKey(visitor), t.Loop.Time().Unix()), t.Loop.Now())
+	}
+	if a.hasLanes {
+		var isWithinBudget bool
+		a.lane, isWithinBudget = x.laneAt(p)
+		if !isWithinBudget {
+			a.rank = connpool.Last
+		}
 	}
 	return a.rank
 }
@@ -247,14 +270,15 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 	x.setBackend(nil)
 	a.forRestart = cause != forRoom
 	room := poolRoom{pool: p, thread: t, cause: cause}
-	var maxWait time.Duration
+	ticket := connpool.Ticket{Waiter: (*admissionWaiter)(x), Pool: cause, Client: stock.Of(&x.Session).ShareOwner(), Loop: t.Loop,
+		KeepsOrder: x.keepsOrder()}
 	if cause == forRoom {
-		room.rank, maxWait = a.rank, p.Config.Connections.Wait
+		room.rank, ticket.Rank, ticket.Lane, ticket.MaxWait = a.limitRank(), a.rank, a.lane, p.Config.Connections.Wait
 		p.byRank[a.rank].Add(1)
 	}
+	ticket.Backend = room
 	x.QueueEntry = QueueEntry{Queue: &p.waiting, waiter: x, pool: p, thread: t, position: t.queuePositions.Get()}
-	p.waiting.Add(x.QueueEntry.position, connpool.Ticket{Waiter: (*admissionWaiter)(x), Backend: room, Pool: cause, Rank: room.rank,
-		MaxWait: maxWait, Client: stock.Of(&x.Session).ShareOwner(), Loop: t.Loop, KeepsOrder: x.keepsOrder()})
+	p.waiting.Add(x.QueueEntry.position, ticket)
 	t.admissions.watch(t, p.poolState)
 	p.waiting.WakeNext(t.Loop)
 	w := queueWait(longest)

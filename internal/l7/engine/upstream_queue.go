@@ -100,6 +100,7 @@ func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Bac
 	ticket.MaxWait = b.Pool.Config.Connections.Wait
 	if x, isRequest := w.(*Exchange); isRequest {
 		ticket.Rank, ticket.KeepsOrder = x.rankAt(b.Pool), x.keepsOrder()
+		ticket.Lane = x.admission.lane
 	}
 	if isFree {
 		q, ticket.Backend, ticket.Pool = &b.Pool.queue, (*anyBackend)(b.Pool), b.Pool
@@ -238,8 +239,12 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	// Count this wait in the metrics. Skip waits for a backend restart, which Exchange.hold has already counted.
 	if !p.awaitsRestart() {
 		p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
-		if outcome != OutcomeServed && now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2) {
+		isLong := now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2)
+		if isLong && outcome != OutcomeServed {
 			p.pool.noteLoss(p.backend, now)
+		}
+		if x, isRequest := p.waiter.(*Exchange); isRequest && isLong && x.admission.hasLanes {
+			p.pool.challenge.NoteOverload(p.thread.Loop.Time())
 		}
 	}
 	p.Queue = nil

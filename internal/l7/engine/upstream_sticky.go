@@ -10,6 +10,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/balance"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/state"
@@ -265,7 +266,12 @@ func (v *View) hasSession(cookie, token string) bool {
 // IsOwnCookie reports whether a cookie is a session cookie as setCookie writes it, with at least one token of this
 // cluster. The other tokens may belong to backends that have been removed since. Such a cookie names backends, not a
 // user, so the cache does not treat it as a credential. The name alone would not do, because an application may use it too.
+//
+// The pass of a challenge counts as well. It gets here from browsers that still have it after the filter was removed.
 func (v *View) IsOwnCookie(name, value string) bool {
+	if challenge.LooksLikePass(name, value) {
+		return true
+	}
 	if len(value) < tokenLength || len(value) > maxCookie {
 		return false
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -25,6 +26,7 @@ type View struct {
 	deletedGuards     map[string][]string             // Engine.deletedGuards when the view was stored
 	ending            map[terms.BackendID]state.Admin // state.State.Ending
 	moved             map[terms.BackendID]bool        // see movedSessions
+	signer            *challenge.Signer               // nil without a challenge
 	reweighAfter      time.Duration                   // time until a slow start next changes the weights, or 0 if none is in progress
 	// sessionTokens returns the result of indexTokens, which it computes at its first call.
 	sessionTokens func() map[sessionToken]bool
@@ -35,6 +37,9 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	v := &View{Snapshot: s, Draining: o.State.Draining, Leaving: o.State.Leaving, drainingListeners: o.State.Listeners, createdAt: o.Now}
 	v.canarySplits, v.ending = s.splitsFor(o.State.Canaries), o.State.Ending()
 	v.moved, v.sessionTokens = s.movedSessions(o.State.Admin), sync.OnceValue(v.indexTokens)
+	if s.challenged != nil {
+		v.signer = challenge.NewSigner(o.State.SessionKey)
+	}
 	for _, pool := range s.Pools {
 		p := viewSource{config: pool.Config, members: pool.Members, state: pool.poolState}
 		if o.Old != nil && o.Old.ByName[pool.Name] != nil {

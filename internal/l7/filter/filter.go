@@ -20,6 +20,7 @@ var All = declareAll(map[string]stock.Builder{
 	"basic_auth":   basicAuth,
 	"body":         body,
 	"cache":        cache,
+	"challenge":    challengeVisitors,
 	"compress":     compress,
 	"cors":         cors,
 	"error_page":   errorPage,

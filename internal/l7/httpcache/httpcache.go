@@ -87,6 +87,7 @@ const (
 	Signed                   // the request is signed, and the cache's changes to it would break the signature
 	Loop                     // the request may come from the fetch that it would wait for
 	ProtectedBackend         // the request has a field that a backend accepts only from a filter
+	Challenged               // the client gets the page of a challenge in place of a fetch
 )
 
 var reasonNames = [...]string{
@@ -94,7 +95,7 @@ var reasonNames = [...]string{
 	Private: "private", Authorization: "authorization", SetCookie: "set_cookie", Vary: "vary", Encoding: "encoding",
 	NoLifetime: "no_lifetime", TooLarge: "too_large", Purged: "purged", Full: "full", UncacheableBefore: "uncacheable_before",
 	EventStream: "event_stream", Credentials: "credentials", Signed: "signed", Loop: "loop",
-	ProtectedBackend: "protected_backend",
+	ProtectedBackend: "protected_backend", Challenged: "challenged",
 }
 
 // String returns the reason's name in lower case with underscores, "" for None.
@@ -128,6 +129,7 @@ var reasonTexts = [...]string{
 	Signed:            "the request has a signature, so the backend has to get it unchanged",
 	Loop:              "the request has passed this proxy before (CDN-Loop), so it may come from the fetch that it would wait for",
 	ProtectedBackend:  "the request has a header that a backend accepts only from a filter, such as forward_auth with copy",
+	Challenged:        "no fresh response is stored, and the filter challenge asks this browser for its cookie first",
 }
 
 // Explain returns the rule behind the reason, for operators.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/bridge"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/private"
 	"github.com/cirque-lb/lb/l7"
@@ -73,6 +74,9 @@ type Extras struct {
 	// Cache makes the filter the HTTP cache of its route. The only phase that such a filter may have is Upstream. That
 	// phase must not block, and runs before the cache key is built.
 	Cache *CacheSettings
+
+	// Challenge makes the engine challenge the browsers that ask an overloaded pool.
+	Challenge *challenge.Settings
 
 	// Handler serves the route's requests in place of a pool, after the Upstream phases. See bridge.Filter.
 	Handler bridge.Handler
@@ -194,6 +198,8 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.Handles, f.Handler != nil)
 	add(config.BlocksUpstream, f.Blocking && f.Upstream != nil)
 	add(config.Certifies, f.Certificate != nil)
+	add(config.Challenges, f.Challenge != nil)
+	add(config.AlwaysChallenges, f.Challenge != nil && f.Challenge.Always)
 	return all
 }
 
@@ -206,7 +212,7 @@ func (f *Filter) AsksForCredentials() bool {
 func (f *Filter) seesRequests() bool {
 	return f.Cache != nil || f.MaxBody > 0 || f.ReadBody > 0 || f.Rate != nil || f.Request != nil || f.Subrequest != nil ||
 		f.RequestBody != nil || f.Pick != nil || f.Upstream != nil || f.Retry != nil || f.RetryStatus != nil ||
-		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil || f.Handler != nil
+		f.Response != nil || f.ResponseBody != nil || f.Fail != nil || f.Log != nil || f.Handler != nil || f.Challenge != nil
 }
 
 // Builder is like l7.Builder, but gets its settings as a config.Node with all of its methods.

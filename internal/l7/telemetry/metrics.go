@@ -111,7 +111,8 @@ func classOf(o *Record) int {
 	if grpc.IsServerFault(o.GRPCStatus) {
 		return 5
 	}
-	if o.Status == 0 && o.Version == 0 && o.Reason == "" { // a TCP connection that has not failed
+	// Neither a TCP connection that has not failed nor the page of a challenge is an error.
+	if o.Status == 0 && o.Version == 0 && o.Reason == "" || o.Reason == lb.Challenged {
 		return len(stats.CodeClasses) - 1
 	}
 	return min(max(o.Status, 0)/100, len(stats.CodeClasses)-1)

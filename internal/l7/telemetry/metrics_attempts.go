@@ -39,7 +39,8 @@ func (o *Record) Outcome(kind stats.AttemptKind, usualWait time.Duration) stats.
 	hasLeft := o.Reason == lb.ClientAbort
 	isConfigured := o.Generated && o.Reason == "" // by the route's respond or redirect
 	switch {
-	case isConfigured, o.Reason == lb.SourceBlocked, o.Reason == lb.Draining, o.Reason == lb.OperatorClosed, o.Reason == lb.BackendDisabled:
+	case isConfigured, o.Reason == lb.SourceBlocked, o.Reason == lb.Draining, o.Reason == lb.OperatorClosed, o.Reason == lb.BackendDisabled,
+		o.Reason == lb.Challenged:
 		return stats.Ignored
 	case kind == stats.HandshakeAttempts && o.Reason != "" && o.Host == "": // a port scan or a TCP check
 		return stats.Ignored

@@ -20,7 +20,7 @@ func (o *Record) Cause() (c stats.Cause, failed bool) {
 	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied
 	isConfigured := o.Generated && (o.Reason == "" || o.Reason == lb.FilterAnswer)
 	switch {
-	case o.Reason == lb.ClientAbort, o.Reason == lb.BackendDisabled:
+	case o.Reason == lb.ClientAbort, o.Reason == lb.BackendDisabled, o.Reason == lb.Challenged:
 		return c, false
 	case !blamesClient && stats.IsError(stats.CodeClasses[classOf(o)]):
 		return c, !isConfigured
