@@ -3,7 +3,7 @@
 // HAProxy that is tuned by hand for this very pool.
 //
 // The pool can serve 120 requests a second, and 100 regular visitors use 60 % of that. An event begins after 10 s and lasts
-// for 30 s. The subjects of a row run at the same time, each with backends of its own.
+// for 30 s. The subjects of a row run at the same time, each with backends of its own. scrapers.go has a second table.
 package main
 
 import (
@@ -51,13 +51,13 @@ type scenario struct {
 	gunicorn bool
 }
 
-var scenarios = []scenario{
+var scenarios = append([]scenario{
 	{event: crowd, load: 0.9}, {event: crowd, load: 1.3}, {event: crowd, load: 2}, {event: crowd, load: 5},
 	{event: scraper}, {event: slowDB},
 	{event: crowd, load: 2, nodes: 3}, {event: crowd, load: 5, nodes: 3}, {event: scraper, nodes: 3},
 	{event: crowd, load: 2, gunicorn: true}, {event: scraper, gunicorn: true},
 	{event: remote}, {event: creep}, {event: polls}, {event: burst}, {event: stall},
-}
+}, floods()...)
 
 func (s scenario) String() string {
 	name := string(s.event)
@@ -80,18 +80,22 @@ type subject struct {
 	backend string
 }
 
-func lbd(name, keys string) subject {
-	return subject{name, rig.LBDAt(*binary, `node: { name: surge, data_dir: {dir}/data, run_dir: {dir}/run }
+func lbd(name, routes, keys string) subject {
+	return subject{name, rig.LBDAt(*binary, `node: { name: {name}, data_dir: {dir}/data, run_dir: {dir}/run }
 fastpath: { mode: off }
+{cluster}
 admin: { http: "" }
 log: { access: off, level: error }
 listeners: { web: { bind: "127.0.0.1:{port}" } }
-routes: [{ pool: app }]
+routes: [`+routes+`]
 pools: { app: { `+keys+` check: { http: /healthz }, backends: [{backends}] } }
 `), "%q,"}
 }
 
-func subjects() ([]subject, error) {
+func subjects(s scenario) ([]subject, error) {
+	if s.isFlood() {
+		return floodSubjects(s)
+	}
 	nginx, err := rig.RecentNginx(`daemon off; worker_processes 2; pid {dir}/pid; error_log /dev/null;
 worker_rlimit_nofile 16000; events { worker_connections 16000; }
 http { access_log off; client_body_temp_path {dir}/t; proxy_temp_path {dir}/t; fastcgi_temp_path {dir}/t; uwsgi_temp_path {dir}/t; scgi_temp_path {dir}/t;
@@ -114,8 +118,8 @@ listen app
   balance leastconn
 {backends}`, "-q")
 	return []subject{
-		lbd("lbd, adaptive", "connections: { adaptive: true },"),
-		lbd("lbd, defaults", ""),
+		lbd("lbd, adaptive", "{ pool: app }", "connections: { adaptive: true },"),
+		lbd("lbd, defaults", "{ pool: app }", ""),
 		{"nginx", nginx, "server %s;"},
 		{"HAProxy, tuned", haproxy, "  server %[1]s %[1]s check maxconn 5\n"},
 	}, err
@@ -132,38 +136,73 @@ func run() error {
 	if job := os.Getenv(jobVariable); job != "" {
 		return runJob(job)
 	}
-	all, err := subjects()
+	var surges, floods []scenario
+	for _, s := range scenarios {
+		switch {
+		case !only(s.String()):
+		case s.isFlood():
+			floods = append(floods, s)
+		default:
+			surges = append(surges, s)
+		}
+	}
+	first, err := runTable(surges, "regulars served; their p95; use of the pool", "lbd recovers after",
+		"failed in the whole run, with and without the limit")
 	if err != nil {
 		return err
 	}
-	var rows []row
-	for _, s := range scenarios {
-		if only(s.String()) {
-			rows = append(rows, row{s, make([]result, len(all))})
-		}
+	second, err := runTable(floods, "visits that succeed, and p95: returning; first; tools; git")
+	if err != nil {
+		return err
 	}
-	headings := []string{"regulars served; their p95; use of the pool"}
+	return driver.Verdict(first, second)
+}
+
+// runTable measures scenarios that have the same subjects.
+func runTable(selected []scenario, title string, moreHeadings ...string) (*driver.Table, error) {
+	if len(selected) == 0 {
+		return new(driver.Table), nil
+	}
+	all, err := subjects(selected[0])
+	if err != nil {
+		return nil, err
+	}
+	headings := []string{title}
 	for _, s := range all {
 		headings = append(headings, s.name)
 	}
-	table := driver.NewTable(append(headings, "lbd recovers after", "failed in the whole run, with and without the limit")...)
+	var rows []row
+	for _, s := range selected {
+		rows = append(rows, row{s, make([]result, len(all))})
+	}
+	table := driver.NewTable(append(headings, moreHeadings...)...)
 	for batch := range slices.Chunk(rows, max(1, *atOnce)) {
 		if err := measureRows(batch); err != nil {
-			return err
+			return nil, err
 		}
 		for _, r := range batch {
-			cells := []string{r.String()}
-			for _, result := range r.results {
-				cells = append(cells, result.String())
-			}
-			own, plain := r.results[0], r.results[1]
-			table.Row(r.holds(), append(cells, fmt.Sprintf("%d s", own.Recovery), fmt.Sprintf("%d, %d", own.Failed, plain.Failed))...)
+			table.Row(r.holds(), r.cells()...)
 		}
 	}
-	if *plot != "" {
+	if *plot != "" && !selected[0].isFlood() {
 		err = draw(*plot, all, rows)
 	}
-	return errors.Join(err, driver.Verdict(table))
+	return table, err
+}
+
+func (r row) cells() []string {
+	cells := []string{r.String()}
+	for _, result := range r.results {
+		cell := result.String()
+		if v := result.Visits; r.isFlood() {
+			cell = fmt.Sprintf("%v; %v; %v; %v", v[returning], v[firstTime], v[tool], v[git])
+		}
+		cells = append(cells, cell)
+	}
+	if own, plain := r.results[0], r.results[1]; !r.isFlood() {
+		cells = append(cells, fmt.Sprintf("%d s", own.Recovery), fmt.Sprintf("%d, %d", own.Failed, plain.Failed))
+	}
+	return cells
 }
 
 // jobVariable has the indices of a scenario and a subject. Each measurement has a process of its own, because one
@@ -193,7 +232,7 @@ func runJob(job string) error {
 	if _, err := fmt.Sscan(job, &i, &k); err != nil {
 		return err
 	}
-	all, err := subjects()
+	all, err := subjects(scenarios[i])
 	if err != nil {
 		return err
 	}
@@ -206,6 +245,9 @@ func runJob(job string) error {
 
 // holds reports whether the adaptive limit has met the targets.
 func (r row) holds() bool {
+	if r.isFlood() {
+		return r.holdsInFlood()
+	}
 	own, plain, tuned := r.results[0], r.results[1], r.results[3]
 	isBusy := own.Use >= 0.95 && own.Recovery <= 3
 	switch {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"log"
@@ -9,6 +10,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"os"
 	"os/exec"
 	"strconv"
 	"sync"
@@ -36,6 +38,8 @@ type result struct {
 	PerSecond float64       // the number of those responses
 	Recovery  int           // the last second after the event in which over 5 requests of regulars failed or took over 1 s
 	Failed    int           // all failed requests of the run
+
+	Visits [classes]visits // in a flood of scrapers, in place of the other fields
 }
 
 func (r result) String() string {
@@ -71,15 +75,32 @@ func measure(s scenario, p subject, network byte) (result, error) {
 		defer stop()
 		list += fmt.Sprintf(p.backend, addr)
 	}
-	for range max(1, s.nodes) {
-		node, err := p.proxy.Start("", "{backends}", list)
+	key, err := os.CreateTemp("", "surge-key-")
+	if err != nil {
+		return result{}, err
+	}
+	defer os.Remove(key.Name())
+	if _, err := fmt.Fprintf(key, "%x\n", sha256.Sum256([]byte(key.Name()))); err != nil {
+		return result{}, err
+	}
+	first := rig.FreeAddr()
+	for i, bind := 0, first; i < max(1, s.nodes); i, bind = i+1, rig.FreeAddr() {
+		cluster := ""
+		if s.isFlood() && s.nodes > 0 { // the nodes need one secret for their cookies
+			cluster = fmt.Sprintf("cluster: { bind: %q, join: [%q], key_file: %q }", bind, first, key.Name())
+		}
+		node, err := p.proxy.Start("", "{backends}", list, "{name}", fmt.Sprint("node-", i), "{cluster}", cluster)
 		if err != nil {
 			return result{}, err
 		}
 		defer node.Kill()
 		e.proxies = append(e.proxies, node.Addr)
 	}
-	e.begin = time.Now().Add(3*time.Second + before) // the first checks pass meanwhile
+	time.Sleep(3 * time.Second) // the first checks pass meanwhile
+	if s.isFlood() {
+		return e.flood(), nil
+	}
+	e.begin = time.Now().Add(before)
 	e.end = e.begin.Add(length)
 	e.running.Go(e.sendRegulars)
 	time.Sleep(time.Until(e.begin))
@@ -118,6 +139,7 @@ func startBackend(gunicorn bool) (addr string, stop func(), err error) {
 			n, _ := strconv.ParseInt(r.FormValue(name), 10, 64)
 			return n
 		}
+		w.Header().Set("Content-Type", "text/html")
 		time.Sleep(time.Duration(number("wait")))
 		if number("work") == 0 {
 			return
