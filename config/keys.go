@@ -72,6 +72,24 @@ type Access struct {
 // FilterName implements Filter.
 func (Access) FilterName() string { return "access" }
 
+// Bandwidth is the stock filter `bandwidth`.
+// Limit how fast clients get response bodies. Lengths and ranges stay as they are.
+type Bandwidth struct {
+	// Bytes per second, such as `2MiB`.
+	// Required. From 1KiB to 64GiB.
+	Rate setting.Bytes `key:"rate"`
+	// Bytes that may be sent at full speed before the rate applies. This allowance refills at the rate.
+	// From 0B to 64GiB.
+	Burst setting.Bytes `key:"burst"`
+	// Which responses share the rate. With `client`, those for one IPv4 address or IPv6 network (`protect.ipv6_prefix`)
+	// on one node do. With `response`, each response has the whole rate.
+	// Values: client, response. Default: client.
+	By string `key:"by"`
+}
+
+// FilterName implements Filter.
+func (Bandwidth) FilterName() string { return "bandwidth" }
+
 // BasicAuth is the stock filter `basic_auth`.
 // Require a user name and password (HTTP Basic authentication).
 type BasicAuth struct {
@@ -317,7 +335,8 @@ type Mirror struct {
 func (Mirror) FilterName() string { return "mirror" }
 
 // RateLimit is the stock filter `rate_limit`.
-// Limit the request rate and the number of concurrent requests. Requests over a limit get a 429.
+// Limit the request rate and the number of concurrent requests. Requests over a limit get a 429. On a `tcp` or `tls`
+// listener, the filter limits connections instead, and resets those over a limit.
 type RateLimit struct {
 	// Average number of requests per second, minute or hour, such as `5/s`, `10/m` or `100/h`. Default: no limit.
 	Rate string `key:"rate"`

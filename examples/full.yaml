@@ -261,6 +261,10 @@ routes: # Rules that assign HTTP requests to pools
           file: /etc/lbd/sorry.html # File with the page
           status: 500-599 # Response statuses for which the page is sent
           backends: false # Also replace backend responses that have one of these statuses, except for gRPC responses
+      - bandwidth: # Limit how fast clients get response bodies
+          rate: 2MiB # Bytes per second, such as `2MiB`
+          burst: 10MiB # Bytes that may be sent at full speed before the rate applies
+          by: client # Which responses share the rate: client or response
       - access: # Allow or reject requests by the client's network
           allow: # Networks whose requests are allowed
             - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`

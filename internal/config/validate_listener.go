@@ -25,7 +25,7 @@ func (v *validator) listenerFilters(l *Listener) {
 	if valid := len(v.errs) == before; !l.Protocol.HasRoutes() {
 		for _, f := range l.Filters {
 			if valid && f.checked && !f.role.Has(Connects) {
-				v.errorNode(f.place, CodeOtherSetting, "remove it; access is the only stock filter that applies to connections",
+				v.errorNode(f.place, CodeOtherSetting, "for connections, use access, or rate_limit without by, over and wait",
 					"%s applies only to requests; listener %q has protocol %s", f.Name, l.Name, l.Protocol)
 			} else if valid && picks(f) {
 				v.errorNode(f.place, CodeOtherSetting, "remove Pick; the listener's pool selects the backend of a connection",

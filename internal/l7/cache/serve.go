@@ -414,6 +414,13 @@ func (r *Reader) SendBody([]byte, bool)      {}
 func (r *Reader) SendTrailers(l7.Header)     {}
 func (r *Reader) Buffered() int              { return 0 }
 
+// Postpone implements engine.Postponer. A fetch that cannot store its response goes at the pace of its client.
+func (r *Reader) Postpone(d time.Duration) {
+	if f := r.ownFetch(); f != nil && f.x != nil {
+		f.x.Postpone(d)
+	}
+}
+
 func (r *Reader) PauseBody() {
 	r.Body.paused = true
 }

@@ -222,6 +222,7 @@ type Exchange struct {
 	flushDue         bool // see flushLater
 	readsAhead       bool // the pool buffers the response; see mayReadAhead
 	backlog          backlog
+	throttle         *throttle      // nil unless a filter limits the bandwidth
 	responseH1       *responseState // storage for a response from an HTTP/1 backend
 	responseH2       l7.Response    // storage for a response from an HTTP/2 backend
 	unsentBody       []byte         // the rest of a generated body while the response is paused

@@ -21,7 +21,8 @@ import (
 // bytesAtOnce bounds how long one buffered body keeps the loop busy.
 const bytesAtOnce = 2 * loop.MaxIO
 
-// backlog is the part of a response that its client has had no room for. It exists only while the client is behind.
+// backlog is the part of a response that its client has had no room for, or that a throttle holds back. It exists only
+// while the client is behind.
 type backlog struct {
 	spool    *spool.Body
 	failure  *l7.Error // not nil if the backend broke off after these bytes
@@ -38,7 +39,7 @@ func (p *Pool) buffers(req *l7.Request) bool {
 func (x *Exchange) newSpool(isUpload bool) *spool.Body {
 	return x.Thread.Engine.Spool.NewBody(spool.Options{
 		Loop: x.Thread.Loop, User: (*spoolUser)(x), Client: fairshare.Site(x.ShareOwner().Network),
-		ReadTimeout: x.Timeout.Idle, Rewinds: isUpload, IsResponse: !isUpload,
+		ReadTimeout: x.Timeout.Idle, Rewinds: isUpload, IsResponse: !isUpload, InMemory: !isUpload && !x.readsAhead,
 	})
 }
 
@@ -196,6 +197,12 @@ func (x *Exchange) sendBacklog() {
 			break
 		}
 		room := min(max(x.Downstream.Room(), LargeRead), loop.MaxIO)
+		if x.throttle != nil {
+			room = x.throttle.allowance(int(min(int64(room), b.spool.Unread())))
+			if room == 0 {
+				break
+			}
+		}
 		piece := l.Buffer(room)[:room]
 		n := b.spool.Read(piece)
 		if n > 0 {
@@ -204,6 +211,9 @@ func (x *Exchange) sendBacklog() {
 		l.Recycle(piece)
 		if n == 0 {
 			break
+		}
+		if x.throttle != nil {
+			x.throttle.paid -= n
 		}
 		sent += n
 		x.bytesOut, x.progressAt = x.bytesOut+int64(n), l.Now()
@@ -216,6 +226,8 @@ func (x *Exchange) sendBacklog() {
 		x.backlog.drop()
 		x.forwardResponseBody(nil, true)
 	case x.Upstream == nil:
+	case !isEmpty && !x.readsAhead:
+		x.pauseResponseBody()
 	case b.spool.IsFull():
 		if why := b.spool.Refusal(); why != nil && !b.reported {
 			b.reported = true
@@ -235,8 +247,11 @@ func (b *backlog) drop() {
 	b.spool, b.ended = nil, false
 }
 
-// responseRoom returns how many bytes of the response are worth reading at once.
-func (x *Exchange) responseRoom() int {
+// ResponseRoom returns how many bytes of the response are worth reading at once.
+func (x *Exchange) ResponseRoom() int {
+	if x.throttle != nil && !x.readsAhead {
+		return max(LargeRead, min(x.throttle.piece, x.Downstream.Room()))
+	}
 	if x.backlog.spool != nil {
 		return spool.MaxMemory / 2
 	}

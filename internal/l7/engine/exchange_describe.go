@@ -28,6 +28,8 @@ func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 		return r, cmp.Or(x.suspension, x.queued).For
 	case x.response.isTunnel():
 		return r, "upgraded"
+	case x.throttle.isWaiting():
+		return r, "bandwidth"
 	case x.responsePaused:
 		return r, "client reads"
 	case x.body.isPaused() && x.wait == waitRequestBody:

@@ -84,6 +84,9 @@ func (x *Exchange) sendResponseHead() {
 	if (x.GeneratedError || x.folder.failed) && res.Header.Has("cache-control") {
 		res.Header.Set("Cache-Control", "no-store") // caches must not store an error, even if a filter allows it for the route
 	}
+	if len(x.chain.bandwidth) > 0 && !end && !x.generated && x.kind == KindClient {
+		x.beginThrottle()
+	}
 	x.response.enter(responseSent)
 	x.status = res.Status
 	x.challenged = res.Status == 401 && isChallenge(x.Session.Request, res)
@@ -179,6 +182,9 @@ func (x *Exchange) sendResponseTrailers(h l7.Header) {
 
 // forwardResponseBody sends a filtered piece of the body to the client.
 func (x *Exchange) forwardResponseBody(p []byte, end bool) {
+	if x.throttle != nil && x.backlog.spool == nil && !x.throttle.admits(len(p)) {
+		x.backlog.spool = x.newSpool(false)
+	}
 	if x.backlog.spool != nil {
 		x.addToBacklog(p, end)
 		return

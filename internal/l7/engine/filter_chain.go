@@ -51,6 +51,8 @@ type Chain struct {
 	// Authorization. They are taken from the filters' Identity settings. See the guards type.
 	guarded []string
 
+	bandwidth []*stock.Bandwidth // the limits of all filters
+
 	handler   bridge.Handler      // nil unless a filter serves the requests in place of a pool
 	challenge *challenge.Settings // those of the last such filter, or nil
 	variants  *variants           // nil if no filter has a condition
@@ -69,6 +71,9 @@ func NewChain(filters []Filter) Chain {
 		}
 		if f.Challenge != nil {
 			c.challenge = f.Challenge
+		}
+		if f.Bandwidth != nil {
+			c.bandwidth = append(c.bandwidth, f.Bandwidth)
 		}
 		if !f.ReadOnly {
 			c.changesIn = c.changesIn || f.Request != nil || f.Subrequest != nil || f.Rate != nil || f.RequestBody != nil ||

@@ -95,6 +95,9 @@ func (x *Exchange) needsFilters() bool {
 	if x.PendingMirror != nil || !x.response.isTunnel() && !x.body.isComplete() && x.filtersRequestBody() {
 		return true
 	}
+	if len(x.chain.bandwidth) > 0 && !x.response.isTunnel() {
+		return true
+	}
 	for i := range x.chain.Filters {
 		if f := &x.chain.Filters[i]; f.Log != nil && !f.LogOnlyReleases {
 			return true

@@ -126,7 +126,8 @@ func (x *Exchange) Assign(r *Route, p *Pool) {
 
 // CanSendFile reports whether the next n bytes of the response's body can go from a file to the client.
 func (x *Exchange) CanSendFile(n int) bool {
-	return x.suspension == nil && x.response != responseDelayed && !x.FiltersResponseBody() && x.Downstream.CanSendFile(n)
+	return x.suspension == nil && x.response != responseDelayed && x.throttle == nil && !x.FiltersResponseBody() &&
+		x.Downstream.CanSendFile(n)
 }
 
 // SendFile sends response body bytes from a file without copying them, and returns how many the kernel has accepted. It

@@ -10,7 +10,7 @@ type waitCounts struct{ slowClients, unanswered int }
 
 // waitsForClient reports whether the attempt can continue only when the client sends or reads.
 func (x *Exchange) waitsForClient() bool {
-	return x.responsePaused || x.wait == waitRequestBody && !x.body.isPaused() && !x.allowsSilence()
+	return x.responsePaused && !x.throttle.isWaiting() || x.wait == waitRequestBody && !x.body.isPaused() && !x.allowsSilence()
 }
 
 // countWait adds an attempt to the counts of its pool, if it has lasted for a second. byPool may be nil.

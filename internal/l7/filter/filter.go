@@ -17,6 +17,7 @@ import (
 // All maps the names of the stock filters to their builders. Pass it, or the result of With, as proxy.Options.Filters.
 var All = declareAll(map[string]stock.Builder{
 	"access":       access,
+	"bandwidth":    bandwidth,
 	"basic_auth":   basicAuth,
 	"body":         body,
 	"cache":        cache,

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"net/netip"
 	"strconv"
 	"strings"
 	"time"
@@ -15,7 +16,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Limit the request rate and the number of concurrent requests. Requests over a limit get a 429.
+// Limit the request rate and the number of concurrent requests. Requests over a limit get a 429. On a `tcp` or `tls`
+// listener, the filter limits connections instead, and resets those over a limit.
 type rateLimitSettings struct {
 	// Average number of requests per second, minute or hour, such as `5/s`, `10/m` or `100/h`. Default: no limit.
 	Rate string `yaml:"rate"`
@@ -89,6 +91,9 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 		terms := c.terms()
 		n.Key("name").Shares(c.Name, terms)
 		extras.ShareName = c.Name + "\x00" + terms
+	}
+	if c.By == "client" && c.Over == "node" && c.Wait == 0 {
+		extras.Connections = l
 	}
 	switch {
 	case c.Over == "cluster":
@@ -171,31 +176,51 @@ func (l *limiter) rateOf(s *l7.Session) stock.Rate {
 
 func (l *limiter) request(s *l7.Session) (*l7.Response, error) {
 	r := l.rateOf(s)
-	delay, err := l.count(s, &r)
+	held, delay, err := l.count(&r, s.Start)
+	if held.active {
+		*l.uses.Of(s) = held
+	}
 	return nil, r.Enforce(s, "rate_limit", delay, err)
 }
 
+// Admit implements stock.ConnectionLimit, as do the next two methods.
+func (l *limiter) Admit(client netip.Addr, at time.Time) (stock.Use, error) {
+	r := l.rate
+	r.Key = l.counts.KeyOfAddress(client)
+	held, _, err := l.count(&r, at)
+	return held.use, err
+}
+
+func (l *limiter) Count(client netip.Addr) (use stock.Use) {
+	if l.rate.InFlight > 0 {
+		use, _ = l.counts.Acquire(l.counts.KeyOfAddress(client), 0)
+	}
+	return use
+}
+
+func (l *limiter) IsDryRun() bool { return l.rate.DryRun }
+
 // count counts a request against both limits, and returns how long to delay it. It checks in_flight first, so that a
 // request rejected by in_flight does not count against the rate.
-func (l *limiter) count(s *l7.Session, r *stock.Rate) (delay time.Duration, _ error) {
+func (l *limiter) count(r *stock.Rate, at time.Time) (held reservation, delay time.Duration, _ error) {
 	if r.Err != nil {
-		return 0, r.Err
+		return held, 0, r.Err
 	}
 	if r.InFlight > 0 {
 		use, ok := l.counts.Acquire(r.Key, r.InFlight)
 		if !ok {
-			return 0, limited(0)
+			return held, 0, limited(0)
 		}
-		*l.uses.Of(s) = reservation{r.Key, use, true}
+		held = reservation{r.Key, use, true}
 	}
 	if r.Interval == 0 {
-		return 0, nil
+		return held, 0, nil
 	}
-	delay, retryAfter := l.counts.Reserve(r, s.Start)
+	delay, retryAfter := l.counts.Reserve(r, at)
 	if retryAfter > 0 {
-		return 0, limited(retryAfter)
+		return held, 0, limited(retryAfter)
 	}
-	return delay, nil
+	return held, delay, nil
 }
 
 func (l *limiter) release(s *l7.Session, _ error) {

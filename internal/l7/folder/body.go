@@ -40,7 +40,7 @@ func (d *download) nextPiece() []byte {
 	n := p.Length
 	if n > minPiece {
 		// Take what the client has room for, so that one that does not read occupies little memory.
-		n = min(n, maxPiece, max(minPiece, int64(d.x.Downstream.Room())&^(minPiece-1)))
+		n = min(n, maxPiece, max(minPiece, int64(d.x.ResponseRoom())&^(minPiece-1)))
 	}
 	if d.source == nil {
 		return d.body[p.Offset:][:n:n]

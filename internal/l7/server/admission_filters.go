@@ -21,10 +21,13 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 	}
 	filters := l.Common.Unrouted.Chain.Filters
 	for i := range filters {
-		if f := &filters[i]; f.Connect == nil || f.Condition != nil && !f.Condition.AppliesToConnection(c.Listener, c.peer()) {
-			continue
+		var err error
+		switch f := &filters[i]; {
+		case f.Connect != nil && c.meetsCondition(f):
+			err = t.callConnect(f, &l7.Conn{Client: c.peer(), Local: c.local, Listener: c.Listener, HasRequests: hasRequests})
+		case limitsConnections(l, f) && c.meetsCondition(f):
+			err = t.limitConnection(c, f)
 		}
-		err := t.callConnect(&filters[i], &l7.Conn{Client: c.peer(), Local: c.local, Listener: c.Listener, HasRequests: hasRequests})
 		if err == nil {
 			continue
 		}
@@ -41,6 +44,10 @@ func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 		return true
 	}
 	return false
+}
+
+func (c *Client) meetsCondition(f *engine.Filter) bool {
+	return f.Condition == nil || f.Condition.AppliesToConnection(c.Listener, c.peer())
 }
 
 // closeDenied ends the relayed connections, tunnels and streams of clients whose addresses a filter now rejects.

@@ -183,6 +183,7 @@ func (p *tcpProxy) export(c *handover.Client) {
 		Age:      l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received}
 	c.Socket, c.Relay.Socket = handover.Detach(p.clientEnd.transport), handover.Detach(p.backendEnd.transport)
 	p.finished = true
+	p.client.releasePermits()
 	l.Stop(&p.timer)
 	b.BeginTransit()
 	p.upstream.Close()

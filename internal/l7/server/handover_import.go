@@ -256,6 +256,7 @@ func (c *ServerH2) resume() {
 func (t *Thread) adoptRelay(from *handover.Client, c *Client, v *engine.View, b *engine.Backend) *tcpProxy {
 	r := from.Relay
 	p := t.newTCPProxy(c, v, b.Pool, r.IdleTimeout)
+	t.countMoved(c, v)
 	p.startedAt -= r.Age
 	p.clientEnd.received, p.backendEnd.received = r.BytesIn, r.BytesOut
 	p.counted = p.forwardedBytes() // the sender has counted them

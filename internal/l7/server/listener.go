@@ -159,6 +159,7 @@ type Client struct {
 	counted  quota.Use         // the permit that counts this connection against limits.per_client
 	security *tlsconn.Security // nil without TLS
 	opened   int64             // when the connection was accepted, as Unix time in ns
+	permits  *filterPermit     // count this connection against the limits of its listener's filters
 }
 
 func (t *Thread) newClient(info *ListenerInfo, peer netip.AddrPort, uses connectionUses) *Client {
@@ -232,6 +233,7 @@ func (c *Client) maxStreams() int {
 func (c *Client) closed() {
 	c.OpenCount.Add(-1)
 	c.Server.counts.release(c.uses())
+	c.releasePermits()
 	c.Server.countClosed()
 	c.Server.clientGone()
 }

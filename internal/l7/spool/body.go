@@ -35,6 +35,7 @@ type Options struct {
 	ReadTimeout time.Duration // how long a read from the disk may take before the body is lost
 	IsResponse  bool          // responses together get half of the quota
 	Rewinds     bool          // keep the bytes that have been read, for Rewind
+	InMemory    bool          // never use the disk, because the writer pauses while bytes are unread
 }
 
 // Body is a queue of bytes. Only its loop may use it.
@@ -133,7 +134,7 @@ type write struct {
 // store starts a write if enough chunks are complete.
 func (b *Body) store() {
 	complete := int(b.size / blockSize)
-	if b.writing != nil || b.failed || complete-b.stored < minWrite {
+	if b.writing != nil || b.failed || b.options.InMemory || complete-b.stored < minWrite {
 		return
 	}
 	var chunks []chunk

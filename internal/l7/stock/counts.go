@@ -55,6 +55,17 @@ func (r *Rate) noteLimit(s *l7.Session) {
 	}
 }
 
+// ConnectionLimit limits the connections of a tcp or tls listener. A client is given as its network (protect.ipv6_prefix).
+// The caller releases each Use other than 0 when the connection ends, even one that came with an error.
+type ConnectionLimit interface {
+	// Admit counts a new connection, and returns an error if it exceeds a limit.
+	Admit(client netip.Addr, at time.Time) (Use, error)
+	// Count counts a connection that another process has admitted.
+	Count(client netip.Addr) Use
+	// IsDryRun reports whether an error from Admit is only to be reported.
+	IsDryRun() bool
+}
+
 // Use is a request in progress that Acquire has counted.
 type Use = quota.Use
 

@@ -97,6 +97,9 @@ type Extras struct {
 	// move, the new worker counts the request under that key until the request ends.
 	InFlightKey func(*l7.Session) (key uint64, holds bool)
 
+	// Bandwidth limits how fast the client gets the response's body.
+	Bandwidth *Bandwidth
+
 	// Compression is set by the filter that compresses responses.
 	Compression Compression
 
@@ -111,6 +114,9 @@ type Extras struct {
 	// returns the limits for the request. A request above a limit gets a 429. The proxy may have to ask another node
 	// for the count, but this does not block the loop.
 	Rate func(*l7.Session) Rate
+
+	// Connections takes the place of the Request phase on a listener without routes.
+	Connections ConnectionLimit
 
 	// Subrequest and Answer are for filters that must ask a pool before deciding about a request. Together they take
 	// the place of the Request phase.
@@ -191,7 +197,7 @@ func (f *Filter) Role() (all config.Role) {
 	add(config.SelectsPool, f.SelectsPool || f.Handler != nil)
 	add(config.RewritesPath, f.RewritesPath)
 	add(config.AddsNoRights, f.AddsNoRights)
-	add(config.Connects, connects)
+	add(config.Connects, connects || f.Connections != nil)
 	add(config.OnlyConnects, connects && !f.seesRequests())
 	add(config.PerRequest, f.PerRequest)
 	add(config.Picks, f.Pick != nil || f.Handler != nil)
