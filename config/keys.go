@@ -1496,6 +1496,9 @@ type Check struct {
 	// Status codes that count as healthy, for `http`.
 	// Default: 200-299.
 	Expect string `key:"expect"`
+	// Status codes with which a backend asks to be drained, for `http`, such as `404`. They override `expect`. lbd
+	// ignores the request while the pool has no other usable backend. Default: none.
+	Drain string `key:"drain"`
 	// Request method, for `http`.
 	// Values: GET, HEAD, OPTIONS, POST. Default: GET.
 	Method string `key:"method"`

@@ -463,6 +463,7 @@ pools: # Groups of backends, by name
     check: # Active health check
       http: /healthz # Path to request in an HTTP check
       expect: "200-299,304" # Status codes that count as healthy, for `http`
+      drain: "404" # Status codes with which a backend asks to be drained, for `http`, such as `404`
       method: GET # Request method, for `http`: GET, HEAD, OPTIONS or POST
       body: ok # Text that the first 64 KiB of the response body must contain, for `http`
       host: shop.example # Host header of the request, for `http` and `grpc`

@@ -89,8 +89,8 @@ type Options struct {
 	// Changed is called for each change, in order and one at a time. Probes continue during the call, and Changed may
 	// call the Monitor's methods. If Changed is nil, changes are not reported.
 	Changed func(Change)
-	// RechecksChanged is called when the result of Monitor.Rechecks or Monitor.ReadOnly may have changed. It must not
-	// block or call the Monitor, and may be nil.
+	// RechecksChanged is called when the result of Monitor.Rechecks, Monitor.ReadOnly or Monitor.AskingToDrain may have
+	// changed. It must not block or call the Monitor, and may be nil.
 	RechecksChanged func()
 	MaxProbes       int // limit on concurrent probes, without those that have stalled; default 256
 	// Served reports whether a backend has recently answered a real request with a status that the check expects. The
@@ -143,6 +143,7 @@ type Monitor struct {
 	changes   []Change // not reported yet, at most maxPendingChanges
 
 	rechecking    map[*target]bool      // the targets that have to pass again
+	asking        map[*target]bool      // the targets that ask to be drained
 	hurried       map[*target]time.Time // until when each of them is probed more often
 	verifications map[*verification]bool
 
@@ -271,6 +272,7 @@ func New(o Options) *Monitor {
 
 		rechecksChanged: o.RechecksChanged,
 		rechecking:      map[*target]bool{},
+		asking:          map[*target]bool{},
 		hurried:         map[*target]time.Time{},
 		verifying:       make(chan struct{}, o.MaxProbes),
 		verifications:   map[*verification]bool{},
@@ -317,6 +319,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	for _, t := range before {
 		if t.removed {
 			delete(m.targets, t.key)
+			delete(m.asking, t)
 			t.probing = false
 			m.endRecheck(t)
 		}
@@ -425,6 +428,7 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	if !r.Time.Before(t.countedAt) { // otherwise Verify has supplied a newer result
 		m.advance(t, r)
 		m.updateRecheck(t, from, r)
+		m.updateAsking(t, r)
 	}
 	if t.state.health != from {
 		t.noteChange(from, r.Detail)
@@ -532,7 +536,7 @@ func (m *Monitor) Reports() []api.HealthReport {
 			ID: t.ID, Health: t.state.health, Since: t.since, UpSince: t.upSince, Reason: t.reason, Streak: t.state.streak,
 			Last: slices.Clone(t.results), Checks: t.probes, Fails: t.fails, ByPeers: !t.probing,
 			Disputed: t.probing && t.state.health.Fails() && t.peers.up > 0 && t.peers.down == 0,
-			PeersUp:  t.peers.up, PeersDown: t.peers.down, Recovering: t.isRecovering(),
+			PeersUp:  t.peers.up, PeersDown: t.peers.down, Recovering: t.isRecovering(), AsksToDrain: m.asking[t],
 		})
 	}
 	slices.SortFunc(reports, func(a, b api.HealthReport) int {

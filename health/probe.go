@@ -244,6 +244,9 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	if err != nil {
 		return "", err
 	}
+	if t.Check.Drain.Contains(res.status) {
+		return fmt.Sprintf("status %d%s", res.status, asksToDrain), nil
+	}
 	if want := t.Check.Expect; len(want) > 0 && !want.Contains(res.status) {
 		text, _ := want.MarshalText() // never fails
 		err = statusError{fmt.Errorf("status %d, expected %s", res.status, text), res.status}

@@ -22,8 +22,8 @@ func (m *Monitor) Save() []byte {
 	text := append(make([]byte, 0, 2+26*len(m.targets)), '{')
 	for _, pool := range slices.Sorted(maps.Keys(m.byPool)) {
 		for _, t := range m.byPool[pool] {
-			// Leave out a result from before a drain, so that the next process also waits for a new one.
-			if t.state.health == terms.Unknown || t.state.health == terms.Up && t.recheck.cause == workerstate.BeforeUse {
+			// Leave out a result from before or during a drain, so that the next process waits for a new one.
+			if t.state.health == terms.Unknown || t.state.health == terms.Up && (t.recheck.cause == workerstate.BeforeUse || m.asking[t]) {
 				continue
 			}
 			var hash [8]byte

@@ -166,7 +166,8 @@ func (m *Monitor) assignProbers(targets iter.Seq[*target]) {
 	for t := range targets {
 		sums[t.ID.Pool] += t.hash // adding makes the digest independent of the targets' order
 		t.probers = nil
-		t.assigned = len(s.nodes) <= allProbeLimit || t.isPath() || t.asksRole() // gossip does not carry the role
+		// Gossip carries neither a role nor a request for a drain.
+		t.assigned = len(s.nodes) <= allProbeLimit || t.isPath() || t.asksRole() || len(t.Check.Drain) > 0
 		if !t.assigned {
 			t.probers = rendezvous(s.nodes, t.hash)
 			t.assigned = slices.Contains(t.probers, s.self)

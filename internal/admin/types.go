@@ -193,6 +193,7 @@ type Backend struct {
 	Name        string        `json:"name,omitempty"`
 	Discovered  bool          `json:"discovered,omitempty"` // found by discovery
 	Drain       bool          `json:"drain,omitempty"`
+	SelfDrain   string        `json:"self_drain,omitempty"` // applied | ignored, if the backend asks for a drain (check.drain)
 	Disable     bool          `json:"disable,omitempty"`
 	Active      int           `json:"active"`      // requests and tunnels in progress
 	Connections int           `json:"connections"` // open, idle ones included

@@ -96,6 +96,8 @@ type HealthReport struct {
 	ByPeers            bool // other nodes check the backend, and this node uses their results
 	Disputed           bool // this node finds the backend down or busy, but all other reporting nodes find it up
 	PeersUp, PeersDown int  // how many other nodes recently found the backend up, and how many down
+
+	AsksToDrain bool `json:"-"` // the last response had a status from check.drain
 }
 
 // Fix returns advice on how to fix the last failed check, or "" if the latest result has no advice.

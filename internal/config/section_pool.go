@@ -191,6 +191,9 @@ type Check struct {
 	Func string `yaml:"func" json:",omitzero"`
 	// Status codes that count as healthy, for `http`.
 	Expect Statuses `yaml:"expect" default:"200-299"`
+	// Status codes with which a backend asks to be drained, for `http`, such as `404`. They override `expect`. lbd
+	// ignores the request while the pool has no other usable backend. Default: none.
+	Drain Statuses `yaml:"drain" json:",omitzero"`
 	// Request method, for `http`.
 	Method string `yaml:"method" default:"GET" one:"GET|HEAD|OPTIONS|POST"`
 	// Text that the first 64 KiB of the response body must contain, for `http`.

@@ -62,6 +62,7 @@ func (v *validator) check(p *Pool) {
 	if c.Redis != nil && c.Redis.User != "" && c.Redis.Password == "" {
 		v.errorf(&c.Redis.User, CodeCheckKind, "add password; for a user with nopass, any text will do", "AUTH needs a password")
 	}
+	v.checkDrain(p)
 	v.checkHeaders(c)
 	v.checkSteps(c)
 	v.checkTexts(c)
@@ -73,6 +74,25 @@ func (v *validator) check(p *Pool) {
 			"pool %q takes its server name from the request's host, but its check sets no host", p.Name)
 	}
 	v.checkParts(c, secure, needsName)
+}
+
+func (v *validator) checkDrain(p *Pool) {
+	c := p.Check
+	if len(c.Drain) == 0 {
+		return
+	}
+	if p.OneAtATime() {
+		v.errorf(&c.Drain, CodeCheckKind, "remove it, and use lbctl backend drain",
+			"with balance: first, a drain moves the writes, so all nodes must apply it together")
+	}
+	for _, expected := range c.Expect {
+		for status := expected.From; status <= expected.To; status++ {
+			if !c.Drain.Contains(status) {
+				return
+			}
+		}
+	}
+	v.errorf(&c.Drain, CodeCheckKind, "name a status that healthy backends do not send, such as 404", "drain has every status of expect")
 }
 
 // IsUDP reports whether there is a check and that check sends a datagram.
@@ -118,6 +138,7 @@ func (v *validator) checkParts(c *Check, secure, needsName bool) {
 	}{
 		{"method", &c.Method, "http", v.has(&c.HTTP)}, {"body", &c.Body, "http", v.has(&c.HTTP)},
 		{"expect", &c.Expect, "http", v.has(&c.HTTP)}, {"steps", &c.Steps, "tcp and udp", dialogue},
+		{"drain", &c.Drain, "http", v.has(&c.HTTP)},
 		{"host", &c.Host, "http and grpc", requests || needsName}, {"headers", &c.Headers, "http and grpc", requests},
 		{"send", &c.Send, "tcp and udp", dialogue}, {"receive", &c.Receive, "tcp and udp", dialogue},
 	} {

@@ -28,6 +28,8 @@ type Admin struct {
 	KeepSessions bool `json:"keep_sessions,omitempty"`
 	Disable      bool `json:"disable,omitempty"` // no new requests, and current ones are aborted
 	Weight       *int `json:"weight,omitempty"`  // replaces the configured weight
+	// ByCheck is set if the backend has asked for the drain itself (check.drain). Such a drain is never saved or shared.
+	ByCheck bool `json:"-"`
 }
 
 // WeightOr returns the weight that the operator has set, or else the configured one.

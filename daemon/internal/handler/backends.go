@@ -103,12 +103,20 @@ func loadsOf(all stats.Stats) map[terms.BackendID]stats.BackendLoad {
 	return loads
 }
 
+// The values of admin.Backend.SelfDrain.
+const selfDrainApplied, selfDrainIgnored = "applied", "ignored"
+
 func backendOf(b *config.Backend, id terms.BackendID, h terms.Health, a state.Admin, l stats.BackendLoad, r api.HealthReport) admin.Backend {
 	out := admin.Backend{
 		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
 		Weight: a.WeightOr(b.Weight), Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
 		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures, Reasons: l.Reasons,
 		Check: r.Detail(), CheckFix: r.Fix(), Since: r.Since, Disputed: r.Disputed,
+	}
+	if a.ByCheck {
+		out.SelfDrain = selfDrainApplied
+	} else if r.AsksToDrain && !a.Drain && !a.Disable {
+		out.SelfDrain = selfDrainIgnored
 	}
 	if len(r.Last) > 0 {
 		out.Took = r.Last[0].Took
@@ -256,6 +264,11 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 	for _, b := range backends {
 		if b.DownFor != nil && !b.Drain && !b.Disable {
 			all = append(all, pathProblem(b))
+			continue
+		}
+		if b.SelfDrain == selfDrainIgnored && b.Health == terms.Up.String() {
+			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "asks for a drain, but its pool has no other usable backend",
+				Do: "check that the path of the check exists; to drain it anyway, run lbctl backend drain --force " + b.ID})
 			continue
 		}
 		if b.Health == terms.Busy.String() && !b.Drain && !b.Disable {

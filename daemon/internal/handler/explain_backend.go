@@ -123,7 +123,9 @@ func reasonsOf(b admin.Backend, p *config.Pool, r api.HealthReport) []string {
 	if b.Disable {
 		why = append(why, "disabled by an operator; requests in progress are aborted")
 	}
-	if b.Drain {
+	if b.SelfDrain == selfDrainApplied {
+		why = append(why, fmt.Sprintf("drained at the request of its check; %d requests in progress can finish", b.Active))
+	} else if b.Drain {
 		why = append(why, fmt.Sprintf("drained by an operator; %d requests in progress can finish", b.Active))
 	}
 	if b.Weight != b.Configured {

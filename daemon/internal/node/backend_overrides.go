@@ -152,7 +152,7 @@ func (n *Node) followBackendOverrides() {
 	if n.running.trial == nil {
 		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedShared)
 	}
-	n.overrides.Backends = n.overridesInForce()
+	n.overrides.Backends = n.withSelfDrains(n.overridesInForce())
 	n.recheckRestored()
 	n.updateBackendDrains()
 }

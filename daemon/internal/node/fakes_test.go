@@ -290,8 +290,9 @@ func (f *fakeSupervisor) set(change func()) {
 // fakeMonitor returns the health that the test sets.
 type fakeMonitor struct {
 	diary  *diary
-	mu     sync.Mutex // guards health
+	mu     sync.Mutex // guards health and asking
 	health map[terms.BackendID]terms.Health
+	asking []terms.BackendID
 
 	onVerify func(Update) // if set, Verify calls it first
 }
@@ -308,6 +309,12 @@ func (m *fakeMonitor) Results() (map[terms.BackendID]terms.Health, map[string]st
 }
 
 func (m *fakeMonitor) RequirePass(terms.BackendID, state.Recheck) {}
+
+func (m *fakeMonitor) AskingToDrain() []terms.BackendID {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.asking
+}
 
 func (m *fakeMonitor) ReadOnly(string) []string { return nil }
 

@@ -179,6 +179,8 @@ type Monitor interface {
 	// RequirePass makes a backend pass its check again. Rechecks lists such backends until they have passed or are down.
 	RequirePass(terms.BackendID, state.Recheck)
 	Rechecks() map[terms.BackendID]state.Recheck
+	// AskingToDrain returns the backends whose last response had a status from check.drain.
+	AskingToDrain() []terms.BackendID
 	// ReadOnly returns the addresses of a pool's databases that pass a check for any role, but accept no writes.
 	ReadOnly(pool string) []string
 	// Verify probes targets of u.Config, which need not be running, until one passes. If ctx ends first, it returns a

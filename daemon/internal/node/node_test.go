@@ -228,6 +228,14 @@ func (l *lab) command(name string, args []string, body string) string {
 		h.UnmarshalText([]byte(args[1]))
 		l.monitor.set(backendID(args[0]), h)
 		l.node.Note(terms.Event{Kind: "backend." + args[1], Subject: args[0]})
+	case "asking":
+		l.monitor.mu.Lock()
+		l.monitor.asking = nil
+		for _, id := range args {
+			l.monitor.asking = append(l.monitor.asking, backendID(id))
+		}
+		l.monitor.mu.Unlock()
+		l.node.Wake()
 	case "datapath":
 		var err error
 		if args[0] != "ok" {

@@ -381,13 +381,21 @@ func overrideNotes(c *config.Config, o datadir.Overrides) []string {
 			configured[terms.BackendID{Pool: p.Name, Address: name}] = true
 		}
 	}
-	var here, gone []string
+	var here, gone, asking []string
 	for id, a := range o.Backends {
-		if configured[id] {
+		if a.ByCheck {
+			asking, a.Drain = append(asking, id.String()), false
+		}
+		switch {
+		case a.ByCheck && a.Weight == nil:
+		case configured[id]:
 			here = append(here, id.String()+" "+overrideText(a))
-		} else {
+		default:
 			gone = append(gone, id.String())
 		}
+	}
+	if asking != nil {
+		notes = append(notes, "drained at the request of their check: "+words.SomeOf(asking))
 	}
 	if here != nil {
 		notes = append(notes, "operator overrides: "+words.SomeOf(here))
