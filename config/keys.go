@@ -34,6 +34,8 @@ type Config struct {
 	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
 	// other clients. `trusted: [10.0.0.0/8]` is short for `trusted: { from: [10.0.0.0/8] }`.
 	Trusted TrustedProxies `key:"trusted"`
+	// Databases that tell the country and the autonomous system of a client. Each node reads its own files.
+	GeoIP GeoIPSettings `key:"geoip"`
 	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `key:"proxy_headers"`
 	// Graceful shutdown of connections.
@@ -604,6 +606,14 @@ type TrustedProxies struct {
 	// Header in which the proxies report the client's address, such as `cf-connecting-ip`. lbd removes it from the
 	// requests of other clients. Default: x-forwarded-for.
 	Header string `key:"header"`
+}
+
+// GeoIPSettings names the databases of countries and autonomous systems.
+type GeoIPSettings struct {
+	// MMDB file with the countries of addresses. Its name must end with `.mmdb`. lbd reads it again when it changes.
+	Country string `key:"country"`
+	// MMDB file with the autonomous systems of addresses. It may be the same file as `country`.
+	AS string `key:"as"`
 }
 
 // ProxyHeaderSettings selects the headers that describe the proxy, and which client headers reach backends.
@@ -1235,6 +1245,10 @@ type Match struct {
 	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
 	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client *[]Network `key:"client"`
+	// The client must be in one of these countries, such as `DE`. This needs `geoip.country`.
+	Country []string `key:"country"`
+	// The client must be in one of these autonomous systems, such as `64496`. This needs `geoip.as`.
+	AS []uint32 `key:"as"`
 	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.
@@ -1707,6 +1721,10 @@ type Conditions struct {
 	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
 	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client *[]Network `key:"client"`
+	// The client must be in one of these countries, such as `DE`. This needs `geoip.country`.
+	Country []string `key:"country"`
+	// The client must be in one of these autonomous systems, such as `64496`. This needs `geoip.as`.
+	AS []uint32 `key:"as"`
 	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.

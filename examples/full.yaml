@@ -101,6 +101,10 @@ trusted: # Proxies whose X-Forwarded-* and Forwarded headers are trusted
     - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
   header: cf-connecting-ip # Header in which the proxies report the client's address, such as `cf-connecting-ip`
 
+geoip: # Databases that tell the country and the autonomous system of a client
+  country: /etc/lbd/country.mmdb # MMDB file with the countries of addresses
+  as: /etc/lbd/as.mmdb # MMDB file with the autonomous systems of addresses
+
 proxy_headers: # Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client
   forwarded: true # Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*
   forwarded_by: true # Add the `by` parameter to the Forwarded header, with the address and port to which the client connected
@@ -234,6 +238,8 @@ routes: # Rules that assign HTTP requests to pools
       client: # The client's address must be in one of these networks
         - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`
         - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
+      country: [DE, AT] # The client must be in one of these countries, such as `DE`
+      as: [64496] # The client must be in one of these autonomous systems, such as `64496`
       host: ["shop.example", "*.shop.example"] # The request must be for one of these host names
       sni: ["shop.*"] # The client must have sent one of these server names in the TLS handshake
       path: /api/ # Path prefix, in whole segments: `/api` matches /api/x, but not /apix
@@ -245,6 +251,8 @@ routes: # Rules that assign HTTP requests to pools
         - client: # The client's address must be in one of these networks
             - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
             - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
+          country: [CH] # The client must be in one of these countries, such as `DE`
+          as: [64497] # The client must be in one of these autonomous systems, such as `64496`
           host: ["test.shop.example"] # The request must be for one of these host names
           sni: ["~^test[0-9]+[.]"] # The client must have sent one of these server names in the TLS handshake
           path: =/api/health # Path prefix, in whole segments: `/api` matches /api/x, but not /apix

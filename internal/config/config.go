@@ -56,6 +56,8 @@ type Config struct {
 	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
 	// other clients. `trusted: [10.0.0.0/8]` is short for `trusted: { from: [10.0.0.0/8] }`.
 	Trusted TrustedProxies `yaml:"trusted"`
+	// Databases that tell the country and the autonomous system of a client. Each node reads its own files.
+	GeoIP GeoIPSettings `yaml:"geoip"`
 	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `yaml:"proxy_headers"`
 	// Graceful shutdown of connections.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/certfile"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/textfile"
 )
 
@@ -34,8 +35,12 @@ const maxFiles = 640 << 20
 func BuildTime(text []byte, files map[string][]byte) time.Duration {
 	const perTextByte, perFileByte = 30 * time.Microsecond, 10 * time.Microsecond
 	total := time.Duration(len(text)) * perTextByte
-	for _, content := range files {
-		total += time.Duration(len(content)) * perFileByte
+	for name, content := range files {
+		perByte := perFileByte
+		if strings.HasSuffix(name, geoip.Suffix) { // it is only copied
+			perByte /= 50
+		}
+		total += time.Duration(len(content)) * perByte
 	}
 	return total.Truncate(time.Second)
 }
@@ -80,6 +85,7 @@ func (v *validator) files() []fileGroup {
 	for i := range all {
 		all[i].local = true
 	}
+	all = append(all, v.geoIP(&v.config.GeoIP)...)
 	all = append(all, v.protect(&v.config.Protect)...)
 	verifiers := map[[2]string]bool{} // many listeners may have the same files
 	v.config.pieces = make(map[textDigest]*checkedPiece, len(v.pieces))

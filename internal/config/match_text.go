@@ -129,6 +129,12 @@ func conditionTexts(m *Conditions, pair func(what, name string, values Values) s
 		clients = append(clients, string(text))
 	}
 	list("client", clients)
+	list("country", m.Country)
+	var systems []string
+	for _, number := range m.AS {
+		systems = append(systems, fmt.Sprint(number))
+	}
+	list("as", systems)
 	list("host", m.Host)
 	list("sni", m.SNI)
 	list("path", m.Path)

@@ -134,7 +134,7 @@ func (r *Route) isSelfContained() bool {
 // the digest of a route's text.
 func (v *validator) previousRoutes() map[textDigest]*Route {
 	previous := v.options.Previous
-	if previous == nil || previous.ProxyHeaders != v.config.ProxyHeaders {
+	if previous == nil || previous.ProxyHeaders != v.config.ProxyHeaders || previous.GeoIP != v.config.GeoIP {
 		return nil
 	}
 	known := make(map[textDigest]*Route, len(previous.Routes))

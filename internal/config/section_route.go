@@ -155,6 +155,10 @@ type Conditions struct {
 	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
 	// proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `yaml:"client" range:"1..1000" restricts:"true"`
+	// The client must be in one of these countries, such as `DE`. This needs `geoip.country`.
+	Country []string `yaml:"country" restricts:"true" json:",omitempty"`
+	// The client must be in one of these autonomous systems, such as `64496`. This needs `geoip.as`.
+	AS []uint32 `yaml:"as" restricts:"true" json:",omitempty"`
 	// The request must be for one of these host names. `*.shop.example` matches all subdomains, but not shop.example
 	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
 	// matched against the name in lower case.

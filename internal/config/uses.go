@@ -203,7 +203,7 @@ func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []strin
 	for _, m := range c.Unless {
 		required, excluded = append(required, m.Not...), append(excluded, m.Conditions)
 	}
-	if !slices.ContainsFunc(required, func(m Conditions) bool { return len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0 }) {
+	if !slices.ContainsFunc(required, func(m Conditions) bool { return m.TestsAddress() || len(m.Header)+len(m.Cookie)+len(m.Query) > 0 }) {
 		return nil
 	}
 	read := []string{trusted.Header}

@@ -79,15 +79,21 @@ func (c *FilterConditions) matches(yield func(*Match) bool) {
 
 // NeedsRequest reports whether some condition needs a request, and so cannot be tested on a connection alone.
 func (m *Match) NeedsRequest() bool {
-	needs := func(c Conditions) bool { c.Client = nil; return !c.matchesAll() }
+	needs := func(c Conditions) bool {
+		c.Client, c.Country, c.AS = nil, nil, nil
+		return !c.matchesAll()
+	}
 	return needs(m.Conditions) || slices.ContainsFunc(m.Not, needs)
 }
 
 // matchesAll reports whether there is no condition.
 func (c *Conditions) matchesAll() bool {
-	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.SNI)+len(c.Method)+len(c.Header)+len(c.Query)+
-		len(c.Cookie) == 0
+	return slices.Contains(c.Paths(), "/") && !c.TestsAddress() &&
+		len(c.Host)+len(c.SNI)+len(c.Method)+len(c.Header)+len(c.Query)+len(c.Cookie) == 0
 }
+
+// TestsAddress reports whether some condition depends on the client's address.
+func (c *Conditions) TestsAddress() bool { return len(c.Client)+len(c.Country)+len(c.AS) > 0 }
 
 // Paths returns Path. If Path is empty, the result is "/", which matches all paths.
 func (c *Conditions) Paths() []string {
@@ -97,7 +103,7 @@ func (c *Conditions) Paths() []string {
 	return c.Path
 }
 
-// MatchesByFile reports whether a condition of the route or of its filters names a file.
+// MatchesByFile reports whether a condition of the route or of its filters depends on a file.
 func (r *Route) MatchesByFile() bool {
 	for i := range r.Filters {
 		for m := range r.Filters[i].matches {
@@ -111,7 +117,8 @@ func (r *Route) MatchesByFile() bool {
 
 func (m *Match) namesFile() bool {
 	names := func(c Conditions) bool {
-		return c.valueFiles != nil || slices.ContainsFunc(c.Client, func(n Network) bool { return n.named != nil })
+		return len(c.valueFiles)+len(c.Country)+len(c.AS) > 0 ||
+			slices.ContainsFunc(c.Client, func(n Network) bool { return n.named != nil })
 	}
 	return names(m.Conditions) || slices.ContainsFunc(m.Not, names)
 }
@@ -130,6 +137,7 @@ func (v *validator) conditions(m *Conditions) {
 		v.matchPath(&m.Path[i])
 	}
 	v.networks(m.Client)
+	v.geoConditions(m)
 	m.valueFiles = slices.Concat(v.values(&m.Header, "header", v.matchHeader),
 		v.values(&m.Query, "query parameter", v.matchQuery), v.values(&m.Cookie, "cookie", v.matchCookie))
 }

@@ -140,7 +140,7 @@ func (v *validator) noteChangedFor(filters, before []FilterSpec) {
 }
 
 func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
-	if len(before) == 0 || len(m.Client) > 0 {
+	if len(before) == 0 || m.TestsAddress() {
 		return
 	}
 	for _, name := range m.headers() {

@@ -67,6 +67,7 @@ func (v *validator) filterTemplates(filters []FilterSpec, paths []string) {
 // that the template reads only headers that the proxy keeps.
 func (v *validator) names(t templateUse, code string, groups []string) bool {
 	for _, value := range t.Values() {
+		v.geoPlaceholder(t.at, code, value)
 		switch {
 		case value.Kind != placeholder.Header:
 		case strings.EqualFold(value.Name, "host"):

@@ -87,15 +87,19 @@ func routeKeys(names, prefixes []string) func(yield func(routeKey) bool) {
 // compare hosts and paths, because the caller has already done so.
 func (v *validator) covers(one, other *Route, l *Listener) bool {
 	a, b := &one.Match, &other.Match
-	methods := len(a.Method) == 0 ||
-		len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
+	listed := coversList(a.Method, b.Method) && coversList(a.Country, b.Country) && coversList(a.AS, b.AS)
 	clients := len(a.Client) == 0 ||
 		len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(n Network) bool { return !n.isWithin(a.Client) })
 	excludes := slices.ContainsFunc(a.Not, func(not Conditions) bool {
 		return !slices.ContainsFunc(b.Not, func(other Conditions) bool { return reflect.DeepEqual(not, other) })
 	})
 	values := coversValues(a.Header, b.Header) && coversValues(a.Query, b.Query) && coversValues(a.Cookie, b.Cookie)
-	return a.takes(l) && methods && clients && coversHosts(a.SNI, b.SNI) && !excludes && values && !v.mayLeadBack(one.Redirect, l)
+	return a.takes(l) && listed && clients && coversHosts(a.SNI, b.SNI) && !excludes && values && !v.mayLeadBack(one.Redirect, l)
+}
+
+// coversList reports whether one list of alternatives accepts all that another does. An empty list accepts everything.
+func coversList[T comparable](wide, narrow []T) bool {
+	return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, func(one T) bool { return !slices.Contains(wide, one) })
 }
 
 // isWithin reports whether one of the networks contains n. If n names a file, only an entry that names the same file

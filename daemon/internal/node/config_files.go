@@ -19,6 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/certfile"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/words"
@@ -31,8 +32,15 @@ func Reader(config string) func(name string) ([]byte, error) {
 		if certfile.IsName(name) {
 			return certfile.List(PathOf(config, name))
 		}
-		return datadir.ReadBounded(PathOf(config, name), maxFile)
+		return datadir.ReadBounded(PathOf(config, name), maxSizeOf(name))
 	}
+}
+
+func maxSizeOf(name string) int64 {
+	if strings.HasSuffix(name, geoip.Suffix) {
+		return maxDatabase
+	}
+	return maxFile
 }
 
 // PathOf returns the path of a file that is named in the configuration file cfg.

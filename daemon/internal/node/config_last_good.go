@@ -69,15 +69,19 @@ func (lc *Lifecycle) runSaveFiles(ctx context.Context) {
 }
 
 func (lc *Lifecycle) saveFiles(r running) error {
-	files, total := map[string]api.File{}, 0
+	files := map[string]api.File{}
 	for name, content := range r.contents {
 		if _, shared := r.sharedFile(name); !shared && !config.IsPseudoFile(name) && !r.listed.OnlyGrants(name) {
 			files[name] = api.File{Content: content}
-			total += len(name) + len(content)
 		}
 	}
-	if total > api.MaxSharedBytes {
-		// The files are too large to save them all. Save only the network lists. They are downloaded, so they are the
+	for _, database := range []string{r.listed.GeoIP.Country, r.listed.GeoIP.AS} {
+		if sizeOf(files) > api.MaxSharedBytes { // a large database must not cost the certificates their copies
+			delete(files, database)
+		}
+	}
+	if sizeOf(files) > api.MaxSharedBytes {
+		// The files are too large to save them all. Save only the lists. They are downloaded, so they are the
 		// files most likely to break.
 		lists := r.listed.Lists()
 		maps.DeleteFunc(files, func(name string, _ api.File) bool { return !slices.Contains(lists, name) })
@@ -91,6 +95,13 @@ func (lc *Lifecycle) saveFiles(r running) error {
 	}
 	lc.savedFiles = files
 	return nil
+}
+
+func sizeOf(files map[string]api.File) (total int) {
+	for name, f := range files {
+		total += len(name) + len(f.Content)
+	}
+	return total
 }
 
 func sameFiles(a, b map[string]api.File) bool {

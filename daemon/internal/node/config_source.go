@@ -17,7 +17,8 @@ import (
 // These are size limits in bytes.
 const (
 	maxDocument = 16 << 20
-	maxFile     = 32 << 20 // fits a list of a million networks; package config limits the total
+	maxFile     = 32 << 20  // fits a list of a million networks; package config limits the total
+	maxDatabase = 256 << 20 // fits an MMDB file with cities
 )
 
 // sharedConfigName stands in for a file name in error messages about the saved shared configuration.

@@ -42,6 +42,8 @@ type Kind uint8
 const (
 	Client Kind = iota
 	ClientPort
+	ClientCountry
+	ClientAS
 	Scheme
 	Host
 	Port
@@ -68,7 +70,7 @@ const (
 var names = [...]string{
 	Client: "client", ClientPort: "client.port", Scheme: "scheme", Host: "host", Port: "port", Method: "method", Path: "path",
 	Query: "query", URI: "uri", TLSVersion: "tls.version", TLSServerName: "tls.server_name", TLSSubject: "tls.subject",
-	TLSCert: "tls.cert", TLSChain: "tls.chain", Authority: "authority", URL: "url",
+	TLSCert: "tls.cert", TLSChain: "tls.chain", Authority: "authority", URL: "url", ClientCountry: "client.country", ClientAS: "client.as",
 	Node: "node", Backend: "backend", Header: "header.", Parameter: "query.", Cookie: "cookie.", Group: "",
 }
 

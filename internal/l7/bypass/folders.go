@@ -83,7 +83,7 @@ func (s *search) guardedFile(o outcome) string {
 func (s *search) requestForFile(g *guard, target request, rule *route.Rule, file string) (_ outcome, found bool) {
 	m := &rule.Config.Match
 	r, ok := s.requestFor(m)
-	if !ok || len(m.Client) > 0 {
+	if !ok || m.TestsAddress() {
 		return outcome{}, false
 	}
 	r.client = target.client

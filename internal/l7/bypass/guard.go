@@ -56,7 +56,7 @@ func guardsOf(c *config.Config) (all []*guard) {
 			continue
 		case len(g.checks) > 0:
 			g.kind = authorizes
-		case len(r.Match.Path) > 0 && len(r.Match.Method)+len(r.Match.Client) > 0:
+		case len(r.Match.Path) > 0 && (len(r.Match.Method) > 0 || r.Match.TestsAddress()):
 			g.kind = selects
 		default:
 			continue
@@ -121,7 +121,7 @@ func either[T any](first, second []T) []T {
 // isAbsolute reports whether the guard refuses every request for its hosts and paths.
 func (g *guard) isAbsolute() bool {
 	m := g.match
-	return g.kind == refuses && len(m.Not)+len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) == 0
+	return g.kind == refuses && !m.TestsAddress() && len(m.Not)+len(m.Method)+len(m.Header)+len(m.Query)+len(m.Cookie) == 0
 }
 
 // isNotFound reports whether the guard always responds with 404 or 410. Such a route may not be meant to protect

@@ -135,7 +135,7 @@ func (s *search) futileCondition(g *guard) {
 
 func treatAlike(a, b *config.Route) bool {
 	same := func(x, y config.FilterSpec) bool { return x.String() == y.String() }
-	return len(b.Match.Method)+len(b.Match.Client) == 0 && a.Name == b.Name && a.Timeout == b.Timeout &&
+	return len(b.Match.Method) == 0 && !b.Match.TestsAddress() && a.Name == b.Name && a.Timeout == b.Timeout &&
 		reflect.DeepEqual(a.Retry, b.Retry) &&
 		slices.Equal(a.Split, b.Split) && slices.EqualFunc(a.Filters, b.Filters, same)
 }
@@ -175,7 +175,7 @@ func (s *search) earlierRoutes(g *guard) {
 func (s *search) crossing(g *guard, scope, earlier *route.Rule) (_ outcome, found bool) {
 	m := &earlier.Config.Match
 	both, ok := s.requestFor(g.match, m)
-	if !ok || len(m.Client) > 0 {
+	if !ok || m.TestsAddress() {
 		return outcome{}, false
 	}
 	own, _ := s.requestFor(m)
@@ -247,7 +247,7 @@ func (s *search) withoutRewrite(g *guard, target request) (_ outcome, found bool
 // result is the rewritten path, including the host if that changes too. It is "" if no such request was found.
 func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outcome, as string) {
 	r, ok := s.requestFor(&rule.Config.Match)
-	if !ok || len(rule.Config.Match.Client) > 0 {
+	if !ok || rule.Config.Match.TestsAddress() {
 		return outcome{}, ""
 	}
 	r.method, r.client = target.method, target.client

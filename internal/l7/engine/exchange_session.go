@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
@@ -60,6 +61,8 @@ func (x *filterView) Context() context.Context { return context.Background() }
 func (x *filterView) ClientNetwork(a netip.Addr) netip.Addr { return x.View.ClientNetwork(a) }
 
 func (x *filterView) NodeName() string { return x.View.Config.Node.Name }
+
+func (x *filterView) GeoIP() *geoip.DB { return x.View.geoIP }
 
 func (x *filterView) HasDefaultBody() bool {
 	if !x.generated {

@@ -7,6 +7,7 @@ import (
 	"unique"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/l7/certs"
 	"github.com/cirque-lb/lb/internal/l7/clientip"
 	"github.com/cirque-lb/lb/internal/l7/h1"
@@ -25,6 +26,7 @@ type Snapshot struct {
 	Limits     h1.Limits
 	via        httpmsg.ViaTexts
 	trusted    *clientip.Proxies
+	geoIP      *geoip.DB
 	banRules   []banRule
 	Blocked    netlist.Union  // the networks listed in the protect.block files
 	Allowed    []netip.Prefix // protect.allow with its files

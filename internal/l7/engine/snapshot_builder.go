@@ -58,8 +58,12 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	if err := sb.buildListeners(s, secrets); err != nil {
 		return nil, err
 	}
-	filters := sb.newFilterBuilder(cfg, secrets)
-	s.filters, s.parsed = filters.new, filters.parsed
+	lists, err := route.NewFiles(cfg, files)
+	if err != nil {
+		return nil, err
+	}
+	filters := sb.newFilterBuilder(cfg, secrets, lists)
+	s.filters, s.parsed, s.geoIP = filters.new, filters.parsed, lists.GeoIP
 	if err := filters.listeners(s); err != nil {
 		return nil, err
 	}
@@ -75,7 +79,6 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 		return nil, err
 	}
 	s.Routes = routes
-	var err error
 	if s.https, err = route.NewHTTPS(sitesOf(s), filters.lists); err != nil {
 		return nil, err
 	}

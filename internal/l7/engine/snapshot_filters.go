@@ -30,9 +30,9 @@ type filterBuilder struct {
 	config *config.Config
 }
 
-func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files) *filterBuilder {
+func (sb *SnapshotBuilder) newFilterBuilder(c *config.Config, files *certs.Files, lists *route.Files) *filterBuilder {
 	b := &filterBuilder{SnapshotBuilder: sb, files: files, config: c, new: map[filterKey]Filter{}}
-	b.onePool, b.lists = map[string][]Split{}, route.NewFiles(files.Files)
+	b.onePool, b.lists = map[string][]Split{}, lists
 	if v := sb.Engine.View.Load(); v != nil {
 		b.old, b.oldRoutes, b.new = v.filters, v.Routes[:len(v.Config.Routes)], make(map[filterKey]Filter, len(v.filters))
 		b.oldListeners, b.parsed = v.Listeners, v.parsed

@@ -164,7 +164,7 @@ func (c *editList) proxyFields() (names []string) {
 		for _, v := range t.Values() {
 			switch v.Kind {
 			case placeholder.Client, placeholder.ClientPort, placeholder.TLSVersion, placeholder.TLSServerName,
-				placeholder.TLSSubject, placeholder.TLSCert, placeholder.TLSChain:
+				placeholder.TLSSubject, placeholder.TLSCert, placeholder.TLSChain, placeholder.ClientCountry, placeholder.ClientAS:
 				describes = true
 			case placeholder.Header:
 				copies = true

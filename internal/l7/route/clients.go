@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/netlist"
 )
@@ -39,8 +40,11 @@ func newClients(networks []config.Network, files *Files) (lists, lastGood []netl
 	return lists, lastGood, nil
 }
 
-// matchClient reports whether one of the networks contains the client's address.
+// matchClient reports whether the client's address meets `client`, `country` and `as`.
 func (m *matcher) matchClient(k *lookup) bool {
+	if m.origin != nil && !m.origin.matches(k) {
+		return false
+	}
 	if len(m.clients) == 0 {
 		return true
 	}
@@ -55,6 +59,45 @@ func (m *matcher) matchClient(k *lookup) bool {
 		return k.usesLastGood
 	}
 	return false
+}
+
+// origin holds the conditions `country` and `as`. An address that the database lacks meets neither.
+type origin struct {
+	db        *geoip.DB
+	countries []string
+	systems   []uint32 // sorted
+}
+
+func newOrigin(m *config.Conditions, files *Files) *origin {
+	if len(m.Country)+len(m.AS) == 0 {
+		return nil
+	}
+	return &origin{files.GeoIP, m.Country, slices.Sorted(slices.Values(m.AS))}
+}
+
+func (o *origin) matches(k *lookup) bool {
+	client := k.session.Client()
+	if o.countries != nil && !slices.Contains(o.countries, o.db.Country(client)) {
+		return false
+	}
+	if o.systems != nil {
+		if _, found := slices.BinarySearch(o.systems, o.db.AS(client)); !found {
+			return false
+		}
+	}
+	k.isListed = true
+	return true
+}
+
+// String returns the keys of the conditions.
+func (o *origin) String() string {
+	switch {
+	case o.systems == nil:
+		return "country"
+	case o.countries == nil:
+		return "as"
+	}
+	return "country or as"
 }
 
 // restrictIfListed keeps a cache in front from giving everybody the response for a client that a list singles out.

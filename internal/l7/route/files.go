@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/netlist"
 	"github.com/cirque-lb/lb/internal/valuelist"
 )
@@ -11,6 +12,7 @@ import (
 // Files compiles the files that conditions name, each of them once. It is not for concurrent use.
 type Files struct {
 	netlist.Files
+	GeoIP  *geoip.DB
 	values map[config.ValueFile]valueFile
 }
 
@@ -19,9 +21,13 @@ type valueFile struct {
 	sample string // the first line, or ""
 }
 
-// NewFiles takes a result of config.ReadFiles.
-func NewFiles(contents map[string][]byte) *Files {
-	return &Files{Files: netlist.Files{Contents: contents}, values: map[config.ValueFile]valueFile{}}
+// NewFiles takes a configuration, and the result of its ReadFiles.
+func NewFiles(c *config.Config, contents map[string][]byte) (*Files, error) {
+	db, err := c.GeoIP.Open(contents)
+	if err != nil {
+		return nil, err
+	}
+	return &Files{Files: netlist.Files{Contents: contents}, GeoIP: db, values: map[config.ValueFile]valueFile{}}, nil
 }
 
 // valueSets returns the present content of a list of values. If the file is bad, it also returns the last good content.

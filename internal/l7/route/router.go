@@ -28,8 +28,12 @@ func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 	if err != nil {
 		return nil, fmt.Errorf("trusted: %w", err)
 	}
+	lists, err := NewFiles(c, files)
+	if err != nil {
+		return nil, err
+	}
 	x := &Router{
-		Files: NewFiles(files), trusted: trusted,
+		Files: lists, trusted: trusted,
 		cleaner: clientip.Cleaner{Proxies: trusted, KeepsUnderscores: c.ProxyHeaders.Underscores},
 		pools:   GroupPools(c), tables: map[*config.Listener]*Table{},
 	}

@@ -86,6 +86,7 @@ type rareConditions struct {
 	methods  []string
 	clients  []netlist.List
 	lastGood []netlist.List // the last good contents of those files in clients that are bad now
+	origin   *origin        // nil without `country` and `as`
 	values   []valueMatch
 	not      []matcher // the request must match none of these
 }
@@ -95,8 +96,8 @@ var noConditions rareConditions
 // newMatcher compiles the conditions of the route at a position.
 func newMatcher(m *config.Conditions, not []config.Conditions, position int, files *Files) (out matcher, err error) {
 	out.rareConditions = &noConditions
-	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
-		out.rareConditions = &rareConditions{methods: m.Method}
+	if not != nil || m.TestsAddress() || len(m.Method)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
+		out.rareConditions = &rareConditions{methods: m.Method, origin: newOrigin(m, files)}
 		out.values, err = newValueMatches(m, position, files)
 		if err != nil {
 			return out, err
@@ -219,7 +220,7 @@ func (m *matcher) matchesApartFromPath(k *lookup) bool {
 
 // matchesAll reports whether there is no condition.
 func (m *matcher) matchesAll() bool {
-	return m.not == nil && m.serverName == nil && len(m.hosts)+len(m.hostPatterns)+len(m.paths)+len(m.methods)+
+	return m.not == nil && m.serverName == nil && m.origin == nil && len(m.hosts)+len(m.hostPatterns)+len(m.paths)+len(m.methods)+
 		len(m.clients)+len(m.values) == 0
 }
 
@@ -277,6 +278,8 @@ func (r *Rule) Mismatch(s *l7.Session, host h1.Authority) string {
 		return "path"
 	case !m.matchMethod(req.Method):
 		return "method"
+	case m.origin != nil && !m.origin.matches(k):
+		return m.origin.String()
 	case !m.matchClient(k):
 		return "client"
 	case m.unmetValue(k) != nil:

@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/clientaddr"
 	"github.com/cirque-lb/lb/internal/config/placeholder"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
@@ -122,6 +123,12 @@ func (s *Session) value(v placeholder.Value, into placeholder.Destination, memor
 		if r.Client.IsValid() && s.Client() == r.Client.Addr().Unmap() { // the port is unknown behind a proxy
 			memory = strconv.AppendUint(memory, uint64(r.Client.Port()), 10)
 		}
+	case placeholder.ClientCountry:
+		return s.geoIP().Country(s.Client()), nil
+	case placeholder.ClientAS:
+		if number := s.geoIP().AS(s.Client()); number != 0 {
+			memory = strconv.AppendUint(memory, uint64(number), 10)
+		}
 	case placeholder.Port:
 		if r.Local.IsValid() {
 			memory = strconv.AppendUint(memory, uint64(r.Local.Port()), 10)
@@ -145,6 +152,13 @@ func (s *Session) value(v placeholder.Value, into placeholder.Destination, memor
 		return s.fact(v.Kind), nil
 	}
 	return unsafe.String(unsafe.SliceData(memory), len(memory)), nil
+}
+
+func (s *Session) geoIP() *geoip.DB {
+	if s.proxy == nil {
+		return nil
+	}
+	return s.proxy.GeoIP()
 }
 
 // certificates encodes certificates in the form ":base64:, :base64:" (RFC 9440, section 2). The result is valid until

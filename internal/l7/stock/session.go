@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/geoip"
 	"github.com/cirque-lb/lb/internal/l7/clientip"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
@@ -46,6 +47,7 @@ type Route struct {
 // Proxy implements the methods of a Session that need the state of the proxy.
 type Proxy interface {
 	NodeName() string
+	GeoIP() *geoip.DB
 	Count(filter, event string)
 	ConfigOf(*l7.Pool) *config.Pool
 	HasDefaultBody() bool

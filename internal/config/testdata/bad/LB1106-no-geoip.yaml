@@ -1,0 +1,2 @@
+routes:
+  - { match: { country: DE }, respond: { text: "{client.country}" } }

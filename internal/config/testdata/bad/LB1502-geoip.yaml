@@ -1,0 +1,1 @@
+geoip: { country: page.mmdb }
