@@ -11,6 +11,9 @@ import (
 type Clients struct {
 	Addresses []ClientLoad `json:"addresses"` // IPv4 addresses and IPv6 /64
 	Networks  []ClientLoad `json:"networks"`  // IPv4 /24 and IPv6 /48
+	// Groups has the heaviest groups for each of Groupings, and Total is the estimate for all requests.
+	Groups map[string][]GroupLoad `json:"groups,omitempty"`
+	Total  GroupLoad              `json:"total,omitzero"`
 }
 
 // ClientLoad counts the completed requests from one client network. On a TCP listener, each connection counts as one
@@ -36,10 +39,12 @@ const TopClients = 100
 // TopClients in any ranking, and sorts them by number of requests.
 func SumClients(all ...Clients) Clients {
 	var addresses, networks []ClientLoad
+	var total GroupLoad
 	for _, c := range all {
 		addresses, networks = append(addresses, c.Addresses...), append(networks, c.Networks...)
+		total.Add(c.Total)
 	}
-	return Clients{heaviest(addresses), heaviest(networks)}
+	return Clients{heaviest(addresses), heaviest(networks), sumGroups(all), total}
 }
 
 func heaviest(loads []ClientLoad) []ClientLoad {

@@ -66,6 +66,7 @@ func checkReply(reply any) error {
 			*l = slices.DeleteFunc((*l)[:min(len(*l), len(stats.ClientOrders)*stats.TopClients)],
 				func(c stats.ClientLoad) bool { return !c.Network.IsValid() })
 		}
+		r.SanitizeGroups()
 	case *stats.Stats:
 		correctStats(r)
 	case *[]stats.FailedRequest:

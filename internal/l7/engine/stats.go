@@ -34,6 +34,7 @@ func (t *Thread) record(x *Exchange) {
 	t.Tally.Routed(route, x.namedHost, o)
 	t.Engine.clientAttempts.Count(&t.Tally, x.place(), x.client, o, t.Loop.Time())
 	t.TopClients.Count(x.client, o, t.Loop.Time())
+	t.countGroups(x, o)
 	if x.View.banRules != nil {
 		t.applyBanRules(x)
 	}

@@ -66,6 +66,7 @@ type Thread struct {
 	Counts         telemetry.Connections
 	Tally          telemetry.Tally
 	TopClients     telemetry.Clients
+	TopGroups      telemetry.Groups
 	FailedRequests telemetry.FailedRequests
 	backends       telemetry.Batch
 	turns          balance.Turns

@@ -220,7 +220,7 @@ func (p *Proxy) Stats() stats.Stats {
 func (p *Proxy) Clients() stats.Clients {
 	var all []stats.Clients
 	for _, t := range p.engine.Threads {
-		all = append(all, t.TopClients.Report(time.Now()))
+		all = append(all, t.TopClients.Report(time.Now()), t.TopGroups.Report(time.Now()))
 	}
 	return stats.SumClients(all...)
 }
