@@ -56,7 +56,11 @@ var helps = map[string]string{
 		"1 closes connections after their response, 2 rejects requests.",
 	"lbd_request_body_bytes_total": "Bytes received in request bodies, tunnels and TCP connections, including open ones.",
 	"lbd_request_duration_seconds": "Time from a request, or the end of its upload, to the first byte of its response.",
-	"lbd_request_failures_total":   "Failed requests by reason and origin of the failure.",
+	"lbd_request_errors_total": "Requests and TCP connections that ended in an error: a 5xx, no response, a cut response, " +
+		"or a client that gave up waiting for the backend.",
+	"lbd_route_errors_total":     "Errors as in lbd_request_errors_total, for up to 200 routes.",
+	"lbd_host_errors_total":      "Errors as in lbd_request_errors_total, for up to 200 hosts.",
+	"lbd_request_failures_total": "Failed requests by reason and origin of the failure.",
 	"lbd_requests_total": "Requests by listener, pool and status class. " +
 		"gRPC calls that fail with a server error count as 5xx.",
 	"lbd_route_requests_total": "Requests by status class and route (labelled with its conditions), for up to 200 routes.",

@@ -272,7 +272,7 @@ type TrafficCounters struct {
 	Connections int      `json:"connections"` // open now
 	Active      int      `json:"active"`      // requests in progress
 	Requests    float64  `json:"requests"`
-	Errors      float64  `json:"errors"` // 5xx responses, missing responses and failed attempts
+	Errors      float64  `json:"errors"` // 5xx, missing, cut and stalled responses; for a backend, failed attempts
 	BytesIn     float64  `json:"bytes_in"`
 	BytesOut    float64  `json:"bytes_out"`
 	Cacheable   float64  `json:"cacheable,omitempty"` // for a listener, requests that matched a route with a cache

@@ -39,6 +39,7 @@ type Series struct {
 	Began   uint64                   `json:"began"`
 	Used    int64                    `json:"used"` // Unix time of the last increase
 	Classes [len(CodeClasses)]uint64 `json:"classes"`
+	Errors  uint64                   `json:"errors,omitempty"` // see telemetry.Record.IsError; they may be of any class
 	Buckets TimingCounts             `json:"timing"`
 	Seconds float64                  `json:"seconds"`
 }
@@ -62,6 +63,7 @@ func (s *Series) Add(o *Series) {
 	for i, n := range o.Buckets {
 		s.Buckets[i] += n
 	}
+	s.Errors += o.Errors
 	s.Seconds += o.Seconds
 }
 
@@ -73,6 +75,7 @@ func (s *Series) subtract(then *Series) {
 	for i, n := range then.Buckets {
 		s.Buckets[i] -= min(n, s.Buckets[i])
 	}
+	s.Errors -= min(then.Errors, s.Errors)
 	s.Seconds = max(0, s.Seconds-then.Seconds)
 }
 
@@ -150,16 +153,17 @@ func (b *Breakdown) add(more *Series, now time.Time) bool {
 	return ok
 }
 
-// Samples returns the series as a counter and a histogram, with the given metric names. Each series' name goes in the
-// given label.
-func (b Breakdown) Samples(counter, histogram, label string) (all []Sample) {
+// Samples returns the series as counters of requests and of errors, and a histogram, with the given metric names. Each
+// series' name goes in the given label.
+func (b Breakdown) Samples(counter, errors, histogram, label string) (all []Sample) {
 	for _, s := range b.Series {
 		for i, n := range s.Classes {
 			if n > 0 {
 				all = append(all, Sample{Name: counter, Labels: []string{label, s.Name, "code_class", CodeClasses[i]}, Value: float64(n)})
 			}
 		}
-		all = append(all, s.Timing().Sample(histogram, label, s.Name))
+		all = append(all, Sample{Name: errors, Labels: []string{label, s.Name}, Value: float64(s.Errors)},
+			s.Timing().Sample(histogram, label, s.Name))
 	}
 	return all
 }

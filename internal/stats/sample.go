@@ -40,9 +40,6 @@ const Other = "(other)"
 // CacheUnknownHeader is the name of the gauge for a request header that costs a route most of its cache hits.
 const CacheUnknownHeader = "lbd_cache_unknown_header"
 
-// IsError reports whether a value of the label code_class counts as an error.
-func IsError(codeClass string) bool { return codeClass == "5xx" || codeClass == "none" }
-
 // SavesRequest reports whether the given cache result means that no request was sent to a backend.
 func SavesRequest(result string) bool {
 	return result == "hit" || result == "stale" || result == "joined"

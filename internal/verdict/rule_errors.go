@@ -71,10 +71,12 @@ func (r *Report) failingBands(failed, requests, served *Counts) int {
 // because a scanner can provoke any share. They must hit a third of the requests of clients that the route has served,
 // or the route must have served nothing for longer than a quiet site waits for a visitor.
 //
-// The rule for outages misses both kinds if they grow slowly, or if the route has no healthy past.
-func (r *Report) deniesService(failed *Counts, route *Route) bool {
+// The rule for outages misses both kinds if they grow slowly, or if the route has no healthy past. Requests that their
+// clients have abandoned are left to that rule, because without a past they look like long polls.
+func (r *Report) deniesService(failed Counts, abandoned *Counts, route *Route) bool {
+	failed.subtract(abandoned)
 	n, unserved := bandOf(5*stepsPerMinute)+1, route.Served.newest()
-	displacing, streak := route.Displacing.last(n), r.tally(failed, &route.Requests, unserved)
+	displacing, streak := route.Displacing.last(n), r.tally(&failed, &route.Requests, unserved)
 	return displacing >= max(manyDisplaced, route.Served.last(n)/2) ||
 		unserved > bandOf(usualSteps) && streak.failed >= minHarm && streak.share() >= 0.9
 }
@@ -93,12 +95,15 @@ func (r *Report) routeErrors() (all []api.Problem) {
 		}
 		// Rejections by lbd are not counted as requests, so that a scanner cannot dilute the errors. Rejections by a
 		// backend are counted, because they show that the backend works.
-		var failed Counts
+		var failed, abandoned Counts
 		var errors []Failure
 		for _, f := range byRoute[name] {
 			if !f.Cause.Rejected {
 				failed.add(&f.Counts)
 				errors = append(errors, f)
+				if f.Cause.Reason == lb.ClientAbort {
+					abandoned.add(&f.Counts)
+				}
 			} else if f.Cause.Backend == "" {
 				route.Requests.subtract(&f.Counts)
 			}
@@ -108,9 +113,12 @@ func (r *Report) routeErrors() (all []api.Problem) {
 			continue
 		}
 		cause, count := mainCause(errors, n)
-		p := api.Problem{Subject: routeSubject(name), Kind: kindErrors, Do: whyRoute(name), Pool: cause.Pool, Pages: r.deniesService(&failed, &route),
+		p := api.Problem{Subject: routeSubject(name), Kind: kindErrors, Do: whyRoute(name), Pool: cause.Pool, Pages: r.deniesService(failed, &abandoned, &route),
 			Text: fmt.Sprintf("has errors: %s, %.0f of them with %s",
 				r.tally(&failed, &route.Requests, n).describe("failed"), count, cause)}
+		if cause.Reason == lb.ClientAbort {
+			p.Text += ", for which their clients gave up waiting"
+		}
 		p.Text += since(r.changeBeforeErrors(&failed, &route))
 		if cause.Backend != "" && !r.failsWithItsPool(cause.BackendID()) {
 			p.PartOf = append(p.PartOf, "backend "+cause.BackendID().String())

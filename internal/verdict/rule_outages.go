@@ -352,7 +352,7 @@ func (h *History) addAttempts(now, then []stats.Attempts) {
 		if a.Host != "" {
 			h.addAt(stats.Place{Kind: a.Kind, Host: a.Host}, &a)
 		}
-		if route := h.Routes[a.Route]; route != nil && !a.Cause.Rejected {
+		if route := h.Routes[a.Route]; route != nil && !a.Cause.Rejected && a.Cause.Reason != lb.ClientAbort { // see deniesService
 			route.Displacing.add(a.Displacing)
 		}
 	}
@@ -619,6 +619,8 @@ func (o *Outage) fate() string {
 		text = "were WebSockets that closed within a second in pool " + c.Pool
 	case c.Status == 0 && c.Reason == lb.ClientAbort && c.Pool != "":
 		text = "got no response from pool " + c.Pool + " before their clients gave up"
+	case c.Reason == lb.ClientAbort && c.Status/100 == 2:
+		text = "got only a part of their response from pool " + c.Pool + " before their clients gave up"
 	case c.Status == 0 && c.Reason == "":
 		text = "were closed without a byte from pool " + c.Pool
 	}

@@ -68,9 +68,8 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 				f.Classes = map[string]float64{}
 			}
 			f.Classes[x.Label("code_class")] += x.Value
-			if stats.IsError(x.Label("code_class")) {
-				f.Errors += x.Value
-			}
+		case "lbd_request_errors_total":
+			f.Errors += x.Value
 		case "lbd_request_body_bytes_total":
 			f.BytesIn += x.Value
 		case "lbd_response_body_bytes_total":
@@ -90,13 +89,8 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 // countersOf converts per-route or per-host statistics to the admin API's format.
 func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
 	for _, s := range b.Series {
-		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests()), Classes: classesOf(s)}
+		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests()), Errors: float64(s.Errors), Classes: classesOf(s)}
 		c.Latency = admin.LatencyOf(s.Timing())
-		for i, n := range s.Classes {
-			if stats.IsError(stats.CodeClasses[i]) {
-				c.Errors += float64(n)
-			}
-		}
 		all = append(all, c)
 	}
 	return all

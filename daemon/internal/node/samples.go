@@ -17,8 +17,8 @@ func (n *Node) Samples() []stats.Sample {
 	s := n.Snapshot()
 	workers := n.Stats()
 	all := slices.Concat(workers.Samples, zeroSamples(s.Config, workers.Samples),
-		workers.Routes.Samples("lbd_route_requests_total", "lbd_route_request_duration_seconds", "route"),
-		workers.Hosts.Samples("lbd_host_requests_total", "lbd_host_request_duration_seconds", "host"))
+		workers.Routes.Samples("lbd_route_requests_total", "lbd_route_errors_total", "lbd_route_request_duration_seconds", "route"),
+		workers.Hosts.Samples("lbd_host_requests_total", "lbd_host_errors_total", "lbd_host_request_duration_seconds", "host"))
 	all = append(all, n.Packets()...)
 	if n.opts.Cluster != nil {
 		all = append(all, n.opts.Cluster.Samples()...)
@@ -50,9 +50,10 @@ const maxZeroPairs = 1000
 // Prometheus sees no increase in a series that begins above zero, so the alerts would miss a first burst of errors.
 func zeroSamples(c *config.Config, counted []stats.Sample) (zeros []stats.Sample) {
 	const requests, rejected, attempts = "lbd_requests_total", "lbd_rejected_connections_total", "lbd_client_attempts_total"
+	const errors = "lbd_request_errors_total"
 	exists := map[string]bool{}
 	for _, s := range counted {
-		if s.Name == requests || s.Name == rejected || s.Name == attempts {
+		if s.Name == requests || s.Name == errors || s.Name == rejected || s.Name == attempts {
 			exists[strings.Join(s.Labels, "\x00")] = true
 		}
 	}
@@ -61,7 +62,10 @@ func zeroSamples(c *config.Config, counted []stats.Sample) (zeros []stats.Sample
 			exists[key], zeros = true, append(zeros, stats.Sample{Name: name, Labels: labels})
 		}
 	}
-	addErrors := func(listener, pool string) { add(requests, "listener", listener, "pool", pool, "code_class", "5xx") }
+	addErrors := func(listener, pool string) {
+		add(requests, "listener", listener, "pool", pool, "code_class", "5xx")
+		add(errors, "listener", listener, "pool", pool)
+	}
 	for _, s := range counted {
 		if s.Name == requests {
 			addErrors(s.Label("listener"), s.Label("pool"))

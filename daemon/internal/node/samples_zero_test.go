@@ -18,7 +18,7 @@ func TestTheCountersOfAlertsBeginAtZero(t *testing.T) {
 	for _, s := range zeroSamples(c, []stats.Sample{requests("failing", "5xx"), requests("healthy", "2xx")}) {
 		got = append(got, s.Labels[3])
 	}
-	if want := "healthy,connection_limit,memory_limit,no_descriptors,lost,served,ignored,,unused"; strings.Join(got, ",") != want {
+	if want := "failing,healthy,healthy,connection_limit,memory_limit,no_descriptors,lost,served,ignored,,,unused,unused"; strings.Join(got, ",") != want {
 		t.Errorf("got zeros for %q, want %s", got, want)
 	}
 }

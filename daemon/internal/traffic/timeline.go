@@ -296,9 +296,8 @@ func totalsOf(r Reading) totals {
 		case "lbd_requests_total":
 			t.requests[listener] += x.Value
 			t.classes[x.Label("code_class")] += x.Value
-			if stats.IsError(x.Label("code_class")) {
-				t.errors[listener] += x.Value
-			}
+		case "lbd_request_errors_total":
+			t.errors[listener] += x.Value
 		case "lbd_cache_requests_total":
 			t.cacheable += x.Value
 			if stats.SavesRequest(x.Label("result")) {

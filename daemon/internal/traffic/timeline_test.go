@@ -42,6 +42,7 @@ func (w *workers) at(age time.Duration) stats.Stats {
 	return stats.Stats{Samples: []stats.Sample{latency,
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "code_class", "2xx"}, Value: .9 * n},
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "code_class", "5xx"}, Value: .1 * n},
+		{Name: "lbd_request_errors_total", Labels: []string{"listener", "web"}, Value: .1 * n},
 		{Name: "lbd_requests_total", Labels: []string{"listener", "(cache)", "code_class", "2xx"}, Value: n},
 		{Name: "lbd_cache_requests_total", Labels: []string{"listener", "web", "result", "hit"}, Value: .25 * n},
 		{Name: "lbd_cache_requests_total", Labels: []string{"listener", "web", "result", "miss"}, Value: .75 * n},

@@ -218,6 +218,7 @@ type Exchange struct {
 	interimSent      bool   // a 1xx response was sent to the client
 	responseComplete bool   // the backend sent its last byte, or the response is generated
 	headOnly         bool   // the backend's response has no body
+	hasLength        bool   // the backend has announced the length of its body; filters may have changed it since
 	responsePaused   bool
 	flushDue         bool // see flushLater
 	readsAhead       bool // the pool buffers the response; see mayReadAhead
@@ -256,6 +257,8 @@ type Exchange struct {
 	requestSentAt    time.Duration // when the last attempt sent the head
 	respondedAt      time.Duration // when the response's head arrived
 	progressAt       time.Duration // when the client last sent or read a part of a body
+	bodyAwaitedAt    time.Duration // when the wait for the next piece of the response's body began
+	stall            time.Duration // see telemetry.Record.Stall
 	Finished         bool
 	connectionReused bool // the attempt's connection had served a request before
 }
@@ -470,7 +473,7 @@ func (x *Exchange) UpstreamHead(res *l7.Response, end bool) {
 		return
 	}
 	x.respondedAt = x.Thread.Loop.Now()
-	x.Session.Response = res
+	x.Session.Response, x.hasLength = res, res.Length >= 0
 	if x.Backend != nil || x.handler != nil { // otherwise the response came from a Responder or a Folder
 		if !end && x.Backend != nil && x.Backend.Load.drained.Load() {
 			x.endLateStream()
@@ -610,6 +613,9 @@ func (x *Exchange) Finish(e *l7.Error) {
 	x.suspension.end(outcomeGone)
 	x.Finished = true
 	x.Failure = e
+	if e != nil && e.Reason == lb.ClientAbort {
+		x.noteStall()
+	}
 	x.Thread.Loop.Disarm(&x.Timer)
 	if x.Responder != nil && x.isUnanswered() {
 		x.Responder.Unanswered()

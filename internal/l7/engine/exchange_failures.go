@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
@@ -21,13 +22,17 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 	if !failed && x.redirectsToItself() {
 		cause.Reason, cause.Rejected, failed = stats.RedirectLoop, true, true
 	}
-	switch {
-	case failed:
+	if failed {
 		x.Thread.Tally.Failed(x.Route.configured(), cause)
+	}
+	switch hasLeft := o.Reason == lb.ClientAbort; {
+	case hasLeft && x.admission.abandonedAfter > 0:
+		cause.Reason, o.Err = lb.Overload, fmt.Errorf("the client gave up after %v in the pool's queue", x.admission.abandonedAfter.Round(time.Millisecond))
+	case hasLeft && failed:
+		o.Err = fmt.Errorf("the client gave up after lbd had waited %v for the backend", o.Stall.Round(time.Millisecond))
+	case failed:
 	case wasCut(o):
 		cause.Rejected = o.Source == l7.FromClient
-	case x.admission.abandonedAfter > 0 && o.Reason == lb.ClientAbort:
-		cause.Reason, o.Err = lb.Overload, fmt.Errorf("the client gave up after %v in the pool's queue", x.admission.abandonedAfter.Round(time.Millisecond))
 	default:
 		return
 	}
@@ -39,6 +44,24 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 		entry.Error = x.callMessage()
 	}
 	x.Thread.FailedRequests.Add(x.Route.configured(), &entry, o.Err)
+}
+
+// noteStall runs when the client leaves, and records how long lbd had been waiting for the backend. Streams may be silent
+// for any time, so they never stall. A stalled body also counts as a failure of its backend, but does not eject it.
+func (x *Exchange) noteStall() {
+	now := x.Thread.Loop.Now()
+	switch {
+	case x.waitsForClient(), x.Session.Pool == nil && x.handler == nil:
+	case !x.response.hasBegun():
+		if !x.isPatientCall() && !strings.Contains(x.Session.Request.Header.Get("accept"), eventStream) {
+			x.stall = now - max(x.StartedAt, x.uploadedAt)
+		}
+	case x.hasLength && x.wait == waitResponseBody && !x.responseComplete && x.body.isComplete():
+		x.stall = now - x.bodyAwaitedAt
+		if b := x.load.backend; b != nil && x.stall >= telemetry.MinBodyStall && x.load.result < balance.Failed {
+			b.Load.Failures.Add(lb.UpstreamTimeout)
+		}
+	}
 }
 
 // wasCut reports whether lbd has ended a transfer because of a timeout, a limit or a drain. Its status may be 200, so it is

@@ -137,7 +137,10 @@ func (x *Exchange) extendBodyDeadline(n int) {
 }
 
 // waitForBody sets the timer for the next piece of the response's body.
-func (x *Exchange) waitForBody() { x.setTimer(waitResponseBody, x.responseIdleTimeout()) }
+func (x *Exchange) waitForBody() {
+	x.bodyAwaitedAt = x.Thread.Loop.Now()
+	x.setTimer(waitResponseBody, x.responseIdleTimeout())
+}
 
 // responseIdleTimeout is the longest pause allowed between pieces of the response body. A gRPC stream may pause for
 // timeout.tunnel. Any other stream may pause for streamSilence, unless the route sets timeout.idle.
@@ -157,7 +160,7 @@ func (x *Exchange) RestartTimer() {
 	t := &x.Timeout
 	switch x.wait {
 	case waitResponseBody:
-		x.setTimer(waitResponseBody, x.responseIdleTimeout())
+		x.waitForBody()
 	case waitTunnel:
 		x.setTimer(waitTunnel, t.Tunnel)
 	}

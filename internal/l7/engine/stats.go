@@ -31,8 +31,8 @@ func (t *Thread) record(x *Exchange) {
 	if x.Route != nil && x.Route.rule != nil { // rule is nil if no configured route matched; see Common.Unrouted
 		route = &x.Route.Route
 	}
-	t.Tally.Routed(route, x.namedHost, o)
 	t.Engine.clientAttempts.Count(&t.Tally, x.place(), x.client, o, t.Loop.Time())
+	t.Tally.Routed(route, x.namedHost, o)
 	t.TopClients.Count(x.client, o, t.Loop.Time())
 	t.countGroups(x, o)
 	if x.View.banRules != nil {
@@ -142,6 +142,7 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 		now = x.respondedAt
 	}
 	o.Latency = max(0, now-max(x.StartedAt, x.uploadedAt))
+	o.Stall = x.stall
 	if s.Pool != nil {
 		o.Pool = s.Pool.Name
 	}

@@ -53,7 +53,10 @@ type Record struct {
 	Connect time.Duration
 	// FirstByte is the time from sending the request head to the backend until its response head arrived, or 0 if there
 	// was no response.
-	FirstByte  time.Duration
+	FirstByte time.Duration
+	// Stall is how long lbd had been waiting for the backend when the client left: for the head, or for the next piece of
+	// a body of known length. It is 0 if the client has not left, if lbd was waiting for the client, and for a stream.
+	Stall      time.Duration
 	Cache      CacheResult
 	Uncached   httpcache.Reason // why the response is not stored
 	GRPCStatus string           // "" if the request is not a gRPC call
@@ -68,7 +71,8 @@ type Record struct {
 	Redact  Redactor                // parameters to mask in Target, Referer, Err, Fields and Own
 	Own     OwnFields
 
-	isOpen bool // the WebSocket or connection has not ended; see Attempts.CountOpen
+	isOpen     bool // the WebSocket or connection has not ended; see Attempts.CountOpen
+	hasGivenUp bool // the client left because the backend kept it waiting; Attempts.Count decides that
 }
 
 // Result returns the part of the record that filters get.

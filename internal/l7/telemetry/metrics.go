@@ -42,6 +42,7 @@ type seriesKey struct{ listener, pool string }
 type series struct {
 	key       seriesKey
 	Classes   [len(stats.CodeClasses)]atomic.Uint64
+	errors    atomic.Uint64
 	bytesIn   atomic.Uint64
 	bytesOut  atomic.Uint64
 	total     Histogram
@@ -64,6 +65,9 @@ func (t *Tally) Request(o *Record) {
 		t.LastSeries = s
 	}
 	s.Classes[classOf(o)].Add(1)
+	if o.IsError() {
+		s.errors.Add(1)
+	}
 	s.addBytes(Bytes{o.BytesIn, o.BytesOut}, o.Counted)
 	if o.Cache != CacheNone {
 		s.cached[o.Cache].requests.Add(1)
@@ -260,14 +264,13 @@ func (s *histogramSum) timing() *stats.Timing { return stats.NewTiming(&s.bucket
 
 // Samples returns the sums of the tallies of all threads, in a fixed order.
 func Samples(tallies []*Tally) []stats.Sample {
-	requests := map[seriesKey]*[len(stats.CodeClasses)]uint64{}
-	bytes := map[seriesKey]*[2]uint64{}
+	requests := map[seriesKey]*seriesSum{}
 	totals, firstBytes := map[seriesKey]*histogramSum{}, map[string]*histogramSum{}
 	events := map[eventKey]uint64{}
 	for _, t := range tallies {
 		t.mu.Lock()
 		for key, s := range t.series {
-			s.addTo(Entry(requests, key), Entry(bytes, key))
+			Entry(requests, key).add(s)
 			Entry(totals, key).add(&s.total)
 			Entry(firstBytes, key.pool).add(&s.firstByte)
 		}
@@ -281,7 +284,7 @@ func Samples(tallies []*Tally) []stats.Sample {
 	}
 	var out []stats.Sample
 	for _, key := range slices.SortedFunc(maps.Keys(requests), compareSeries) {
-		out = append(out, requestSamples(key, requests[key], bytes[key])...)
+		out = append(out, requests[key].samples(key)...)
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(totals), compareSeries) {
 		timing := totals[key].timing()
@@ -308,26 +311,34 @@ func Entry[K comparable, V any](m map[K]*V, k K) *V {
 	return m[k]
 }
 
-func (s *series) addTo(classes *[len(stats.CodeClasses)]uint64, bytes *[2]uint64) {
-	for i := range classes {
-		classes[i] += s.Classes[i].Load()
-	}
-	bytes[0] += s.bytesIn.Load()
-	bytes[1] += s.bytesOut.Load()
+// seriesSum is the sum of the counters of a series in several threads.
+type seriesSum struct {
+	classes                   [len(stats.CodeClasses)]uint64
+	errors, bytesIn, bytesOut uint64
 }
 
-func requestSamples(key seriesKey, classes *[len(stats.CodeClasses)]uint64, bytes *[2]uint64) []stats.Sample {
+func (sum *seriesSum) add(s *series) {
+	for i := range sum.classes {
+		sum.classes[i] += s.Classes[i].Load()
+	}
+	sum.errors += s.errors.Load()
+	sum.bytesIn += s.bytesIn.Load()
+	sum.bytesOut += s.bytesOut.Load()
+}
+
+func (sum *seriesSum) samples(key seriesKey) []stats.Sample {
 	labels := []string{"listener", key.listener, "pool", key.pool}
 	var out []stats.Sample
-	for i, n := range classes {
+	for i, n := range sum.classes {
 		if n > 0 {
 			out = append(out, stats.Sample{Name: "lbd_requests_total", Value: float64(n),
 				Labels: append(slices.Clone(labels), "code_class", stats.CodeClasses[i])})
 		}
 	}
 	return append(out,
-		stats.Sample{Name: "lbd_request_body_bytes_total", Labels: labels, Value: float64(bytes[0])},
-		stats.Sample{Name: "lbd_response_body_bytes_total", Labels: labels, Value: float64(bytes[1])})
+		stats.Sample{Name: "lbd_request_errors_total", Labels: labels, Value: float64(sum.errors)},
+		stats.Sample{Name: "lbd_request_body_bytes_total", Labels: labels, Value: float64(sum.bytesIn)},
+		stats.Sample{Name: "lbd_response_body_bytes_total", Labels: labels, Value: float64(sum.bytesOut)})
 }
 
 func (k eventKey) sample(n uint64) stats.Sample {

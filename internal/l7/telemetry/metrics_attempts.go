@@ -25,6 +25,17 @@ const (
 	minWebSocket   = time.Second // a WebSocket that ends earlier is lost
 )
 
+// MinBodyStall is the Record.Stall from which a client that leaves in the middle of a body has lost its request.
+const MinBodyStall = 3 * time.Second
+
+// patience returns how long a client must have waited for its departure to count against the service.
+func (o *Record) patience(usualWait time.Duration) time.Duration {
+	if o.Status != 0 {
+		return MinBodyStall
+	}
+	return max(abandonFactor*usualWait, minAbandonWait)
+}
+
 // Outcome is the one definition of success. It lists what is served and what is ignored, and everything else is lost.
 // That includes redirects from backends and filters, which a broken login or a loop produces in place of pages.
 //
@@ -52,8 +63,10 @@ func (o *Record) Outcome(kind stats.AttemptKind, usualWait time.Duration) stats.
 		return served(o.BytesOut > 0)
 	case o.Status == 101:
 		return served(o.BytesOut > 0 && o.isOpen || o.Total >= minWebSocket)
-	case hasLeft && o.Status == 0 && o.Latency < max(abandonFactor*usualWait, minAbandonWait):
+	case hasLeft && o.Status == 0 && o.Latency < o.patience(usualWait):
 		return stats.Ignored
+	case o.Stall >= o.patience(usualWait):
+		return stats.Lost
 	}
 	isComplete := o.Reason == "" || o.Reason == lb.FilterAnswer || hasLeft // a client may leave a download or a stream
 	return served(isComplete && (o.Status/100 == 2 || o.Status == 304) && (o.GRPCStatus == "" || o.GRPCStatus == "0" || hasLeft))
@@ -144,6 +157,9 @@ type attemptTotal struct {
 }
 
 // Count counts an attempt that has ended, on the thread that owns t. It allocates only for a new place.
+//
+// Call it before Record.Cause and Record.IsError. Only the usual wait at a place shows whether a client that left was
+// impatient or has given up, so Count notes that in the record.
 func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record, now time.Time) {
 	if o.Counted.Out > 0 && !o.isOpen && (at.Kind == stats.ConnectionAttempts || o.Status == 101) {
 		return // CountOpen has counted it
@@ -161,6 +177,7 @@ func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record,
 	}
 	outcome := o.Outcome(at.Kind, row.usualWait)
 	row.outcomes[outcome]++
+	o.hasGivenUp = o.Stall >= o.patience(row.usualWait)
 	network := networkOf(client)
 	switch outcome {
 	case stats.Served:

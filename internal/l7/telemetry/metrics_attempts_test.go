@@ -20,6 +20,7 @@ func TestOnlyWhatIsListedCountsAsServed(t *testing.T) {
 		"a page":                       {request, Record{Status: 200}, stats.Served},
 		"an unchanged page":            {request, Record{Status: 304}, stats.Served},
 		"a download that is abandoned": {request, Record{Status: 206, Reason: lb.ClientAbort}, stats.Served},
+		"a page that stalls":           {request, Record{Status: 200, Reason: lb.ClientAbort, Stall: MinBodyStall}, stats.Lost},
 		"a download that breaks off":   {request, Record{Status: 200, Reason: lb.UpstreamReset}, stats.Lost},
 		"an unknown reason":            {request, Record{Status: 200, Reason: "new"}, stats.Lost},
 		"a backend's redirect":         {request, Record{Status: 302}, stats.Lost},

@@ -12,25 +12,48 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
+// IsError is the one definition of an error, for the status, the dashboard, `lbctl top` and the metrics. An error is a
+// failure that is no rejection; see Cause.
+func (o *Record) IsError() bool {
+	if o.Reason == "" && o.Status < 500 && o.GRPCStatus == "" { // nearly all requests
+		return false
+	}
+	cause, failed := o.Cause()
+	return failed && !cause.Rejected
+}
+
 // Cause describes the request's outcome, but leaves the route unset. It also reports whether the request failed, which
-// covers both errors and rejections. A client that disconnects is not a failure. Nor is a configured 5xx response, such
-// as a maintenance page, or a request that an operator's drain or disable has aborted.
+// covers both errors and rejections.
+//
+// The errors are a 5xx, no response, a response that the backend or lbd has cut, and a client that has given up waiting
+// for the backend. A client that leaves otherwise is not a failure. Nor is a configured 5xx response, such as a
+// maintenance page or a challenge, or a request that an operator's drain or disable has aborted.
 func (o *Record) Cause() (c stats.Cause, failed bool) {
 	c = stats.Cause{Pool: o.Pool, Backend: o.Backend, Status: o.Status, GRPC: stats.ParseGRPCCode(o.GRPCStatus), Reason: o.Reason}
-	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied
+	isTurnedAway := turnsAway(o.Reason)
+	blamesClient := o.Reason != "" && o.Source == l7.FromClient || isTurnedAway
 	isConfigured := o.Generated && (o.Reason == "" || o.Reason == lb.FilterAnswer)
-	switch {
-	case o.Reason == lb.ClientAbort, o.Reason == lb.BackendDisabled, o.Reason == lb.Challenged:
+	switch class := stats.CodeClasses[classOf(o)]; {
+	case o.Reason == lb.ClientAbort:
+		return c, o.hasGivenUp
+	case o.Reason == lb.BackendDisabled, o.Reason == lb.Challenged:
 		return c, false
-	case !blamesClient && stats.IsError(stats.CodeClasses[classOf(o)]):
+	case !blamesClient && (class == "5xx" || class == "none"):
 		return c, !isConfigured
-	case o.Reason != "" && o.Source == l7.FromUpstream:
-		// The backend cut the response short. That counts as a failure, except for a WebSocket, which often ends that
-		// way.
-		return c, o.Status != 101
+	case !blamesClient && o.Reason != "" && (o.Source == l7.FromUpstream || !o.Generated):
+		return c, o.Status != 101 // the response was cut, which is how many WebSockets end
 	}
-	c.Rejected = o.Status >= 400 || c.GRPC != 0 || o.Status == 0 && (o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied)
+	c.Rejected = o.Status >= 400 || c.GRPC != 0 || o.Status == 0 && isTurnedAway
 	return c, c.Rejected
+}
+
+// turnsAway reports whether a reason means that lbd has ended a request because the configuration or an operator says so.
+func turnsAway(reason lb.Reason) bool {
+	switch reason {
+	case lb.NoRoute, lb.AccessDenied, lb.SourceBlocked, lb.SourceLimited, lb.ClientLimit, lb.Draining, lb.OperatorClosed:
+		return true
+	}
+	return false
 }
 
 // failures counts the failed requests of a thread until Failures.Collect takes them.

@@ -26,9 +26,9 @@ func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
 	if r != nil {
 		key = r.Config
 	}
-	class, bucket := classOf(o), bucketOf(o.Latency)
-	t.routes.countsOf(key, "").add(class, bucket, o.Latency)
-	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency)
+	class, bucket, isError := classOf(o), bucketOf(o.Latency), o.IsError()
+	t.routes.countsOf(key, "").add(class, bucket, o.Latency, isError)
+	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency, isError)
 }
 
 // The table uses linear probing. The constant "probes" is how many consecutive slots are tried for a key.
@@ -56,6 +56,7 @@ type slots[K any] struct {
 type counts struct {
 	name    []byte // written while the slot is free
 	classes [len(stats.CodeClasses)]atomic.Uint64
+	errors  atomic.Uint64
 	times   Histogram
 }
 
@@ -91,8 +92,11 @@ func (s *slots[K]) countsOf(key *K, name string) *counts {
 	return slot.counts
 }
 
-func (c *counts) add(class, bucket int, took time.Duration) {
+func (c *counts) add(class, bucket int, took time.Duration, isError bool) {
 	c.classes[class].Add(1)
+	if isError {
+		c.errors.Add(1)
+	}
 	c.times.add(bucket, took)
 }
 
@@ -108,6 +112,7 @@ func (c *counts) take() (s stats.Series, ok bool) {
 	for i := range c.classes {
 		s.Classes[i] = take(&c.classes[i])
 	}
+	s.Errors = take(&c.errors)
 	for i := range c.times.Buckets {
 		s.Buckets[i] = take(&c.times.Buckets[i])
 	}

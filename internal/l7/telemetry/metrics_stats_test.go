@@ -29,10 +29,12 @@ func TestStatsAreTheSumOfAllThreads(t *testing.T) {
 	}
 	b.Request(&Record{Listener: "web", Status: 0, Reason: lb.ClientAbort, Source: l7.FromClient})
 	want := `lbd_requests_total{listener=web,pool=,code_class=none} 1
+lbd_request_errors_total{listener=web,pool=} 0
 lbd_request_body_bytes_total{listener=web,pool=} 0
 lbd_response_body_bytes_total{listener=web,pool=} 0
 lbd_requests_total{listener=web,pool=shop,code_class=2xx} 2
 lbd_requests_total{listener=web,pool=shop,code_class=5xx} 2
+lbd_request_errors_total{listener=web,pool=shop} 2
 lbd_request_body_bytes_total{listener=web,pool=shop} 12
 lbd_response_body_bytes_total{listener=web,pool=shop} 2068
 lbd_request_duration_seconds{listener=web,pool=} 0 of 1, 0.00025:1 60:1
