@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/cirque-lb/lb v0.0.0
 	github.com/maxmind/mmdbwriter v1.2.0
-	github.com/oschwald/maxminddb-golang/v2 v2.7.0
+	github.com/oschwald/maxminddb-golang/v2 v2.9.1
 )
 
 require (
