@@ -52,7 +52,9 @@ for those that look like an ID. The numbers are estimates from a sample.`,
 		if group != "" {
 			return c.showGroups(group, stats.RankGroups(all.Groups[group], order, limit), all.Total)
 		}
-		all = stats.Clients{Addresses: stats.RankClients(all.Addresses, order, limit), Networks: stats.RankClients(all.Networks, order, limit)}
+		all = stats.Clients{
+			Addresses: stats.RankClients(all.Addresses, order, limit), Networks: stats.RankClients(all.Networks, order, limit),
+		}
 		if err := c.show(all, clientTable("ADDRESS", all.Addresses)); err != nil || c.format != "table" && c.format != "wide" {
 			return err
 		}

@@ -42,10 +42,10 @@ var (
 func Open(countries, systems []byte) (_ *DB, err error) {
 	db := new(DB)
 	if countries != nil {
-		db.countries, err = open(countries, countryLayouts, "countries", func(r maxminddb.Result, l layout) bool { return l.country(r) != "" })
+		db.countries, err = open(countries, countryLayouts, "countries", layout.hasCountry)
 	}
 	if systems != nil && err == nil {
-		db.systems, err = open(systems, systemLayouts, "autonomous systems", func(r maxminddb.Result, l layout) bool { return l.as(r) != 0 })
+		db.systems, err = open(systems, systemLayouts, "autonomous systems", layout.hasAS)
 	}
 	if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ const maxProbes = 10000
 
 // open does not call Reader.Verify, which reads the whole file and is stricter than the format. The metadata is at the end
 // of a file, so a truncated one fails all the same.
-func open(content []byte, layouts []layout, what string, fits func(maxminddb.Result, layout) bool) (*database, error) {
+func open(content []byte, layouts []layout, what string, fits func(layout, maxminddb.Result) bool) (*database, error) {
 	reader, err := maxminddb.OpenBytes(content)
 	if err != nil {
 		return nil, errors.New("is not a complete MMDB file; download it again, and unpack it if it is an archive")
@@ -66,7 +66,7 @@ func open(content []byte, layouts []layout, what string, fits func(maxminddb.Res
 	probes := 0
 	for record := range reader.Networks() {
 		for _, l := range layouts {
-			if fits(record, l) {
+			if fits(l, record) {
 				return &database{reader, l}, nil
 			}
 		}
@@ -112,6 +112,10 @@ func (d *database) lookUp(a netip.Addr) maxminddb.Result {
 	}
 	return d.reader.Lookup(a.Unmap())
 }
+
+func (l layout) hasCountry(r maxminddb.Result) bool { return l.country(r) != "" }
+
+func (l layout) hasAS(r maxminddb.Result) bool { return l.as(r) != 0 }
 
 // country returns "" for a damaged record, as for an unknown address.
 func (l layout) country(r maxminddb.Result) (code string) {
