@@ -1,0 +1,213 @@
+package verdict
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+const (
+	stepsPerMinute = int(time.Minute / Step)
+	usualSteps     = 15 * stepsPerMinute // the time before a window, which shows what is usual
+	minUsualSteps  = 3                   // while the node's traffic is younger than usualSteps
+	longestWindow  = 10 * stepsPerMinute
+	longestPartial = 2 * stepsPerMinute // the longest window that shows the loss of only a part of the service
+	keptSteps      = usualSteps + longestWindow
+
+	maxOutage = 24 * time.Hour
+
+	// These limit the places in a History. A place takes up to 12 KiB.
+	maxHostPlaces, maxOtherPlaces = 400, 400
+	maxPlaceCauses                = 8
+	maxPlaceRoutes                = 8
+)
+
+// windows lists the lengths of the windows, in steps.
+var windows = [...]int{2, 3, 4, 6, 8, 10, 12, 18, 24, 36, 60, longestWindow}
+
+// placeHistory holds the recent attempts at a route, a host or a listener.
+type placeHistory struct {
+	Place stats.Place // with only one of Route, Host and Listener
+	Now   attempts    // the step in progress
+	// Steps ends with the newest step, and omits those of outages. So an outage never becomes what is usual.
+	Steps  []attempts
+	Causes []weightedCause // of the recent first and displacing losses
+	Routes []string        // for a host, the routes that have served it
+	Outage *ongoingOutage
+}
+
+type weightedCause struct {
+	Cause    stats.Cause
+	Listener string
+	Weight   float64
+}
+
+type ongoingOutage struct {
+	Began         time.Time
+	Change        string        // the change after which it began, or ""
+	Cause         weightedCause // the most frequent one when it was found
+	Harm          float64       // the share of its service that the place had lost then
+	Usual, During totals        // per step: before the outage, and in the window that showed it
+	Steps         []attempts    // the last steps of the outage, at most longestWindow
+}
+
+// advance ends the current step, and begins or ends an outage. age is the number of steps since the node served its first
+// attempt, up to keptSteps. It returns the length of the window that shows a new outage, or 0.
+func (p *placeHistory) advance(now time.Time, age int) (window int) {
+	step := p.Now
+	p.Now = attempts{}
+	for i := range p.Causes {
+		p.Causes[i].Weight *= 0.6
+	}
+	if o := p.Outage; o != nil {
+		o.Steps = last(append(o.Steps, step), longestWindow)
+		if n := o.recovery(); n > 0 {
+			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
+		} else if now.Sub(o.Began) >= maxOutage {
+			p.Outage, p.Steps = nil, nil // this is the new normal
+		}
+		return 0
+	}
+	p.Steps = last(append(p.Steps, step), keptSteps)
+	if step[nLost] == 0 || len(p.Causes) == 0 {
+		return 0
+	}
+	// The place had no attempts before its first step. Without these zeros, a crawler that turns into a scanner could
+	// raise an outage at a site that nobody else visits.
+	steps := last(p.Steps, age)
+	if len(steps) < age {
+		steps = append(make([]attempts, age-len(steps), age), steps...)
+	}
+	var served [keptSteps + 1]uint64 // in the first i steps
+	var sum uint64
+	for i := range steps {
+		sum += uint64(steps[i][nServed])
+		served[i+1] = sum
+	}
+	for _, n := range windows {
+		start := len(steps) - n
+		if start < minUsualSteps || n > longestPartial && start < n {
+			break
+		}
+		from := max(start-usualSteps, 0)
+		usual, got := float64(served[start]-served[from])/float64(start-from)*float64(n), float64(served[len(steps)]-served[start])
+		// In a long window, a crowd's departure and a botnet's arrival can meet by chance. So it shows only a total loss.
+		if usual-got < max(minHarm, usual/8) || n > longestPartial && got > usual/20 {
+			continue
+		}
+		before := steps[:start]
+		if o := outageIn(steps[len(before):], last(before, usualSteps)); o != nil && o.recovery() == 0 {
+			o.Began, o.Cause = now.Add(-time.Duration(n)*Step), slices.MaxFunc(p.Causes, byWeight)
+			p.Outage, p.Steps = o, before
+			return n
+		}
+	}
+	return 0
+}
+
+// isIdle reports whether the place has too little traffic ever to be judged, and none in the last two minutes.
+func (p *placeHistory) isIdle() bool {
+	return p.Outage == nil && sumOf(last(p.Steps, 2*stepsPerMinute))[nServed] == 0 && sumOf(p.Steps)[nServed] < minHarm
+}
+
+// addAttempts counts what the workers have counted between two readings.
+func (h *History) addAttempts(now, then []stats.Attempts) {
+	earlier := make(map[uint64]*stats.Attempts, len(then))
+	for i := range then {
+		earlier[then[i].ID] = &then[i]
+	}
+	for _, a := range now {
+		if e := earlier[a.ID]; e != nil {
+			a.Served, a.Lost = a.Served-min(a.Served, e.Served), a.Lost-min(a.Lost, e.Lost)
+			a.Clients, a.FirstLosses = a.Clients-min(a.Clients, e.Clients), a.FirstLosses-min(a.FirstLosses, e.FirstLosses)
+			a.Displacing -= min(a.Displacing, e.Displacing)
+		}
+		h.addAt(stats.Place{Kind: a.Kind, Listener: a.Listener}, &a)
+		if a.Route != "" {
+			h.addAt(stats.Place{Kind: a.Kind, Route: a.Route}, &a)
+		}
+		if a.Host != "" {
+			h.addAt(stats.Place{Kind: a.Kind, Host: a.Host}, &a)
+		}
+		if route := h.Routes[a.Route]; route != nil && !a.Cause.Rejected && a.Cause.Reason != lb.ClientAbort { // see deniesService
+			route.Displacing.add(a.Displacing)
+		}
+	}
+}
+
+func (h *History) addAt(at stats.Place, a *stats.Attempts) {
+	p := h.place(at, a.Served > 0)
+	if p == nil {
+		return
+	}
+	for i, n := range [...]uint64{nServed: a.Served, nLost: a.Lost, nClients: a.Clients, nFirstLosses: a.FirstLosses, nDisplacing: a.Displacing} {
+		p.Now[i] = uint32(min(uint64(p.Now[i])+min(n, math.MaxUint32), math.MaxUint32))
+	}
+	if at.Host != "" && a.Route != "" && a.Served > 0 && len(p.Routes) < maxPlaceRoutes && !slices.Contains(p.Routes, a.Route) {
+		p.Routes = append(p.Routes, a.Route)
+	}
+	if n := a.FirstLosses + a.Displacing; n > 0 {
+		cause := a.Cause
+		cause.Route = a.Route
+		p.blame(weightedCause{cause, a.Listener, float64(n)})
+	}
+}
+
+// place returns the history of a place, or nil if it has none. Only a served attempt creates one.
+func (h *History) place(at stats.Place, isServed bool) *placeHistory {
+	all, limit := h.Places, maxOtherPlaces
+	if at.Host != "" {
+		all, limit = h.Hosts, maxHostPlaces
+	}
+	key := string(at.Kind) + " " + subjectOf(at)
+	if all[key] == nil && isServed && len(all) < limit {
+		all[key] = &placeHistory{Place: at}
+	}
+	return all[key]
+}
+
+func byWeight(a, b weightedCause) int { return cmp.Compare(a.Weight, b.Weight) }
+
+// blame adds to the weight of a cause. In a full list, a new cause replaces the lightest one.
+func (p *placeHistory) blame(more weightedCause) {
+	if i := slices.IndexFunc(p.Causes, func(c weightedCause) bool { return c.Cause == more.Cause }); i >= 0 {
+		p.Causes[i].Weight += more.Weight
+		return
+	}
+	if len(p.Causes) == maxPlaceCauses {
+		slices.SortFunc(p.Causes, byWeight)
+		p.Causes = slices.Delete(p.Causes, 0, 1)
+	}
+	p.Causes = append(p.Causes, more)
+}
+
+// advancePlaces ends the current step at all places. Steps that the supervisor has missed are left out, because zeros in
+// their place would hide outages for the next quarter of an hour.
+func (h *History) advancePlaces(now time.Time) {
+	for _, all := range []map[string]*placeHistory{h.Places, h.Hosts} {
+		for key, p := range all {
+			if n := p.advance(now, h.Age); n > 0 {
+				p.Outage.Change = h.changeBetween(n/2, n+1)
+			}
+			if p.isIdle() {
+				delete(all, key)
+			}
+		}
+	}
+	// The first step with traffic is incomplete, so the age leaves it out.
+	if h.Age > 0 || len(h.Places) > 0 {
+		h.Age = min(h.Age+1, keptSteps)
+	}
+}
+
+// changeBetween returns the text of the newest change whose age in steps is within a range, or "".
+func (h *History) changeBetween(newest, oldest int) string {
+	if i := slices.IndexFunc(h.Changes, func(c Change) bool { return newest <= c.Step && c.Step <= oldest }); i >= 0 {
+		return h.Changes[i].Text
+	}
+	return ""
+}
