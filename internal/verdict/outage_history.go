@@ -18,7 +18,10 @@ const (
 	longestPartial = 2 * stepsPerMinute // the longest window that shows the loss of only a part of the service
 	keptSteps      = usualSteps + longestWindow
 
-	maxOutage = 24 * time.Hour
+	minFallShare    = 1.0 / 8  // of the usual rate; a smaller fall is not worth the comparison
+	almostNoneShare = 1.0 / 20 // of the usual rate; a place that serves less has lost all its service
+	causeDecay      = 0.6      // the share of a cause's weight that remains after a step
+	maxOutage       = 24 * time.Hour
 
 	// These limit the places in a History. A place takes up to 12 KiB.
 	maxHostPlaces, maxOtherPlaces = 400, 400
@@ -61,7 +64,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 	step := p.Now
 	p.Now = attempts{}
 	for i := range p.Causes {
-		p.Causes[i].Weight *= 0.6
+		p.Causes[i].Weight *= causeDecay
 	}
 	if o := p.Outage; o != nil {
 		o.Steps = last(append(o.Steps, step), longestWindow)
@@ -96,7 +99,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 		from := max(start-usualSteps, 0)
 		usual, got := float64(served[start]-served[from])/float64(start-from)*float64(n), float64(served[len(steps)]-served[start])
 		// In a long window, a crowd's departure and a botnet's arrival can meet by chance. So it shows only a total loss.
-		if usual-got < max(minHarm, usual/8) || n > longestPartial && got > usual/20 {
+		if usual-got < max(minHarm, minFallShare*usual) || n > longestPartial && got > almostNoneShare*usual {
 			continue
 		}
 		before := steps[:start]

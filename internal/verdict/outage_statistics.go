@@ -7,46 +7,72 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
+// These say how much harm makes an outage.
 const (
-	minHarm      = 15 // attempts
-	minHarmShare = 1.0 / 6
+	minHarm      = 15          // attempts
+	minLosses    = minHarm / 2 // attempts that visitors have lost, and that are lost beyond the usual ones
+	minHarmShare = 1.0 / 6     // of the expected count, beyond what chance explains
 	// manyDisplaced is more than four clients can cause without being served in between.
 	manyDisplaced = 4*stats.MaxCredit + 2
+	fewDisplaced  = stats.MaxCredit / 2 // suffices if nobody is served
+
+	minLostShare    = 1.0 / 2  // of the fall, which lost attempts must account for
+	minVisitorShare = 1.0 / 4  // of the fall or of the missing clients, which the losses of visitors must account for
+	nobodyShare     = 1.0 / 50 // of the usual rate; a place that serves less serves nobody
+	// Newcomers are a botnet if they exceed the missing visitors by this factor, and by more than chance.
+	botnetFactor = 1.5
+	// The losses of regulars match a fall if they are this share of the expected count, and at most this multiple of the fall.
+	minMatchedShare, maxMatchedFactor = 1.0 / 4, 2
+	// A rise began with its window if the first quarter of the window has this share of it.
+	minEarlyShare = 1.0 / 10
+)
+
+// These say how many standard deviations rule out chance.
+const (
+	clearDeviations   = 4   // for a rise or a fall on its own
+	marginDeviations  = 3   // on top of another limit
+	matchedDeviations = 2.5 // for a fall that the losses of regulars match
+)
+
+// These say when an outage is over.
+const (
 	// recoveryEvidence is how many attempts the outage would have lost in the time that shows its end.
 	recoveryEvidence = 30
+	remainingHarm    = 1.0 / 4 // the share of the outage's harm that may remain
 )
 
 // outageIn returns the outage that a window shows in comparison with the steps before it, or nil.
 func outageIn(window, before []attempts) *ongoingOutage {
 	c := comparison{window: window, before: before, got: sumOf(window)}
-	if c.got[nLost] < minHarm || c.got[nFirstLosses]+c.got[nDisplacing] < minHarm/2 {
+	if c.got[nLost] < minHarm || c.got[nFirstLosses]+c.got[nDisplacing] < minLosses {
 		return nil
 	}
 	c.usual = sumOf(before).per(len(before))
 	justBefore := last(before, len(window))
 	c.recent = sumOf(justBefore).per(len(justBefore))
 	lost := c.got[nLost] - float64(len(window))*min(c.usual[nLost], c.recent[nLost]) // a scanner that has left must not hide an outage
-	if lost < minHarm/2 {
+	if lost < minLosses {
 		return nil
 	}
 	expected := c.expected(nServed)
 	fall := expected - c.got[nServed]
 	// A browser that gets no page requests no images, so a total outage may lose far fewer attempts than it used to serve.
-	if fall < minHarm || lost < min(fall/2, max(c.got[nServed], minHarm)) {
+	if fall < minHarm || lost < min(minLostShare*fall, max(c.got[nServed], minHarm)) {
 		return nil
 	}
-	displaced, clientsGone := c.rise(nDisplacing, 4), c.clearFall(nClients)
-	servesNobody := sumOf(last(window, 2))[nServed] <= 2*c.usual[nServed]/50
-	hitsRegulars := displaced >= max(manyDisplaced, min(fall, c.got[nServed])/4) || servesNobody && displaced >= stats.MaxCredit/2
-	newcomers := c.rise(nFirstLosses, 4)
-	if missing := max(float64(len(window))*c.usual[nClients]-c.got[nClients], 0); newcomers > 1.5*missing+3*math.Sqrt(missing) {
-		newcomers = 0 // they far outnumber the missing visitors, so they are a botnet
+	displaced, clientsGone := c.rise(nDisplacing, clearDeviations), c.clearFall(nClients)
+	servesNobody := sumOf(last(window, 2))[nServed] <= 2*nobodyShare*c.usual[nServed]
+	hitsRegulars := displaced >= max(manyDisplaced, minVisitorShare*min(fall, c.got[nServed])) || servesNobody && displaced >= fewDisplaced
+	newcomers := c.rise(nFirstLosses, clearDeviations)
+	missing := max(float64(len(window))*c.usual[nClients]-c.got[nClients], 0)
+	if newcomers > botnetFactor*missing+marginDeviations*math.Sqrt(missing) {
+		newcomers = 0
 	}
-	hitsNewcomers := clientsGone > 0 && displaced+newcomers >= min(clientsGone/4, manyDisplaced)
+	hitsNewcomers := clientsGone > 0 && displaced+newcomers >= min(minVisitorShare*clientsGone, manyDisplaced)
 	// If the regulars' losses match a sudden fall, they explain it better than chance does, and a smaller fall suffices.
 	matched := min(displaced, c.rise(nLost, 0))
-	isMatched := len(window) <= stepsPerMinute && matched >= max(manyDisplaced, expected/4) && matched <= 2*fall &&
-		fall >= 2.5*c.chance(nServed, expected)
+	isMatched := len(window) <= stepsPerMinute && matched >= max(manyDisplaced, minMatchedShare*expected) &&
+		matched <= maxMatchedFactor*fall && fall >= matchedDeviations*c.chance(nServed, expected)
 	if isClear := c.clearFall(nServed) > 0 && (hitsRegulars || hitsNewcomers); !isClear && !isMatched {
 		return nil
 	}
@@ -79,7 +105,7 @@ func (c *comparison) clearFall(which int) float64 {
 	if fall < minHarm {
 		return 0
 	}
-	if chance := c.chance(which, expected); fall >= max(4*chance, minHarmShare*expected+3*chance) {
+	if chance := c.chance(which, expected); fall >= max(clearDeviations*chance, minHarmShare*expected+marginDeviations*chance) {
 		return fall
 	}
 	return 0
@@ -95,7 +121,7 @@ func (c *comparison) rise(which int, deviations float64) float64 {
 	usual := max(c.usual[which], c.recent[which])
 	quarter := c.window[:max(n/4, 1)]
 	rise := c.got[which] - float64(n)*usual
-	if sumOf(quarter)[which]-float64(len(quarter))*usual < rise/10 {
+	if sumOf(quarter)[which]-float64(len(quarter))*usual < minEarlyShare*rise {
 		return 0
 	}
 	// Twice the square root of a Poisson count has a variance of 1, even if the count is small (Bartlett, 1936).
@@ -149,9 +175,11 @@ func dispersion(steps []attempts, which, window int) float64 {
 // Later that rate proves nothing, since nights have less traffic and days more.
 func (o *ongoingOutage) recovery() int {
 	isBack := func(now totals, which int) bool {
-		return now.share(which) <= o.Usual.share(which)+max(o.During.share(which)-o.Usual.share(which), 0)/4
+		return now.share(which) <= o.Usual.share(which)+remainingHarm*max(o.During.share(which)-o.Usual.share(which), 0)
 	}
-	servesAsBefore := func(n int) bool { return sumOf(last(o.Steps, n))[nServed] >= float64(n)*o.Usual[nServed]*(1-o.Harm/4) }
+	servesAsBefore := func(n int) bool {
+		return sumOf(last(o.Steps, n))[nServed] >= float64(n)*o.Usual[nServed]*(1-remainingHarm*o.Harm)
+	}
 	var now totals
 	for n := 1; n <= len(o.Steps); n++ {
 		for i, count := range o.Steps[len(o.Steps)-n] {
