@@ -59,14 +59,14 @@ func hostPatternProblem(pattern string) (problem, hint string) {
 // matches all names.
 func coversHosts(wide, narrow []string) bool {
 	isOther := func(host string) bool {
-		return !slices.ContainsFunc(widerHosts(host), func(wider string) bool { return slices.Contains(wide, wider) })
+		return !slices.ContainsFunc(WiderHosts(host), func(wider string) bool { return slices.Contains(wide, wider) })
 	}
 	return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, isOther)
 }
 
-// widerHosts returns the host conditions that are at least as broad as the given one. For a.example, these include
+// WiderHosts returns the host conditions that are at least as broad as the given one. For a.example, these include
 // *.example and a.*. For a regular expression, it returns only the expression itself and the empty condition.
-func widerHosts(host string) []string {
+func WiderHosts(host string) []string {
 	if host == "" {
 		return []string{""}
 	}

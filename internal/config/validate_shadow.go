@@ -55,7 +55,7 @@ func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string)
 		for _, host := range hostsOf(r) {
 			covering := func(one *Route) bool { return v.covers(one, r, l) }
 			found := -1
-			for key := range routeKeys(widerHosts(host), wider) {
+			for key := range routeKeys(WiderHosts(host), wider) {
 				same := earlier[key][:min(maxSameKey, len(earlier[key]))]
 				found = slices.IndexFunc(same, covering)
 				if found >= 0 {

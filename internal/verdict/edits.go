@@ -59,9 +59,7 @@ func EditedRoutes(before, after *config.Config) map[string]Edit {
 type selector struct{ host, conditions string }
 
 func selectorsOf(r *config.Route) (all []selector) {
-	others := r.Match
-	others.Host = nil
-	conditions := config.MatchKey(others)
+	conditions := conditionsOf(r.Match)
 	for _, host := range r.Match.Host {
 		all = append(all, selector{host, conditions})
 	}
@@ -69,6 +67,12 @@ func selectorsOf(r *config.Route) (all []selector) {
 		return []selector{{"", conditions}}
 	}
 	return all
+}
+
+// conditionsOf identifies the conditions apart from the hosts.
+func conditionsOf(m config.Match) string {
+	m.Host = nil
+	return config.MatchKey(m)
 }
 
 func handlesAlike(a, b *config.Route) bool {

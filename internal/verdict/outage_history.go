@@ -166,12 +166,14 @@ func (h *History) place(at stats.Place, isServed bool) *placeHistory {
 	if at.Host != "" {
 		all, limit = h.Hosts, maxHostPlaces
 	}
-	key := string(at.Kind) + " " + subjectOf(at)
+	key := placeKey(at)
 	if all[key] == nil && isServed && len(all) < limit {
 		all[key] = &placeHistory{Place: at}
 	}
 	return all[key]
 }
+
+func placeKey(at stats.Place) string { return string(at.Kind) + " " + subjectOf(at) }
 
 func byWeight(a, b weightedCause) int { return cmp.Compare(a.Weight, b.Weight) }
 

@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -9,48 +10,182 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Configured forgets the places that the operator has closed on purpose: routes that are gone, or now use respond or
-// redirect, hosts that have got such a route, and listeners that are gone. That ends their outages. The hosts and
-// listeners of a closed route begin a new history, because its visitors will now fail there. That includes their
-// handshakes, because a site's certificate often goes with it.
-func (h *History) Configured(c *config.Config) {
-	closed := map[string]bool{}
-	for _, p := range h.Places {
-		if p.Place.Route != "" {
-			closed[p.Place.Route] = true
+// Configured adapts the places to a new configuration. before is the previous one, or nil at a start.
+//
+// A route whose label an edit has changed keeps its history. Places that the operator has closed on purpose are forgotten,
+// which ends their outages: routes that are gone, or now use respond or redirect, hosts that have got such a route, and
+// listeners that are gone. The hosts and listeners of a closed route begin a new history, because its visitors will now
+// fail there. That includes their handshakes, because a site's certificate often goes with it.
+func (h *History) Configured(before, after *config.Config) {
+	was, is := indexRoutes(cmp.Or(before, new(config.Config))), indexRoutes(after)
+	closedHosts, closedRoutes := map[string]bool{}, map[string]bool{}
+	for _, p := range h.Hosts {
+		// A route that exempts some clients is a maintenance page only when it is new. Otherwise it guards an internal site.
+		r := is.closing(p.Place.Host)
+		closedHosts[p.Place.Host] = r != nil && (len(r.Match.Not) == 0 || before != nil && was.closing(p.Place.Host) == nil)
+	}
+	for label, hosts := range h.hostsByRoute() {
+		hasOpenHost := len(hosts) == 0 || slices.ContainsFunc(hosts, func(p *placeHistory) bool { return !closedHosts[p.Place.Host] })
+		if hasOpenHost && is.serving[label] != nil {
+			continue
+		}
+		if hasOpenHost && was.serving[label] != nil && h.follow(was.serving[label], hosts, was, is) {
+			continue
+		}
+		closedRoutes[label] = true
+		for _, p := range hosts {
+			closedHosts[p.Place.Host] = closedHosts[p.Place.Host] || slices.Contains(p.Routes, label)
 		}
 	}
-	for _, r := range c.Routes {
-		if r.Respond == nil && r.Redirect == nil {
-			delete(closed, r.Label())
-		}
-	}
+	maps.DeleteFunc(h.Hosts, func(_ string, p *placeHistory) bool { return closedHosts[p.Place.Host] })
 	maps.DeleteFunc(h.Places, func(_ string, p *placeHistory) bool {
 		if at := p.Place; at.Listener != "" {
-			return c.Listener(at.Listener) == nil || at.Kind != stats.ConnectionAttempts && len(closed) > 0
+			return after.Listener(at.Listener) == nil || at.Kind != stats.ConnectionAttempts && len(closedRoutes) > 0
 		}
-		return closed[p.Place.Route]
+		return closedRoutes[p.Place.Route]
 	})
-	hosts := closedHosts(c)
-	for _, p := range h.Hosts {
-		if slices.ContainsFunc(p.Routes, func(route string) bool { return closed[route] }) {
-			hosts[p.Place.Host] = true
-		}
-	}
-	maps.DeleteFunc(h.Hosts, func(_ string, p *placeHistory) bool { return hosts[p.Place.Host] })
 }
 
-// closedHosts returns the hosts whose first route sends all their requests to respond or redirect.
-func closedHosts(c *config.Config) map[string]bool {
-	closed, always := map[string]bool{}, config.MatchKey(config.Match{})
-	for _, r := range slices.Backward(c.Routes) {
-		for _, host := range r.Match.Host {
-			others := r.Match
-			others.Host = nil
-			closed[strings.ToLower(host)] = (r.Respond != nil || r.Redirect != nil) && config.MatchKey(others) == always
+// hostsByRoute returns the hosts that each route with a history has served.
+func (h *History) hostsByRoute() map[string][]*placeHistory {
+	all := map[string][]*placeHistory{}
+	for _, p := range h.Places {
+		if p.Place.Route != "" {
+			all[p.Place.Route] = nil
 		}
 	}
-	return closed
+	for _, p := range h.Hosts {
+		for _, label := range p.Routes {
+			if hosts, ok := all[label]; ok {
+				all[label] = append(hosts, p)
+			}
+		}
+	}
+	return all
+}
+
+// follow passes the hosts of a route whose label is gone to the routes that now serve them. If one new route gets them all,
+// it also inherits the route's history, and follow returns true.
+func (h *History) follow(old *config.Route, hosts []*placeHistory, was, is routeIndex) bool {
+	var heirs []*config.Route
+	for _, p := range hosts {
+		heir := is.heirOf(old, p.Place.Host, was)
+		if heir != nil {
+			p.renameRoute(old.Label(), heir.Label())
+		}
+		heirs = append(heirs, heir)
+	}
+	if len(hosts) == 0 { // the table of hosts is full
+		for _, s := range selectorsOf(old) {
+			heirs = append(heirs, is.heirOf(old, s.host, was))
+		}
+	}
+	heirs = slices.Compact(heirs)
+	if len(heirs) > 1 || heirs[0] == nil || was.serving[heirs[0].Label()] != nil {
+		return false
+	}
+	for _, p := range slices.Collect(maps.Values(h.Places)) {
+		delete(h.Places, placeKey(p.Place))
+		p.renameRoute(old.Label(), heirs[0].Label())
+		// The heir may have begun a history of its own since the reload.
+		if other := h.Places[placeKey(p.Place)]; other == nil || len(other.Steps) <= len(p.Steps) {
+			h.Places[placeKey(p.Place)] = p
+		}
+	}
+	return true
+}
+
+func (p *placeHistory) renameRoute(from, to string) {
+	labels := []*string{&p.Place.Route}
+	for i := range p.Routes {
+		labels = append(labels, &p.Routes[i])
+	}
+	for i := range p.Causes {
+		labels = append(labels, &p.Causes[i].Cause.Route)
+	}
+	if p.Outage != nil {
+		labels = append(labels, &p.Outage.Cause.Cause.Route)
+	}
+	for _, label := range labels {
+		if *label == from {
+			*label = to
+		}
+	}
+}
+
+// A routeIndex finds the routes of a configuration by label and by host.
+type routeIndex struct {
+	routes  []*config.Route
+	serving map[string]*config.Route // by label; without the routes that use respond or redirect
+	byHost  map[string][]int         // positions, by each host as it is written; "" for routes that match any host
+}
+
+// anyExpression is the key in routeIndex.byHost of all serving routes that match hosts by a regular expression.
+const anyExpression = "~"
+
+func indexRoutes(c *config.Config) routeIndex {
+	x := routeIndex{c.Routes, map[string]*config.Route{}, map[string][]int{}}
+	for i, r := range c.Routes {
+		if serves(r) {
+			x.serving[r.Label()] = r
+		}
+		if len(r.Match.Host) == 0 {
+			x.byHost[""] = append(x.byHost[""], i)
+		}
+		for _, host := range r.Match.Host {
+			x.byHost[strings.ToLower(host)] = append(x.byHost[strings.ToLower(host)], i)
+			if strings.HasPrefix(host, "~") && serves(r) {
+				x.byHost[anyExpression] = append(x.byHost[anyExpression], i)
+			}
+		}
+	}
+	return x
+}
+
+func serves(r *config.Route) bool { return r.Respond == nil && r.Redirect == nil }
+
+// withHosts returns the routes that name one of these hosts, in the order in which they are matched.
+func (x routeIndex) withHosts(hosts []string) (routes []*config.Route) {
+	var positions []int
+	for _, host := range hosts {
+		positions = append(positions, x.byHost[strings.ToLower(host)]...)
+	}
+	slices.Sort(positions)
+	for _, i := range positions {
+		routes = append(routes, x.routes[i])
+	}
+	return routes
+}
+
+// heirOf returns the route that has taken over a host from an old route, or nil. An edit keeps the route's pool or its other
+// conditions. A route that existed before must have both, or else the old route was simply removed.
+func (x routeIndex) heirOf(old *config.Route, host string, was routeIndex) *config.Route {
+	expressions := slices.DeleteFunc(slices.Clone(old.Match.Host), func(h string) bool { return !strings.HasPrefix(h, "~") })
+	conditions := conditionsOf(old.Match)
+	for _, r := range x.withHosts(append(config.WiderHosts(host), expressions...)) {
+		isNew, hasPool := was.serving[r.Label()] == nil, r.Pool == old.Pool
+		if serves(r) && (isNew && hasPool || (isNew || hasPool) && conditionsOf(r.Match) == conditions) {
+			return r
+		}
+	}
+	return nil
+}
+
+// closing returns the route that sends all requests for a host to respond or redirect, or nil. It may exempt some clients,
+// as a maintenance page does.
+func (x routeIndex) closing(host string) *config.Route {
+	always := conditionsOf(config.Match{})
+	for _, r := range x.withHosts(append(config.WiderHosts(host), anyExpression)) {
+		if serves(r) {
+			return nil
+		}
+		m := r.Match
+		m.Not = slices.DeleteFunc(slices.Clone(m.Not), func(c config.Conditions) bool { return len(c.Client) > 0 })
+		if conditionsOf(m) == always {
+			return r
+		}
+	}
+	return nil
 }
 
 // ForgetPlaces ends all outages, and forgets what is usual. Call it while the node takes no traffic, because it would

@@ -220,9 +220,9 @@ func TestAnOutageEndsOnlyWithServiceOrByDecision(t *testing.T) {
 	for name, end := range map[string]func(*simulation){
 		"service returns at night":          func(s *simulation) { s.run(2*time.Minute, served("shop", 0.5)) },
 		"service returns for a few clients": func(s *simulation) { s.run(10*time.Minute, served("shop", 0.02)) },
-		"the route is removed":              func(s *simulation) { s.nodes[0].history.Configured(withRoutes(t, "{ name: blog, pool: app }")) },
+		"the route is removed":              func(s *simulation) { s.nodes[0].history.Configured(nil, withRoutes(t, "{ name: blog, pool: app }")) },
 		"the route responds": func(s *simulation) {
-			s.nodes[0].history.Configured(withRoutes(t, "{ name: shop, respond: { status: 410 } }"))
+			s.nodes[0].history.Configured(nil, withRoutes(t, "{ name: shop, respond: { status: 410 } }"))
 		},
 		"a day has passed": func(s *simulation) {
 			s.run(22 * time.Hour)
@@ -235,7 +235,7 @@ func TestAnOutageEndsOnlyWithServiceOrByDecision(t *testing.T) {
 			s.run(2*time.Minute, served("shop", 5))
 			s.run(time.Minute, answered("shop", 5, 404))
 			s.change("generation 2", nil)
-			s.nodes[0].history.Configured(withRoutes(t, "{ name: shop, pool: app }"))
+			s.nodes[0].history.Configured(nil, withRoutes(t, "{ name: shop, pool: app }"))
 			s.upgrade()
 			s.run(time.Hour) // the clients have given up
 			s.want(`^route shop has had an outage for 1h.*there were no requests`)
@@ -254,17 +254,48 @@ func TestTheOutageOfOneHostEndsIfItGetsARouteThatResponds(t *testing.T) {
 		"{ match: { host: shop.example, path: /robots.txt }, respond: { status: 200 } }, " + shop,
 		"{ match: { host: shop.example, path: /api }, pool: app }, " + gone + shop,
 	} {
-		s.nodes[0].history.Configured(withRoutes(t, routes))
+		s.nodes[0].history.Configured(nil, withRoutes(t, routes))
 		s.want(`^host shop.example has had an outage`)
 	}
-	s.nodes[0].history.Configured(withRoutes(t, gone+shop))
+	s.nodes[0].history.Configured(nil, withRoutes(t, gone+shop))
 	s.want()
+}
+
+func TestAnEditOfARouteDoesNotEndItsOutage(t *testing.T) {
+	const shop, other = "{ match: { host: shop.example }, pool: app }", "{ name: other, match: { host: a.example }, pool: app }"
+	const maintenance = "{ match: { host: shop.example, not: { client: 10.0.0.0/8 } }, respond: { status: 503 } }, "
+	for name, c := range map[string]struct{ before, after, want string }{
+		"it gets a name":       {shop, "{ name: shop, match: { host: shop.example }, pool: app }", `^route shop has had.*why route shop$`},
+		"it gets a host":       {shop, "{ match: { host: [shop.example, b.example] }, pool: app }", `^route 'host shop.example.b.example' has had`},
+		"it gets a wildcard":   {shop, "{ match: { host: '*.example' }, pool: app }", `^route 'host ..example' has had`},
+		"it gets a condition":  {shop, "{ match: { host: shop.example, method: GET }, pool: app }", `^route 'host shop.example, method GET.*' has had`},
+		"it is merged":         {shop + "," + other, strings.Replace(other, "a.example", "[a.example, shop.example]", 1), `^host shop.example has had`},
+		"it is internal":       {maintenance + shop, maintenance + shop + "," + other, `^route 'host shop.example' has had`},
+		"it is below a regexp": {shop, "{ name: shop, match: { host: '~^s' }, pool: app }, " + shop + ", { respond: { status: 404 } }", `has had`},
+
+		"it is removed":              {shop + "," + other, other, ""},
+		"another site replaces it":   {shop, other, ""},
+		"it gets a maintenance page": {shop, maintenance + shop, ""},
+		"all get a maintenance page": {shop, strings.Replace(maintenance, "host: shop.example,", "", 1) + shop, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := simulate(t, 1, 1)
+			s.run(2*time.Minute, served("host shop.example", 5))
+			s.run(time.Minute, answered("host shop.example", 5, 404))
+			s.nodes[0].history.Configured(withRoutes(t, c.before), withRoutes(t, c.after))
+			s.run(time.Minute)
+			got := s.pages()
+			if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !regexp.MustCompile(c.want).MatchString(got[0])) {
+				t.Errorf("the pages are %q, want %q", got, c.want)
+			}
+		})
+	}
 }
 
 func TestASiteThatIsRemovedWithItsCertificateHasNoOutage(t *testing.T) {
 	s, blog := simulate(t, 1, 1), []flow{served("blog", 2).forHost("a.example"), handshakes(2, "").forHost("a.example")}
 	s.run(2*time.Minute, append(blog, served("shop", 3), handshakes(3, ""))...)
-	s.nodes[0].history.Configured(withRoutes(t, "{ name: blog, pool: app }"))
+	s.nodes[0].history.Configured(nil, withRoutes(t, "{ name: blog, pool: app }"))
 	s.run(2*time.Minute, append(blog, handshakes(3, "distrusted"))...)
 	s.want()
 }

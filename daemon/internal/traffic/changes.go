@@ -14,7 +14,7 @@ import (
 // RecordChanges passes each change of the configuration to the timeline, until the context ends. The node must be serving.
 func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
 	before := n.Snapshot().Config
-	r.configured(before)
+	r.configured(nil, before)
 	events, more := n.Events(0)
 	for after := uint64(0); ; {
 		if len(events) > 0 {
@@ -34,7 +34,7 @@ func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
 		now := n.Snapshot().Config
 		r.changed(text, verdict.EditedRoutes(before, now))
 		if !slices.Equal(before.Routes, now.Routes) || !hasSameListeners(before, now) {
-			r.configured(now)
+			r.configured(before, now)
 		}
 		before = now
 	}

@@ -236,8 +236,8 @@ func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
 // be reported as part of its pool's problem. A slow route that is not in the map is reported separately.
 const maxLabelledRoutes = 10_000
 
-// configured tells the timeline which routes and listeners exist.
-func (r *Timeline) configured(c *config.Config) {
+// configured tells the timeline which routes and listeners exist. before is the previous configuration, or nil.
+func (r *Timeline) configured(before, c *config.Config) {
 	pools := map[string]string{}
 	for _, route := range c.Routes[:min(len(c.Routes), maxLabelledRoutes)] {
 		pools[route.Label()] = route.Pool
@@ -245,7 +245,7 @@ func (r *Timeline) configured(c *config.Config) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.pools = pools
-	r.history.Configured(c)
+	r.history.Configured(before, c)
 }
 
 // ForgetPlaces calls verdict.History.ForgetPlaces.
