@@ -3,10 +3,12 @@ package verdict
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/clientaddr"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -102,6 +104,24 @@ type Limit struct {
 	Object string  `json:"object"` // a listener, a pool, or "" for the access log
 	Cause  string  `json:"cause"`
 	Count  float64 `json:"count"`
+}
+
+// MaskClients replaces the addresses of clients with their networks, because the texts of problems end up in events and in
+// lbd's own log. A nil mask changes nothing.
+func (r *Report) MaskClients(mask *clientaddr.Mask) {
+	if mask == nil {
+		return
+	}
+	for _, w := range []*Window{&r.Short, &r.Long} {
+		for pool, q := range w.Queues {
+			networks := map[netip.Addr]int{}
+			for client, n := range q.Clients {
+				networks[mask.Addr(client)] += n
+			}
+			q.Clients = networks
+			w.Queues[pool] = q
+		}
+	}
 }
 
 // sum adds up reports, and does not change them.

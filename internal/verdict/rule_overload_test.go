@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/clientaddr"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -45,6 +46,15 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 			len(got) == 1 && !(strings.Contains(got[0].Text, c.text) && strings.Contains(got[0].Do, c.do)) {
 			t.Errorf("got %+v, want %q", got, c.text)
 		}
+	}
+}
+
+func TestAMaskedReportNamesOnlyTheNetworksOfHeavyClients(t *testing.T) {
+	clients := map[netip.Addr]int{netip.MustParseAddr("192.0.2.1"): 50, netip.MustParseAddr("192.0.2.2"): 30}
+	r := Report{Short: Window{Length: Step, Queues: map[string]Queue{"app": {Waiting: 50, Requests: 100, Clients: clients}}}}
+	r.MaskClients(&clientaddr.Mask{Bits4: 24, Bits6: 48})
+	if got, _ := Judge(&r); len(got) != 1 || !strings.HasSuffix(got[0].Text, "the heaviest clients: 192.0.2.0 (80 %)") {
+		t.Errorf("got %+v", got)
 	}
 }
 

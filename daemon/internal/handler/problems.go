@@ -29,6 +29,7 @@ func (c adminHandler) recentTraffic(s *node.Snapshot) *verdict.Report {
 		}
 	}
 	r := c.parts.Timeline.Report(s.Name, inService)
+	r.MaskClients(s.Config.Log.Mask())
 	if c.parts.Services != nil {
 		r.Stalls = c.parts.Services.Stalls()
 	}
@@ -61,6 +62,9 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 		if pause <= 0 {
 			var inSum []api.Problem
 			peers := admin.TrafficOfPeers(ctx, o)
+			for _, r := range peers { // they may have other settings for their logs
+				r.MaskClients(now.Config.Log.Mask())
+			}
 			if len(peers) > 0 {
 				inSum, _ = verdict.Judge(append([]*verdict.Report{status.Recent}, peers...)...)
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/clientaddr"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -186,6 +187,9 @@ func (n *Node) recallEvents() {
 		return
 	}
 	for _, e := range saved {
+		if e.Kind == "packet.dropped" {
+			e.Detail = withMaskedSource(e, n.Snapshot().Config.Log.Mask())
+		}
 		n.events.add(e)
 	}
 }
@@ -214,6 +218,20 @@ func (n *Node) event(e terms.Event) {
 	}
 	n.events.add(e)
 	n.log.Log(context.Background(), levelOf(e.Kind), e.Kind, "subject", e.Subject, "reason", e.Reason, "detail", e.Detail)
+}
+
+// withMaskedSource returns the detail of an event about a packet. It masks all addresses but the destination, which is the
+// event's subject.
+func withMaskedSource(e terms.Event, mask *clientaddr.Mask) string {
+	if mask == nil {
+		return e.Detail
+	}
+	destination := " > " + e.Subject
+	source, rest, found := strings.Cut(e.Detail, destination)
+	if !found {
+		return mask.Text(e.Detail)
+	}
+	return mask.Text(source) + destination + mask.Text(rest)
 }
 
 // warningKinds lists the event kinds that are logged as warnings. Each entry is the part of the kind after the dot. For
