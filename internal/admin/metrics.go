@@ -131,7 +131,7 @@ var helps = map[string]string{
 	"lbd_pool_overloaded": "1 for each pool that gets more requests than it can serve, as lbctl status reports it.",
 	"lbd_client_attempts_total": "Requests, WebSockets, TCP connections and TLS handshakes, by listener and by what their clients got: " +
 		"served, lost or ignored. Every response but a complete 2xx or 304 counts as lost, unless the route itself responds or redirects.",
-	"lbd_outage": "1 while lbctl status on this node reports an outage, or a route whose errors deny its visitors service, " +
+	"lbd_outage": "1 while lbctl status on this node reports an outage that pages, or a route whose errors deny its visitors service, " +
 		"by the listener and the pool at which most attempts are lost. A label is empty if it is not known.",
 	"lbd_problem": "1 for each object that has a problem in lbctl status on this node, " +
 		"for at most 50 objects.",

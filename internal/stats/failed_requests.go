@@ -41,6 +41,9 @@ type Cause struct {
 // RedirectLoop is the reason in a Cause if the response redirects the client to the URL that it has just requested.
 const RedirectLoop lb.Reason = "redirect_loop"
 
+// Moved is the reason in the Cause of Attempts if a backend responds with a 301 or 308 to another public host.
+const Moved lb.Reason = "moved"
+
 // NoRoute takes the place of the route's name for requests that have none.
 const NoRoute = "(none)"
 

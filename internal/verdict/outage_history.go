@@ -54,6 +54,7 @@ type ongoingOutage struct {
 	Change        string        // the change after which it began, or ""
 	Cause         weightedCause // the most frequent one when it was found
 	Harm          float64       // the share of its service that the place had lost then
+	IsPartial     bool          // the place still serves a part of its clients
 	Usual, During totals        // per step: before the outage, and in the window that showed it
 	Steps         []attempts    // the last steps of the outage, at most longestWindow
 }
@@ -68,6 +69,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 	}
 	if o := p.Outage; o != nil {
 		o.Steps = last(append(o.Steps, step), longestWindow)
+		o.updateExtent()
 		if n := o.recovery(); n > 0 {
 			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
 		} else if now.Sub(o.Began) >= maxOutage {
@@ -105,6 +107,8 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 		before := steps[:start]
 		if o := outageIn(steps[len(before):], last(before, usualSteps)); o != nil && o.recovery() == 0 {
 			o.Began, o.Cause = now.Add(-time.Duration(n)*Step), slices.MaxFunc(p.Causes, byWeight)
+			o.IsPartial = true
+			o.updateExtent()
 			p.Outage, p.Steps = o, before
 			return n
 		}

@@ -21,9 +21,9 @@ import (
 //     fail. So a crawler that reaches missing pages, or leaves just as a botnet arrives, is no outage either.
 //
 // A quiet or bursty place needs more time for this evidence, so the rule tries windows from 10 s to 10 minutes.
-// outage_history.go keeps the counts, outage_statistics.go compares them, and outage_reload.go follows the configuration.
-// This file turns their findings into problems. rule_outages_test.go has the simulations behind the constants, and
-// docs/internals/status.md the reasons.
+// outage_history.go keeps the counts, outage_statistics.go compares them, outage_reload.go follows the configuration, and
+// outage_paging.go decides whom to wake. This file turns their findings into problems. rule_outages_test.go has the
+// simulations behind the constants, and docs/internals/status.md the reasons.
 
 // KindOutage is the api.Problem.Kind of an outage.
 const KindOutage = "outage"
@@ -40,6 +40,7 @@ type Outage struct {
 	Listener string        `json:"listener"`
 	Routes   []string      `json:"routes,omitempty"` // for a host, the routes that used to serve it
 	Change   string        `json:"change,omitempty"`
+	Pages    bool          `json:"-"` // each node pages only for its own outages
 }
 
 func (h *History) outages() (all []Outage) {
@@ -50,7 +51,7 @@ func (h *History) outages() (all []Outage) {
 				t := sumOf(steps)
 				all = append(all, Outage{Place: p.Place, Lasted: h.last.time.Sub(o.Began), Period: time.Duration(len(steps)) * Step,
 					Served: t[nServed], Lost: t[nLost], Usual: o.Usual[nServed] * float64(len(steps)),
-					Cause: o.Cause.Cause, Listener: o.Cause.Listener, Routes: slices.Clone(p.Routes), Change: o.Change})
+					Cause: o.Cause.Cause, Listener: o.Cause.Listener, Routes: slices.Clone(p.Routes), Change: o.Change, Pages: o.pages()})
 			}
 		}
 	}
@@ -67,6 +68,7 @@ func addOutages(all, more []Outage) []Outage {
 		}
 		sum := &all[i]
 		sum.Served, sum.Lost, sum.Usual = sum.Served+o.Served, sum.Lost+o.Lost, sum.Usual+o.Usual
+		sum.Pages = sum.Pages || o.Pages
 		sum.Lasted, sum.Period, sum.Change = max(sum.Lasted, o.Lasted), max(sum.Period, o.Period), cmp.Or(sum.Change, o.Change)
 	}
 	return all
@@ -102,7 +104,7 @@ func (r *Report) outages() (all []api.Problem) {
 		if o.Place.Route == "" && slices.ContainsFunc(r.Outages, func(of Outage) bool { return of.explains(&o) }) {
 			continue
 		}
-		p := api.Problem{Subject: subjectOf(o.Place), Kind: KindOutage, Pages: true, Listener: o.Listener, Pool: o.Cause.Pool,
+		p := api.Problem{Subject: subjectOf(o.Place), Kind: KindOutage, Pages: o.Pages, Listener: o.Listener, Pool: o.Cause.Pool,
 			Text: o.describe() + since(o.Change), Do: "lbctl why listener " + o.Listener, PartOf: r.causesOf(&o)}
 		if o.Cause.Route != "" {
 			p.Do = whyRoute(o.Cause.Route)
@@ -121,10 +123,12 @@ func (r *Report) outages() (all []api.Problem) {
 	return all
 }
 
-// explains reports whether an outage of a host or listener would only repeat this one.
+// explains reports whether an outage of a host or listener would only repeat this one. One that pages needs an
+// explanation that pages too.
 func (o *Outage) explains(wider *Outage) bool {
 	areRequests := o.Place.Kind == stats.RequestAttempts && wider.Place.Kind == stats.RequestAttempts
-	return areRequests && rank(o.Place) < rank(wider.Place) && (o.Cause == wider.Cause || o.Listener == wider.Place.Listener)
+	return areRequests && (o.Pages || !wider.Pages) &&
+		rank(o.Place) < rank(wider.Place) && (o.Cause == wider.Cause || o.Listener == wider.Place.Listener)
 }
 
 // causesOf returns the subjects whose problems would explain an outage.

@@ -67,8 +67,12 @@ var situations = map[string]situation{
 		handshakes(3, "closed").forHost(noHost).from(visitors, 3), connections(3, 0, 0).from(visitors, 3)}, ""},
 
 	// The situations from here on were written down after the rule.
-	"a firewall's new rules block most pages": {shop(8), []flow{served("shop", 2), answered("shop", 6, 406)}, `^route shop .*406`},
-	"the backends get a new CA":               {shop(3), []flow{answered("shop", 3, 502).with(lb.UpstreamTLS)}, `^route shop .*upstream_tls`},
+	"two hosts redirect to each other": {shop(4), []flow{answered("shop", 4, 301).to("a.example"),
+		answered("shop", 4, 301).forHost("a.example").to("shop.example")}, `^route shop .*redirect_loop`},
+	"every page leads to a foreign login": {shop(4), []flow{answered("shop", 4, 302).to("a.example")}, `^route shop .*302`},
+	"one tenant of two gets only 404s": {[]flow{served("shop", 4).forHost("a.example"), served("shop", 8)},
+		[]flow{served("shop", 4).forHost("a.example"), answered("shop", 8, 404)}, `^host shop.example .*404`},
+	"the backends get a new CA": {shop(3), []flow{answered("shop", 3, 502).with(lb.UpstreamTLS)}, `^route shop .*upstream_tls`},
 	"the clients' certificates expire": {[]flow{handshakes(2, "").from(0, 3)}, []flow{handshakes(6, "client_certificate").from(0, 3)},
 		`^listener web .*client_certificate`},
 	"four requests in ten raise":             {shop(20), []flow{served("shop", 12), answered("shop", 8, 500)}, `^route shop .*500`},
@@ -149,6 +153,54 @@ func TestOutagesPageWithinAMinuteAndHealthySitesNever(t *testing.T) {
 				t.Errorf("the first pages came after %v, where 0s means never", times)
 			}
 		})
+	}
+}
+
+func TestAnswersThatABackendGivesOnPurposeAreAnOutageButWakeNobody(t *testing.T) {
+	others := served("shop", 2)
+	for name, c := range map[string]struct{ before, after []flow }{
+		"a firewall's new rules block most pages": {shop(8), []flow{others, answered("shop", 6, 406)}},
+		"a customer spends a quota": {[]flow{others, served("shop", 5).from(visitors, 6)},
+			[]flow{others, answered("shop", 5, 429).from(visitors, 6)}},
+		"a gRPC client spends a quota": {[]flow{others, served("shop", 5).from(visitors, 6)},
+			[]flow{others, served("shop", 5).withGRPC(8).from(visitors, 6)}},
+		"a site is gone":   {shop(5), []flow{answered("shop", 5, 410)}},
+		"a site has moved": {shop(5), []flow{answered("shop", 5, 301).to("a.example")}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range uint64(5) {
+				if after := (situation{c.before, c.after, ""}).play(t, seed); after > 0 {
+					t.Errorf("seed %d: a page came after %v", seed, after)
+				}
+				s := simulate(t, seed, 1)
+				s.run(2*time.Minute, c.before...)
+				s.run(time.Minute, c.after...)
+				s.want(`^route shop has had an outage`)
+			}
+		})
+	}
+}
+
+func TestAPartialOutagePagesIfItSuddenlyBecomesTotalButNotAtNight(t *testing.T) {
+	for _, age := range []time.Duration{time.Minute, time.Hour} {
+		sudden, night := simulate(t, 1, 1), simulate(t, 1, 1)
+		tabs := answered("shop", 5, 401).from(visitors, 30)
+		for _, s := range []*simulation{sudden, night} {
+			s.run(2*time.Minute, served("shop", 3), served("shop", 5).from(visitors, 30))
+			s.run(age, served("shop", 3), tabs)
+		}
+		sudden.run(time.Minute, answered("shop", 3, 401), tabs)
+		sudden.upgrade()
+		sudden.run(time.Hour, answered("shop", 3, 401), tabs)
+		if got := sudden.pages(); len(got) != 1 {
+			t.Errorf("after a sudden fall the pages are %q", got)
+		}
+		for rate := 3.0; rate > 0.001; rate *= 0.8 {
+			night.run(5*time.Minute, served("shop", rate), tabs)
+			if got := night.pages(); len(got) > 0 {
+				t.Fatalf("at %.2f visitors a second the pages are %q", rate, got)
+			}
+		}
 	}
 }
 

@@ -29,6 +29,7 @@ type flow struct {
 
 	kind     stats.AttemptKind // "": requests
 	host     string            // "": shop.example
+	location string            // the other public host to which a redirect leads
 	networks [2]int            // the first of the clients' networks, and their number; 0: the usual visitors
 	burst    int               // requests that a client makes at once; 0: one
 	bytes    telemetry.Bytes   // of a connection
@@ -53,6 +54,7 @@ func (f flow) fromCache(result string) flow { f.cache = result; return f }
 func (f flow) on(node int) flow             { f.node = node; return f }
 
 func (f flow) forHost(name string) flow          { f.host = name; return f }
+func (f flow) to(host string) flow               { f.location = host; return f }
 func (f flow) from(first, n int) flow            { f.networks = [2]int{first, n}; return f }
 func (f flow) inBurstsOf(n int) flow             { f.burst = n; return f }
 func (f flow) withGRPC(code stats.GRPCCode) flow { f.cause.GRPC = code; return f }
@@ -92,7 +94,7 @@ func (n *simulatedNode) attempt(f flow, client netip.Addr, now time.Time) {
 		at.Route = c.Route
 	}
 	o := telemetry.Record{Host: at.Host, Status: c.Status, Reason: c.Reason, Pool: c.Pool, Generated: c.Pool == "" && c.Status != 0,
-		Latency: took, Total: took, BytesIn: f.bytes.In, BytesOut: f.bytes.Out}
+		Latency: took, Total: took, BytesIn: f.bytes.In, BytesOut: f.bytes.Out, RedirectHost: f.location}
 	if c.GRPC != 0 {
 		o.GRPCStatus = fmt.Sprint(int(c.GRPC))
 	}

@@ -19,9 +19,6 @@ import (
 func (x *Exchange) recordFailure(o *telemetry.Record) {
 	x.describeAttempts(o)
 	cause, failed := o.Cause()
-	if !failed && x.redirectsToItself() {
-		cause.Reason, cause.Rejected, failed = stats.RedirectLoop, true, true
-	}
 	if failed {
 		x.Thread.Tally.Failed(x.Route.configured(), cause)
 	}
@@ -141,20 +138,4 @@ func (x *Exchange) callMessage() string {
 		return decoded
 	}
 	return message
-}
-
-// redirectsToItself reports whether the response redirects the client to the URL that the client has just requested.
-// Such a loop typically arises when an application insists on HTTPS but ignores X-Forwarded-Proto. A redirect that
-// follows a POST or sets a cookie is legitimate and is not reported.
-func (x *Exchange) redirectsToItself() bool {
-	req, res := x.Session.Request, x.Session.Response
-	if x.status/100 != 3 || res == nil || req.Method != "GET" {
-		return false
-	}
-	origin, sameTarget := strings.CutSuffix(res.Header.Get("location"), req.Target)
-	if !sameTarget || res.Header.Get("set-cookie") != "" {
-		return false
-	}
-	scheme, host, _ := strings.Cut(origin, "://")
-	return origin == "" || scheme == x.Session.Scheme() && strings.EqualFold(host, req.Host)
 }

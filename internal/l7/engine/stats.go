@@ -31,6 +31,9 @@ func (t *Thread) record(x *Exchange) {
 	if x.Route != nil && x.Route.rule != nil { // rule is nil if no configured route matched; see Common.Unrouted
 		route = &x.Route.Route
 	}
+	if o.Status/100 == 3 {
+		x.describeRedirect(o)
+	}
 	t.Engine.clientAttempts.Count(&t.Tally, x.place(), x.client, o, t.Loop.Time())
 	t.Tally.Routed(route, x.namedHost, o)
 	t.TopClients.Count(x.client, o, t.Loop.Time())

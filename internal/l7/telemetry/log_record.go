@@ -66,6 +66,9 @@ type Record struct {
 	UserAgent  string        // only set for the combined format
 	Err        error
 
+	RedirectsToItself bool   // the response redirects the client to the URL that it has just requested
+	RedirectHost      string // the other public host to which the response redirects, or ""
+
 	Fields  []*placeholder.Template // the templates from log.fields
 	Session *l7.Session             // supplies the values for Fields
 	Redact  Redactor                // parameters to mask in Target, Referer, Err, Fields and Own

@@ -1,6 +1,7 @@
 package telemetry
 
 import (
+	"cmp"
 	"encoding/binary"
 	"hash/maphash"
 	"maps"
@@ -144,7 +145,8 @@ func (a *attempts) row(key attemptKey) *attemptRow {
 // Attempts counts the outcomes of a worker's attempts, for the rule that reports outages and for lbd_client_attempts_total.
 // The zero value is ready to use, and its methods may be called concurrently.
 type Attempts struct {
-	credits credits
+	credits   credits
+	redirects credits // has the pairs of hosts between which clients were recently redirected
 
 	mu        sync.Mutex // guards the fields below
 	totals    map[attemptKey]*attemptTotal
@@ -163,6 +165,9 @@ type attemptTotal struct {
 func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record, now time.Time) {
 	if o.Counted.Out > 0 && !o.isOpen && (at.Kind == stats.ConnectionAttempts || o.Status == 101) {
 		return // CountOpen has counted it
+	}
+	if o.RedirectHost != "" {
+		w.redirects.earn(redirectKey(at.Host, o.RedirectHost), now)
 	}
 	a, key := &t.attempts, attemptKey{Place: at}
 	a.mu.Lock()
@@ -194,11 +199,27 @@ func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record,
 		if first+displacing > 0 {
 			cause, failed := o.Cause()
 			cause.Backend, cause.Rejected = "", cause.Rejected || !failed
+			cause.Reason = cmp.Or(cause.Reason, w.reasonOfRedirect(at.Host, o, now))
 			row = a.row(attemptKey{row.key.Place, cause})
 			row.firstLosses += first
 			row.displacing += displacing
 		}
 	}
+}
+
+// reasonOfRedirect tells a site that has moved from two hosts that redirect to each other. It returns "" for other responses.
+func (w *Attempts) reasonOfRedirect(host string, o *Record, now time.Time) lb.Reason {
+	switch {
+	case o.RedirectHost == "" || o.Status != 301 && o.Status != 308:
+		return ""
+	case w.redirects.has(redirectKey(o.RedirectHost, host), now):
+		return stats.RedirectLoop
+	}
+	return stats.Moved
+}
+
+func redirectKey(from, to string) uint64 {
+	return creditKey(maphash.String(creditSeed, from), maphash.String(creditSeed, to)*goldenRatio)
 }
 
 // CountOpen counts a WebSocket or a TCP connection as served as soon as its backend has sent data, because it may then

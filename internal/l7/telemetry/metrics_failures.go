@@ -42,6 +42,9 @@ func (o *Record) Cause() (c stats.Cause, failed bool) {
 		return c, !isConfigured
 	case !blamesClient && o.Reason != "" && (o.Source == l7.FromUpstream || !o.Generated):
 		return c, o.Status != 101 // the response was cut, which is how many WebSockets end
+	case o.RedirectsToItself:
+		c.Reason, c.Rejected = stats.RedirectLoop, true
+		return c, true
 	}
 	c.Rejected = o.Status >= 400 || c.GRPC != 0 || o.Status == 0 && isTurnedAway
 	return c, c.Rejected
