@@ -317,8 +317,8 @@ func TestTheAddressOfAForeignHostStaysThere(t *testing.T) {
 	l.until("the conflicts are reported", func() string {
 		var problems []string
 		for _, p := range l.hosts[0].status().Problems {
-			if strings.HasPrefix(p.Subject, "VIP ") && strings.Contains(p.Text, "02:00:00:00:00:99") {
-				problems = append(problems, p.Subject)
+			if strings.HasPrefix(string(p.Subject), "VIP ") && strings.Contains(p.Text, "02:00:00:00:00:99") {
+				problems = append(problems, string(p.Subject))
 			}
 		}
 		return differentFrom("VIP "+lanVIP+" VIP "+lanVIP6, strings.Join(problems, " "))

@@ -464,7 +464,7 @@ func (r *rack) lonely() {
 			r.t.Fatal(err)
 		}
 		for _, p := range s.Problems {
-			if p.Subject == subject {
+			if string(p.Subject) == subject {
 				text = p.Text
 			}
 		}

@@ -107,7 +107,7 @@ func (f *field) awaitProblem(text string) {
 	f.t.Helper()
 	f.until(text, func() bool {
 		for _, p := range f.edgeStatus().Problems {
-			if strings.Contains(p.Subject+": "+p.Text, text) {
+			if strings.Contains(string(p.Subject)+": "+p.Text, text) {
 				return true
 			}
 		}

@@ -33,7 +33,7 @@ func (s *site) serveWith(settings string, handle http.HandlerFunc) (backend stri
 func (s *site) problemTexts() (texts []string) {
 	status, _ := admin.Dial(s.socket()).Status(s.t.Context())
 	for _, p := range status.Problems {
-		texts = append(texts, p.Subject+" "+p.Text+"; "+strings.Join(p.Related, "; ")+": "+p.Do)
+		texts = append(texts, string(p.Subject)+" "+p.Text+"; "+strings.Join(p.Related, "; ")+": "+p.Do)
 	}
 	return texts
 }

@@ -78,7 +78,7 @@ func tell(ts *testscript.TestScript, n *fakeNode, args []string) {
 	defer n.mu.Unlock()
 	switch args[0] {
 	case "problem":
-		n.status.Problems = append(n.status.Problems, api.Problem{Subject: args[1], Text: args[2], Do: args[3]})
+		n.status.Problems = append(n.status.Problems, api.Problem{Subject: api.Subject(args[1]), Text: args[2], Do: args[3]})
 	case "event":
 		n.events = append(n.events, terms.Event{Seq: uint64(len(n.events) + 1), Time: long, Kind: args[1], Subject: args[2], Detail: args[3]})
 	case "drains": // how many questions until it is empty

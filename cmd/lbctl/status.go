@@ -144,7 +144,7 @@ func writeVerdict(w io.Writer, s admin.Status) error {
 		fmt.Fprintf(w, "note: %s\n", cell(n))
 	}
 	for _, p := range s.Problems {
-		fmt.Fprintf(w, "problem%s: %s %s\n", onNode(words.SomeOf(p.Nodes)), cell(p.Subject), cell(p.Text))
+		fmt.Fprintf(w, "problem%s: %s %s\n", onNode(words.SomeOf(p.Nodes)), cell(string(p.Subject)), cell(p.Text))
 		for _, symptom := range p.Related {
 			fmt.Fprintf(w, "         also: %s\n", cell(symptom))
 		}

@@ -40,7 +40,7 @@ func clockProblems(self string, others []clockOffset) (problems []api.Problem) {
 			by, direction = median.least-c.most, "behind"
 		}
 		if by > clockTolerance {
-			problems = append(problems, api.Problem{Subject: "clock of " + c.node,
+			problems = append(problems, api.Problem{Subject: api.AboutClock.Named(c.node),
 				Text: fmt.Sprintf("is %s %s the clock of %s", by.Round(time.Second), direction, median.node),
 				Do:   "synchronize the clocks, because bans and certificates expire by them: timedatectl set-ntp true"})
 		}

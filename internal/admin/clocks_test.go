@@ -18,7 +18,7 @@ func TestTheClockThatDiffersFromTheOthersIsNamed(t *testing.T) {
 	} {
 		got := ""
 		for _, p := range clockProblems("a", others) {
-			got += p.Subject + " " + p.Text
+			got += string(p.Subject) + " " + p.Text
 		}
 		if got != want {
 			t.Errorf("got %q, want %q", got, want)

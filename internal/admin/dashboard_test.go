@@ -75,7 +75,7 @@ func (b busy) Status(context.Context) (Status, error) {
 			{Name: "edge-2", State: "serving", Weight: 4, View: 0xbeef, InSync: true, Address: "10.0.0.12"},
 			{Name: hostile, State: "dead", Weight: 4, View: 0xbeee, Address: "10.0.0.13"}},
 		Problems: []api.Problem{{Subject: "pool shop", Text: "has lost 1 of 3 backends", Do: "lbctl why backend shop/10.0.1.2:8080"},
-			{Subject: "route everything", Text: "has errors", PartOf: []string{"pool shop"}},
+			{Subject: "route everything", Text: "has errors", PartOf: []api.Subject{"pool shop"}},
 			{Subject: "config", Text: "is refused", Do: "correct the file, then run `lbctl config reload` or SIGHUP"}},
 		Store: &api.StoreStatus{Incarnation: 1, Quorum: true,
 			Members: []api.StoreMember{{Node: "edge-1", Leader: true, Alive: true}, {Node: "edge-2", Alive: true}, {Node: hostile}}},

@@ -72,7 +72,7 @@ func startMembers(t *testing.T) (m *members, full, readOnly *Client) {
 	for i, name := range []string{"a", "b", "c"} {
 		m.fakes[name] = newFake()
 		node := member{m.fakes[name], name, i +
-			1, []api.Problem{{Subject: "backend x", Kind: "errors", Text: fmt.Sprint(i, " %")}, {Subject: "disk of " + name}}}
+			1, []api.Problem{{Subject: "backend x", Kind: "errors", Text: fmt.Sprint(i, " %")}, {Subject: api.Subject("disk of " + name)}}}
 		m.handlers[name] = Relay(t.Context(), node, o)
 		if name == "a" {
 			full, readOnly = dialHandler(t, Handler(node, o)), dialHandler(t, ReadOnlyHandler(node, o))

@@ -176,7 +176,7 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 		// reported.
 		if !api.PeerState(n.State).Unreachable() && slices.Contains(unanswered, n.Name) {
 			sum.Problems = append(sum.Problems,
-				api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
+				api.Problem{Subject: api.AboutNode.Named(n.Name), Text: "did not respond, so its problems and counters are missing",
 					Do: "run `lbctl status` there, and permit TCP between the nodes at the port of cluster.bind"})
 		}
 	}
@@ -191,7 +191,7 @@ func sumProblems(all []answer[[]api.Problem]) []api.Problem {
 		for i := range a.value {
 			a.value[i].Nodes = []string{a.node}
 		}
-		sum = addByKey(sum, a.value, func(p api.Problem) [2]string { return [2]string{p.Subject, cmp.Or(p.Kind, p.Text)} },
+		sum = addByKey(sum, a.value, func(p api.Problem) [2]string { return [2]string{string(p.Subject), cmp.Or(p.Kind, p.Text)} },
 			func(p *api.Problem, _ api.Problem) { p.Nodes = slices.Compact(append(p.Nodes, a.node)) })
 	}
 	for i, p := range sum {

@@ -11,9 +11,9 @@ import (
 
 // Problem describes something that makes a node degraded, and how to fix it.
 type Problem struct {
-	Subject string `json:"subject"`
-	Text    string `json:"text"`
-	Do      string `json:"do,omitempty"` // the next step for an operator
+	Subject Subject `json:"subject"`
+	Text    string  `json:"text"`
+	Do      string  `json:"do,omitempty"` // the next step for an operator
 
 	// Kind is used to recognise the same problem on several nodes when the numbers in Text differ.
 	Kind string `json:"kind,omitempty"`
@@ -27,8 +27,8 @@ type Problem struct {
 
 	// PartOf names the possible causes of this problem, by their Subject. If one of the causes is also reported, this
 	// problem moves into the cause's Related list. That way, one fault appears only once.
-	PartOf  []string `json:"part_of,omitempty"`
-	Related []string `json:"related,omitempty"` // further symptoms of the same fault, a sentence each
+	PartOf  []Subject `json:"part_of,omitempty"`
+	Related []string  `json:"related,omitempty"` // further symptoms of the same fault, a sentence each
 }
 
 // KindReverted is the Problem.Kind that a supervisor reports when it keeps running because its successor failed.

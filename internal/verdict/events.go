@@ -95,7 +95,7 @@ func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []terms.
 
 func startOf(p api.Problem, now time.Time) terms.Event {
 	return terms.Event{
-		Time: now, Kind: ProblemStart, Subject: p.Subject, Reason: lb.Reason(p.Kind),
+		Time: now, Kind: ProblemStart, Subject: string(p.Subject), Reason: lb.Reason(p.Kind),
 		Detail: strings.Join(append([]string{p.Text}, p.Related...), relatedMark),
 	}
 }

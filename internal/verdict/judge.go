@@ -38,7 +38,7 @@ func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 		own := alone.problems()
 		failing := r.failingSubjects()
 		for i, p := range problems {
-			contributes := i < inSum && failing[[2]string{p.Subject, p.Kind}]
+			contributes := i < inSum && failing[problemKey{p.Subject, p.Kind}]
 			if contributes || slices.ContainsFunc(own, sameAs(p)) {
 				problems[i].Nodes = append(p.Nodes, r.Node)
 			}
@@ -74,9 +74,9 @@ func (r *Report) problems() []api.Problem {
 }
 
 // failingSubjects returns the routes and backends that may be failing on this node. Judge uses the result to name the
-// nodes that are involved in a cluster-wide problem. Each key holds a problem's Subject and Kind.
-func (r *Report) failingSubjects() map[[2]string]bool {
-	failing := map[[2]string]bool{}
+// nodes that are involved in a cluster-wide problem.
+func (r *Report) failingSubjects() map[problemKey]bool {
+	failing := map[problemKey]bool{}
 	for i := range r.Failures {
 		f := &r.Failures[i]
 		served := r.Routes[f.Cause.Route].Served
@@ -85,20 +85,26 @@ func (r *Report) failingSubjects() map[[2]string]bool {
 			kind, within = kindRejects, shortBands // ignore older rejections, which probably came from a scanner
 		}
 		if f.Counts.newest() < within {
-			failing[[2]string{routeSubject(f.Cause.Route), kind}] = true
+			failing[problemKey{routeSubject(f.Cause.Route), kind}] = true
 		}
 	}
 	for route := range r.Edits {
-		failing[[2]string{routeSubject(route), kindRejects}] = true
+		failing[problemKey{routeSubject(route), kindRejects}] = true
 	}
 	for id, b := range r.Long.Backends {
-		failing[[2]string{"backend " + id.String(), kindErrors}] = b.Failures > 0
-		failing[[2]string{"backend " + id.String(), kindRejects}] = b.Rejected > 0
+		failing[problemKey{api.BackendSubject(id), kindErrors}] = b.Failures > 0
+		failing[problemKey{api.BackendSubject(id), kindRejects}] = b.Rejected > 0
 	}
 	return failing
 }
 
-func keyOf(p api.Problem) [2]string { return [2]string{p.Subject, cmp.Or(p.Kind, p.Text)} }
+// A problemKey identifies a problem across nodes and rules.
+type problemKey struct {
+	subject api.Subject
+	kind    string // or the text, if the problem has no kind
+}
+
+func keyOf(p api.Problem) problemKey { return problemKey{p.Subject, cmp.Or(p.Kind, p.Text)} }
 
 func sameAs(p api.Problem) func(api.Problem) bool {
 	return func(other api.Problem) bool { return keyOf(p) == keyOf(other) }
@@ -111,7 +117,7 @@ func sameAs(p api.Problem) func(api.Problem) bool {
 // routes are then listed under the pool's problem.
 func Fold(problems []api.Problem) []api.Problem {
 	var all []api.Problem
-	seen, bySubject := map[[2]string]bool{}, map[string]int{}
+	seen, bySubject := map[problemKey]bool{}, map[api.Subject]int{}
 	for _, p := range problems {
 		if seen[keyOf(p)] {
 			continue
@@ -134,9 +140,9 @@ func Fold(problems []api.Problem) []api.Problem {
 	}
 	for i, p := range all {
 		// Slow clients that occupy all workers of a backend also keep it from responding to its check.
-		pool, _, _ := strings.Cut(strings.TrimPrefix(p.Subject, "backend "), "/")
-		if p.Kind == KindBusy && seen[[2]string{"pool " + pool, kindSlow}] {
-			p.PartOf = []string{"pool " + pool}
+		backend, _ := p.Subject.Backend()
+		if p.Kind == KindBusy && seen[problemKey{api.AboutPool.Named(backend.Pool), kindSlow}] {
+			p.PartOf = []api.Subject{api.AboutPool.Named(backend.Pool)}
 		}
 		for _, subject := range p.PartOf {
 			if parent, ok := bySubject[subject]; ok && rootOf(parent) != i {
@@ -148,7 +154,7 @@ func Fold(problems []api.Problem) []api.Problem {
 	related := map[int][]string{}
 	for i, p := range all {
 		if root := rootOf(i); root != i {
-			related[root] = append(related[root], p.Subject+" "+p.Text)
+			related[root] = append(related[root], string(p.Subject)+" "+p.Text)
 		}
 	}
 	folded := []api.Problem{}
@@ -193,11 +199,11 @@ func boundKinds(all []api.Problem) []api.Problem {
 	return kept
 }
 
-func routeSubject(name string) string {
+func routeSubject(name string) api.Subject {
 	if name == stats.NoRoute {
 		return "traffic without a route"
 	}
-	return "route " + quoted(name)
+	return api.AboutRoute.Named(quoted(name))
 }
 
 // whyRoute returns the command that lists the failed requests of a route.

@@ -236,8 +236,8 @@ func TestOnlyEditsThatCanHarmARouteCount(t *testing.T) {
 
 func TestProblemsThatNameEachOtherAreNotLost(t *testing.T) {
 	a, b := api.Problem{
-		Subject: "a", Text: "fails", PartOf: []string{"missing", "b"},
-	}, api.Problem{Subject: "b", PartOf: []string{"a", "b"}}
+		Subject: "a", Text: "fails", PartOf: []api.Subject{"missing", "b"},
+	}, api.Problem{Subject: "b", PartOf: []api.Subject{"a", "b"}}
 	if got := Fold([]api.Problem{a, b, a}); len(got) != 1 || !slices.Equal(got[0].Related, []string{"a fails"}) {
 		t.Errorf("got %+v", got)
 	}
@@ -251,7 +251,7 @@ func TestAProblemHasOneStartAndOneEnd(t *testing.T) {
 		switch step {
 		case 'x':
 			problems = []api.Problem{{Subject: "disk", Text: fmt.Sprintf("has %d errors", i)},
-				{Subject: "log", Text: "fails", PartOf: []string{"disk"}}}
+				{Subject: "log", Text: "fails", PartOf: []api.Subject{"disk"}}}
 		case 'U':
 			tracker = NewTracker(events)
 		}

@@ -177,7 +177,7 @@ func (h *History) place(at stats.Place, isServed bool) *placeHistory {
 	return all[key]
 }
 
-func placeKey(at stats.Place) string { return string(at.Kind) + " " + subjectOf(at) }
+func placeKey(at stats.Place) string { return string(at.Kind) + " " + string(subjectOf(at)) }
 
 func byWeight(a, b weightedCause) int { return cmp.Compare(a.Weight, b.Weight) }
 

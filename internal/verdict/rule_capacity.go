@@ -57,9 +57,9 @@ func (r *Report) slowRoutes() (all []api.Problem) {
 				Text: fmt.Sprintf("is slow: most responses begin after more than %s instead of %s", seconds(now), seconds(usual))}
 			// If the route also has a problem with errors, fold this one into it, because slow requests that time out
 			// count as errors too.
-			p.PartOf = []string{p.Subject}
+			p.PartOf = []api.Subject{p.Subject}
 			if pool := r.Routes[route].Pool; pool != "" {
-				p.PartOf = append(p.PartOf, "pool "+pool)
+				p.PartOf = append(p.PartOf, api.AboutPool.Named(pool))
 				p.PartOf = append(p.PartOf, r.slowSubjectsIn(pool)...)
 			}
 			all = append(all, p)
@@ -76,13 +76,13 @@ func (r *Report) slowBackends() (all []api.Problem) {
 		if !b.isSlow() {
 			continue
 		}
-		p := api.Problem{Subject: "backend " + id.String(), Kind: kindSlow, Do: "lbctl top shows its latency; fix it, or drain it",
+		p := api.Problem{Subject: api.BackendSubject(id), Kind: kindSlow, Do: "lbctl top shows its latency; fix it, or drain it",
 			Text: fmt.Sprintf("is slow: its responses take at least %d times as long as they did, "+
 				"or as those of most of its pool; some took more than %s",
 				b.Slowness, seconds(b.Slowest))}
-		p.PartOf = append([]string{p.Subject}, r.slowSubjectsIn(id.Pool)[0])
+		p.PartOf = []api.Subject{p.Subject, r.slowSubjectsIn(id.Pool)[0]}
 		if r.isHeldBySlowClients(id.Pool) {
-			p.PartOf = []string{"pool " + id.Pool}
+			p.PartOf = []api.Subject{api.AboutPool.Named(id.Pool)}
 		}
 		all = append(all, p)
 	}
@@ -91,10 +91,10 @@ func (r *Report) slowBackends() (all []api.Problem) {
 
 func (b Backend) isSlow() bool { return b.Slowness >= slowFactor && b.Slowest >= slowBackend }
 
-func (r *Report) slowSubjectsIn(pool string) (subjects []string) {
+func (r *Report) slowSubjectsIn(pool string) (subjects []api.Subject) {
 	for id, b := range r.Long.Backends {
 		if id.Pool == pool && b.isSlow() {
-			subjects = append(subjects, "backend "+id.String())
+			subjects = append(subjects, api.BackendSubject(id))
 		}
 	}
 	slices.Sort(subjects)
@@ -120,7 +120,7 @@ func (r *Report) limits() (all []api.Problem) {
 		}
 		switch cause {
 		case string(lb.ConnectionLimit), string(lb.NoDescriptors), string(lb.MemoryLimit):
-			all = append(all, api.Problem{Subject: "listener " + object, Kind: cause, Text: "rejected " +
+			all = append(all, api.Problem{Subject: api.AboutListener.Named(object), Kind: cause, Text: "rejected " +
 				words.Plural(n, "connection") + " with " + cause + within,
 				Do: "lbctl top; raise limits.connections, LimitNOFILE= or limits.memory, or add a node"})
 		case "quota", "disk":
@@ -128,7 +128,7 @@ func (r *Report) limits() (all []api.Problem) {
 			if cause == "disk" {
 				do = "make room on the disk of node.data_dir, or repair it; the log has the error"
 			}
-			all = append(all, api.Problem{Subject: "buffer of pool " + object, Kind: cause, Do: do,
+			all = append(all, api.Problem{Subject: api.AboutBuffer.Named(object), Kind: cause, Do: do,
 				Text: "overflowed " + words.Plural(n, "time") + within + ", so slow clients can occupy the backends"})
 		case "":
 			all = append(all, api.Problem{Subject: "access log", Kind: "loss", Text: "lost " + words.Plural(n, "line") + within,

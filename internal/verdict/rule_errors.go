@@ -86,7 +86,7 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	for _, f := range r.Failures {
 		byRoute[f.Cause.Route] = append(byRoute[f.Cause.Route], f)
 	}
-	firstWith := map[stats.Cause]string{}
+	firstWith := map[stats.Cause]api.Subject{}
 	for _, name := range sortedKeys(byRoute) {
 		route, isCounted := r.Routes[name]
 		if !isCounted {
@@ -121,14 +121,14 @@ func (r *Report) routeErrors() (all []api.Problem) {
 		}
 		p.Text += since(r.changeBeforeErrors(&failed, &route))
 		if cause.Backend != "" && !r.failsWithItsPool(cause.BackendID()) {
-			p.PartOf = append(p.PartOf, "backend "+cause.BackendID().String())
+			p.PartOf = append(p.PartOf, api.BackendSubject(cause.BackendID()))
 		}
 		// Group the routes that fail in the same pool for the same reason. An application's own errors have no Reason, and
 		// are not grouped, because they may have a different cause on each route.
 		if cause.Pool != "" && cause.Reason != "" {
 			cause.Route = ""
 			firstWith[cause] = cmp.Or(firstWith[cause], p.Subject)
-			p.PartOf = append(p.PartOf, "pool "+cause.Pool, firstWith[cause])
+			p.PartOf = append(p.PartOf, api.AboutPool.Named(cause.Pool), firstWith[cause])
 		}
 		all = append(all, p)
 	}
@@ -235,11 +235,11 @@ func (w *Window) backendIDs() []terms.BackendID {
 // backendErrors reports the backends that fail too often, including attempts that a retry hid from the client. An
 // ejected backend gets no requests, so the ejection itself counts as evidence.
 func (r *Report) backendErrors() (all []api.Problem) {
-	firstInPool := map[string]string{}
+	firstInPool := map[string]api.Subject{}
 	for _, id := range r.Long.backendIDs() {
 		s, l := r.Short.Backends[id], r.Long.Backends[id]
 		short, long := tally{s.Failures, s.Requests, r.Short.Length}, tally{l.Failures, l.Requests, r.Long.Length}
-		p := api.Problem{Subject: "backend " + id.String(), Kind: kindErrors, Do: "lbctl why backend " + id.String()}
+		p := api.Problem{Subject: api.BackendSubject(id), Kind: kindErrors, Do: "lbctl why backend " + id.String()}
 		switch {
 		case short.isHigh():
 			p.Text = "has errors: " + short.describe("failed") + mainReason(s.Reasons)
@@ -261,7 +261,7 @@ func (r *Report) backendErrors() (all []api.Problem) {
 	return all
 }
 
-func (r *Report) routesFailingIn(pool string) (subjects []string) {
+func (r *Report) routesFailingIn(pool string) (subjects []api.Subject) {
 	for i := range r.Failures {
 		if f := &r.Failures[i]; f.Cause.Pool == pool && !f.Cause.Rejected && f.Counts.last(minuteBands) > 0 {
 			subjects = append(subjects, routeSubject(f.Cause.Route))

@@ -74,14 +74,14 @@ func addOutages(all, more []Outage) []Outage {
 	return all
 }
 
-func subjectOf(at stats.Place) string {
+func subjectOf(at stats.Place) api.Subject {
 	switch {
 	case at.Route != "":
 		return routeSubject(at.Route)
 	case at.Host != "":
-		return "host " + at.Host
+		return api.AboutHost.Named(at.Host)
 	}
-	return "listener " + at.Listener
+	return api.AboutListener.Named(at.Listener)
 }
 
 // rank orders the places of one fault by how much they tell an operator. A request's route says most, but a handshake has
@@ -97,7 +97,7 @@ func rank(at stats.Place) int {
 }
 
 func (r *Report) outages() (all []api.Problem) {
-	firstWith := map[stats.Cause]string{}
+	firstWith := map[stats.Cause]api.Subject{}
 	for _, o := range slices.SortedFunc(slices.Values(r.Outages), func(a, b Outage) int {
 		return cmp.Or(cmp.Compare(rank(a.Place), rank(b.Place)), cmp.Compare(subjectOf(a.Place), subjectOf(b.Place)))
 	}) {
@@ -132,8 +132,8 @@ func (o *Outage) explains(wider *Outage) bool {
 }
 
 // causesOf returns the subjects whose problems would explain an outage.
-func (r *Report) causesOf(o *Outage) []string {
-	subjects := []string{subjectOf(o.Place)}
+func (r *Report) causesOf(o *Outage) []api.Subject {
+	subjects := []api.Subject{subjectOf(o.Place)}
 	if o.Place.Route == "" && o.Place.Kind == stats.RequestAttempts {
 		for _, route := range append([]string{cmp.Or(o.Cause.Route, stats.NoRoute)}, o.Routes...) {
 			subjects = append(subjects, routeSubject(route))
@@ -142,10 +142,10 @@ func (r *Report) causesOf(o *Outage) []string {
 	if pool := o.Cause.Pool; pool != "" {
 		for _, id := range r.Long.backendIDs() {
 			if id.Pool == pool && r.rejectsAlone(id) != nil {
-				subjects = append(subjects, "backend "+id.String())
+				subjects = append(subjects, api.BackendSubject(id))
 			}
 		}
-		subjects = append(subjects, "pool "+pool)
+		subjects = append(subjects, api.AboutPool.Named(pool))
 	}
 	return subjects
 }
@@ -176,7 +176,7 @@ func (o *Outage) fate() string {
 		text = "were closed without a byte from pool " + c.Pool
 	}
 	if o.Place.Route == "" && c.Route != "" {
-		text += " on " + routeSubject(c.Route)
+		text += " on " + string(routeSubject(c.Route))
 	}
 	return text
 }

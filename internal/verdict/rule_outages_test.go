@@ -113,7 +113,7 @@ func (s *simulation) pages() (lines []string) {
 	problems, _ := Judge(n.history.Report("n1", nil, nil))
 	for _, p := range problems {
 		if p.Pages {
-			lines = append(lines, p.Subject+" "+p.Text+": "+p.Do)
+			lines = append(lines, string(p.Subject)+" "+p.Text+": "+p.Do)
 		}
 	}
 	return lines

@@ -131,7 +131,7 @@ func (r *Report) overloadedPools() (all []api.Problem) {
 		who, cure := q.causes()
 		text := fmt.Sprintf("is overloaded: %.0f requests a second arrive, and it serves %.0f; %s%s",
 			max(q.Offered, 0)/seconds, q.Served/seconds, evidence, who)
-		all = append(all, api.Problem{Subject: "pool " + pool, Kind: KindOverload, Text: text, Do: cure + q.limitAdvice(isInBackends)})
+		all = append(all, api.Problem{Subject: api.AboutPool.Named(pool), Kind: KindOverload, Text: text, Do: cure + q.limitAdvice(isInBackends)})
 	}
 	return all
 }
@@ -149,7 +149,7 @@ func (q *Queue) slowClients(pool string) api.Problem {
 	if q.Buffers {
 		do = "the log says if bodies do not fit into the buffer; otherwise add backends"
 	}
-	return api.Problem{Subject: "pool " + pool, Kind: kindSlow, Do: do,
+	return api.Problem{Subject: api.AboutPool.Named(pool), Kind: kindSlow, Do: do,
 		Text: fmt.Sprintf("is held by slow clients: its backends wait for %s, and have not answered %s",
 			words.Plural(q.SlowClients, "slow transfer"), words.Plural(q.Unanswered+q.Waiting, "other request"))}
 }

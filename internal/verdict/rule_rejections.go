@@ -53,7 +53,7 @@ func (r *Report) rejections() (all []api.Problem) {
 			}
 		}
 	}
-	firstWith := map[string]string{}
+	firstWith := map[string]api.Subject{}
 	for _, victim := range sortedKeys(worst) {
 		o, f := worst[victim].harm, worst[victim].failure
 		cause, _ := mainCause(members[f.Cause], o.bands)
@@ -88,7 +88,7 @@ func (r *Report) rejectionProblem(cause stats.Cause, rejected *Counts, o harm) a
 		p.Do = "`" + p.Do + "` lists them; if they should be served, undo that change"
 	}
 	if isBackendsRejection(cause) && r.rejectsAlone(cause.BackendID()) != nil {
-		p.PartOf = []string{"backend " + cause.BackendID().String()}
+		p.PartOf = []api.Subject{api.BackendSubject(cause.BackendID())}
 	}
 	return p
 }
@@ -245,7 +245,7 @@ func (r *Report) rejectingBackends() (all []api.Problem) {
 		cause.Pool, cause.Backend = "", ""
 		t := tally{w.Backends[id].Rejected, w.Backends[id].Requests, w.Length}
 		all = append(all,
-			api.Problem{Subject: "backend " + id.String(), Kind: kindRejects, Do: "lbctl why backend " + id.String() +
+			api.Problem{Subject: api.BackendSubject(id), Kind: kindRejects, Do: "lbctl why backend " + id.String() +
 				"; fix it, or drain it",
 				Text: "rejects the requests that the rest of its pool serves: " + t.describe("got "+cause.String())})
 	}

@@ -69,7 +69,7 @@ func (r *Report) stalledBackends() (problems []api.Problem) {
 				continue
 			}
 			problems = append(problems, api.Problem{
-				Subject: "backend " + terms.BackendID{Pool: s.Pool, Address: address}.String(), Kind: kindStalled,
+				Subject: api.BackendSubject(terms.BackendID{Pool: s.Pool, Address: address}), Kind: kindStalled,
 				Text: fmt.Sprintf("completes no connections of service %s, although other backends do: "+
 					"clients have sent it %.0f SYNs and almost nothing else", service, s.SYNs),
 				Do: "on the backend, check rp_filter, the firewall and the route to the clients; " +

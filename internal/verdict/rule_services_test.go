@@ -84,7 +84,7 @@ func (s *serviceSite) step() (subjects []string) {
 	}
 	problems, _ := Judge(reports...)
 	for _, p := range problems {
-		subjects = append(subjects, p.Subject)
+		subjects = append(subjects, string(p.Subject))
 	}
 	return subjects
 }

@@ -234,7 +234,7 @@ func (s *simulation) status() (lines, notes []string) {
 	}
 	problems, notes := Judge(reports...)
 	for _, p := range Fold(problems) {
-		lines = append(lines, fmt.Sprintf("%s on %v: %s", p.Subject+" "+startOf(p, s.now).Detail, p.Nodes, p.Do))
+		lines = append(lines, fmt.Sprintf("%s on %v: %s", string(p.Subject)+" "+startOf(p, s.now).Detail, p.Nodes, p.Do))
 	}
 	return lines, notes
 }

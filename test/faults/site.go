@@ -99,10 +99,10 @@ func (s *site) problem(node, reason string) (line string, err error) {
 		if err != nil {
 			return "", err
 		}
-		if len(now.Problems) == 0 || now.Problems[0].Subject != "node "+node || !strings.Contains(now.Problems[0].Text, reason) {
+		if len(now.Problems) == 0 || string(now.Problems[0].Subject) != "node "+node || !strings.Contains(now.Problems[0].Text, reason) {
 			return "", fmt.Errorf("%s has the problems %+v", name, now.Problems)
 		}
-		line = now.Problems[0].Subject + " " + now.Problems[0].Text
+		line = string(now.Problems[0].Subject) + " " + now.Problems[0].Text
 	}
 	return line, nil
 }

@@ -1,6 +1,7 @@
 package acme
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -132,10 +133,10 @@ func (m *Manager) Problems() (all []api.Problem) {
 	for w, r := range m.renewals {
 		if r.Error != "" && (!r.Issued || r.Failures >= failuresForProblem) {
 			all = append(all,
-				api.Problem{Subject: "certificate " + strings.Join(w.domains, ", "), Text: "cannot be obtained: " + r.Error, Do: r.Do})
+				api.Problem{Subject: api.AboutCertificate.Named(strings.Join(w.domains, ", ")), Text: "cannot be obtained: " + r.Error, Do: r.Do})
 		}
 	}
-	slices.SortFunc(all[first:], func(a, b api.Problem) int { return strings.Compare(a.Subject, b.Subject) })
+	slices.SortFunc(all[first:], func(a, b api.Problem) int { return cmp.Compare(a.Subject, b.Subject) })
 	return all
 }
 

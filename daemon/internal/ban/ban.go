@@ -297,5 +297,5 @@ func (c *Controller) Problems() []api.Problem {
 		return all
 	}
 	return append(all,
-		api.Problem{Subject: "data_dir", Text: "cannot store the bans, which stay in force: " + (*err).Error(), Do: datadir.WriteHint})
+		api.Problem{Subject: api.SubjectDataDir, Text: "cannot store the bans, which stay in force: " + (*err).Error(), Do: datadir.WriteHint})
 }

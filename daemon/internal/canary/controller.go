@@ -245,7 +245,7 @@ func (s *State) Problems() []api.Problem {
 	var all []api.Problem
 	for _, c := range s.Status {
 		if c.Failed {
-			all = append(all, api.Problem{Subject: "canary " + c.Pool, Text: "was rolled back: " + c.Reason,
+			all = append(all, api.Problem{Subject: api.AboutCanary.Named(c.Pool), Text: "was rolled back: " + c.Reason,
 				Do: "fix the release and run `lbctl canary restart " + c.Pool +
 					"`, or confirm with `lbctl canary rollback " + c.Pool + "`"})
 		}
@@ -253,7 +253,7 @@ func (s *State) Problems() []api.Problem {
 	if s.Unsaved != nil {
 		all = append(all,
 			api.Problem{
-				Subject: "data_dir", Text: "cannot store the state of the canaries: " + s.Unsaved.Error(), Do: datadir.WriteHint,
+				Subject: api.SubjectDataDir, Text: "cannot store the state of the canaries: " + s.Unsaved.Error(), Do: datadir.WriteHint,
 			})
 	}
 	return all

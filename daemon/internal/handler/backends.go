@@ -251,13 +251,13 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 		case p.Backends == 0 && picking()[p.Name]:
 		case p.Backends == 0 && p.Discover != "":
 			all = append(all,
-				api.Problem{Subject: "pool " + p.Name, Kind: kindUnusable, Text: "is empty: " + p.Discover + " has no usable backend",
+				api.Problem{Subject: api.AboutPool.Named(p.Name), Kind: kindUnusable, Text: "is empty: " + p.Discover + " has no usable backend",
 					Do: "start or register a backend, or correct `discover` of the pool"})
 		case p.Backends == 0:
 			all = append(all,
-				api.Problem{Subject: "pool " + p.Name, Text: "is empty: it lists no backend", Do: "add a backend, or remove the pool"})
+				api.Problem{Subject: api.AboutPool.Named(p.Name), Text: "is empty: it lists no backend", Do: "add a backend, or remove the pool"})
 		case p.Usable == 0:
-			all = append(all, api.Problem{Subject: "pool " + p.Name,
+			all = append(all, api.Problem{Subject: api.AboutPool.Named(p.Name),
 				Kind: kindUnusable, Text: "has no usable backend", Do: "lbctl backend list --pool " + p.Name})
 		}
 	}
@@ -267,18 +267,18 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			continue
 		}
 		if b.SelfDrain == selfDrainIgnored && b.Health == terms.Up.String() {
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Text: "asks for a drain, but its pool has no other usable backend",
+			all = append(all, api.Problem{Subject: api.AboutBackend.Named(b.ID), Text: "asks for a drain, but its pool has no other usable backend",
 				Do: "check that the path of the check exists; to drain it anyway, run lbctl backend drain --force " + b.ID})
 			continue
 		}
 		if b.Health == terms.Busy.String() && !b.Drain && !b.Disable {
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: verdict.KindBusy,
+			all = append(all, api.Problem{Subject: api.AboutBackend.Named(b.ID), Kind: verdict.KindBusy,
 				Text: strings.TrimSuffix("is busy: "+b.Check, ": "),
 				Do:   "check whether it is overloaded or hangs; add capacity, or raise its limit or check.timeout"})
 			continue
 		}
 		if b.Disputed && !b.Drain && !b.Disable {
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "disputed", Text: "is down, but only for this node: " + b.Check,
+			all = append(all, api.Problem{Subject: api.AboutBackend.Named(b.ID), Kind: "disputed", Text: "is down, but only for this node: " + b.Check,
 				Do: cmp.Or(b.CheckFix, "check the network between this node and the backend; the other nodes reach it")})
 			continue
 		}
@@ -288,7 +288,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 				do = "fix the backend, unless it is a standby; do not drain a standby, or it cannot take over"
 			}
 			all = append(all, api.Problem{
-				Subject: "backend " + b.ID, Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: cmp.Or(b.CheckFix, do),
+				Subject: api.AboutBackend.Named(b.ID), Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: cmp.Or(b.CheckFix, do),
 			})
 		}
 	}
@@ -305,28 +305,27 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 //
 // When a failing discovery source leaves pools empty, the source has the main problem.
 func relateProblems(s *admin.Status) {
-	first := map[[2]string]string{}
-	firstOf := func(group, key, subject string) string {
+	first := map[[2]string]api.Subject{}
+	firstOf := func(group, key string, subject api.Subject) api.Subject {
 		first[[2]string{group, key}] = cmp.Or(first[[2]string{group, key}], subject)
 		return first[[2]string{group, key}]
 	}
 	for i, p := range s.Problems {
-		if id, ok := strings.CutPrefix(p.Subject, "backend "); ok && p.Kind != "" {
-			pool, address, _ := strings.Cut(id, "/")
-			result := strings.ReplaceAll(p.Text, address, "")
-			s.Problems[i].PartOf = []string{firstOf(pool, result, p.Subject), firstOf(address, result, p.Subject)}
-			firstOf(pool, "", p.Subject)
+		if id, ok := p.Subject.Backend(); ok && p.Kind != "" {
+			result := strings.ReplaceAll(p.Text, id.Address, "")
+			s.Problems[i].PartOf = []api.Subject{firstOf(id.Pool, result, p.Subject), firstOf(id.Address, result, p.Subject)}
+			firstOf(id.Pool, "", p.Subject)
 		}
 	}
 	for i, p := range s.Problems {
-		pool, ok := strings.CutPrefix(p.Subject, "pool ")
+		pool, ok := p.Subject.Name(api.AboutPool)
 		if !ok || p.Kind != kindUnusable {
 			continue
 		}
-		s.Problems[i].PartOf = []string{firstOf(pool, "", p.Subject)}
+		s.Problems[i].PartOf = []api.Subject{firstOf(pool, "", p.Subject)}
 		for _, source := range s.Sources {
 			if source.Error != "" && slices.Contains(source.Pools, pool) {
-				s.Problems[i].PartOf = append(s.Problems[i].PartOf, "discovery "+source.Name)
+				s.Problems[i].PartOf = append(s.Problems[i].PartOf, api.AboutDiscovery.Named(source.Name))
 			}
 		}
 	}
@@ -359,7 +358,7 @@ func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Prob
 			do += ", and set balance: first"
 		}
 		all = append(all,
-			api.Problem{Subject: "pool " + p.Name, Text: text, Do: do + "; if all accept writes by design, remove the role from the check"})
+			api.Problem{Subject: api.AboutPool.Named(p.Name), Text: text, Do: do + "; if all accept writes by design, remove the role from the check"})
 	}
 	return all
 }

@@ -21,7 +21,7 @@ func cloneProblems(events []terms.Event, now time.Time) (all []api.Problem) {
 			continue
 		}
 		seen[e.Subject] = true
-		all = append(all, api.Problem{Subject: "node " + e.Subject, Kind: "clone", Text: "is the name of two hosts: " + e.Detail,
+		all = append(all, api.Problem{Subject: api.AboutNode.Named(e.Subject), Kind: "clone", Text: "is the name of two hosts: " + e.Detail,
 			Do: "stop lbd on the newer host, and give it its own node.name; if it is a clone, also empty its data_dir"})
 	}
 	return all

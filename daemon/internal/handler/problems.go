@@ -3,7 +3,6 @@ package handler
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
@@ -112,15 +111,15 @@ func outageSamples(problems []api.Problem, attempts []stats.Attempts) (all []sta
 
 // problemSamples converts the problems to metrics, so that operators can alert on them.
 func problemSamples(problems []api.Problem) []stats.Sample {
-	all, seen := []stats.Sample{{Name: "lbd_node_problems", Gauge: true, Value: float64(len(problems))}}, map[string]bool{}
+	all, seen := []stats.Sample{{Name: "lbd_node_problems", Gauge: true, Value: float64(len(problems))}}, map[api.Subject]bool{}
 	for _, p := range problems {
 		if p.Kind == verdict.KindOverload {
-			pool := strings.TrimPrefix(p.Subject, "pool ")
+			pool, _ := p.Subject.Name(api.AboutPool)
 			all = append(all, stats.Sample{Name: "lbd_pool_overloaded", Labels: []string{"pool", pool}, Gauge: true, Value: 1})
 		}
 		if !seen[p.Subject] && len(seen) < maxProblemSamples {
 			all, seen[p.Subject] = append(all,
-				stats.Sample{Name: "lbd_problem", Labels: []string{"subject", p.Subject}, Gauge: true, Value: 1}), true
+				stats.Sample{Name: "lbd_problem", Labels: []string{"subject", string(p.Subject)}, Gauge: true, Value: 1}), true
 		}
 	}
 	return all

@@ -16,7 +16,7 @@ func unselectedVIPs(c *config.BGPSettings, all []steering.Reach) (problems []api
 	}
 	for _, r := range all {
 		if r.Routed && len(r.Nodes) == 0 && !slices.ContainsFunc(c.Peers, func(p config.BGPPeer) bool { return p.Selects(r.VIP) }) {
-			problems = append(problems, api.Problem{Subject: "VIP " + r.VIP.String(), Text: "is announced to no router",
+			problems = append(problems, api.Problem{Subject: api.AboutVIP.Named(r.VIP.String()), Text: "is announced to no router",
 				Do: "add it to `vips` of a router in announce.bgp.peers"})
 		}
 	}

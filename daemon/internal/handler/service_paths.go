@@ -66,7 +66,7 @@ func pathProblem(b admin.Backend) api.Problem {
 	if len(b.DownFor) > 1 {
 		text += " (also for " + strings.Join(b.DownFor[1:], ", ") + ")"
 	}
-	return api.Problem{Subject: "backend " + b.ID, Text: text,
+	return api.Problem{Subject: api.AboutBackend.Named(b.ID), Text: text,
 		Do: "on the backend, check the server and the firewall; without nat, also /etc/lbd/agent.conf and `systemctl status lbd-agent`"}
 }
 
@@ -91,7 +91,7 @@ func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthR
 			if v.Forward == "nat" {
 				do = "start the servers; if clients are served, let this node ping the backends, or give the pool a check"
 			}
-			out.Problems = append(out.Problems, api.Problem{Subject: "service " + v.Name,
+			out.Problems = append(out.Problems, api.Problem{Subject: api.AboutService.Named(v.Name),
 				Text: "has no backend that replies to probes by " + v.Forward + ", so it ignores the probes", Do: do})
 		}
 	}

@@ -349,7 +349,7 @@ func lookupProblems(all []l4.Unanswered) []api.Problem {
 		if u.VIP.Is6() {
 			protocol = "neighbour discovery"
 		}
-		out = append(out, api.Problem{Subject: "VIP " + u.VIP.String(),
+		out = append(out, api.Problem{Subject: api.AboutVIP.Named(u.VIP.String()),
 			Text: fmt.Sprintf("is in %s, the network of %s, but no host answers %s for it, "+
 				"so only hosts with a route to this node can reach it", u.Network, u.Interface, protocol),
 			Do: fmt.Sprintf("add this line to the configuration of each node and reload it: announce: { l2: { interfaces: [%s] } }",

@@ -74,7 +74,7 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 			up = append(up, m.Node)
 		}
 	}
-	p := api.Problem{Subject: "store", Kind: "quorum", Text: "has no quorum, so edits fail; traffic is not affected: " + s.Error}
+	p := api.Problem{Subject: api.SubjectStore, Kind: "quorum", Text: "has no quorum, so edits fail; traffic is not affected: " + s.Error}
 	switch names := strings.Join(down, ", "); {
 	case s.Quorum && down != nil:
 		out.Notes = append(out.Notes[:len(out.Notes):len(out.Notes)], "the store has a quorum without its voters on "+names)
@@ -93,15 +93,15 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 		out.Problems = append(out.Problems, p)
 	}
 	if _, voters := s.Voters(); s.Missing > 0 {
-		out.Problems = append(out.Problems, api.Problem{Subject: "store",
+		out.Problems = append(out.Problems, api.Problem{Subject: api.SubjectStore,
 			Text: fmt.Sprintf("has %d of %d voters, so losing one would stop edits", voters, voters+s.Missing),
 			Do:   "run `lbctl status` on the nodes without a vote, and open the TCP ports " + s.Ports + " between the nodes"})
 	}
 	if s.Local != "" {
-		local := api.Problem{Subject: "store", Text: "cannot use this node as a voter: " + s.Local,
+		local := api.Problem{Subject: api.SubjectStore, Text: "cannot use this node as a voter: " + s.Local,
 			Do: "fix the cause; the node then joins by itself"}
 		if !s.Quorum {
-			local.PartOf = []string{"store"}
+			local.PartOf = []api.Subject{api.SubjectStore}
 		}
 		out.Problems = append(out.Problems, local)
 	}

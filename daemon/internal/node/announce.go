@@ -72,7 +72,7 @@ func reachProblems(all []steering.Reach) (problems []api.Problem) {
 		if len(r.Nodes) > 0 {
 			text = fmt.Sprintf("the host %s has the address as well, so some clients reach that host", r.Foreign)
 		}
-		problems = append(problems, api.Problem{Subject: "VIP " + r.VIP.String(), Text: text,
+		problems = append(problems, api.Problem{Subject: api.AboutVIP.Named(r.VIP.String()), Text: text,
 			Do: "remove the address from that host (stop keepalived there, for example); lbd then claims it within seconds"})
 	}
 	return problems

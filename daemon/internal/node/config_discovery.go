@@ -149,7 +149,7 @@ func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string
 func unansweredProblems(s *Snapshot) (all []api.Problem) {
 	for _, p := range s.Config.Pools {
 		if names := unansweredNames(p, s.Sources); names != nil && s.Serving && len(all) < words.MaxNamed {
-			all = append(all, api.Problem{Subject: "pool " + p.Name,
+			all = append(all, api.Problem{Subject: api.AboutPool.Named(p.Name),
 				Text: "uses no backend after " + words.SomeOf(names) + ", because that name does not resolve and may be the primary",
 				Do:   "repair DNS, add the name to /etc/hosts, or remove it from the pool"})
 		}
@@ -295,7 +295,7 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 		}
 		if s.Err == nil {
 			out = append(out,
-				api.Problem{Subject: "discovery " + s.Name, Do: "correct or remove this entry in the source; lbd uses all other entries",
+				api.Problem{Subject: api.AboutDiscovery.Named(s.Name), Do: "correct or remove this entry in the source; lbd uses all other entries",
 					Text: fmt.Sprintf("skips %s: %s", words.Plural(s.Skipped, "unusable record"), firstLine(s.Reasons))})
 			continue
 		}
@@ -306,7 +306,7 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 				kept += ". The name no longer exists, so a pool that has other backends uses only those, unless it has `balance: first`"
 			}
 		}
-		out = append(out, api.Problem{Subject: "discovery " + s.Name, Kind: "failing",
+		out = append(out, api.Problem{Subject: api.AboutDiscovery.Named(s.Name), Kind: "failing",
 			Text: fmt.Sprintf("has been failing since %s: %s; %s",
 				s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
 	}

@@ -165,7 +165,7 @@ func (lc *Lifecycle) tick() bool {
 
 // report adds the configuration's problems and notes to a new snapshot. Called by the node's loop.
 func (lc *Lifecycle) report(s *Snapshot) {
-	add := func(subject, text, do string) {
+	add := func(subject api.Subject, text, do string) {
 		s.Problems = append(s.Problems, api.Problem{Subject: subject, Text: text, Do: do})
 	}
 	s.Reload = lc.reload
@@ -181,7 +181,7 @@ func (lc *Lifecycle) report(s *Snapshot) {
 		add("files", "an empty file admits nobody: "+someFiles(names), "fill the file, or "+emptyHint)
 	}
 	if lc.saveErr != nil {
-		add("data_dir", "cannot store the running configuration: "+lc.saveErr.Error(), datadir.WriteHint)
+		add(api.SubjectDataDir, "cannot store the running configuration: "+lc.saveErr.Error(), datadir.WriteHint)
 	}
 	if err := lc.reversion.err; err != nil {
 		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s",

@@ -29,11 +29,11 @@ const minFree = 64 << 10
 func (n *Node) FullDisk() []api.Problem {
 	var fs unix.Statfs_t
 	if unix.Statfs(n.dataDir.Path, &fs) != nil || fs.Blocks == 0 || fs.Bavail*uint64(fs.Bsize) >= minFree ||
-		slices.ContainsFunc(n.Snapshot().Problems, func(p api.Problem) bool { return p.Subject == "data_dir" }) {
+		slices.ContainsFunc(n.Snapshot().Problems, func(p api.Problem) bool { return p.Subject == api.SubjectDataDir }) {
 		return nil
 	}
 	return []api.Problem{{
-		Subject: "data_dir", Text: "is on a full disk, so changes cannot be saved", Do: "free space: df " + n.dataDir.Path,
+		Subject: api.SubjectDataDir, Text: "is on a full disk, so changes cannot be saved", Do: "free space: df " + n.dataDir.Path,
 	}}
 }
 

@@ -129,10 +129,10 @@ func outdatedProblems(s *Snapshot) []api.Problem {
 	if !s.AwaitsSharedConfig || s.Outdated == "" {
 		return nil
 	}
-	p := api.Problem{Subject: "node " + s.Name, Text: "takes no traffic: " + s.Outdated,
+	p := api.Problem{Subject: api.AboutNode.Named(s.Name), Text: "takes no traffic: " + s.Outdated,
 		Do: "fix the cause; the node then becomes ready by itself"}
 	if s.Drift == nil { // the only other cause is that the node cannot read the store
-		p.PartOf = []string{"store"}
+		p.PartOf = []api.Subject{api.SubjectStore}
 	}
 	return []api.Problem{p}
 }

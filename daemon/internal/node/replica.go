@@ -166,7 +166,7 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
 		all = append(all,
 			api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
-				Do: n.config.quorumHint(), PartOf: []string{"store"}})
+				Do: n.config.quorumHint(), PartOf: []api.Subject{api.SubjectStore}})
 	}
 	if d := s.Drift; d != nil {
 		all = append(all,
@@ -176,7 +176,7 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	}
 	for _, p := range s.Peers {
 		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
-			all = append(all, api.Problem{Subject: "node " + p.Name,
+			all = append(all, api.Problem{Subject: api.AboutNode.Named(p.Name),
 				Text: fmt.Sprintf("cannot apply the shared configuration %s, so an older one stays in use there: %s",
 					one.Drift.SharedGeneration, firstLine(one.Drift.Text)),
 				Do: "fix the cause on that node, or edit the shared configuration"})

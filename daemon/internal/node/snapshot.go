@@ -127,14 +127,16 @@ func (n *Node) publish(d plan.Desired) {
 // ownProblems returns the problems with this host's folders, disk and datapath.
 func (n *Node) ownProblems() []api.Problem {
 	all := slices.Clone(n.opts.Supervisor.PathProblems())
-	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
+	add := func(subject api.Subject, text, do string) {
+		all = append(all, api.Problem{Subject: subject, Text: text, Do: do})
+	}
 	for _, line := range n.loadWarnings {
-		add("data_dir", line, "check "+n.dataDir.Path)
+		add(api.SubjectDataDir, line, "check "+n.dataDir.Path)
 	}
 	if errors.Is(n.disk.err, datadir.ErrHanging) {
-		add("data_dir", "is on a disk that hangs, so changes cannot be saved", "check the disk, and drain the node meanwhile")
+		add(api.SubjectDataDir, "is on a disk that hangs, so changes cannot be saved", "check the disk, and drain the node meanwhile")
 	} else if n.disk.err != nil {
-		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), datadir.WriteHint)
+		add(api.SubjectDataDir, "changes and operator overrides are rejected: "+n.disk.err.Error(), datadir.WriteHint)
 	}
 	if n.addresses.err != nil {
 		add("host", n.addresses.err.Error(), "")
@@ -150,7 +152,7 @@ func (n *Node) ownProblems() []api.Problem {
 	}
 	if n.opts.Announcer != nil {
 		for _, line := range n.opts.Announcer.Report().Problems {
-			add("announce.l2", line, "check the interface with ip -br link, and that lbd has CAP_NET_RAW")
+			add(api.SubjectL2, line, "check the interface with ip -br link, and that lbd has CAP_NET_RAW")
 		}
 	}
 	return all
@@ -167,7 +169,7 @@ func workerProblems(s *Snapshot) []api.Problem {
 	}
 	var all []api.Problem
 	if slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.Lagging }) {
-		all = append(all, api.Problem{Subject: "node " + s.Name, Text: "is slow: its event loops lag by more than 100 ms",
+		all = append(all, api.Problem{Subject: api.AboutNode.Named(s.Name), Text: "is slow: its event loops lag by more than 100 ms",
 			Do: "look for what takes its CPU time (top; steal time; a CPU quota), or give it fewer connections with node.weight"})
 	}
 	for _, w := range s.Workers {
@@ -177,7 +179,7 @@ func workerProblems(s *Snapshot) []api.Problem {
 				text += ": " + w.Detail
 			}
 			all = append(all,
-				api.Problem{Subject: "worker " + w.Name, Text: text, Do: "check the log; lbd restarts the worker automatically"})
+				api.Problem{Subject: api.AboutWorker.Named(w.Name), Text: text, Do: "check the log; lbd restarts the worker automatically"})
 		}
 	}
 	if slots, live := plan.CountSlots(s.Sockets); slots > 0 && live == 0 {
@@ -198,12 +200,12 @@ func clusterProblems(s *Snapshot) []api.Problem {
 		}
 		if p.State == api.PeerUnresponsive {
 			all = append(all,
-				api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip; it serves traffic, but applies no changes",
+				api.Problem{Subject: api.AboutNode.Named(p.Name), Text: "does not answer gossip; it serves traffic, but applies no changes",
 					Do: "check that lbd runs on that host, and that the port of cluster.bind is open"})
 		}
 		if p.State == api.PeerDead {
 			all = append(all, api.Problem{
-				Subject: "node " + p.Name, Text: "does not answer gossip",
+				Subject: api.AboutNode.Named(p.Name), Text: "does not answer gossip",
 				Do: "check that host, the network between the nodes, and its cluster.key_file",
 			})
 		}

@@ -369,7 +369,7 @@ func (s *State) Problems() []api.Problem {
 		return nil
 	}
 	return []api.Problem{{
-		Subject: "data_dir", Text: "cannot store the overrides of backends: " + s.Unsaved.Error(), Do: datadir.WriteHint,
+		Subject: api.SubjectDataDir, Text: "cannot store the overrides of backends: " + s.Unsaved.Error(), Do: datadir.WriteHint,
 	}}
 }
 

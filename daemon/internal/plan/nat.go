@@ -60,7 +60,7 @@ func NATProblems(c *config.Config) (all []api.Problem) {
 			return err != nil || at.Addr().Unmap().Is4() == s.Bind.Addr().Unmap().Is4()
 		}
 		if p := c.Pool(s.Pool); p != nil && len(p.Backends) > 0 && !slices.ContainsFunc(p.Backends, fits) {
-			all = append(all, api.Problem{Subject: "service " + s.Name,
+			all = append(all, api.Problem{Subject: api.AboutService.Named(s.Name),
 				Text: "drops all packets, because no backend of the pool " + p.Name + " has the IP version of the VIP",
 				Do:   "give the service a pool of its own, with addresses or host names of that version"})
 		}

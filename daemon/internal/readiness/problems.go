@@ -43,14 +43,14 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		if r.Suspicion.needsTraffic() {
 			text += "; it returns when a trial connection succeeds"
 		}
-		problems = append(problems, api.Problem{Subject: "node " + name, Text: "is withdrawn and gets no new connections: " + text, Do: do})
+		problems = append(problems, api.Problem{Subject: api.AboutNode.Named(name), Text: "is withdrawn and gets no new connections: " + text, Do: do})
 	}
 	own := all[t.self]
 	if _, fails := own.Faults[linkCheck]; fails && !s.Withdrawn {
 		text, do := all.explain(t.self, []Check{linkCheck})
 		problems = append(problems,
 			api.Problem{
-				Subject: "node " + t.self, Text: text + "; it stays in service, because too few other nodes could take over", Do: do,
+				Subject: api.AboutNode.Named(t.self), Text: text + "; it stays in service, because too few other nodes could take over", Do: do,
 			})
 	}
 	if names := all.unreachableFrom(t.self); s.LocalOnly && !s.Withdrawn && names != nil {
@@ -58,7 +58,7 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 			Text: "gets no replies to heartbeats from " + words.SomeOf(names) + ", so this node serves all new connections that it receives"})
 	}
 	for _, name := range t.bypassed {
-		problems = append(problems, api.Problem{Subject: "node " + name,
+		problems = append(problems, api.Problem{Subject: api.AboutNode.Named(name),
 			Text: "runs, but has lost contact with this node, so this node forwards no new connections to it",
 			Do:   "check the address and the firewall of that node (ip -br address; nft list ruleset)"})
 	}
@@ -70,7 +70,7 @@ func CrashProblems(node string, crashes int) []api.Problem {
 	if crashes < repeatedCrashes {
 		return nil
 	}
-	return []api.Problem{{Subject: "node " + node,
+	return []api.Problem{{Subject: api.AboutNode.Named(node),
 		Text: fmt.Sprintf("has workers that crash repeatedly: at least %d times in the last %.0f minutes", crashes, CrashMemory.Minutes()),
 		Do:   "run `lbctl worker crashes` on that node; if the workers were killed, check its memory limit"}}
 }

@@ -133,7 +133,7 @@ func (w *ServiceWatch) AddTo(out *admin.Status) {
 	for _, id := range slices.SortedFunc(maps.Keys(w.losses), byName) {
 		if v, loss := byPathPool[id.Pool], w.losses[id]; v != nil && loss.rounds >= narrowAfter {
 			out.Problems = append(out.Problems, api.Problem{
-				Subject: "backend " + terms.BackendID{Pool: v.Pool, Address: id.Address}.String(), Kind: kindNarrow,
+				Subject: api.BackendSubject(terms.BackendID{Pool: v.Pool, Address: id.Address}), Kind: kindNarrow,
 				Text: fmt.Sprintf("gets small packets of service %s, but none of %d bytes, so uploads stall", v.Name, loss.size),
 				Do:   "raise the MTU of the switch ports and links to the backend, or lower the backend's MTU and run lbd agent again",
 			})

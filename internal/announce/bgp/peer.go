@@ -380,7 +380,7 @@ func (p *peer) refusedFamily(family string) api.Problem {
 		Do: "enable " + family + " unicast for this neighbor on the router (FRR: activate in its address-family; BIRD: a channel)"}
 }
 
-func (p *peer) subject() string { return "router " + p.config.Name() }
+func (p *peer) subject() api.Subject { return api.AboutRouter.Named(p.config.Name()) }
 
 // failed records why there is no session.
 func (p *peer) failed(err error) {

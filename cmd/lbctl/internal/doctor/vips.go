@@ -7,7 +7,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // vips checks how the network reaches each VIP. If lbd is running, the findings come from its status.
@@ -41,8 +42,8 @@ func (p *checkedHost) vips() []Finding {
 // adds a finding that says how the VIP is announced.
 func (p *checkedHost) runningVIPs() (found []Finding) {
 	for _, x := range p.daemon.Problems {
-		if strings.HasPrefix(x.Subject, "VIP ") || x.Subject == "announce.l2" {
-			found = append(found, bad(x.Subject, x.Text, x.Do))
+		if _, isVIP := x.Subject.Name(api.AboutVIP); isVIP || x.Subject == api.SubjectL2 {
+			found = append(found, bad(string(x.Subject), x.Text, x.Do))
 		}
 	}
 	for _, r := range p.daemon.VIPs {
