@@ -10,7 +10,7 @@ func (c *Cluster) Samples() []stats.Sample {
 	rejected := func(reason string, v uint64) stats.Sample {
 		return stats.Sample{Name: "lbd_cluster_gossip_rejected_total", Labels: []string{"reason", reason}, Value: float64(v)}
 	}
-	count := func(name string, v uint64) stats.Sample {
+	count := func(name stats.Metric, v uint64) stats.Sample {
 		return stats.Sample{Name: "lbd_cluster_" + name + "_total", Value: float64(v)}
 	}
 	return []stats.Sample{

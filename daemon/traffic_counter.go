@@ -133,7 +133,7 @@ func (c *trafficCounter) addAccepted(counts map[netip.AddrPort]steering.Handshak
 func acceptedByListener(samples []stats.Sample) map[string]float64 {
 	accepted := map[string]float64{}
 	for _, s := range samples {
-		if s.Name == "lbd_tcp_handshakes_total" {
+		if s.Name == stats.MetricTCPHandshakes {
 			accepted[s.Label("listener")] += s.Value
 		}
 	}

@@ -93,7 +93,7 @@ func (d *Datapath) natSamples() []stats.Sample {
 	return []stats.Sample{
 		{Name: "lbd_nat_flows", Gauge: true, Value: float64(d.flows.lastCounts().flows)},
 		{Name: "lbd_nat_flows_limit", Gauge: true, Value: float64(d.flows.capacity())},
-		{Name: "lbd_nat_source_ports", Gauge: true, Value: float64(d.nat.ports.count)},
+		{Name: stats.MetricNATSourcePorts, Gauge: true, Value: float64(d.nat.ports.count)},
 	}
 }
 

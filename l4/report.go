@@ -122,7 +122,7 @@ func (d *Datapath) PacketSamples() (samples []stats.Sample) {
 	}
 	for _, r := range bpf.Reasons {
 		samples = append(samples, stats.Sample{
-			Name:   "lbd_xdp_packets_total",
+			Name:   stats.MetricXDPPackets,
 			Labels: []string{"reason", r.Name, "verdict", r.Verdict},
 			Value:  float64(counters[lb.Reason(r.Name)]),
 		})
@@ -169,13 +169,13 @@ func (d *Datapath) serviceSamples() (samples []stats.Sample) {
 			}
 			labels := []string{"service", s.Name, "backend", b.ID.Address}
 			samples = append(samples,
-				stats.Sample{Name: "lbd_service_packets_total", Labels: labels, Value: float64(got.Packets)},
-				stats.Sample{Name: "lbd_service_bytes_total", Labels: labels, Value: float64(got.Bytes)},
-				stats.Sample{Name: "lbd_service_connections_total", Labels: labels, Value: float64(got.Connections)},
-				stats.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[n]) / steering.Rows})
+				stats.Sample{Name: stats.MetricServicePackets, Labels: labels, Value: float64(got.Packets)},
+				stats.Sample{Name: stats.MetricServiceBytes, Labels: labels, Value: float64(got.Bytes)},
+				stats.Sample{Name: stats.MetricServiceConnections, Labels: labels, Value: float64(got.Connections)},
+				stats.Sample{Name: stats.MetricServiceShare, Labels: labels, Gauge: true, Value: float64(share[n]) / steering.Rows})
 			if s.IsNAT() {
 				samples = append(samples,
-					stats.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.lastCounts().open[n])})
+					stats.Sample{Name: stats.MetricServiceFlows, Labels: labels, Gauge: true, Value: float64(d.flows.lastCounts().open[n])})
 			}
 		}
 	}

@@ -628,9 +628,9 @@ func TestSamplesBecomeMetrics(t *testing.T) {
 func TestMetricNamesAreAccepted(t *testing.T) {
 	f := newFake()
 	for name := range helps {
-		s := stats.Sample{Name: name, Gauge: !strings.HasSuffix(name, "_total")}
+		s := stats.Sample{Name: stats.Metric(name), Gauge: !strings.HasSuffix(name, "_total")}
 		if strings.HasSuffix(name, "_seconds") && !strings.Contains(name, "timestamp") {
-			s = stats.Sample{Name: name, Buckets: []stats.Bucket{{Le: 1}}}
+			s = stats.Sample{Name: stats.Metric(name), Buckets: []stats.Bucket{{Le: 1}}}
 		}
 		f.sample = append(f.sample, s)
 	}

@@ -63,17 +63,18 @@ func (all families) add(s *stats.Sample) bool {
 	default:
 		m.Counter = &dto.Counter{Value: &s.Value}
 	}
-	f := all[s.Name]
+	name := string(s.Name)
+	f := all[name]
 	if f == nil {
-		if s.Name == "" || !utf8.ValidString(s.Name) || all.collides(s.Name, kind) {
+		if name == "" || !utf8.ValidString(name) || all.collides(name, kind) {
 			return false
 		}
 		// Workers from two builds may report different help texts and types for a program's metric. The first ones win.
-		f = &dto.MetricFamily{Name: &s.Name, Help: new(help(s.Name)), Type: new(kind)}
+		f = &dto.MetricFamily{Name: new(string(s.Name)), Help: new(help(name)), Type: new(kind)}
 		if s.IsOwn() && s.Help != "" {
 			f.Help = &s.Help
 		}
-		all[s.Name] = f
+		all[name] = f
 	}
 	if f.GetType() != kind {
 		return false

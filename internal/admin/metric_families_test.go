@@ -25,7 +25,7 @@ func TestThePageOfMetricsEqualsThatOfTheLibrarysRegistry(t *testing.T) {
 		f := newFake()
 		f.sample = nil
 		for range r.IntN(40) {
-			s := stats.Sample{Name: pick("lbd_backend_up", "lbd_a", "lbd_a_count", "own", "größe", ""), Value: float64(r.IntN(9)) / 4}
+			s := stats.Sample{Name: stats.Metric(pick("lbd_backend_up", "lbd_a", "lbd_a_count", "own", "größe", "")), Value: float64(r.IntN(9)) / 4}
 			for _, name := range []string{"pool", pick("backend", "backend", "pool", "__x", "")}[:r.IntN(3)] {
 				s.Labels = append(s.Labels, name, pick("a", "b", "", "\"\\\n", "ö", "\xff"))
 			}
@@ -84,7 +84,7 @@ func (all constMetrics) Collect(out chan<- prometheus.Metric) {
 		for i := 0; i < len(s.Labels); i += 2 {
 			names, values = append(names, s.Labels[i]), append(values, strings.ToValidUTF8(s.Labels[i+1], "?"))
 		}
-		d := prometheus.NewDesc(s.Name, help(s.Name), names, nil)
+		d := prometheus.NewDesc(string(s.Name), help(string(s.Name)), names, nil)
 		m, err := prometheus.NewConstMetric(d, prometheus.CounterValue, s.Value, values...)
 		if s.Gauge {
 			m, err = prometheus.NewConstMetric(d, prometheus.GaugeValue, s.Value, values...)

@@ -18,6 +18,7 @@ const moduleRoot = "../.."
 
 var (
 	metricName  = regexp.MustCompile(`"(lbd_[a-z0-9_]*[a-z0-9])"(.*)`)
+	metricConst = regexp.MustCompile(`(Metric\w+) +Metric = ("\w+")`)
 	metricLabel = regexp.MustCompile(`"([a-z]+)", ("[^"]*")?`) // a constant value is matched too, so that it is not taken for a label
 )
 
@@ -33,12 +34,14 @@ func metricLabels(t *testing.T) map[string][]string {
 		"lbd_cache_requests_total":      {"listener", "pool", "result"}, "lbd_cache_response_bytes_total": {"listener", "pool", "result"},
 		"lbd_route_requests_total": {"route", "code_class"}, "lbd_route_request_duration_seconds": {"route"},
 		"lbd_host_requests_total": {"host", "code_class"}, "lbd_host_request_duration_seconds": {"host"},
+		"lbd_request_errors_total": {"listener", "pool"}, "lbd_route_errors_total": {"route"}, "lbd_host_errors_total": {"host"},
 		"lbd_filter_calls_total": {"filter", "phase"}, "lbd_filter_seconds_total": {"filter", "phase"},
 		"lbd_service_packets_total": {"service", "backend"}, "lbd_service_bytes_total": {"service", "backend"},
 		"lbd_service_connections_total": {"service", "backend"}, "lbd_service_share": {"service", "backend"},
 		"lbd_service_flows": {"service", "backend"}, "lbd_backend_requests_total": {"pool", "backend"},
 		"lbd_backend_failures_total": {"pool", "backend"}, "lbd_backend_first_byte_seconds": {"pool", "backend"},
 	}
+	spellOut := metricConstants(t)
 	err := filepath.WalkDir(moduleRoot, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -54,7 +57,7 @@ func metricLabels(t *testing.T) map[string][]string {
 			return nil
 		}
 		text, err := os.ReadFile(path)
-		lines := strings.Split(string(text), "\n")
+		lines := strings.Split(spellOut.Replace(string(text)), "\n")
 		for i, line := range lines {
 			for _, m := range metricName.FindAllStringSubmatch(line, -1) {
 				rest := m[2]
@@ -80,6 +83,19 @@ func metricLabels(t *testing.T) map[string][]string {
 		}
 	}
 	return found
+}
+
+// metricConstants returns a replacer that writes the constants of package stats as their values.
+func metricConstants(t *testing.T) *strings.Replacer {
+	text, err := os.ReadFile(moduleRoot + "/internal/stats/metric.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var pairs []string
+	for _, m := range metricConst.FindAllStringSubmatch(string(text), -1) {
+		pairs = append(pairs, "stats."+m[1]+",", m[2]+",")
+	}
+	return strings.NewReplacer(pairs...)
 }
 
 func kindOf(name string) string {

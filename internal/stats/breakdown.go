@@ -155,7 +155,7 @@ func (b *Breakdown) add(more *Series, now time.Time) bool {
 
 // Samples returns the series as counters of requests and of errors, and a histogram, with the given metric names. Each
 // series' name goes in the given label.
-func (b Breakdown) Samples(counter, errors, histogram, label string) (all []Sample) {
+func (b Breakdown) Samples(counter, errors, histogram Metric, label string) (all []Sample) {
 	for _, s := range b.Series {
 		for i, n := range s.Classes {
 			if n > 0 {

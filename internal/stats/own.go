@@ -2,7 +2,6 @@ package stats
 
 import (
 	"slices"
-	"strings"
 )
 
 // Limits, per worker, on the custom metrics that a program registers.
@@ -12,7 +11,7 @@ const (
 )
 
 // IsOwn reports whether the sample is a program's custom metric, rather than one of lbd's.
-func (s *Sample) IsOwn() bool { return !strings.HasPrefix(s.Name, "lbd_") }
+func (s *Sample) IsOwn() bool { return !s.Name.HasPrefix("lbd_") }
 
 // BoundOwn removes the custom samples that exceed the limits, or whose names are reserved for the supervisor's runtime
 // metrics (go_ and process_).
@@ -26,7 +25,7 @@ func BoundOwn(all []Sample) []Sample {
 		for _, text := range s.Labels {
 			size += len(text)
 		}
-		if size > maxOwnText || strings.HasPrefix(s.Name, "go_") || strings.HasPrefix(s.Name, "process_") {
+		if size > maxOwnText || s.Name.HasPrefix("go_") || s.Name.HasPrefix("process_") {
 			return true
 		}
 		series += 1 + len(s.Buckets)

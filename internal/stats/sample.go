@@ -8,10 +8,10 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// Sample is one metric value. Unless Gauge is set, the value is cumulative since the worker started. Name is the
-// Prometheus metric name, and Labels holds alternating label names and values.
+// Sample is one metric value. Unless Gauge is set, the value is cumulative since the worker started. Labels
+// holds alternating label names and values.
 type Sample struct {
-	Name    string   `json:"n"`
+	Name    Metric   `json:"n"`
 	Labels  []string `json:"l,omitempty"`
 	Help    string   `json:"h,omitempty"` // only if IsOwn
 	Gauge   bool     `json:"g,omitempty"`
@@ -36,9 +36,6 @@ func (s *Sample) Label(name string) string {
 
 // Other is the catch-all name. Once the limit on distinct names is reached, further names are counted under it.
 const Other = "(other)"
-
-// CacheUnknownHeader is the name of the gauge for a request header that costs a route most of its cache hits.
-const CacheUnknownHeader = "lbd_cache_unknown_header"
 
 // SavesRequest reports whether the given cache result means that no request was sent to a backend.
 func SavesRequest(result string) bool {

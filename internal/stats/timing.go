@@ -125,7 +125,7 @@ func (t *Timing) Percentile(share float64) (seconds float64) {
 }
 
 // Sample returns the histogram as a metric with the MetricBounds.
-func (t *Timing) Sample(name string, labels ...string) Sample {
+func (t *Timing) Sample(name Metric, labels ...string) Sample {
 	h := Sample{Name: name, Labels: labels, Buckets: make([]Bucket, 0, len(MetricBounds))}
 	if t != nil {
 		h.Value = t.Sum

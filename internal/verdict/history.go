@@ -133,7 +133,7 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		}
 	}
 	h.addAttempts(s.Attempts, then.Attempts)
-	for labels, n := range samplesSince(s, then, "lbd_cache_requests_total", "pool", "result") {
+	for labels, n := range samplesSince(s, then, stats.MetricCacheRequests, "pool", "result") {
 		switch pool, result := labels[0], labels[1]; {
 		case h.Caches[pool] == nil && len(h.Caches) >= maxNames:
 		case stats.SavesRequest(result):

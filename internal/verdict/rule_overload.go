@@ -73,7 +73,7 @@ func queuesOf(now, then stats.Stats) map[string]Queue {
 			HasQueue: o.HasQueue, Challenges: o.Challenges, FromNew: o.FromNew,
 			SlowClients: o.SlowClients, Unanswered: o.Unanswered, Buffers: o.Buffers})
 	}
-	for labels, n := range samplesSince(now, then, "lbd_upstream_queued_requests_total", "pool", "outcome") {
+	for labels, n := range samplesSince(now, then, stats.MetricQueuedRequests, "pool", "outcome") {
 		switch labels[1] {
 		case "full", "timeout":
 			add(labels[0], Queue{Offered: n, Rejected: n})

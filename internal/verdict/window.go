@@ -11,12 +11,14 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// limitCounters lists the metrics behind Window.Limits. Each entry holds a metric's name, the label that names the
-// object, and the label that names the cause.
-var limitCounters = [][3]string{
-	{"lbd_rejected_connections_total", "listener", "reason"},
-	{"lbd_buffer_overflows_total", "pool", "cause"},
-	{"lbd_access_log_dropped_lines_total"},
+// limitCounters lists the metrics behind Window.Limits.
+var limitCounters = []struct {
+	metric        stats.Metric
+	object, cause string // the labels that name them
+}{
+	{stats.MetricRejectedConnections, "listener", "reason"},
+	{stats.MetricBufferOverflows, "pool", "cause"},
+	{metric: stats.MetricDroppedLogLines},
 }
 
 // maxBackends bounds the backends in a window. Backends with failures are kept first.
@@ -34,7 +36,7 @@ func windowOf(now, then reading, inService map[terms.BackendID]bool) Window {
 		}
 	}
 	for _, c := range limitCounters {
-		for labels, n := range samplesSince(now.stats, then.stats, c[0], c[1], c[2]) {
+		for labels, n := range samplesSince(now.stats, then.stats, c.metric, c.object, c.cause) {
 			w.Limits = append(w.Limits, Limit{labels[0], labels[1], n})
 		}
 	}
@@ -113,7 +115,7 @@ func failuresSince(now, then stats.Stats) map[stats.Cause]uint64 {
 }
 
 // samplesSince returns how much a counter has risen, keyed by the values of two of its labels.
-func samplesSince(now, then stats.Stats, name, first, second string) map[[2]string]float64 {
+func samplesSince(now, then stats.Stats, name stats.Metric, first, second string) map[[2]string]float64 {
 	counts := map[[2]string]float64{}
 	add := func(samples []stats.Sample, sign float64) {
 		for i := range samples {

@@ -21,18 +21,18 @@ func cacheOf(samples []stats.Sample) admin.Cache {
 	out := admin.Cache{Traffic: cacheTraffic(samples), Reasons: []admin.CacheReason{}}
 	for _, x := range samples {
 		switch x.Name {
-		case "lbd_cache_memory_bytes":
+		case stats.MetricCacheMemoryBytes:
 			out.Memory += int64(x.Value)
 			if x.Label("state") != "free" {
 				out.Used += int64(x.Value)
 			}
-		case "lbd_cache_objects":
+		case stats.MetricCacheObjects:
 			out.Objects = int64(x.Value)
-		case "lbd_cache_evicted_objects_total":
+		case stats.MetricCacheEvictedObjects:
 			out.EvictedObjects = int64(x.Value)
-		case "lbd_cache_evicted_bytes_total":
+		case stats.MetricCacheEvictedBytes:
 			out.EvictedBytes = int64(x.Value)
-		case "lbd_cache_reasons_total":
+		case stats.MetricCacheReasons:
 			if x.Value > 0 {
 				out.Reasons = append(out.Reasons, admin.CacheReason{Reason: x.Label("reason"), Requests: x.Value})
 			}
@@ -48,7 +48,7 @@ func cacheOf(samples []stats.Sample) admin.Cache {
 // it is no problem that could raise an alert.
 func unknownHeaderNotes(samples []stats.Sample) (notes []string) {
 	for _, x := range samples {
-		if x.Name == stats.CacheUnknownHeader {
+		if x.Name == stats.MetricCacheUnknownHeader {
 			notes = append(notes, fmt.Sprintf("the cache of route %s loses most hits to the request header %s, which may name a user; "+
 				"list it in the filter's key.header, or in harmless if the responses do not depend on it", x.Label("route"), x.Label("header")))
 		}
@@ -60,8 +60,8 @@ func unknownHeaderNotes(samples []stats.Sample) (notes []string) {
 func cacheTraffic(samples []stats.Sample) []admin.CacheTraffic {
 	all := []admin.CacheTraffic{}
 	for _, x := range samples {
-		isRequests := x.Name == "lbd_cache_requests_total"
-		if !isRequests && x.Name != "lbd_cache_response_bytes_total" {
+		isRequests := x.Name == stats.MetricCacheRequests
+		if !isRequests && x.Name != stats.MetricCacheResponseBytes {
 			continue
 		}
 		listener, pool := x.Label("listener"), x.Label("pool")

@@ -23,7 +23,7 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		Node: s.Name, Version: s.Version, Started: s.Started, State: stateOf(s), Withdrawn: s.Readiness.Withdrawn,
 		Generation: s.Generation.String(), Since: s.Since, Trial: s.Trial, Owner: string(s.Owner), File: s.File,
 		Fastpath: fastpathOf(s), Connections: stats.Connections, Requests: stats.Requests,
-		Listeners: listenersOf(s, stats), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
+		Listeners: listenersOf(s, stats.Samples), Pools: poolsOf(s, backends), Sources: sourcesOf(s),
 		Workers: append([]api.Worker{}, s.Workers...), Drains: stats.Drains, Nodes: nodesOf(s, stats),
 		VIPs: append([]steering.Reach{}, s.Reach...), Problems: append([]api.Problem{}, s.Problems...), Notes: s.Notes,
 	}
@@ -69,9 +69,9 @@ func fastpathOf(s *node.Snapshot) admin.Fastpath {
 	return f
 }
 
-func listenersOf(s *node.Snapshot, stats stats.Stats) []admin.Listener {
-	requests := sumBy(stats.Samples, "lbd_requests_total", "listener")
-	connections := sumBy(stats.Samples, "lbd_connections", "listener")
+func listenersOf(s *node.Snapshot, samples []stats.Sample) []admin.Listener {
+	requests := sumBy(samples, stats.MetricRequests, "listener")
+	connections := sumBy(samples, stats.MetricConnections, "listener")
 	all := make([]admin.Listener, 0, len(s.Config.Listeners))
 	for _, l := range s.Config.Listeners {
 		a := admin.Listener{
@@ -103,7 +103,7 @@ func count(live []bool) int {
 }
 
 // sumBy adds up a metric by the value of one of its labels.
-func sumBy(samples []stats.Sample, name, label string) map[string]float64 {
+func sumBy(samples []stats.Sample, name stats.Metric, label string) map[string]float64 {
 	sums := map[string]float64{}
 	for _, s := range samples {
 		if s.Name != name {
@@ -188,7 +188,7 @@ func servicesOf(s *node.Snapshot, pools []admin.Pool, packets []stats.Sample) []
 			one.Packets, one.Bytes, one.Connections = one.Packets+m.Packets, one.Bytes+m.Bytes, one.Connections+m.Connections
 			one.Flows += m.Flows
 		}
-		if i := slices.IndexFunc(packets, func(x stats.Sample) bool { return x.Name == "lbd_nat_source_ports" }); i >= 0 && v.IsNAT() {
+		if i := slices.IndexFunc(packets, func(x stats.Sample) bool { return x.Name == stats.MetricNATSourcePorts }); i >= 0 && v.IsNAT() {
 			one.SourcePorts = int(packets[i].Value)
 		}
 		if t, known := s.Fastpath.NAT[v.Name]; known {
@@ -204,7 +204,7 @@ func membersOf(service string, packets []stats.Sample) []admin.ServiceBackend {
 	members := []admin.ServiceBackend{}
 	at := map[string]int{}
 	for _, x := range packets {
-		if !strings.HasPrefix(x.Name, "lbd_service_") || x.Label("service") != service {
+		if !x.Name.HasPrefix("lbd_service_") || x.Label("service") != service {
 			continue
 		}
 		address := x.Label("backend")
@@ -214,15 +214,15 @@ func membersOf(service string, packets []stats.Sample) []admin.ServiceBackend {
 			members = append(members, admin.ServiceBackend{Address: address})
 		}
 		switch x.Name {
-		case "lbd_service_packets_total":
+		case stats.MetricServicePackets:
 			members[i].Packets = x.Value
-		case "lbd_service_bytes_total":
+		case stats.MetricServiceBytes:
 			members[i].Bytes = x.Value
-		case "lbd_service_connections_total":
+		case stats.MetricServiceConnections:
 			members[i].Connections = x.Value
-		case "lbd_service_flows":
+		case stats.MetricServiceFlows:
 			members[i].Flows = int(x.Value)
-		case "lbd_service_share":
+		case stats.MetricServiceShare:
 			members[i].Share = x.Value
 		}
 	}

@@ -122,7 +122,7 @@ func storeSamples(s *api.StoreStatus) []stats.Sample {
 	if s == nil {
 		return nil
 	}
-	gauge := func(name string, v int, labels ...string) stats.Sample {
+	gauge := func(name stats.Metric, v int, labels ...string) stats.Sample {
 		return stats.Sample{Name: name, Labels: labels, Gauge: true, Value: float64(v)}
 	}
 	all := []stats.Sample{gauge("lbd_store_quorum", count([]bool{s.Quorum})), gauge("lbd_store_incarnation", int(s.Incarnation))}

@@ -26,12 +26,12 @@ func (c adminHandler) Earlier() (admin.Counters, bool) {
 	return admin.Counters{Traffic: trafficOf(c.parts.Node.Snapshot(), r.Stats, nil, r.Packets, r.Time), Cache: cacheOf(r.Stats.Samples)}, ok
 }
 
-func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
-	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, stats.Samples),
+func trafficOf(s *node.Snapshot, counted stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
+	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, counted.Samples),
 		Backends: []admin.TrafficCounters{}, Packets: []admin.PacketCounter{}}
-	out.Routes, out.Hosts = countersOf(stats.Routes), countersOf(stats.Hosts)
-	loads := loadsOf(stats)
-	for _, b := range backendsOf(s, stats, reports) {
+	out.Routes, out.Hosts = countersOf(counted.Routes), countersOf(counted.Hosts)
+	loads := loadsOf(counted)
+	for _, b := range backendsOf(s, counted, reports) {
 		l := loads[terms.BackendID{Pool: b.Pool, Address: b.Address}]
 		out.Backends = append(out.Backends, admin.TrafficCounters{
 			Name: b.ID, State: b.State, Connections: b.Connections, Active: b.Active,
@@ -39,7 +39,7 @@ func trafficOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, 
 		})
 	}
 	for _, p := range packets {
-		if p.Name == "lbd_xdp_packets_total" {
+		if p.Name == stats.MetricXDPPackets {
 			out.Packets = append(out.Packets, admin.PacketCounter{Reason: p.Label("reason"), Verdict: p.Label("verdict"), Count: p.Value})
 		}
 	}
@@ -60,26 +60,26 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 			continue
 		}
 		switch x.Name {
-		case "lbd_connections":
+		case stats.MetricConnections:
 			f.Connections += int(x.Value)
-		case "lbd_requests_total":
+		case stats.MetricRequests:
 			f.Requests += x.Value
 			if f.Classes == nil {
 				f.Classes = map[string]float64{}
 			}
 			f.Classes[x.Label("code_class")] += x.Value
-		case "lbd_request_errors_total":
+		case stats.MetricRequestErrors:
 			f.Errors += x.Value
-		case "lbd_request_body_bytes_total":
+		case stats.MetricRequestBodyBytes:
 			f.BytesIn += x.Value
-		case "lbd_response_body_bytes_total":
+		case stats.MetricResponseBodyBytes:
 			f.BytesOut += x.Value
-		case "lbd_cache_requests_total":
+		case stats.MetricCacheRequests:
 			f.Cacheable += x.Value
 			if stats.SavesRequest(x.Label("result")) {
 				f.Cached += x.Value
 			}
-		case "lbd_request_duration_seconds":
+		case stats.MetricRequestDuration:
 			f.Latency = f.Latency.Add(admin.LatencyOf(x.Timing))
 		}
 	}

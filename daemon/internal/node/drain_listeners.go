@@ -181,7 +181,7 @@ func (n *Node) closeDrained(name string, started time.Time) (closed bool, err er
 func (n *Node) countListenerConnections(drains map[string]*listenerDrain, s stats.Stats) {
 	left := map[string]float64{}
 	for _, x := range s.Samples {
-		if x.Name == "lbd_connections" && len(x.Labels) == 2 {
+		if x.Name == stats.MetricConnections && len(x.Labels) == 2 {
 			left[x.Labels[1]] += x.Value
 		}
 	}

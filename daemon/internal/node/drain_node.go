@@ -100,7 +100,7 @@ func (n *Node) countNodeConnections(s stats.Stats) {
 func (d *nodeDrain) isQuiet(s stats.Stats, now time.Time) bool {
 	accepted := 0.0
 	for _, x := range s.Samples {
-		if x.Name == "lbd_accepted_connections_total" {
+		if x.Name == stats.MetricAcceptedConnections {
 			accepted += x.Value
 		}
 	}

@@ -104,7 +104,7 @@ func (l *lab) command(name string, args []string, body string) string {
 		}
 	case "counts":
 		for _, s := range l.node.Samples() {
-			if strings.HasPrefix(s.Name, args[0]) {
+			if strings.HasPrefix(string(s.Name), args[0]) {
 				l.diary.add("%s%v %v", s.Name, s.Labels, s.Value)
 			}
 		}

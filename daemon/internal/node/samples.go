@@ -49,15 +49,15 @@ const maxZeroPairs = 1000
 // zeroSamples returns the error counters that the packaged alerts use and that have not counted anything yet.
 // Prometheus sees no increase in a series that begins above zero, so the alerts would miss a first burst of errors.
 func zeroSamples(c *config.Config, counted []stats.Sample) (zeros []stats.Sample) {
-	const requests, rejected, attempts = "lbd_requests_total", "lbd_rejected_connections_total", "lbd_client_attempts_total"
-	const errors = "lbd_request_errors_total"
+	const requests, rejected, attempts = stats.MetricRequests, stats.MetricRejectedConnections, stats.MetricClientAttempts
+	const errors = stats.MetricRequestErrors
 	exists := map[string]bool{}
 	for _, s := range counted {
 		if s.Name == requests || s.Name == errors || s.Name == rejected || s.Name == attempts {
 			exists[strings.Join(s.Labels, "\x00")] = true
 		}
 	}
-	add := func(name string, labels ...string) {
+	add := func(name stats.Metric, labels ...string) {
 		if key := strings.Join(labels, "\x00"); !exists[key] {
 			exists[key], zeros = true, append(zeros, stats.Sample{Name: name, Labels: labels})
 		}
@@ -88,7 +88,7 @@ func zeroSamples(c *config.Config, counted []stats.Sample) (zeros []stats.Sample
 	return zeros
 }
 
-func gauge(name string, v float64, labels ...string) stats.Sample {
+func gauge(name stats.Metric, v float64, labels ...string) stats.Sample {
 	return stats.Sample{Name: name, Labels: labels, Gauge: true, Value: v}
 }
 
@@ -213,7 +213,7 @@ func modeSamples(s *Snapshot) []stats.Sample {
 		all = append(all, gauge("lbd_steering_mode", boolValue(s.Fastpath.Mode == mode), "mode", mode))
 	}
 	for _, v := range []struct {
-		what  string
+		what  stats.Metric
 		count int
 	}{{"vips", len(s.VIPs)}, {"binds", len(s.Sockets)}} {
 		all = append(all, gauge("lbd_steered_"+v.what, float64(v.count)))

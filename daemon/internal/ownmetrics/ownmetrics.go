@@ -90,7 +90,7 @@ func (r *Reader) warn(message string, args ...any) {
 
 func samplesOf(f *dto.MetricFamily, m *dto.Metric) []stats.Sample {
 	sample := func(suffix string, value float64) stats.Sample {
-		s := stats.Sample{Name: f.GetName() + suffix, Help: f.GetHelp(), Value: value}
+		s := stats.Sample{Name: stats.Metric(f.GetName() + suffix), Help: f.GetHelp(), Value: value}
 		for _, l := range m.Label {
 			s.Labels = append(s.Labels, l.GetName(), l.GetValue())
 		}

@@ -75,7 +75,7 @@ func (sv *Supervisor) EmptyCache() {
 func (sv *Supervisor) noteFailingDisks(samples []stats.Sample) {
 	var disks []string
 	for _, s := range samples {
-		if s.Name == "lbd_cache_disk_out" && s.Value > 0 && len(s.Labels) > 1 {
+		if s.Name == stats.MetricCacheDiskOut && s.Value > 0 && len(s.Labels) > 1 {
 			disks = append(disks, fmt.Sprintf("%s (%v workers)", s.Labels[1], s.Value))
 		}
 	}

@@ -38,7 +38,7 @@ func (s *statsSum) add(o stats.Stats) {
 }
 
 func (s *statsSum) sample(x stats.Sample) {
-	key := x.Name + "\x00" + strings.Join(x.Labels, "\x00")
+	key := string(x.Name) + "\x00" + strings.Join(x.Labels, "\x00")
 	i, ok := s.samples[key]
 	if !ok {
 		s.samples[key] = len(s.stats.Samples)

@@ -87,7 +87,7 @@ func TestASharedValueIsNotAddedUp(t *testing.T) {
 	s.add(of(64))
 	s.add(of(63)) // it reported earlier
 	for _, x := range s.stats.Samples {
-		if want := map[string]float64{"size": 64, "evicted": 64, "requests": 3}[x.Name]; x.Value != want {
+		if want := map[string]float64{"size": 64, "evicted": 64, "requests": 3}[string(x.Name)]; x.Value != want {
 			t.Errorf("%s is %v, want %v", x.Name, x.Value, want)
 		}
 	}

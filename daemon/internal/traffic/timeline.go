@@ -293,17 +293,17 @@ func totalsOf(r Reading) totals {
 			continue
 		}
 		switch x.Name {
-		case "lbd_requests_total":
+		case stats.MetricRequests:
 			t.requests[listener] += x.Value
 			t.classes[x.Label("code_class")] += x.Value
-		case "lbd_request_errors_total":
+		case stats.MetricRequestErrors:
 			t.errors[listener] += x.Value
-		case "lbd_cache_requests_total":
+		case stats.MetricCacheRequests:
 			t.cacheable += x.Value
 			if stats.SavesRequest(x.Label("result")) {
 				t.cached += x.Value
 			}
-		case "lbd_request_duration_seconds":
+		case stats.MetricRequestDuration:
 			t.latency = t.latency.Add(x.Timing)
 		}
 	}

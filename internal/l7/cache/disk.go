@@ -141,7 +141,7 @@ func diskSamples(disks []cachestore.DiskStats) (out []stats.Sample) {
 			bytes("read", cachedisk.ReadBytes), bytes("write", cachedisk.WriteBytes),
 			stats.Sample{Name: "lbd_cache_disk_errors_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Failed))},
 			stats.Sample{Name: "lbd_cache_disk_dropped_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Dropped))})
-		unused := stats.Sample{Name: "lbd_cache_disk_out", Labels: []string{"disk", disk}, Gauge: true}
+		unused := stats.Sample{Name: stats.MetricCacheDiskOut, Labels: []string{"disk", disk}, Gauge: true}
 		if s.Out {
 			unused.Value = 1
 		}

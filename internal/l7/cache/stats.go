@@ -104,7 +104,7 @@ func (ca *Cache) Samples() []stats.Sample {
 		for _, t := range ca.Threads {
 			n += t.Counts.reasons[reason].Load()
 		}
-		out = append(out, stats.Sample{Name: "lbd_cache_reasons_total", Labels: []string{"reason", reason.String()}, Value: float64(n)})
+		out = append(out, stats.Sample{Name: stats.MetricCacheReasons, Labels: []string{"reason", reason.String()}, Value: float64(n)})
 	}
 	if v := ca.Threads[0].Engine.View.Load(); v != nil {
 		out = append(out, ca.IndexOf(v.Snapshot).unknownFieldSamples(time.Now())...)
@@ -117,14 +117,14 @@ func (ca *Cache) Samples() []stats.Sample {
 func memorySamples(s cachestore.Stats) []stats.Sample {
 	memory := func(state string, bytes int64) stats.Sample {
 		return stats.Sample{
-			Name: "lbd_cache_memory_bytes", Labels: []string{"state", state}, Gauge: true, Shared: true, Value: float64(bytes),
+			Name: stats.MetricCacheMemoryBytes, Labels: []string{"state", state}, Gauge: true, Shared: true, Value: float64(bytes),
 		}
 	}
 	return []stats.Sample{
 		memory("free", s.Free), memory("main", s.Main), memory("new", s.Newcomers), memory("retired", s.Retired),
-		{Name: "lbd_cache_objects", Gauge: true, Shared: true, Value: float64(s.Objects)},
-		{Name: "lbd_cache_evicted_objects_total", Shared: true, Value: float64(s.EvictedObjects)},
-		{Name: "lbd_cache_evicted_bytes_total", Shared: true, Value: float64(s.EvictedBytes)},
+		{Name: stats.MetricCacheObjects, Gauge: true, Shared: true, Value: float64(s.Objects)},
+		{Name: stats.MetricCacheEvictedObjects, Shared: true, Value: float64(s.EvictedObjects)},
+		{Name: stats.MetricCacheEvictedBytes, Shared: true, Value: float64(s.EvictedBytes)},
 		{Name: "lbd_cache_copied_bytes_total", Shared: true, Value: float64(s.CopiedBytes)},
 	}
 }

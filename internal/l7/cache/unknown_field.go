@@ -112,7 +112,7 @@ func (x *index) unknownFieldSamples(now time.Time) (all []stats.Sample) {
 	for r, c := range x.all {
 		if name := c.losses.worst(now); name != "" && len(all) < maxReportedFields {
 			all = append(all, stats.Sample{
-				Name: stats.CacheUnknownHeader, Labels: []string{"route", r.Name, "header", name}, Gauge: true, Shared: true, Value: 1,
+				Name: stats.MetricCacheUnknownHeader, Labels: []string{"route", r.Name, "header", name}, Gauge: true, Shared: true, Value: 1,
 			})
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -257,7 +258,7 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 func (x *Exchange) enqueue(b *Backend) {
 	left := x.admission.waitLeft(b.Pool)
 	if left <= 0 {
-		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", b.Pool.Name, "outcome", "full")
+		x.Thread.Tally.Event(stats.MetricQueuedRequests, "pool", b.Pool.Name, "outcome", "full")
 		x.attemptFailed(ErrorFull())
 		return
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/spool"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -271,7 +272,7 @@ func (x *Exchange) reportOverflow(why error) {
 		cause, fix = "quota", "raise limits.buffer"
 	}
 	t, pool := x.Thread, x.lastPool.Name
-	t.Tally.Event("lbd_buffer_overflows_total", "pool", pool, "cause", cause)
+	t.Tally.Event(stats.MetricBufferOverflows, "pool", pool, "cause", cause)
 	if period := int64(t.Loop.Now()/overflowLogEvery) + 1; t.Engine.overflowLogged.Swap(period) != period {
 		t.Engine.Log.Warn("cannot buffer a body", "pool", pool, "err", why, "fix", fix)
 	}

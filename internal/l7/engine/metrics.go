@@ -98,7 +98,7 @@ func requestStats(en *Engine) (s stats.Stats) {
 		telemetry.Counter("lbd_upstream_connections_stale_total", stale),
 		telemetry.Counter("lbd_worker_slow_iterations_total", slow),
 		stats.Sample{Name: "lbd_worker_goroutines", Gauge: true, Value: float64(runtime.NumGoroutine())},
-		telemetry.Counter("lbd_access_log_dropped_lines_total", dropped))
+		telemetry.Counter(stats.MetricDroppedLogLines, dropped))
 	return s
 }
 

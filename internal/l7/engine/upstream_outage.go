@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -143,7 +144,7 @@ func (x *Exchange) surviveOutage() bool {
 // hold lets the request wait because of an outage of p. Afterwards it selects among all backends of p again.
 func (x *Exchange) hold(p *Pool, longest time.Duration, cause waitCause) {
 	if !x.admission.forRestart {
-		x.Thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.Name, "outcome", "outage")
+		x.Thread.Tally.Event(stats.MetricQueuedRequests, "pool", p.Name, "outcome", "outage")
 	}
 	x.history.tried, x.history.fellBackFrom = x.history.tried[:0], nil
 	x.SetPool(p)

@@ -9,6 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/connpool"
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
+	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -238,7 +239,7 @@ func (p *QueueEntry) Leave(outcome string) time.Duration {
 	}
 	// Count this wait in the metrics. Skip waits for a backend restart, which Exchange.hold has already counted.
 	if !p.awaitsRestart() {
-		p.thread.Tally.Event("lbd_upstream_queued_requests_total", "pool", p.pool.Name, "outcome", outcome)
+		p.thread.Tally.Event(stats.MetricQueuedRequests, "pool", p.pool.Name, "outcome", outcome)
 		isLong := now-p.position.Since >= min(longQueueTime, p.position.MaxWait/2)
 		if isLong && outcome != OutcomeServed {
 			p.pool.noteLoss(p.backend, now)

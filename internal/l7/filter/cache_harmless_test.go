@@ -81,7 +81,7 @@ func TestTheHeaderThatCostsMostHitsIsNamed(t *testing.T) {
 	p := startTTL(t, "cache: { ttl: 1h }")
 	isNamed := func() bool {
 		return slices.ContainsFunc(p.Stats().Samples, func(s stats.Sample) bool {
-			return s.Name == stats.CacheUnknownHeader && s.Label("route") == "shop" && s.Label("header") == "x-new-cdn"
+			return s.Name == stats.MetricCacheUnknownHeader && s.Label("route") == "shop" && s.Label("header") == "x-new-cdn"
 		})
 	}
 	send := func(fields ...string) {

@@ -80,7 +80,7 @@ func TestLastDescriptorsAreReservedForBackends(t *testing.T) {
 // count returns the value of a metric.
 func (p *Proxy) count(name string, labels ...string) float64 {
 	for _, s := range p.Stats().Samples {
-		if s.Name == name && strings.Join(s.Labels, " ") == strings.Join(labels, " ") {
+		if string(s.Name) == name && strings.Join(s.Labels, " ") == strings.Join(labels, " ") {
 			return s.Value
 		}
 	}

@@ -214,8 +214,8 @@ func TestTheAccessLogAndMetricsShowTheCache(t *testing.T) {
 	}
 	got := map[string]float64{}
 	for _, s := range l.proxy.Stats().Samples {
-		if strings.HasPrefix(s.Name, "lbd_cache_") {
-			got[s.Name+" "+strings.Join(s.Labels[max(0, len(s.Labels)-1):], "")] = s.Value
+		if strings.HasPrefix(string(s.Name), "lbd_cache_") {
+			got[string(s.Name)+" "+strings.Join(s.Labels[max(0, len(s.Labels)-1):], "")] = s.Value
 		}
 	}
 	for name, want := range map[string]float64{"lbd_cache_requests_total hit": 2, "lbd_cache_requests_total miss": 1,

@@ -371,8 +371,8 @@ func TestPhasesAreTimed(t *testing.T) {
 	}
 	got := map[string]float64{}
 	for _, s := range l.proxy.Stats().Samples {
-		if strings.HasPrefix(s.Name, "lbd_filter_") {
-			got[s.Name+" "+strings.Join(s.Labels, " ")] = s.Value
+		if strings.HasPrefix(string(s.Name), "lbd_filter_") {
+			got[string(s.Name)+" "+strings.Join(s.Labels, " ")] = s.Value
 		}
 	}
 	if n := got["lbd_filter_calls_total filter slow phase response"]; n != 2*telemetry.TimeEvery {

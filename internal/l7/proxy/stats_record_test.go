@@ -47,7 +47,7 @@ func (l *lab) startLog() *logLines {
 // that is "".
 func sumSamples(s stats.Stats, name, value string) (n float64) {
 	for _, sample := range s.Samples {
-		if sample.Name == name && (value == "" || strings.Contains(strings.Join(sample.Labels, " "), value)) {
+		if string(sample.Name) == name && (value == "" || strings.Contains(strings.Join(sample.Labels, " "), value)) {
 			n += sample.Value
 		}
 	}

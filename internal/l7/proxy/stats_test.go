@@ -32,8 +32,8 @@ func TestMetricNamesPassPromlint(t *testing.T) {
 		case len(s.Buckets) > 0:
 			kind = "histogram"
 		}
-		if !seen[s.Name] {
-			seen[s.Name] = true
+		if !seen[string(s.Name)] {
+			seen[string(s.Name)] = true
 			fmt.Fprintf(&text, "# HELP %s x\n# TYPE %s %s\n", s.Name, s.Name, kind)
 		}
 		if kind == "histogram" {

@@ -163,7 +163,7 @@ func TestRetriesHaveABudget(t *testing.T) {
 func (l *lab) count(name string) int {
 	n := 0.0
 	for _, s := range l.proxy.Stats().Samples {
-		if s.Name == name {
+		if string(s.Name) == name {
 			n += s.Value
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 	"github.com/cirque-lb/lb/internal/l7/quota"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 // This file enforces the limits on connections and memory. New clients are rejected above limits.connections, a
@@ -101,7 +102,7 @@ func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer 
 
 // countRejected counts a client connection that the proxy has rejected.
 func (t *Thread) countRejected(listener string, reason lb.Reason) {
-	t.Tally.Event("lbd_rejected_connections_total", "listener", listener, "reason", string(reason))
+	t.Tally.Event(stats.MetricRejectedConnections, "listener", listener, "reason", string(reason))
 }
 
 // rejection returns a complete 503 response.

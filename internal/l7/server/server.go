@@ -152,13 +152,13 @@ func (srv *Server) AddStats(s *stats.Stats) {
 	s.Connections, s.Handover = int(srv.Connections.Load()), srv.DrainProgress()
 	s.Memory, s.MemoryLimit = srv.Memory.Used.Load(), srv.Memory.Limit.Load()
 	s.Samples = append(append(s.Samples, srv.OpenSamples()...),
-		telemetry.Counter("lbd_accepted_connections_total", accepts),
+		telemetry.Counter(stats.MetricAcceptedConnections, accepts),
 		telemetry.Counter("lbd_accept_pauses_total", pauses),
 		stats.Sample{Name: "lbd_quic_connections", Gauge: true, Value: float64(open)},
 		telemetry.Counter("lbd_quic_packets_lost_total", lost))
 	srv.handshakes.Range(func(name, n any) bool {
 		s.Samples = append(s.Samples, stats.Sample{
-			Name: "lbd_tcp_handshakes_total", Labels: []string{"listener", name.(string)}, Value: float64(n.(*atomic.Uint64).Load()),
+			Name: stats.MetricTCPHandshakes, Labels: []string{"listener", name.(string)}, Value: float64(n.(*atomic.Uint64).Load()),
 		})
 		return true
 	})
@@ -231,7 +231,7 @@ func (srv *Server) OpenSamples() []stats.Sample {
 	var out []stats.Sample
 	srv.open.Range(func(name, n any) bool {
 		out = append(out, stats.Sample{
-			Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load()),
+			Name: stats.MetricConnections, Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load()),
 		})
 		return true
 	})

@@ -55,7 +55,10 @@ type series struct {
 const maxSeries = 4096
 
 // eventKey identifies an event counter with one or two labels.
-type eventKey struct{ name, label, value, label2, value2 string }
+type eventKey struct {
+	name                         stats.Metric
+	label, value, label2, value2 string
+}
 
 // Request counts a request at its end.
 func (t *Tally) Request(o *Record) {
@@ -155,7 +158,7 @@ func (t *Tally) seriesOf(key seriesKey) *series {
 }
 
 // Event increments a counter of rare events. It may be called from any goroutine, including that of a Blocking filter.
-func (t *Tally) Event(name, label, value, label2, value2 string) {
+func (t *Tally) Event(name stats.Metric, label, value, label2, value2 string) {
 	key := eventKey{name, label, value, label2, value2}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -288,7 +291,7 @@ func Samples(tallies []*Tally) []stats.Sample {
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(totals), compareSeries) {
 		timing := totals[key].timing()
-		sample := timing.Sample("lbd_request_duration_seconds", "listener", key.listener, "pool", key.pool)
+		sample := timing.Sample(stats.MetricRequestDuration, "listener", key.listener, "pool", key.pool)
 		sample.Timing = timing
 		out = append(out, sample)
 	}
@@ -331,14 +334,14 @@ func (sum *seriesSum) samples(key seriesKey) []stats.Sample {
 	var out []stats.Sample
 	for i, n := range sum.classes {
 		if n > 0 {
-			out = append(out, stats.Sample{Name: "lbd_requests_total", Value: float64(n),
+			out = append(out, stats.Sample{Name: stats.MetricRequests, Value: float64(n),
 				Labels: append(slices.Clone(labels), "code_class", stats.CodeClasses[i])})
 		}
 	}
 	return append(out,
-		stats.Sample{Name: "lbd_request_errors_total", Labels: labels, Value: float64(sum.errors)},
-		stats.Sample{Name: "lbd_request_body_bytes_total", Labels: labels, Value: float64(sum.bytesIn)},
-		stats.Sample{Name: "lbd_response_body_bytes_total", Labels: labels, Value: float64(sum.bytesOut)})
+		stats.Sample{Name: stats.MetricRequestErrors, Labels: labels, Value: float64(sum.errors)},
+		stats.Sample{Name: stats.MetricRequestBodyBytes, Labels: labels, Value: float64(sum.bytesIn)},
+		stats.Sample{Name: stats.MetricResponseBodyBytes, Labels: labels, Value: float64(sum.bytesOut)})
 }
 
 func (k eventKey) sample(n uint64) stats.Sample {
@@ -354,12 +357,14 @@ func compareSeries(a, b seriesKey) int {
 }
 
 func compareEvents(a, b eventKey) int {
-	return strings.Compare(strings.Join([]string{a.name, a.value, a.value2}, "\x00"),
-		strings.Join([]string{b.name, b.value, b.value2}, "\x00"))
+	return strings.Compare(strings.Join([]string{string(a.name), a.value, a.value2}, "\x00"),
+		strings.Join([]string{string(b.name), b.value, b.value2}, "\x00"))
 }
 
 // Counter returns a sample without labels.
-func Counter(name string, n uint64) stats.Sample { return stats.Sample{Name: name, Value: float64(n)} }
+func Counter(name stats.Metric, n uint64) stats.Sample {
+	return stats.Sample{Name: name, Value: float64(n)}
+}
 
 // CachedSamples counts the requests on routes with a cache.
 func CachedSamples(tallies []*Tally) []stats.Sample {
@@ -385,8 +390,8 @@ func CachedSamples(tallies []*Tally) []stats.Sample {
 				continue
 			}
 			labels := []string{"listener", key.listener, "pool", key.pool, "result", CacheResultNames[i]}
-			requests = append(requests, stats.Sample{Name: "lbd_cache_requests_total", Labels: labels, Value: float64(n.requests)})
-			bytes = append(bytes, stats.Sample{Name: "lbd_cache_response_bytes_total", Labels: labels, Value: float64(n.bytes)})
+			requests = append(requests, stats.Sample{Name: stats.MetricCacheRequests, Labels: labels, Value: float64(n.requests)})
+			bytes = append(bytes, stats.Sample{Name: stats.MetricCacheResponseBytes, Labels: labels, Value: float64(n.bytes)})
 		}
 	}
 	return append(requests, bytes...)

@@ -250,7 +250,7 @@ func (w *Attempts) Collect(tallies []*Tally, now time.Time) (all []stats.Attempt
 	}
 	for _, listener := range slices.Sorted(maps.Keys(w.listeners)) {
 		for outcome, n := range w.listeners[listener] {
-			samples = append(samples, stats.Sample{Name: "lbd_client_attempts_total", Value: float64(n),
+			samples = append(samples, stats.Sample{Name: stats.MetricClientAttempts, Value: float64(n),
 				Labels: []string{"listener", listener, "outcome", stats.OutcomeNames[outcome]}})
 		}
 	}

@@ -59,7 +59,7 @@ func describe(s stats.Sample) string {
 	for i := 0; i < len(s.Labels); i += 2 {
 		labels = append(labels, s.Labels[i]+"="+s.Labels[i+1])
 	}
-	line := s.Name + "{" + strings.Join(labels, ",") + "} " + fmt.Sprint(s.Value)
+	line := string(s.Name) + "{" + strings.Join(labels, ",") + "} " + fmt.Sprint(s.Value)
 	if len(s.Buckets) > 0 {
 		first, last := s.Buckets[0], s.Buckets[len(s.Buckets)-1]
 		line += fmt.Sprintf(" of %d, %v:%d %v:%d", s.Count, first.Le, first.N, last.Le, last.N)
