@@ -161,10 +161,12 @@ type firstView struct {
 const recordFirstView = `new MutationObserver((_, observer) => {
 	if (!document.querySelector("#numbers dd")) return;
 	observer.disconnect();
-	const text = (id) => document.getElementById(id).innerText, [times, rates] = charts.requests.u.data;
+	const text = (id) => document.getElementById(id).innerText;
 	const numbers = Object.fromEntries([...document.querySelectorAll("#numbers div")].map((d) => [...d.children].map((e) => e.textContent)));
-	const view = { numbers, hosts: text("hosts"), routes: text("routes-table"), backends: text("backends"), times, rates };
-	setTimeout(() => {
+	const view = { numbers, hosts: text("hosts"), routes: text("routes-table"), backends: text("backends") };
+	import("/dashboard/charts.js").then(async ({ charts }) => {
+		[view.times, view.rates] = charts.requests.u.data;
+		await new Promise((resolve) => setTimeout(resolve));
 		const c = document.querySelector("#chart-requests canvas"), pixels = c.getContext("2d").getImageData(0, 0, c.width, c.height).data;
 		view.drawn = pixels.some((red, i) => i % 4 === 0 && pixels[i + 3] > 200 && pixels[i + 2] - red > 100); // blue
 		window.firstView = view;
@@ -207,7 +209,7 @@ func TestTheFirstViewOfTheDashboardHasRatesAndHistory(t *testing.T) {
 	if len(v.Rates) < 2 || slices.Max(v.Rates) == 0 || !v.Drawn {
 		t.Fatalf("the graph has the rates %v; drawn: %v", v.Rates, v.Drawn)
 	}
-	const rate, errors, none, latency = `\t[1-9][\d.]*\t[\d.]+\t0\t0`, `\t[1-9][\d.]*`, `\t0`, `\t[\d.]+ (µs|ms|s)`
+	const rate, errors, none, latency = `\t[1-9][\d.]*\t[\d.]+\t[\d.]+\t0\t0`, `\t[1-9][\d.]*`, `\t0`, `\t[\d.]+ (µs|ms|s)`
 	for row, text := range map[string]string{
 		`shop\.example` + rate + errors + latency:                                    v.Hosts,
 		`host shop\.example, path /broken\trespond 503\t-` + rate + errors + latency: v.Routes,

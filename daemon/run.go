@@ -341,7 +341,8 @@ func (d *daemon) runAdmin(ctx context.Context) {
 	served := handler.New(parts)
 	o := admin.Options{Log: d.log, Audit: d.audit}
 	if d.cluster != nil {
-		o.Cluster = d.cluster
+		o.Cluster, o.PeerPoints = d.cluster, new(admin.PeerPoints)
+		d.work.Go(func() { admin.RememberPeers(ctx, o) })
 		d.cluster.Handle(admin.RelayTopic, admin.Relay(ctx, served, o))
 	}
 	d.work.Go(func() { handler.RecordProblems(ctx, parts, o) })

@@ -70,6 +70,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		{"backend-explanation", []string{"why", "backend", "app/10.0.1.1:8080"}},
 		{"traffic", []string{"top", "--count", "1", "--every", "50ms"}},
 		{"traffic", []string{"top", "routes", "--count", "1", "--every", "50ms"}},
+		{"traffic", []string{"top", "hosts", "--count", "1", "--every", "50ms"}},
 		{"explanation", []string{"explain", "http://shop.example/"}},
 		{"explanation", []string{"explain", "tcp", "198.51.100.7:40000", "192.0.2.10:80"}},
 		{"events", []string{"events"}},

@@ -72,42 +72,13 @@ func nodeTable(all []admin.Node) *table {
 		if n.Connections != nil {
 			connections = *n.Connections
 		}
-		t.add(n.Name, name, n.State, shareOf(n, all), connections, inSync(n), n.Address, fmt.Sprintf("%04x", n.View),
+		t.add(n.Name, name, n.State, fmt.Sprintf("%.0f%%", 100*n.Share(all)), connections, n.Agreement(), n.Address, fmt.Sprintf("%04x", n.View),
 			orDash(n.Generation), orDash(n.SharedGeneration), age(n.Since), n.Weight)
 	}
 	return t
 }
 
-// shareOf returns a node's share of the new connections to VIPs, according to the node's weight.
-func shareOf(node admin.Node, all []admin.Node) string {
-	weightOf := func(n admin.Node) float64 {
-		if !n.Listed || n.State != "serving" && n.State != string(api.PeerUnresponsive) {
-			return 0
-		}
-		return float64(n.Weight)
-	}
-	total := 0.0
-	for _, n := range all {
-		total += weightOf(n)
-	}
-	return fmt.Sprintf("%.0f%%", 100*weightOf(node)/max(total, 1))
-}
-
 func orDash(s string) string { return cmp.Or(s, "-") }
-
-func inSync(n admin.Node) string {
-	switch {
-	case n.Drift != nil:
-		return "differs: " + n.Drift.SharedGeneration.String()
-	case !n.Listed:
-		return "gets no traffic"
-	case n.InSync:
-		return "in sync"
-	case n.Differs != "":
-		return "different " + n.Differs
-	}
-	return "differs"
-}
 
 func (c *ctl) nodeDrains() drainable {
 	return drainable{

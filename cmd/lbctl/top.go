@@ -30,7 +30,7 @@ Keys:
 Without a terminal, or with --count, the command prints plain text. With -o json
 it prints the daemon's counters, one object per line.`,
 	}
-	cmd.AddCommand(c.topRoutes(), c.topClients())
+	cmd.AddCommand(c.topRoutes(), c.topHosts(), c.topClients())
 	return c.showingTraffic(cmd, top.Viewer{})
 }
 
@@ -41,6 +41,15 @@ func (c *ctl) topRoutes() *cobra.Command {
 appears after its first request. The keys are those of lbctl top, except d and u.`,
 	}
 	return c.showingTraffic(cmd, top.Viewer{Routes: true})
+}
+
+func (c *ctl) topHosts() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "hosts", Short: "Show live rates and latencies of hosts, the busiest first", Args: cobra.NoArgs,
+		Long: `Show the screen of lbctl top with the hosts that routes name in place of backends. The
+keys are those of lbctl top, except d and u.`,
+	}
+	return c.showingTraffic(cmd, top.Viewer{Hosts: true})
 }
 
 // showingTraffic sets up cmd to run v.

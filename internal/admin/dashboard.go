@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"path"
 	"slices"
 	"strconv"
@@ -37,10 +36,12 @@ const (
 )
 
 const (
-	refreshEvery      = time.Second
-	shownEvents       = 50
-	shownRoutes       = 200 // most routes shown in the routing table
-	shownCertificates = 100
+	refreshEvery = time.Second
+	// A large node is read less often, by a second for each rowsPerSecond rows, so that an open page costs it little.
+	rowsPerSecond, slowestRefresh = 1500, 5 * time.Second
+	rateWindow                    = 5 * time.Second // the time over which rates are computed
+	sentRoutes, sentCertificates  = 200, 100
+	shownEvents                   = 50
 )
 
 // policy is the Content-Security-Policy. The policy lets the page load files only from the page's own origin, so text
@@ -48,15 +49,16 @@ const (
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// DashboardState is the data that the dashboard receives every second.
+// DashboardState is what the dashboard needs from each node.
 type DashboardState struct {
 	evidence
-	Certificates []api.Certificate `json:"certificates"` // the certificates that expire first
+	Certificates []api.Certificate `json:"certificates"` // in the order in which they expire
 	Backends     []Backend         `json:"backends"`
 	Events       []terms.Event     `json:"events"` // oldest first
 	Counters
 
-	MoreRoutes       int `json:"more_routes"` // number of routes that Status omits
+	// Nodes send each other only the first routes and certificates, because each has them all. These count the rest.
+	MoreRoutes       int `json:"more_routes"`
 	MoreCertificates int `json:"more_certificates"`
 }
 
@@ -87,9 +89,9 @@ func (a *endpointServer) dashboard(mux *http.ServeMux) {
 
 func (a *endpointServer) dashboardEndpoints() []endpoint {
 	return withNodeParameter([]endpoint{
-		{method: "GET", path: dashboardState, handle: read(a.ownState)},
+		{method: "GET", path: dashboardState, handle: read(a.shortState)},
 		{method: "GET", path: dashboardEarlier, handle: read(a.ownEarlier)},
-		{method: "GET", path: dashboardPoints, query: []param{{name: "since", kind: "integer"}}, handle: a.ownPoints},
+		{method: "GET", path: dashboardPoints, query: []param{{name: "since", kind: "integer"}, anyNode}, handle: a.ownPoints},
 	})
 }
 
@@ -98,17 +100,11 @@ func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err 
 	if err != nil {
 		return now, err
 	}
-	if n := len(now.Status.Routes); n > shownRoutes {
-		now.Status.Routes, now.MoreRoutes = now.Status.Routes[:shownRoutes], n-shownRoutes
-	}
 	now.Certificates, err = a.control.Certificates(ctx)
 	if err != nil {
 		return now, err
 	}
 	slices.SortStableFunc(now.Certificates, func(a, b api.Certificate) int { return validUntil(a).Compare(validUntil(b)) })
-	if n := len(now.Certificates); n > shownCertificates {
-		now.Certificates, now.MoreCertificates = now.Certificates[:shownCertificates], n-shownCertificates
-	}
 	now.Backends, err = a.control.Backends(ctx)
 	if err != nil {
 		return now, err
@@ -120,6 +116,33 @@ func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err 
 	events, _ := a.control.Events(0)
 	now.Events = newestEvents(slices.DeleteFunc(slices.Clone(events), api.IsRoutine))
 	now.Cache, err = a.control.Cache(ctx)
+	return now, err
+}
+
+func (a *endpointServer) shortState(ctx context.Context) (DashboardState, error) {
+	now, err := a.ownState(ctx)
+	routes, certificates := len(now.Status.Routes), len(now.Certificates)
+	now.MoreRoutes, now.MoreCertificates = max(routes-sentRoutes, 0), max(certificates-sentCertificates, 0)
+	now.Status.Routes, now.Certificates = now.Status.Routes[:routes-now.MoreRoutes], now.Certificates[:certificates-now.MoreCertificates]
+	return now, err
+}
+
+// clusterState returns the sum of all nodes, with all routes and certificates. A single node needs no JSON for that.
+func (a *endpointServer) clusterState(ctx context.Context) (DashboardState, error) {
+	if _, others := a.nodes(); len(others) == 0 {
+		own, err := a.ownState(ctx)
+		return sumDashboard([]answer[DashboardState]{{node: own.Status.Node, value: own}}, nil), err
+	}
+	sum, _, err := a.gather(ctx, dashboardState, nil)
+	now, _ := sum.(DashboardState)
+	if err != nil || now.MoreRoutes+now.MoreCertificates == 0 {
+		return now, err
+	}
+	own, err := a.ownState(ctx)
+	now.Status.Routes = own.Status.Routes
+	if now.MoreCertificates > 0 {
+		now.Certificates = own.Certificates
+	}
 	return now, err
 }
 
@@ -138,27 +161,6 @@ func (a *endpointServer) ownEarlier(context.Context) (Counters, error) {
 		return c, errors.New("the node starts")
 	}
 	return c, nil
-}
-
-// ownPoints responds with this node's points since a given Unix time in milliseconds.
-func (a *endpointServer) ownPoints(c *call) error {
-	since, _ := strconv.ParseInt(c.r.URL.Query().Get("since"), 10, 64) // the server has checked the parameter
-	all, _ := a.control.Points(0)
-	return writeJSON(c.w, slices.DeleteFunc(slices.Clone(all), func(p Point) bool { return p.Time < since }))
-}
-
-// clusterPoints takes this node's new chart points, and returns the totals of all nodes for the same period. It also
-// recomputes the two points before that period, because other nodes' data for them may have arrived late.
-func (a *endpointServer) clusterPoints(ctx context.Context, own []Point) any {
-	if _, others := a.nodes(); len(others) == 0 {
-		return own
-	}
-	step := PointStep.Milliseconds()
-	sum, _, err := a.gather(ctx, dashboardPoints, url.Values{"since": {fmt.Sprint(max(own[0].Time/step-2, 0) * step)}})
-	if err != nil {
-		return own
-	}
-	return sum
 }
 
 var fileTypes = map[string]string{
@@ -182,33 +184,40 @@ func serveFile(w http.ResponseWriter, r *http.Request, name string) {
 	_, _ = w.Write(text)
 }
 
-// streamDashboard sends states and points until the page is closed. It starts by sending the counters from a
-// few seconds ago, so that the page can compute rates as soon as the first state arrives. The write deadline
-// disconnects a page that does not read.
-func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCache) {
+// streamDashboard sends looks and points until the page is closed, and "alive" in each second without a new look. The query
+// is a selection, and `since` is the time of the page's last point. The write deadline disconnects a page that does not read.
+func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request, overviews *dashboardCache) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	rc := http.NewResponseController(w)
+	rc, selected := http.NewResponseController(w), selectionOf(r.URL.Query())
+	since, _ := strconv.ParseInt(r.URL.Query().Get("since"), 10, 64) // 0 without one
 	ticker := time.NewTicker(refreshEvery)
 	defer ticker.Stop()
-	rc.SetWriteDeadline(deadline())
-	if c, _, err := a.gather(r.Context(), dashboardEarlier, nil); err == nil {
-		send(w, "earlier", c)
-	}
-	var position int
-	for {
+	var shown *overview
+	for position := 0; ; {
+		// Ask for both at once, because each waits for a stalled node almost as long as the page does.
+		var own, points []Point
+		var asking sync.WaitGroup
+		own, position = a.control.Points(position)
+		if len(own) > 0 {
+			asking.Go(func() { points = a.clusterPoints(r.Context(), max(since, own[0].Time)) })
+		}
+		current, err := overviews.latest(context.WithoutCancel(r.Context())) // other pages wait for it too
+		asking.Wait()
 		rc.SetWriteDeadline(deadline())
-		var points []Point
-		points, position = a.control.Points(position)
 		if len(points) > 0 {
-			send(w, "points", a.clusterPoints(r.Context(), points))
+			send(w, "points", points)
 		}
-		if l, err := looks.latest(r.Context()); err == nil {
-			send(w, "look", l)
-		} else {
+		switch {
+		case err != nil:
 			send(w, "failure", api.Public(err))
+		case current == shown:
+			send(w, "alive", true)
+		default:
+			send(w, "look", current.lookFor(selected))
 		}
+		shown, since = current, 0
 		if rc.Flush() != nil {
 			return // the page is closed
 		}
@@ -220,30 +229,63 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 	}
 }
 
-// dashboardCache creates one DashboardState for all open pages, so that many pages cost
-// little.
+// dashboardCache creates one overview for all open pages, so that many pages cost little.
 type dashboardCache struct {
 	server *endpointServer
 
-	mu      sync.Mutex // guards the fields below
-	made    time.Time
-	encoded json.RawMessage
+	mu       sync.Mutex // guards the fields below
+	current  *overview
+	expires  time.Time
+	readings []Counters // oldest first
+	release  *time.Timer
 }
 
-// latest returns the JSON of a DashboardState that is at most refreshEvery/2 old.
-func (l *dashboardCache) latest(ctx context.Context) (json.RawMessage, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.encoded != nil && time.Since(l.made) < refreshEvery/2 {
-		return l.encoded, nil
+func (c *dashboardCache) latest(ctx context.Context) (*overview, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.current != nil && time.Now().Before(c.expires) {
+		return c.current, nil
 	}
-	now, _, err := l.server.gather(ctx, dashboardState, nil)
+	if c.readings == nil { // these let the first look have rates
+		if earlier, _, err := c.server.gather(ctx, dashboardEarlier, nil); err == nil {
+			c.readings = []Counters{earlier.(Counters)}
+		}
+	}
+	now, err := c.server.clusterState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	l.encoded, err = json.Marshal(now)
-	l.made = time.Now()
-	return l.encoded, err
+	c.current = newOverview(now, c.earlier(now.Counters))
+	rows := len(now.Status.Routes) + len(now.Traffic.Hosts) + len(now.Backends) + len(now.Certificates)
+	c.expires = time.Now().Add(min(time.Duration(1+rows/rowsPerSecond)*refreshEvery, slowestRefresh) - refreshEvery/2)
+	if c.release != nil {
+		c.release.Stop()
+	}
+	c.release = time.AfterFunc(2*slowestRefresh, c.forget)
+	return c.current, nil
+}
+
+// forget frees the memory once no page is open.
+func (c *dashboardCache) forget() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.current, c.readings = nil, nil
+}
+
+// earlier returns the newest reading that is about rateWindow old, or else the oldest one, and keeps the present one.
+func (c *dashboardCache) earlier(now Counters) (before Counters) {
+	age := func(r Counters) time.Duration { return now.Traffic.Time.Sub(r.Traffic.Time) }
+	c.readings = slices.DeleteFunc(c.readings, func(r Counters) bool { // a sum of other nodes gives no rates
+		return age(r) <= 0 || !slices.Equal(r.Traffic.Summed, now.Traffic.Summed)
+	})
+	for len(c.readings) > 1 && age(c.readings[1]) >= rateWindow-refreshEvery/2 {
+		c.readings = slices.Delete(c.readings, 0, 1)
+	}
+	if len(c.readings) > 0 {
+		before = c.readings[0]
+	}
+	c.readings = append(c.readings, now)
+	return before
 }
 
 // send writes one server-sent event. One data line is enough, because json.Marshal emits no line breaks.

@@ -3,7 +3,6 @@ package admin
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"math"
 	"net/http"
 	"net/http/httptest"
@@ -71,8 +70,8 @@ func (b busy) Status(context.Context) (Status, error) {
 				Name: "3.1", PID: 4712, State: "ready", Slots: []int{2, 3}, Version: "1.4.0", Since: long,
 				Restarts: 1, Detail: "killed by signal 9",
 			}},
-		Nodes: []Node{{Name: "edge-1", Self: true, State: "serving", Weight: 4, View: 0xbeef, InSync: true},
-			{Name: "edge-2", State: "serving", Weight: 4, View: 0xbeef, InSync: true, Address: "10.0.0.12"},
+		Nodes: []Node{{Name: "edge-1", Self: true, State: "serving", Weight: 4, View: 0xbeef, InSync: true, Listed: true},
+			{Name: "edge-2", State: "serving", Weight: 4, View: 0xbeef, InSync: true, Listed: true, Address: "10.0.0.12"},
 			{Name: hostile, State: "dead", Weight: 4, View: 0xbeee, Address: "10.0.0.13"}},
 		Problems: []api.Problem{{Subject: "pool shop", Text: "has lost 1 of 3 backends", Do: "lbctl why backend shop/10.0.1.2:8080"},
 			{Subject: "route everything", Text: "has errors", PartOf: []api.Subject{"pool shop"}},
@@ -86,10 +85,10 @@ func (b busy) Status(context.Context) (Status, error) {
 func (b busy) Backends(context.Context) ([]Backend, error) {
 	since := b.began.Add(-3 * time.Minute)
 	return []Backend{
-		{ID: "shop/10.0.1.1:8080", Pool: "shop", State: "up", Weight: 1, Active: 12, Check: "status 200", Since: since},
-		{ID: "shop/10.0.1.2:8080", Pool: "shop", State: "down", Weight: 1, Check: "status 503 " + hostile, Since: since},
-		{ID: "shop/10.0.1.3:8080", Pool: "shop", State: "draining", Drain: true, Weight: 2, Active: 3, Check: "status 200", Since: since},
-		{ID: "db/10.0.4.2:5432", Pool: "db", State: "down", Standby: true, Weight: 1, Check: "status 503", Since: since},
+		{ID: "shop/10.0.1.1:8080", Pool: "shop", State: "up", Weight: 1, Configured: 1, Active: 12, Check: "status 200", Since: since},
+		{ID: "shop/10.0.1.2:8080", Pool: "shop", State: "down", Weight: 1, Configured: 1, Check: "status 503 " + hostile, Since: since},
+		{ID: "shop/10.0.1.3:8080", Pool: "shop", State: "draining", Drain: true, Weight: 2, Configured: 1, Active: 3, Check: "status 200", Since: since},
+		{ID: "db/10.0.4.2:5432", Pool: "db", State: "down", Standby: true, Weight: 1, Configured: 1, Check: "status 503", Since: since},
 	}, nil
 }
 
@@ -171,7 +170,7 @@ func TestTheDashboardMayRunNothingButItself(t *testing.T) {
 			t.Errorf("GET %s: %d", path, w.Code)
 		}
 	}
-	for _, file := range []string{"app.js", "index.html"} {
+	for _, file := range []string{"app.js", "charts.js", "dom.js", "stream.js", "table.js", "index.html"} {
 		text, err := dashboardFiles.ReadFile("dashboard/" + file)
 		if err != nil {
 			t.Fatal(err)
@@ -218,24 +217,6 @@ func TestAllPagesShareOneLook(t *testing.T) {
 	}
 }
 
-// manyRoutes is a node with 1000 routes.
-type manyRoutes struct{ *fake }
-
-func (manyRoutes) Status(context.Context) (Status, error) {
-	return Status{Routes: make([]Route, 1000)}, nil
-}
-
-func TestALookHasOnlyTheFirstRoutes(t *testing.T) {
-	var got DashboardState
-	text, err := (&dashboardCache{server: newAPI(manyRoutes{newFake()}, Options{}, everyUser)}).latest(t.Context())
-	if err == nil {
-		err = json.Unmarshal(text, &got)
-	}
-	if err != nil || len(got.Status.Routes) != 200 || got.MoreRoutes != 800 {
-		t.Errorf("got %d routes and %d more, %v; want 200 and 800", len(got.Status.Routes), got.MoreRoutes, err)
-	}
-}
-
 // browser is Chromium with steps for the dashboard.
 type browser struct {
 	*browsertest.Browser
@@ -243,6 +224,23 @@ type browser struct {
 }
 
 func newBrowser(t *testing.T) *browser { return &browser{browsertest.Start(t), t} }
+
+// open loads the dashboard until it has graphs, and makes their module the variable `graphs`.
+func (b *browser) open(url string) {
+	b.t.Helper()
+	b.Must("/url", map[string]any{"url": url}, nil)
+	b.Run("import('./dashboard/charts.js').then((m) => { window.graphs = m })", nil)
+	b.Until("rates are shown", `window.graphs?.charts.requests && /\d/.test(document.querySelector("#numbers dd").textContent)`)
+}
+
+// showDashboard serves a dashboard, and opens it.
+func showDashboard(t *testing.T, h http.Handler) *browser {
+	testenv.SkipIfShort(t)
+	b, s := newBrowser(t), httptest.NewServer(h)
+	t.Cleanup(func() { s.Listener.Close(); s.CloseClientConnections(); s.Close() })
+	b.open(s.URL + "/")
+	return b
+}
 
 // press types a key, as WebDriver writes those that are no letters.
 func (b *browser) press(key string) {
@@ -299,13 +297,7 @@ func (b *browser) walk() {
 }
 
 func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
-	testenv.SkipIfShort(t)
-	b := newBrowser(t)
-	s := httptest.NewServer(ReadOnly(newBusy(), Options{}))
-	defer s.Close()
-	defer s.CloseClientConnections()
-	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.Until("graphs are drawn", "document.querySelectorAll('#charts canvas').length === 6 && recent.length >= 3")
+	b := showDashboard(t, ReadOnly(newBusy(), Options{}))
 	for table, want := range map[string][]string{
 		"exposed":      {"web", "192.0.2.10:443", "3 of 4", "dns"},
 		"numbers":      {"Cache hits\n80 %"},
@@ -313,9 +305,9 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		"certificates": {"60 d", "expired", "not issued", "failed: NXDOMAIN"},
 		"routes":       {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
 		"hosts":        {"*.shop.example", "hosts that no route names"},
-		"backends":     {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator", "standby"},
+		"backends":     {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator", "standby", "2 (configured 1)"},
 		"cache":        {"shop", "80 %", "100.7 MB of 260.0 MB", "set_cookie"},
-		"nodes":        {"edge-2", "in sync", "out of sync", "dead", "Store: quorum", "edge-1 leader", "voter down"},
+		"nodes":        {"edge-2", "in sync", "gets no traffic", "dead", "Store: quorum", "edge-1 leader", "voter down"},
 		"events":       {"config.start", "backend.down"},
 		"problems":     {"has lost 1 of 3 backends", "lbctl why"},
 	} {
@@ -338,7 +330,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	var images int
 	b.Run("return document.title", &title)
 	b.Run("return document.querySelectorAll('main img, main script').length", &images)
-	if !strings.HasPrefix(title, "edge-1") || images != 0 {
+	if title != "degraded · edge-1 · Cirque" || images != 0 {
 		t.Errorf("a hostile name became more than a text: title %q, %d elements", title, images)
 	}
 	var shown bool
@@ -348,11 +340,11 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	}
 
 	b.Until("a route has its target and its 4xx in one row",
-		`/everything\tpool shop\t2 of 3(\t[\d.]+){2}\t0\t[1-9]/.test(document.getElementById("routes").innerText)`)
+		`/everything\tpool shop\t2 of 3(\t[\d.]+){3}\t0\t[1-9]/.test(document.getElementById("routes").innerText)`)
 	b.Until("the epochs are omitted", `!document.getElementById("events").innerText.includes("epoch")`)
 	b.Until("the change has a dark line",
-		`((u) => u.ctx.getImageData(Math.round(u.valToPos(points[60].time / 1000, "x", true)), u.bbox.top, 1, u.bbox.height)
-		.data.filter((v, i, all) => i % 4 === 2 && v < 80 && all[i + 1] > 100).length > 20)(charts.hits.u)`)
+		`((u) => u.ctx.getImageData(Math.round(u.valToPos(graphs.points[60].time / 1000, "x", true)), u.bbox.top, 1, u.bbox.height)
+		.data.filter((v, i, all) => i % 4 === 2 && v < 80 && all[i + 1] > 100).length > 20)(graphs.charts.hits.u)`)
 
 	b.walk()
 	b.Run("document.getElementById('search').focus()", nil)
@@ -368,24 +360,16 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 }
 
 func TestTheDashboardMarksSortsAndFolds(t *testing.T) {
-	testenv.SkipIfShort(t)
-	b := newBrowser(t)
-	s := httptest.NewServer(ReadOnly(newBusy(), Options{}))
-	defer s.Close()
-	defer s.CloseClientConnections()
-	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.Until("rates are shown", "recent.length >= 2")
-	b.Until("the failing backend and route are marked", `[...document.querySelectorAll("tr.failing td.wide:nth-child(-n+2)")]
+	b := showDashboard(t, ReadOnly(newBusy(), Options{}))
+	b.Until("the failing backend and route are marked", `[...document.querySelectorAll("section:not(#nodes, #certificates) tr.failing td.wide:nth-child(-n+2)")]
 		.map((td) => td.textContent).join() === "shop/10.0.1.2:8080,everything"`)
 	b.Until("the note is folded", `document.getElementById("notes").innerText.trim() === "1 note"`)
-	b.Until("units count in the order", `["-", "900 µs", "20.0 ms", "1.05 s", "3 min"].map(valueOf).every((v, i, all) => !i || all[i - 1] < v)`)
 
 	b.Run(`[...document.querySelectorAll("#backends th button")].find((e) => e.textContent === "Active").focus()`, nil)
 	for _, want := range []string{"12,3,0,0", "0,0,3,12", "0,3,12,0"} {
 		b.press(enter)
-		b.Run("window.pressed = shown", nil)
 		b.Until("the next update has the order "+want,
-			`shown !== pressed && [...document.querySelectorAll('#backends [data-head="Active"]')].map((td) => td.textContent).join() === "`+want+`"`)
+			`[...document.querySelectorAll('#backends [data-head="Active"]')].map((td) => td.textContent).join() === "`+want+`"`)
 	}
 
 	b.DevTools("Emulation.setDeviceMetricsOverride", map[string]any{"width": 390, "height": 844, "deviceScaleFactor": 1, "mobile": true}, nil)
@@ -407,12 +391,7 @@ func TestThePictureInTheDocsHasTheHeadingsOfTheDashboard(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := newBrowser(t)
-	s := httptest.NewServer(ReadOnly(newBusy(), Options{}))
-	defer s.Close()
-	defer s.CloseClientConnections()
-	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	b.Until("graphs are drawn", "charts.requests && recent.length >= 2")
+	b := showDashboard(t, ReadOnly(newBusy(), Options{}))
 	if diff := cmp.Diff(string(recorded), b.headings()); diff != "" {
 		t.Errorf("run docs/pictures, because the headings have changed (-picture +dashboard):\n%s", diff)
 	}
@@ -426,8 +405,8 @@ func TestPicturesOfALiveNode(t *testing.T) {
 		t.Skip("LIVE names no dashboard")
 	}
 	b := newBrowser(t)
-	b.Must("/url", map[string]any{"url": url}, nil)
-	b.Until("a minute of graphs", "points.length >= 12 && recent.length >= 3")
+	b.open(url)
+	b.Until("a minute of graphs", "graphs.points.length >= 12")
 	b.Until("the node has no problem", "document.getElementById('problems').hidden")
 	b.Run("document.getElementById('events').hidden = true", nil) // they only list the start of the cluster
 	b.Look("dashboard", 1280, 900, "light")

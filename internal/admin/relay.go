@@ -310,6 +310,32 @@ func (a *endpointServer) ask(ctx context.Context, node string, r relayedRequest)
 	return res, nil
 }
 
+// askFor decodes the response of another node to a GET request, and reports whether there was one.
+func (a *endpointServer) askFor(ctx context.Context, node, uri string, into any) bool {
+	res, err := a.ask(ctx, node, relayedRequest{Method: http.MethodGet, URI: uri, ReadOnly: true})
+	return err == nil && res.err() == nil && json.Unmarshal(res.Body, into) == nil
+}
+
+// askLivePeers returns the responses that arrive from the other live nodes.
+func askLivePeers[T any](ctx context.Context, a *endpointServer, uri string) map[string]T {
+	var mu sync.Mutex // guards responses
+	var asking sync.WaitGroup
+	responses := map[string]T{}
+	_, others := a.nodes()
+	for _, node := range others {
+		asking.Go(func() {
+			var response T
+			if a.isAlive(node) && a.askFor(ctx, node, uri, &response) {
+				mu.Lock()
+				defer mu.Unlock()
+				responses[node] = response
+			}
+		})
+	}
+	asking.Wait()
+	return responses
+}
+
 func (a *endpointServer) isAlive(node string) bool {
 	return slices.ContainsFunc(a.cluster.Roster(), func(p api.Peer) bool { return p.Name == node && p.State == api.PeerAlive })
 }

@@ -170,7 +170,7 @@ func TestPointsAddUpByStep(t *testing.T) {
 		return Point{Time: ms, Requests: map[string]float32{"web": rate}, Latency: []float32{rate, 2}, HitRatio: new(rate / 4)}
 	}
 	got := sumPoints([]answer[[]Point]{{node: "a", value: []Point{point(5003, 1), point(10_002, 1)}},
-		{node: "b", value: []Point{point(5100, 3)}}, {node: "c", value: []Point{{Time: 5001}}}}, nil)
+		{node: "b", value: []Point{point(5100, 3)}}, {node: "c", value: []Point{{Time: 5001}}}})
 	if text, _ := json.Marshal(got); string(text) != `[{"time":5000,"requests":{"web":4},"latency":[3,2],"hit_ratio":0.5}]` {
 		t.Errorf("got %s", text)
 	}

@@ -103,6 +103,8 @@ type endpointServer struct {
 	access   access    // the rights of this server's clients
 	cluster  Cluster   // nil on a standalone node
 	relaying chan struct{}
+
+	peerPoints *PeerPoints // may be nil
 }
 
 // Options configures a server.
@@ -111,10 +113,12 @@ type Options struct {
 	Audit   *AuditLog    // if nil, changes are written only to Log
 	Cluster Cluster      // nil on a standalone node
 	Names   []string     // further host names under which ServeHTTP serves the dashboard
+
+	PeerPoints *PeerPoints // may be nil; see RememberPeers
 }
 
 func newAPI(c Control, o Options, of access) *endpointServer {
-	return &endpointServer{c, cmp.Or(o.Log, slog.Default()), o.Audit, of, o.Cluster, make(chan struct{}, relayedAtOnce)}
+	return &endpointServer{c, cmp.Or(o.Log, slog.Default()), o.Audit, of, o.Cluster, make(chan struct{}, relayedAtOnce), o.PeerPoints}
 }
 
 // Handler serves the whole API. Use this handler only for the unix socket.

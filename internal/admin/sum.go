@@ -40,7 +40,6 @@ var sums = map[string]sumFunc{
 	eventsPath:             decoded(sumEvents),
 	dashboardState:         decoded(sumDashboard),
 	dashboardEarlier:       decoded(sumCounters),
-	dashboardPoints:        decoded(sumPoints),
 }
 
 type sumFunc func(all []answer[json.RawMessage], unanswered []string) (any, error)
@@ -296,13 +295,13 @@ func sumTraffic(all []answer[Traffic], unanswered []string) Traffic {
 }
 
 func addCounters(sum, more []TrafficCounters) []TrafficCounters {
-	return addByKey(sum, more, func(c TrafficCounters) string { return c.Name }, func(c *TrafficCounters, o TrafficCounters) {
-		c.Connections, c.Active, c.Requests, c.Errors = c.Connections+o.Connections, c.Active+o.Active, c.Requests+
-			o.Requests, c.Errors+o.Errors
-		c.BytesIn, c.BytesOut, c.Cacheable, c.Cached = c.BytesIn+o.BytesIn, c.BytesOut+o.BytesOut, c.Cacheable+
-			o.Cacheable, c.Cached+o.Cached
-		c.Latency, c.Classes = c.Latency.Add(o.Latency), addCounts(c.Classes, o.Classes)
-	})
+	return addByKey(sum, more, func(c TrafficCounters) string { return c.Name }, (*TrafficCounters).add)
+}
+
+func (c *TrafficCounters) add(o TrafficCounters) {
+	c.Connections, c.Active, c.Requests, c.Errors = c.Connections+o.Connections, c.Active+o.Active, c.Requests+o.Requests, c.Errors+o.Errors
+	c.BytesIn, c.BytesOut, c.Cacheable, c.Cached = c.BytesIn+o.BytesIn, c.BytesOut+o.BytesOut, c.Cacheable+o.Cacheable, c.Cached+o.Cached
+	c.Latency, c.Classes = c.Latency.Add(o.Latency), addCounts(c.Classes, o.Classes)
 }
 
 // Add returns the sum of two histograms, and changes neither. Either may be nil.
@@ -366,54 +365,13 @@ func sumCounters(all []answer[Counters], unanswered []string) Counters {
 
 func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardState {
 	return DashboardState{
-		evidence:         evidence{Status: judge(partOf(all, func(s DashboardState) evidence { return s.evidence }), unanswered)},
-		Certificates:     sumCertificates(partOf(all, func(s DashboardState) []api.Certificate { return s.Certificates }), unanswered),
-		MoreCertificates: all[0].value.MoreCertificates,
-		Backends:         sumBackends(partOf(all, func(s DashboardState) []Backend { return s.Backends }), unanswered),
-		Counters:         sumCounters(partOf(all, func(s DashboardState) Counters { return s.Counters }), unanswered),
-		Events:           newestEvents(sumEvents(partOf(all, func(s DashboardState) []terms.Event { return s.Events }), unanswered)),
-		MoreRoutes:       all[0].value.MoreRoutes,
+		evidence:     evidence{Status: judge(partOf(all, func(s DashboardState) evidence { return s.evidence }), unanswered)},
+		Certificates: sumCertificates(partOf(all, func(s DashboardState) []api.Certificate { return s.Certificates }), unanswered),
+		MoreRoutes:   all[0].value.MoreRoutes, MoreCertificates: all[0].value.MoreCertificates,
+		Backends: sumBackends(partOf(all, func(s DashboardState) []Backend { return s.Backends }), unanswered),
+		Counters: sumCounters(partOf(all, func(s DashboardState) Counters { return s.Counters }), unanswered),
+		Events:   newestEvents(sumEvents(partOf(all, func(s DashboardState) []terms.Event { return s.Events }), unanswered)),
 	}
-}
-
-// sumPoints merges the nodes' chart points into one point per interval of length PointStep. Percentiles cannot be
-// added, so the highest value is used. The newest interval may still be incomplete. It is dropped if fewer nodes have
-// reported for it than for the previous interval.
-func sumPoints(all []answer[[]Point], _ []string) []Point {
-	if len(all) == 1 {
-		return all[0].value
-	}
-	step := PointStep.Milliseconds()
-	sums, counts, cacheable := map[int64]Point{}, map[int64]int{}, map[int64]float32{}
-	for _, a := range all {
-		for _, p := range a.value {
-			at := p.Time / step * step
-			sum := sums[at]
-			sum.Time, sum.Requests = at, addCounts(sum.Requests, p.Requests)
-			sum.Errors, sum.Packets = addCounts(sum.Errors, p.Errors), addCounts(sum.Packets, p.Packets)
-			sum.Classes, sum.Change = addCounts(sum.Classes, p.Classes), cmp.Or(sum.Change, p.Change)
-			if len(sum.Latency) != len(p.Latency) && sum.Latency != nil {
-				p.Latency = sum.Latency
-			}
-			for i, seconds := range sum.Latency {
-				p.Latency[i] = max(p.Latency[i], seconds)
-			}
-			sum.Latency = p.Latency
-			// Take the plain mean of the nodes' hit ratios, because the nodes get equal shares of the requests.
-			if p.HitRatio != nil {
-				cacheable[at]++
-				mean := cmp.Or(sum.HitRatio, p.HitRatio)
-				sum.HitRatio = new(*mean + (*p.HitRatio-*mean)/cacheable[at])
-			}
-			sums[at] = sum
-			counts[at]++
-		}
-	}
-	points := slices.SortedFunc(maps.Values(sums), func(a, b Point) int { return cmp.Compare(a.Time, b.Time) })
-	if n := len(points); n > 0 && counts[points[n-1].Time] < counts[points[n-1].Time-step] {
-		return points[:n-1]
-	}
-	return points
 }
 
 func sumClients(all []answer[stats.Clients], _ []string) stats.Clients {

@@ -204,6 +204,8 @@ type Backend struct {
 	Took        time.Duration `json:"took_ns,omitempty"`
 	Disputed    bool          `json:"disputed,omitempty"` // this node finds the backend down, but all peers find it up
 
+	DrainedSince time.Time `json:"drained_since,omitzero"`
+
 	// Recheck is set while the backend has to pass its check again: "refused" after a refused connection, and "unchecked"
 	// when it enters service. Its state is then unknown instead of up.
 	Recheck string `json:"recheck,omitempty"`
@@ -308,6 +310,30 @@ func LatencyOf(t *stats.Timing) *Latency {
 	return l
 }
 
+// Percentile returns the time in seconds that a share (0 to 1) of the requests since an earlier reading did not exceed.
+// The second result is false if there were none. Both histograms may be nil.
+func (l *Latency) Percentile(before *Latency, share float64) (seconds float64, ok bool) {
+	if l == nil {
+		return 0, false
+	}
+	if before == nil || before.Count > l.Count { // the counters have begun again
+		before = new(Latency)
+	}
+	rank, earlier := share*float64(l.Count-before.Count), before.Buckets
+	for _, b := range l.Buckets {
+		for len(earlier) > 0 && earlier[0].Seconds <= b.Seconds {
+			if earlier[0].Seconds == b.Seconds {
+				b.N -= min(b.N, earlier[0].N)
+			}
+			earlier = earlier[1:]
+		}
+		if b.N > 0 && rank > 0 {
+			seconds, ok, rank = b.Seconds, true, rank-float64(b.N)
+		}
+	}
+	return seconds, ok
+}
+
 // PacketCounter counts the packets of one XDP verdict and reason.
 type PacketCounter struct {
 	Reason  string  `json:"reason"`
@@ -334,6 +360,36 @@ type Node struct {
 	Drift            *api.Drift `json:"drift,omitempty"`             // the revision that the node fails to build
 	Connections      *int       `json:"connections,omitempty"`
 	Since            time.Time  `json:"since,omitzero"`
+}
+
+// Share returns the node's share (0 to 1) of the new connections to VIPs, according to the weights of all nodes.
+func (n Node) Share(all []Node) float64 {
+	weightOf := func(n Node) float64 {
+		if !n.Listed || n.State != "serving" && n.State != string(api.PeerUnresponsive) {
+			return 0
+		}
+		return float64(n.Weight)
+	}
+	total := 0.0
+	for _, other := range all {
+		total += weightOf(other)
+	}
+	return weightOf(n) / max(total, 1)
+}
+
+// Agreement says whether the node is in sync with the responding one.
+func (n Node) Agreement() string {
+	switch {
+	case n.Drift != nil:
+		return "differs: " + n.Drift.SharedGeneration.String()
+	case !n.Listed:
+		return "gets no traffic"
+	case n.InSync:
+		return "in sync"
+	case n.Differs != "":
+		return "different " + n.Differs
+	}
+	return "differs"
 }
 
 // OnlyServing returns the name of the one node that serves traffic in a cluster of several. It returns "" if more nodes

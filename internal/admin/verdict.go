@@ -2,10 +2,8 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
-	"net/http"
+	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
@@ -71,25 +69,15 @@ func judge(all []answer[evidence], unanswered []string) Status {
 func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	a := newAPI(nil, o, everyUser)
 	self, others := a.nodes()
-	if len(others) == 0 {
+	if slices.ContainsFunc(others, func(node string) bool { return node < self && a.isAlive(node) }) {
 		return nil
 	}
-	alive := slices.DeleteFunc(slices.Clone(a.cluster.Roster()), func(p api.Peer) bool { return p.Self || p.State != api.PeerAlive })
-	if slices.ContainsFunc(alive, func(p api.Peer) bool { return p.Name < self }) {
-		return nil
+	reports := askLivePeers[verdict.Report](ctx, a, recentPath)
+	var all []*verdict.Report
+	for _, node := range slices.Sorted(maps.Keys(reports)) {
+		all = append(all, new(reports[node]))
 	}
-	reports := make([]*verdict.Report, len(alive))
-	var asking sync.WaitGroup
-	for i, p := range alive {
-		asking.Go(func() {
-			res, err := a.ask(ctx, p.Name, relayedRequest{Method: http.MethodGet, URI: recentPath, ReadOnly: true})
-			if r := new(verdict.Report); err == nil && res.err() == nil && json.Unmarshal(res.Body, r) == nil {
-				reports[i] = r
-			}
-		})
-	}
-	asking.Wait()
-	return slices.DeleteFunc(reports, func(r *verdict.Report) bool { return r == nil })
+	return all
 }
 
 // sumEvents merges the events of several nodes in time order. If they recorded the start or end of the same problem

@@ -11,14 +11,11 @@ import (
 // the page of a challenge.
 var CodeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
 
-// Limits on the series in a Breakdown. A node's Breakdown is the sum of those of its workers. The workers have a higher
-// limit, so that each of them has room for all the series that the node reports.
-//
-// A configuration may have 100 000 routes, so only those with traffic get a series. Taking the first ones in the file
-// instead would omit the last route, which often has the most requests.
+// Limits on the series in a Breakdown. A configuration may have 100 000 routes, so only those with traffic get a series.
+// Taking the first ones in the file instead would omit the last route, which often has the most requests.
 const (
-	MaxNodeSeries   = 200
-	MaxWorkerSeries = 512
+	MaxSeries       = 10_000
+	MaxMetricSeries = 200 // each costs Prometheus about 25 series of its own
 	MaxSeriesName   = 256 // bytes
 )
 
@@ -40,8 +37,9 @@ type Series struct {
 	Used    int64                    `json:"used"` // Unix time of the last increase
 	Classes [len(CodeClasses)]uint64 `json:"classes"`
 	Errors  uint64                   `json:"errors,omitempty"` // see telemetry.Record.IsError; they may be of any class
-	Buckets TimingCounts             `json:"timing"`
-	Seconds float64                  `json:"seconds"`
+	// Buckets holds the TimingCounts without the zeros at their end. Copies of a Series share it, so it never changes in place.
+	Buckets []uint64 `json:"timing"`
+	Seconds float64  `json:"seconds"`
 }
 
 // Requests returns the number of requests.
@@ -53,16 +51,23 @@ func (s *Series) Requests() (n uint64) {
 }
 
 // Timing returns the latencies of the requests.
-func (s *Series) Timing() *Timing { return NewTiming(&s.Buckets, s.Seconds) }
+func (s *Series) Timing() *Timing {
+	var counts TimingCounts
+	copy(counts[:], s.Buckets)
+	return NewTiming(&counts, s.Seconds)
+}
 
 // Add adds the counts of another series.
 func (s *Series) Add(o *Series) {
 	for i, n := range o.Classes {
 		s.Classes[i] += n
 	}
+	sum := make([]uint64, max(len(s.Buckets), len(o.Buckets)))
+	copy(sum, s.Buckets)
 	for i, n := range o.Buckets {
-		s.Buckets[i] += n
+		sum[i] += n
 	}
+	s.Buckets = sum
 	s.Errors += o.Errors
 	s.Seconds += o.Seconds
 }
@@ -72,7 +77,8 @@ func (s *Series) subtract(then *Series) {
 	for i, n := range then.Classes {
 		s.Classes[i] -= min(n, s.Classes[i])
 	}
-	for i, n := range then.Buckets {
+	s.Buckets = slices.Clone(s.Buckets)
+	for i, n := range then.Buckets[:min(len(then.Buckets), len(s.Buckets))] {
 		s.Buckets[i] -= min(n, s.Buckets[i])
 	}
 	s.Errors -= min(then.Errors, s.Errors)
@@ -87,11 +93,13 @@ func (b Breakdown) find(name string) (int, bool) {
 func (b Breakdown) Since(then Breakdown) (more []Series) {
 	for _, s := range b.Series {
 		if i, ok := then.find(s.Name); ok && then.Series[i].Began == s.Began {
-			s.subtract(&then.Series[i])
+			old := &then.Series[i]
+			if s.Classes == old.Classes && s.Errors == old.Errors && s.Seconds == old.Seconds && slices.Equal(s.Buckets, old.Buckets) {
+				continue
+			}
+			s.subtract(old)
 		}
-		if s != (Series{Name: s.Name, Began: s.Began, Used: s.Used}) {
-			more = append(more, s)
-		}
+		more = append(more, s)
 	}
 	return more
 }

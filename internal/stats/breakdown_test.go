@@ -11,7 +11,7 @@ import (
 
 func requests(name string, n uint64) Series {
 	s := Series{Name: name}
-	s.Classes[2], s.Buckets[3] = n, n
+	s.Classes[2], s.Buckets = n, []uint64{3: n}
 	return s
 }
 

@@ -129,6 +129,9 @@ type Stats struct {
 
 	Routes Breakdown `json:"routes,omitzero"`
 	Hosts  Breakdown `json:"hosts,omitzero"`
+	// MetricRoutes and MetricHosts have at most MaxMetricSeries. Only the sum of a node has them.
+	MetricRoutes Breakdown `json:"-"`
+	MetricHosts  Breakdown `json:"-"`
 
 	// Failures covers only running workers. In a sum over several workers, a cause may appear more than once.
 	Failures []Failure `json:"failures,omitempty"`

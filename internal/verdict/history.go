@@ -33,8 +33,8 @@ type History struct {
 
 // Bounds on a History. A series takes up to 3 KiB.
 const (
-	maxNames   = 2 * stats.MaxNodeSeries // maximum number of entries in Routes, and likewise in Caches
-	maxCauses  = stats.MaxFailures / 2   // applies separately to errors and to rejections
+	maxNames   = 400                   // maximum number of entries in Routes, and likewise in Caches
+	maxCauses  = stats.MaxFailures / 2 // applies separately to errors and to rejections
 	maxChanges = 32
 	maxEdits   = 1000
 	markEvery  = 6
@@ -118,7 +118,7 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		h.failure(cause).add(n)
 	}
 	for _, more := range s.Routes.Since(then.Routes) {
-		if h.Routes[more.Name] == nil && len(h.Routes) >= maxNames {
+		if h.Routes[more.Name] == nil && len(h.Routes) >= maxNames && (failed[more.Name] == 0 || !h.forgetAHealthyRoute()) {
 			continue
 		}
 		// Exclude the known failures from the served requests, because the status class alone can mislead. A rejected
@@ -142,6 +142,24 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 			entry(h.Caches, pool).Misses.add(uint64(n))
 		}
 	}
+}
+
+// forgetAHealthyRoute makes room for a route with failures, so that its problem counts its own requests. It removes the
+// quietest of the routes that have had no failure in the last minute, and reports whether there was one.
+func (h *History) forgetAHealthyRoute() bool {
+	isFailing := map[string]bool{}
+	for _, f := range h.Failures {
+		counts := f.Counts.counts()
+		isFailing[f.Cause.Route] = isFailing[f.Cause.Route] || counts.last(minuteBands) > 0
+	}
+	quietest, least := "", uint32(math.MaxUint32)
+	for name, route := range h.Routes {
+		if n := slices.Max(append(series{0}, route.Requests[:min(len(route.Requests), 2)]...)); !isFailing[name] && n < least {
+			quietest, least = name, n
+		}
+	}
+	delete(h.Routes, quietest)
+	return quietest != ""
 }
 
 // failure returns the series for a cause, and creates it if necessary. Errors and rejections have separate limits. At

@@ -90,8 +90,7 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	for _, name := range sortedKeys(byRoute) {
 		route, isCounted := r.Routes[name]
 		if !isCounted {
-			// There are more than stats.MaxNodeSeries routes, and this one was counted under stats.Other.
-			route = r.Routes[stats.Other]
+			continue // the history is full of other failing routes
 		}
 		// Rejections by lbd are not counted as requests, so that a scanner cannot dilute the errors. Rejections by a
 		// backend are counted, because they show that the backend works.

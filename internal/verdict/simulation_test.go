@@ -113,7 +113,7 @@ func (n *simulatedNode) count(f flow) {
 	n.total++
 	route.Name = c.Route
 	route.Classes[c.Status/100]++
-	route.Buckets[bucket]++
+	route.Add(&stats.Series{Buckets: append(make([]uint64, bucket), 1)})
 	if c.Status >= 400 || c.Rejected {
 		n.failures[c]++
 	}

@@ -136,8 +136,8 @@ func correctStats(s *stats.Stats) {
 	})
 	s.Samples = stats.BoundOwn(s.Samples)
 	for _, b := range []*stats.Breakdown{&s.Routes, &s.Hosts} {
-		b.Series = slices.DeleteFunc(b.Series[:min(len(b.Series), stats.MaxWorkerSeries+1)], func(x stats.Series) bool {
-			return len(x.Name) > stats.MaxSeriesName || x.Seconds < 0 || x.Seconds > maxSample
+		b.Series = slices.DeleteFunc(b.Series[:min(len(b.Series), stats.MaxSeries+1)], func(x stats.Series) bool {
+			return len(x.Name) > stats.MaxSeriesName || x.Seconds < 0 || x.Seconds > maxSample || len(x.Buckets) > len(stats.TimingCounts{})
 		})
 	}
 	s.Failures = slices.DeleteFunc(s.Failures[:min(len(s.Failures), stats.MaxFailures)], func(f stats.Failure) bool {

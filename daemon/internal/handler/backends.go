@@ -111,7 +111,7 @@ func backendOf(b *config.Backend, id terms.BackendID, h terms.Health, a state.Ad
 		ID: id.String(), Pool: id.Pool, Address: id.Address, Name: b.Name, Health: h.String(), State: backendState(h, a, l),
 		Weight: a.WeightOr(b.Weight), Configured: b.Weight, Backup: b.Backup, Discovered: b.Found, Drain: a.Drain, Disable: a.Disable,
 		Active: l.Active, Connections: l.Connections, Requests: l.Requests, Failures: l.Failures, Reasons: l.Reasons,
-		Check: r.Detail(), CheckFix: r.Fix(), Since: r.Since, Disputed: r.Disputed,
+		Check: r.Detail(), CheckFix: r.Fix(), Since: r.Since, Disputed: r.Disputed, DrainedSince: a.Since,
 	}
 	if a.ByCheck {
 		out.SelfDrain = selfDrainApplied

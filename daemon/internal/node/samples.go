@@ -17,8 +17,8 @@ func (n *Node) Samples() []stats.Sample {
 	s := n.Snapshot()
 	workers := n.Stats()
 	all := slices.Concat(workers.Samples, zeroSamples(s.Config, workers.Samples),
-		workers.Routes.Samples("lbd_route_requests_total", "lbd_route_errors_total", "lbd_route_request_duration_seconds", "route"),
-		workers.Hosts.Samples("lbd_host_requests_total", "lbd_host_errors_total", "lbd_host_request_duration_seconds", "host"))
+		workers.MetricRoutes.Samples("lbd_route_requests_total", "lbd_route_errors_total", "lbd_route_request_duration_seconds", "route"),
+		workers.MetricHosts.Samples("lbd_host_requests_total", "lbd_host_errors_total", "lbd_host_request_duration_seconds", "host"))
 	all = append(all, n.Packets()...)
 	if n.opts.Cluster != nil {
 		all = append(all, n.opts.Cluster.Samples()...)

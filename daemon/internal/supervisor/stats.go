@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -30,7 +31,19 @@ const saveInterval = 10 * time.Second
 type nodeCounters struct {
 	retired       stats.Stats         // the sum over exited workers
 	drained       []stats.WorkerDrain // drain reports of recently exited workers, oldest first
-	routes, hosts stats.Breakdown     // the sum over all workers, including exited ones
+	routes, hosts breakdowns
+}
+
+// breakdowns holds the sum over all workers, including exited ones. The metrics need their own, because none of their few
+// series may ever decrease.
+type breakdowns struct{ all, metrics stats.Breakdown }
+
+// beyondMetrics returns b.all, or nil if the metrics have all its series.
+func (b breakdowns) beyondMetrics() *stats.Breakdown {
+	if len(b.all.Series) < stats.MaxMetricSeries {
+		return nil
+	}
+	return &b.all
 }
 
 // totals is the content of the file that preserves counters for the next supervisor. The file holds the sum for exited
@@ -39,8 +52,12 @@ type totals struct {
 	Retired stats.Stats         `json:"retired"`
 	Live    map[int]stats.Stats `json:"live"` // by pid
 	Drains  []stats.WorkerDrain `json:"drains,omitempty"`
-	Routes  stats.Breakdown     `json:"routes,omitzero"`
-	Hosts   stats.Breakdown     `json:"hosts,omitzero"`
+
+	MetricRoutes stats.Breakdown `json:"routes,omitzero"`
+	MetricHosts  stats.Breakdown `json:"hosts,omitzero"`
+	// Routes and Hosts are omitted while they equal those of the metrics.
+	Routes *stats.Breakdown `json:"all_routes,omitempty"`
+	Hosts  *stats.Breakdown `json:"all_hosts,omitempty"`
 }
 
 // Stats returns the sum of all workers' counters, including the counters of exited workers. The draining workers are
@@ -81,7 +98,8 @@ func (sv *Supervisor) LastStats() stats.Stats {
 			sum.add(stats.Stats{Samples: d.Connections.Samples()})
 		}
 	}
-	sum.stats.Routes, sum.stats.Hosts = sv.counters.routes, sv.counters.hosts
+	sum.stats.Routes, sum.stats.Hosts = sv.counters.routes.all, sv.counters.hosts.all
+	sum.stats.MetricRoutes, sum.stats.MetricHosts = sv.counters.routes.metrics, sv.counters.hosts.metrics
 	return sum.stats
 }
 
@@ -116,11 +134,13 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 // addNew adds the requests that a worker has handled between two reports to the node's totals, and returns the newer
 // report. The totals are not simply the sum of the workers' latest reports, for two reasons. Such a sum would decrease
 // whenever a worker drops a series, and it could contain an unbounded number of names.
-func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown {
+func addNew(node *breakdowns, last, report stats.Breakdown) stats.Breakdown {
 	if report.Total <= last.Total { // ignore a report with nothing new; replies can arrive out of order
 		return last
 	}
-	*node = node.Plus(report.Since(last), stats.MaxNodeSeries, time.Now())
+	more := report.Since(last)
+	node.all = node.all.Plus(slices.Clone(more), stats.MaxSeries, time.Now())
+	node.metrics = node.metrics.Plus(more, stats.MaxMetricSeries, time.Now())
 	return report
 }
 
@@ -252,8 +272,9 @@ func (sv *Supervisor) saveStats() {
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
 	t := totals{
-		Retired: sv.counters.retired, Live: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.counters.routes,
-		Hosts: sv.counters.hosts,
+		Retired: sv.counters.retired, Live: map[int]stats.Stats{}, Drains: sv.drainReports(),
+		MetricRoutes: sv.counters.routes.metrics, MetricHosts: sv.counters.hosts.metrics,
+		Routes: sv.counters.routes.beyondMetrics(), Hosts: sv.counters.hosts.beyondMetrics(),
 	}
 	for _, w := range sv.allWorkers() {
 		t.Live[w.pid] = w.stats
@@ -282,7 +303,9 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.counters.retired, sv.counters.routes, sv.counters.hosts = t.Retired, t.Routes, t.Hosts
+	sv.counters.retired = t.Retired
+	sv.counters.routes = breakdowns{*cmp.Or(t.Routes, &t.MetricRoutes), t.MetricRoutes}
+	sv.counters.hosts = breakdowns{*cmp.Or(t.Hosts, &t.MetricHosts), t.MetricHosts}
 	for _, w := range all {
 		received := w.worker.stats
 		w.worker.stats = t.Live[w.worker.pid]

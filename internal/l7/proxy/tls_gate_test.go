@@ -69,7 +69,9 @@ func TestTheHandshakesOfOneClientDoNotLockOthersOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer visitor.Close()
-	go func() { result <- tls.Client(visitor, &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"}).Handshake() }()
+	go func() {
+		result <- tls.Client(visitor, &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"}).Handshake()
+	}()
 	l.await(func() bool { return handshakeFailures(l)["overload"] == 1 })
 	release()
 	if err := <-result; err != nil {

@@ -31,14 +31,14 @@ func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
 	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency, isError)
 }
 
-// The table uses linear probing. The constant "probes" is how many consecutive slots are tried for a key.
+// A table uses linear probing, and tries this many consecutive slots for a key. If they are taken, the key goes to a
+// further table that is eight times as large. So a site with few routes needs little memory.
 const (
-	slotBits  = 11
-	slotCount = 1 << slotBits
-	probes    = 16
+	probes              = 16
+	firstBits, lastBits = 8, 14
 )
 
-// slots is a fixed-size hash table in which a thread counts requests by route or by host. The keys are pointers into
+// slots is a bounded hash table in which a thread counts requests by route or by host. The keys are pointers into
 // the configuration. Breakdowns.Collect takes the counts and frees idle slots, so only keys with recent requests need
 // room.
 //
@@ -46,11 +46,18 @@ const (
 // Collect may free a slot just as the loop is about to count a request in it. That request is then credited to the next
 // key that gets the slot, which is usually the same key.
 type slots[K any] struct {
-	all [slotCount]struct {
-		key    atomic.Pointer[K] // nil if the slot is free
-		counts *counts           // allocated for the first key, and reused
-	}
+	first         slotTable[K]
 	noKey, noRoom counts
+}
+
+type slotTable[K any] struct {
+	all  atomic.Pointer[[]slot[K]] // nil until the first key
+	next *slotTable[K]             // set before all
+}
+
+type slot[K any] struct {
+	key    atomic.Pointer[K] // nil if the slot is free
+	counts *counts           // allocated for the first key, and reused
 }
 
 type counts struct {
@@ -69,27 +76,41 @@ func (s *slots[K]) countsOf(key *K, name string) *counts {
 	if key == nil {
 		return &s.noKey
 	}
-	free, first := -1, int(uint64(uintptr(unsafe.Pointer(key)))*goldenRatio>>(64-slotBits))
-	for i := first; i < first+probes; i++ {
-		switch slot := &s.all[i%slotCount]; slot.key.Load() {
+	hash := uint64(uintptr(unsafe.Pointer(key))) * goldenRatio
+	for t, bits := &s.first, firstBits; bits <= lastBits; t, bits = t.next, bits+3 {
+		if t.all.Load() == nil {
+			t.next = new(slotTable[K])
+			t.all.Store(new(make([]slot[K], 1<<bits+probes)))
+		}
+		if c := countsIn((*t.all.Load())[hash>>(64-bits):][:probes], key, name); c != nil {
+			return c
+		}
+	}
+	return &s.noRoom
+}
+
+// countsIn returns nil if other keys have all the slots.
+func countsIn[K any](slots []slot[K], key *K, name string) *counts {
+	var free *slot[K]
+	for i := range slots {
+		switch slot := &slots[i]; slot.key.Load() {
 		case key:
 			return slot.counts
 		case nil:
-			if free < 0 {
-				free = i % slotCount
+			if free == nil {
+				free = slot
 			}
 		}
 	}
-	if free < 0 {
-		return &s.noRoom
+	if free == nil {
+		return nil
 	}
-	slot := &s.all[free]
-	if slot.counts == nil {
-		slot.counts = new(counts)
+	if free.counts == nil {
+		free.counts = new(counts)
 	}
-	slot.counts.name = append(slot.counts.name[:0], name...)
-	slot.key.Store(key)
-	return slot.counts
+	free.counts.name = append(free.counts.name[:0], name...)
+	free.key.Store(key)
+	return free.counts
 }
 
 func (c *counts) add(class, bucket int, took time.Duration, isError bool) {
@@ -113,8 +134,13 @@ func (c *counts) take() (s stats.Series, ok bool) {
 		s.Classes[i] = take(&c.classes[i])
 	}
 	s.Errors = take(&c.errors)
-	for i := range c.times.Buckets {
-		s.Buckets[i] = take(&c.times.Buckets[i])
+	for i := len(c.times.Buckets) - 1; i >= 0; i-- {
+		if n := take(&c.times.Buckets[i]); n > 0 {
+			if s.Buckets == nil {
+				s.Buckets = make([]uint64, i+1)
+			}
+			s.Buckets[i] = n
+		}
 	}
 	s.Seconds = float64(take(&c.times.sum)) / 1e9
 	return s, ok
@@ -129,14 +155,17 @@ func (s *slots[K]) moveTo(sums map[string]*stats.Series, nameOf func(*K, []byte)
 	if more, ok := s.noRoom.take(); ok {
 		Entry(sums, stats.Other).Add(&more)
 	}
-	for i := range s.all {
-		slot := &s.all[i]
-		if key := slot.key.Load(); key == nil {
-			continue
-		} else if more, ok := slot.counts.take(); ok {
-			Entry(sums, nameOf(key, slot.counts.name)).Add(&more)
-		} else {
-			slot.key.Store(nil)
+	for t := &s.first; t.all.Load() != nil; t = t.next {
+		all := *t.all.Load()
+		for i := range all {
+			slot := &all[i]
+			if key := slot.key.Load(); key == nil {
+				continue
+			} else if more, ok := slot.counts.take(); ok {
+				Entry(sums, nameOf(key, slot.counts.name)).Add(&more)
+			} else {
+				slot.key.Store(nil)
+			}
 		}
 	}
 }
@@ -166,7 +195,7 @@ func plus(b stats.Breakdown, sums map[string]*stats.Series) stats.Breakdown {
 		sums[name].Name = name
 		more = append(more, *sums[name])
 	}
-	return b.Plus(more, stats.MaxWorkerSeries, time.Now())
+	return b.Plus(more, stats.MaxSeries, time.Now())
 }
 
 func routeName(r *config.Route, _ []byte) string {

@@ -29,17 +29,29 @@ func TestABusyRouteAmongManyGetsASeriesAndAllRequestsCount(t *testing.T) {
 		tally.Routed(&routes[99_999], route.Host{}, o)
 	}
 	got, hosts := b.Collect([]*Tally{tally})
-	if got.Total != 200_000 || hosts.Total != 200_000 || len(got.Series) != stats.MaxWorkerSeries+1 {
+	if got.Total != 200_000 || hosts.Total != 200_000 || len(got.Series) != stats.MaxSeries+1 {
 		t.Errorf("got %d and %d requests in %d series", got.Total, hosts.Total, len(got.Series))
 	}
 	if last := got.Series[len(got.Series)-1]; last.Name != "path /99999" || last.Requests() != 100_001 {
 		t.Errorf("the busy route has %+v", last)
 	}
 	b.Collect([]*Tally{tally})
-	for i := range tally.routes.all {
-		if tally.routes.all[i].key.Load() != nil {
-			t.Fatal("an idle slot keeps its route, and so an old configuration, in memory")
+	for table := &tally.routes.first; table.all.Load() != nil; table = table.next {
+		for i := range *table.all.Load() {
+			if (*table.all.Load())[i].key.Load() != nil {
+				t.Fatal("an idle slot keeps its route, and so an old configuration, in memory")
+			}
 		}
+	}
+}
+
+func TestThousandsOfRoutesHaveTheirOwnSeries(t *testing.T) {
+	routes, tally := manyRoutes(5000), new(Tally)
+	for i := range routes {
+		tally.Routed(&routes[i], route.Host{}, countedOutcome())
+	}
+	if got, _ := new(Breakdowns).Collect([]*Tally{tally}); len(got.Series) != len(routes) {
+		t.Errorf("got %d series", len(got.Series))
 	}
 }
 

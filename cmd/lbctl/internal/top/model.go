@@ -23,7 +23,8 @@ type model struct {
 	packets   []rate
 	past      [2][]float64 // requests and errors per second, oldest first
 
-	routes     bool     // the rows are routes
+	routes     bool // the rows are routes or hosts
+	hosts      bool
 	columns    []column // backendColumns or routeColumns
 	sort       int      // index into columns
 	reverse    bool
@@ -61,6 +62,13 @@ func newModel() *model {
 // newRouteModel returns a model that lists routes, the slowest first.
 func newRouteModel() *model {
 	return &model{routes: true, columns: routeColumns, sort: indexOf(routeColumns, "P99")}
+}
+
+// newHostModel returns a model that lists hosts, the busiest first.
+func newHostModel() *model {
+	columns := slices.Clone(routeColumns)
+	columns[0].name = "HOST"
+	return &model{routes: true, hosts: true, columns: columns, sort: indexOf(columns, "REQ/S")}
 }
 
 // column is a column of the table of backends or routes, with its format and its order. Numbers sort
@@ -108,9 +116,12 @@ func (m *model) learn(t admin.Traffic) {
 		m.since = t.Time.Sub(m.last.Time)
 	}
 	m.listeners = m.rates(m.last.Listeners, t.Listeners)
-	if m.routes {
+	switch {
+	case m.hosts:
+		m.rows = m.rates(m.last.Hosts, t.Hosts)
+	case m.routes:
 		m.rows = m.rates(m.last.Routes, t.Routes)
-	} else {
+	default:
 		m.rows = m.rates(m.last.Backends, t.Backends)
 	}
 	m.packets = nil
@@ -183,33 +194,10 @@ func (m *model) rates(before, now []admin.TrafficCounters) []rate {
 
 // percentiles computes the percentiles of the requests between two samples.
 func (r *rate) percentiles(before, now *admin.Latency) {
-	if now == nil {
-		return
-	}
-	earlier := map[float64]uint64{}
-	if before != nil && before.Count <= now.Count { // otherwise the counters have begun again
-		for _, b := range before.Buckets {
-			earlier[b.Seconds] = b.N
-		}
-	}
-	added := func(b admin.LatencyBucket) float64 { return float64(b.N - min(b.N, earlier[b.Seconds])) }
-	total := 0.0
-	for _, b := range now.Buckets {
-		total += added(b)
-	}
-	if total == 0 {
-		return
-	}
-	r.timed = true
-	at := func(share float64) (d time.Duration) {
-		rank := share * total
-		for _, b := range now.Buckets {
-			d, rank = time.Duration(b.Seconds*float64(time.Second)), rank-added(b)
-			if rank <= 0 {
-				break
-			}
-		}
-		return d
+	at := func(share float64) time.Duration {
+		seconds, ok := now.Percentile(before, share)
+		r.timed = ok
+		return time.Duration(seconds * float64(time.Second))
 	}
 	r.p50, r.p90, r.p99 = at(.5), at(.9), at(.99)
 }

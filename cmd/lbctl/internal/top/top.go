@@ -32,10 +32,14 @@ type Viewer struct {
 	Timeout time.Duration // time limit for each request
 	Every   time.Duration // interval between updates; must be positive
 	Routes  bool          // list routes instead of backends
+	Hosts   bool          // list hosts instead
 	Width   int           // the most columns that Print uses for text; 0 means no limit
 }
 
 func (v Viewer) newModel() *model {
+	if v.Hosts {
+		return newHostModel()
+	}
 	if v.Routes {
 		return newRouteModel()
 	}

@@ -1,0 +1,54 @@
+// Changes the page in place, so that the focus, the scroll position and a selection survive an update.
+
+/** @param {string} id */
+export function byID(id) { return /** @type {HTMLElement} */ (document.getElementById(id)); }
+
+/**
+ * @param {string} tag
+ * @param {...Element} children
+ */
+export function element(tag, ...children) {
+  const e = document.createElement(tag);
+  e.append(...children);
+  return e;
+}
+
+/** @param {Node} node */
+export function isSelected(node) {
+  const selection = getSelection();
+  return Boolean(selection && !selection.isCollapsed && selection.containsNode(node, true));
+}
+
+/**
+ * Sets the text and the class of an element. A text that the user has selected stays until the selection ends.
+ * @param {Element} e
+ * @param {string} text
+ * @param {string} [className]
+ */
+export function showText(e, text, className) {
+  const local = inLocalTime(text);
+  if (e.textContent !== local && !(e.textContent && isSelected(e))) e.textContent = local;
+  if (className !== undefined && e.className !== className) e.className = className;
+}
+
+/**
+ * Gives an element one child for each item.
+ * @template T
+ * @param {Element} parent
+ * @param {T[]} items
+ * @param {(index: number) => Element} create
+ * @param {(child: Element, item: T, index: number) => void} fill
+ */
+export function showList(parent, items, create, fill) {
+  while (parent.children.length > items.length) parent.lastElementChild?.remove();
+  items.forEach((item, i) => fill(parent.children[i] ?? parent.appendChild(create(i)), item, i));
+}
+
+/** @param {Date} date */
+export function clockTime(date) { return date.toTimeString().slice(0, 8); }
+
+/** @param {string} text in which lbd has written times of day in UTC */
+export function inLocalTime(text) {
+  return text.replace(/\b(\d\d):(\d\d):(\d\d) UTC\b/g, (_, hours, minutes, seconds) =>
+    clockTime(new Date(new Date().setUTCHours(Number(hours), Number(minutes), Number(seconds)))));
+}

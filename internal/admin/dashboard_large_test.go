@@ -1,0 +1,158 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/api"
+)
+
+// hosting is a node with 2 000 sites and 4 000 backends, whose rates change with time. Site 1437 is slow, and site 1333 fails.
+type hosting struct{ busy }
+
+const sites = 2000
+
+func siteName(i int) string { return fmt.Sprintf("site%d.example", i) }
+
+func (h hosting) Status(ctx context.Context) (Status, error) {
+	s, err := h.busy.Status(ctx)
+	s.Routes, s.Pools = nil, nil
+	for i := range sites {
+		s.Routes = append(s.Routes, Route{Index: i + 1, Label: "host " + siteName(i), Target: fmt.Sprint("pool p", i)})
+		s.Pools = append(s.Pools, Pool{Name: fmt.Sprint("p", i), Backends: 2, Usable: 2})
+	}
+	return s, err
+}
+
+func (h hosting) Backends(context.Context) (all []Backend, _ error) {
+	for i := range 2 * sites {
+		all = append(all, Backend{ID: fmt.Sprintf("p%d/10.0.%d.%d:80", i/2, i/250, i%250), State: "up", Check: "status 200", Since: time.Now()})
+	}
+	return all, nil
+}
+
+func (h hosting) Traffic(ctx context.Context) (Traffic, error) {
+	t, err := h.busy.Traffic(ctx)
+	t.Routes, t.Hosts = nil, nil
+	s := time.Since(h.began).Seconds() + 10
+	for i := range sites {
+		n, seconds := s*s*float64(1+i%7), 0.002
+		if i == 1437 {
+			seconds = 3
+		}
+		c := TrafficCounters{Name: siteName(i), Requests: n, Latency: &Latency{Count: uint64(n), Buckets: []LatencyBucket{{seconds, uint64(n)}}}}
+		if i == 1333 {
+			c.Errors = n
+		}
+		t.Hosts = append(t.Hosts, c)
+		c.Name = "host " + c.Name
+		t.Routes = append(t.Routes, c)
+	}
+	return t, err
+}
+
+func (h hosting) Earlier() (Counters, bool) {
+	t, _ := hosting{busy{h.fake, h.began.Add(rateWindow)}}.Traffic(context.Background())
+	t.Time = t.Time.Add(-rateWindow)
+	return Counters{Traffic: t}, true
+}
+
+func TestALookAtManySitesIsSmallAndFindsEachOfThem(t *testing.T) {
+	o, err := (&dashboardCache{server: newAPI(hosting{newBusy()}, Options{}, everyUser)}).latest(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for query, want := range map[string]string{
+		"": "site1333", "routes=-12&hosts=-9": "site1437", "routes=-6&hosts=-3": "site1333", "search=SITE1999+example": "site1999",
+		"routes=99&hosts=x&rows=-1": "site1333",
+	} {
+		values, _ := url.ParseQuery(query)
+		l := o.lookFor(selectionOf(values))
+		if route, host := l.Tables["routes"].Rows[0].Cells[1][0], l.Tables["hosts"].Rows[0].Key; route != "host "+want+".example" || route != "host "+host {
+			t.Errorf("%s: the first rows are %s and %s, want %s", query, route, host, want)
+		}
+		if text, err := json.Marshal(l); err != nil || len(text) > 30_000*int(slowestRefresh/time.Second) {
+			t.Errorf("%s: %d bytes, %v", query, len(text), err)
+		}
+	}
+}
+
+func TestAnOutageLooksDifferentFromADeadBackend(t *testing.T) {
+	for want, s := range map[string]Status{
+		"serving":  {State: "serving"},
+		"degraded": {Problems: []api.Problem{{Subject: "backend app/a:80", Text: "is down"}}, Pools: []Pool{{Name: "app", Usable: 1}}},
+		"outage":   {Problems: []api.Problem{{Subject: "pool app", Text: "has no usable backend"}}, Pools: []Pool{{Name: "app"}}},
+	} {
+		if got := newOverview(DashboardState{evidence: evidence{Status: s}}, Counters{}).look.State[0]; got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+func TestThePointsOfADeadNodeAreRemembered(t *testing.T) {
+	now := time.Now().UnixMilli()
+	var p PeerPoints
+	p.complete(map[string][]Point{"b": {{Time: now - 4000_000}}, "c": {{Time: now - 9000}, {Time: now - 4000}}}, 0)
+	p.complete(map[string][]Point{"b": {{Time: now}}, "c": {{Time: now - 4000}, {Time: now}}}, now)
+	got := p.complete(map[string][]Point{}, 0)
+	if !slices.EqualFunc(got["c"], []int64{now - 9000, now - 4000, now}, func(p Point, at int64) bool { return p.Time == at }) || len(got["b"]) != 1 {
+		t.Errorf("got %v", got)
+	}
+}
+
+func TestAPhoneKeepsItsPlaceAndItsSelectionAmongManySites(t *testing.T) {
+	b := showDashboard(t, ReadOnly(hosting{newBusy()}, Options{}))
+	b.Look("dashboard-sites-light", 1280, 900, "light")
+	b.Look("dashboard-sites-phone", 390, 844, "dark")
+	b.Until("a phone gets few rows", `document.querySelectorAll("#routes tbody tr").length === 10`)
+	b.Until("the sort buttons fit a finger", `[...document.querySelectorAll("#routes th button")].every((e) => Math.min(e.offsetWidth, e.offsetHeight) >= 44)`)
+	b.Run(`window.row = document.querySelector("#routes tbody tr:nth-child(8)");
+		row.scrollIntoView({ behavior: "instant" });
+		getSelection().selectAllChildren(row.cells[1]);
+		window.before = { top: row.getBoundingClientRect().top, rate: row.cells[4].textContent, selected: String(getSelection()) }`, nil)
+	b.Until("the row has changed in place", `row.isConnected && row.cells[4].textContent !== before.rate`)
+	b.Until("it is still in view and selected",
+		`Math.abs(row.getBoundingClientRect().top - before.top) < 2 && before.selected && String(getSelection()) === before.selected`)
+	b.Run(`getSelection().empty(); const s = document.getElementById("search"); s.value = "site1999."; s.dispatchEvent(new Event("input"))`, nil)
+	b.Until("the last site is found", `document.querySelector("#hosts tbody").innerText.startsWith("site1999.example")`)
+}
+
+// stalling passes nothing on while it is stalled, and keeps the connection open.
+type stalling struct {
+	http.ResponseWriter
+	isStalled *atomic.Bool
+	hasLost   bool
+}
+
+func (s *stalling) Write(p []byte) (int, error) {
+	s.hasLost = s.hasLost || s.isStalled.Load()
+	if s.hasLost {
+		return len(p), nil
+	}
+	return s.ResponseWriter.Write(p)
+}
+
+func (s *stalling) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+
+func TestASilentStreamIsShownAndReplaced(t *testing.T) {
+	var isStalled atomic.Bool
+	h := ReadOnly(newBusy(), Options{})
+	b := showDashboard(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h.ServeHTTP(&stalling{ResponseWriter: w, isStalled: &isStalled}, r)
+	}))
+	b.Run(`document.getElementById("nodes").scrollIntoView({ behavior: "instant" })`, nil)
+	isStalled.Store(true)
+	b.Until("a sign is in view, and the values are dimmed", `((box) => box.height > 0 && box.bottom <= innerHeight)(
+		document.getElementById("contact").getBoundingClientRect()) && document.title.startsWith("no contact") &&
+		getComputedStyle(document.getElementById("main")).opacity < 0.5`)
+	b.Look("dashboard-stale", 1280, 900, "light")
+	isStalled.Store(false)
+	b.Until("a new stream has brought current values", `document.getElementById("contact").hidden && document.title.includes("edge-1")`)
+}
