@@ -1,13 +1,12 @@
 package main
 
 import (
-	"context"
+	"bufio"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -128,38 +127,39 @@ type agent struct {
 	isTool, keepsCookies, runs bool
 }
 
-var scriptCookie = regexp.MustCompile(`document.cookie="([^;"]+)`)
-
-// open fetches a page, through a challenge if the agent runs scripts. It returns the backend's time for it.
+// open fetches a page, through a challenge if the agent runs scripts. It returns the backend's time for it. An http.Transport
+// would need more CPU time than the proxy does.
 func (e *experiment) open(a *agent, path string, work time.Duration) (worked time.Duration, ok bool) {
-	n := 1<<16 + a.address*131 // each is in another /24
-	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, byte(n>>16), byte(n>>8), byte(n%250+1))}, Control: bindNoPort}
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
-		return d.DialContext(ctx, network, e.proxies[rand.IntN(len(e.proxies))])
-	}}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
+	n := 1<<16 + a.address*131 // spreads the addresses over 51 000 networks
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, byte(n>>16), byte(n>>8), byte(n))}, Control: bindNoPort,
+		Deadline: time.Now().Add(patience), KeepAlive: -1}
+	c, err := d.Dial("tcp", e.proxies[rand.IntN(len(e.proxies))])
+	if err != nil {
+		return 0, false
+	}
+	defer c.Close()
+	c.(*net.TCPConn).SetLinger(0) // no TIME_WAIT
+	c.SetDeadline(d.Deadline)
+	in, accept := bufio.NewReaderSize(c, 1024), "text/html,application/xhtml+xml,*/*;q=0.8"
+	if a.isTool {
+		accept = "*/*"
+	}
 	for range 2 {
-		req, _ := http.NewRequestWithContext(ctx, "GET", fmt.Sprintf("http://shop.example%s?work=%d", path, 2*work), nil)
-		req.Header.Set("Cookie", a.cookie)
-		if !a.isTool {
-			req.Header.Set("Accept", "text/html,application/xhtml+xml,*/*;q=0.8")
-		}
-		res, err := transport.RoundTrip(req)
+		fmt.Fprintf(c, "GET %s?work=%d HTTP/1.1\r\nHost: shop.example\r\nAccept: %s\r\nCookie: %s\r\n\r\n", path, 2*work, accept, a.cookie)
+		res, err := http.ReadResponse(in, nil)
 		if err != nil {
 			break
 		}
 		body, err := io.ReadAll(res.Body)
-		res.Body.Close()
 		if set := res.Cookies(); len(set) > 0 && a.keepsCookies {
 			a.cookie = set[0].Name + "=" + set[0].Value
 		}
-		m := scriptCookie.FindSubmatch(body)
-		if m == nil || !a.runs {
+		_, script, isChallenge := strings.Cut(string(body), `document.cookie="`)
+		if !isChallenge || !a.runs {
 			worked, _ = time.ParseDuration(res.Header.Get("Worked"))
 			return worked, err == nil && res.StatusCode == http.StatusOK
 		}
-		a.cookie = string(m[1])
+		a.cookie, _, _ = strings.Cut(script, ";")
 	}
 	return 0, false
 }
