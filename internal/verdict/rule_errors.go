@@ -112,7 +112,8 @@ func (r *Report) routeErrors() (all []api.Problem) {
 			continue
 		}
 		cause, count := mainCause(errors, n)
-		p := api.Problem{Subject: routeSubject(name), Kind: kindErrors, Do: whyRoute(name), Pool: cause.Pool, Pages: r.deniesService(failed, &abandoned, &route),
+		p := api.Problem{Subject: routeSubject(name), Kind: kindErrors, Do: whyRoute(name), Pool: cause.Pool,
+			Pages: r.deniesService(failed, &abandoned, &route),
 			Text: fmt.Sprintf("has errors: %s, %.0f of them with %s",
 				r.tally(&failed, &route.Requests, n).describe("failed"), count, cause)}
 		if cause.Reason == lb.ClientAbort {

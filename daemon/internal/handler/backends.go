@@ -278,8 +278,9 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			continue
 		}
 		if b.Disputed && !b.Drain && !b.Disable {
-			all = append(all, api.Problem{Subject: api.AboutBackend.Named(b.ID), Kind: "disputed", Text: "is down, but only for this node: " + b.Check,
-				Do: cmp.Or(b.CheckFix, "check the network between this node and the backend; the other nodes reach it")})
+			all = append(all, api.Problem{Subject: api.AboutBackend.Named(b.ID), Kind: "disputed",
+				Text: "is down, but only for this node: " + b.Check,
+				Do:   cmp.Or(b.CheckFix, "check the network between this node and the backend; the other nodes reach it")})
 			continue
 		}
 		if b.Health == terms.Down.String() && !b.Drain && !b.Disable && !b.Standby {
@@ -358,7 +359,8 @@ func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Prob
 			do += ", and set balance: first"
 		}
 		all = append(all,
-			api.Problem{Subject: api.AboutPool.Named(p.Name), Text: text, Do: do + "; if all accept writes by design, remove the role from the check"})
+			api.Problem{Subject: api.AboutPool.Named(p.Name), Text: text,
+				Do: do + "; if all accept writes by design, remove the role from the check"})
 	}
 	return all
 }

@@ -43,7 +43,8 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		if r.Suspicion.needsTraffic() {
 			text += "; it returns when a trial connection succeeds"
 		}
-		problems = append(problems, api.Problem{Subject: api.AboutNode.Named(name), Text: "is withdrawn and gets no new connections: " + text, Do: do})
+		problems = append(problems, api.Problem{Subject: api.AboutNode.Named(name),
+			Text: "is withdrawn and gets no new connections: " + text, Do: do})
 	}
 	own := all[t.self]
 	if _, fails := own.Faults[linkCheck]; fails && !s.Withdrawn {

@@ -372,8 +372,9 @@ func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
 // State reports the VIPs that receive SYNs but complete no handshake. It sets only the Problems field.
 func (t *Traffic) State() (s State) {
 	if stalled := t.latest.Load().stalled; stalled != nil {
-		s.Problems = []api.Problem{{Subject: api.AboutVIP.Named(words.SomeOf(stalled)), Text: "receives SYNs on this node, but completes no handshake",
-			Do: "unless this is a flood without real clients, " + handshakeFix(stalled...)}}
+		s.Problems = []api.Problem{{Subject: api.AboutVIP.Named(words.SomeOf(stalled)),
+			Text: "receives SYNs on this node, but completes no handshake",
+			Do:   "unless this is a flood without real clients, " + handshakeFix(stalled...)}}
 	}
 	return s
 }

@@ -24,7 +24,8 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 	}
 	switch hasLeft := o.Reason == lb.ClientAbort; {
 	case hasLeft && x.admission.abandonedAfter > 0:
-		cause.Reason, o.Err = lb.Overload, fmt.Errorf("the client gave up after %v in the pool's queue", x.admission.abandonedAfter.Round(time.Millisecond))
+		cause.Reason = lb.Overload
+		o.Err = fmt.Errorf("the client gave up after %v in the pool's queue", x.admission.abandonedAfter.Round(time.Millisecond))
 	case hasLeft && failed:
 		o.Err = fmt.Errorf("the client gave up after lbd had waited %v for the backend", o.Stall.Round(time.Millisecond))
 	case failed:
