@@ -65,7 +65,7 @@ func newOverview(now DashboardState, before Counters) *overview {
 		s.pools[p.Name] = &now.Status.Pools[i]
 	}
 	for _, p := range now.Status.Problems {
-		s.troubles = append(append(s.troubles, p.Subject+" "+p.Text), p.Related...)
+		s.troubles = append(append(s.troubles, string(p.Subject)+" "+p.Text), p.Related...)
 	}
 	slices.Sort(s.troubles)
 	o := &overview{tables: map[string]table{
@@ -87,14 +87,15 @@ func newOverview(now DashboardState, before Counters) *overview {
 	return o
 }
 
-func (s *scene) hasProblem(subject string) bool {
-	i, _ := slices.BinarySearch(s.troubles, subject+" ")
-	return i < len(s.troubles) && strings.HasPrefix(s.troubles[i], subject+" ")
+func (s *scene) hasProblem(kind api.SubjectKind, name string) bool {
+	prefix := string(kind.Named(name)) + " "
+	i, _ := slices.BinarySearch(s.troubles, prefix)
+	return i < len(s.troubles) && strings.HasPrefix(s.troubles[i], prefix)
 }
 
 // state tells an outage, in which some clients get no service, from a problem such as one dead backend.
 func (s *scene) state() cell {
-	isEmpty := func(p Pool) bool { return p.Usable == 0 && s.hasProblem("pool "+p.Name) }
+	isEmpty := func(p Pool) bool { return p.Usable == 0 && s.hasProblem(api.AboutPool, p.Name) }
 	switch status := &s.Status; {
 	case slices.ContainsFunc(status.Problems, func(p api.Problem) bool { return p.Pages }), slices.ContainsFunc(status.Pools, isEmpty):
 		return textCell("outage").in(bad)
@@ -137,7 +138,7 @@ func prefixed(prefix, text string) string {
 
 func (s *scene) problems() (all []string) {
 	for _, p := range s.Status.Problems {
-		text := p.Subject + " " + p.Text + prefixed(" → ", withBackticks(p.Do))
+		text := string(p.Subject) + " " + p.Text + prefixed(" → ", withBackticks(p.Do))
 		if p.Nodes != nil {
 			text = "on " + strings.Join(p.Nodes, ", ") + ": " + text
 		}

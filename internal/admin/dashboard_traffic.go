@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -102,7 +103,7 @@ func (s *scene) routes() table {
 		if r.Name != "" {
 			name = r.Name + ": " + r.Match
 		}
-		isTroubled := s.hasProblem("route "+r.Label) || s.hasProblem("route '"+r.Label+"'")
+		isTroubled := s.hasProblem(api.AboutRoute, r.Label) || s.hasProblem(api.AboutRoute, "'"+r.Label+"'")
 		t.rows = append(t.rows, row{fmt.Sprint(r.Index), isTroubled || usable.tone == bad || f.isFailing(), f.cells(numberCell(r.Index),
 			textCell(name).in(toneIf(isTroubled, bad)), textCell(strings.Join(append(slices.Clip(r.Filters), r.Target), " → ")), usable)})
 	}
@@ -145,7 +146,7 @@ func (s *scene) hosts() table {
 	special := map[string]string{"*": "hosts that no route names", stats.Other: "further hosts"}
 	for _, c := range s.Traffic.Hosts {
 		f, name := flowOf(c.Name), textCell(cmp.Or(special[c.Name], c.Name)).in(toneIf(special[c.Name] != "", soft))
-		t.rows = append(t.rows, row{c.Name, s.hasProblem("host "+c.Name) || f.isFailing(), f.cells(name)})
+		t.rows = append(t.rows, row{c.Name, s.hasProblem(api.AboutHost, c.Name) || f.isFailing(), f.cells(name)})
 	}
 	total := len(t.columns) - 1
 	slices.SortStableFunc(t.rows, func(a, b row) int { return cmp.Compare(b.cells[total].value, a.cells[total].value) })
@@ -172,14 +173,14 @@ func (s *scene) exposed() table {
 			f.now.Latency = nil
 		}
 		cells := f.cells(textCell(l.Name), textCell(bind), textCell(l.Protocol), ready, numberCell(l.Connections))
-		t.rows = append(t.rows, row{"listener " + l.Name, s.hasProblem("listener "+l.Name) || f.isFailing(),
+		t.rows = append(t.rows, row{"listener " + l.Name, s.hasProblem(api.AboutListener, l.Name) || f.isFailing(),
 			append(cells, f.rate(f.now.BytesIn, f.before.BytesIn), f.rate(f.now.BytesOut, f.before.BytesOut))})
 	}
 	for _, v := range s.Status.Services {
 		cells := slices.Repeat([]cell{noValue}, len(t.columns))
 		copy(cells, []cell{textCell(v.Name), textCell(v.Bind), textCell(v.Protocol + ", " + v.Forward),
 			partCell(v.Usable, v.Backends).in(toneIf(v.Usable == 0, bad))})
-		t.rows = append(t.rows, row{"service " + v.Name, v.Usable == 0 || s.hasProblem("service "+v.Name), cells})
+		t.rows = append(t.rows, row{"service " + v.Name, v.Usable == 0 || s.hasProblem(api.AboutService, v.Name), cells})
 	}
 	return t
 }
@@ -200,7 +201,7 @@ func (s *scene) backends() table {
 		if b.Weight != b.Configured {
 			weight.text = fmt.Sprintf("%d (configured %d)", b.Weight, b.Configured)
 		}
-		isTroubled := s.hasProblem("backend " + b.ID)
+		isTroubled := s.hasProblem(api.AboutBackend, b.ID)
 		state := backendState(b, isTroubled)
 		why, since := s.reasonOf(b)
 		r := row{b.ID, !b.Standby && (state.tone == bad || isTroubled), []cell{textCell(name), state, textCell(why), s.since(since), weight,
