@@ -160,7 +160,7 @@ func measureAll(ctx context.Context, p plan) error {
 		return err
 	}
 	var verdicts []verdict
-	for _, r := range slices.Concat(rows, filterRows, against(p.older), cacheRows) {
+	for _, r := range slices.Concat(rows, against(p.older), cacheRows) {
 		if !only(r.name) {
 			continue
 		}

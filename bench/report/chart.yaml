@@ -13,14 +13,14 @@
 - title: CPU time per HTTP/2 request
   detail: 1 KiB responses on a busy proxy
   unit: µs
-  table: µs of CPU per request
-  row: HTTP/2 to HTTP/1
+  table: "µs of CPU per request: median (spread)"
+  row: HTTP/2 (16 x 10) -> HTTP/1
   bars: [{ name: Cirque, column: lbd }, { name: nginx, column: nginx }, { name: HAProxy, column: HAProxy }]
 - title: CPU time per HTTP/1 request
   detail: 1 KiB responses on a busy proxy
   unit: µs
-  table: µs of CPU per request
-  row: HTTP/1 to HTTP/1
+  table: "µs of CPU per request: median (spread)"
+  row: HTTP/1 -> HTTP/1
   bars: [{ name: Cirque, column: lbd }, { name: nginx, column: nginx }, { name: HAProxy, column: HAProxy }]
 - title: CPU time to forward a TCP packet
   detail: and its reply; with DSR, the server replies directly

@@ -50,6 +50,10 @@ func errorRows() []row {
 	notFound, oneClient := []int{http.StatusNotFound}, "X-Forwarded-For: 10.0.0.1\r\n"
 	return []row{
 		denying(row{name: "403", load: load{status: forbidden}}, []string{"127.0.0.0/8"}),
+		{name: "the page of a challenge", load: load{status: []int{http.StatusServiceUnavailable}},
+			lbd: lbdGaps{filters: "{ challenge: { always: true }, unless: [] }"}, nginx: notInNginx,
+			haproxy: haproxyGaps{frontend: `http-request set-var(txn.pass) src,hmac(sha256,c2VjcmV0),hex
+  http-request return status 503 content-type text/html lf-string '<script>document.cookie="pass=%[var(txn.pass)]"</script>'`}},
 		{name: "404 without a route", load: load{status: notFound}, lbd: lbdGaps{match: "host: other.example"},
 			nginx: nginxGaps{action: "return 404;"}, haproxy: haproxyGaps{frontend: "http-request return status 404"}},
 		{name: "404 from a folder", load: load{target: "/wp-admin/{n}.php", status: notFound}, haproxy: notInHAProxy,
