@@ -185,10 +185,10 @@ func openDashboard(t *testing.T, b *browsertest.Browser, page string) (v firstVi
 		b.Until("the page shows something", "window.firstView")
 		v = firstView{}
 		b.Run("return window.firstView", &v)
-		return between(v.Numbers["Requests/s"], 50, 100) && between(v.Numbers["Errors/s"], 4, 12) &&
+		return between(v.Numbers["Requests/s"], 50, 100) && v.Numbers["Errors/s"] == "0" && // a configured 503 is no error
 			between(v.Numbers["Cache hits"], 90, 100)
 	}) {
-		t.Fatalf("the first view has the numbers %v, want 80 requests and 8 errors per second, and nearly only hits", v.Numbers)
+		t.Fatalf("the first view has the numbers %v, want 80 requests per second, no errors and nearly only hits", v.Numbers)
 	}
 	return v
 }

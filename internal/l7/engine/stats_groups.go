@@ -2,6 +2,7 @@ package engine
 
 import (
 	"time"
+	"unsafe"
 
 	"github.com/cirque-lb/lb/internal/clientaddr"
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
@@ -25,7 +26,7 @@ func (x *Exchange) timeAtBackend(o *telemetry.Record) time.Duration {
 	return min(waited, o.Latency)
 }
 
-// groupNames returns the request's groups. They show no more than the access log would.
+// groupNames returns the request's groups. They show no more than the access log would, and are valid until the next call.
 func (x *Exchange) groupNames() telemetry.GroupNames {
 	r, v := x.Session.Request, x.View
 	var memory []byte
@@ -35,9 +36,12 @@ func (x *Exchange) groupNames() telemetry.GroupNames {
 	if mask := v.Config.Log.Mask(); mask != nil {
 		agent, bits4, bits6 = mask.TextAbout(x.client, agent), min(bits4, mask.Bits4), min(bits6, mask.Bits6)
 	}
-	path, network := x.Authority.Name+telemetry.PathGroup(r.Target), ""
+	text := telemetry.AppendPathGroup(append(x.Thread.groupText[:0], x.Authority.Name...), r.Target)
+	pathEnd := len(text)
 	if x.client.IsValid() {
-		network = clientaddr.Network(x.client, bits4, bits6).String()
+		text = clientaddr.Network(x.client, bits4, bits6).AppendTo(text)
 	}
-	return telemetry.GroupNames{agent, path, network, v.geoIP.Country(x.client), v.geoIP.ASTitle(x.client)}
+	x.Thread.groupText = text
+	both := unsafe.String(unsafe.SliceData(text), len(text))
+	return telemetry.GroupNames{agent, both[:pathEnd], both[pathEnd:], v.geoIP.Country(x.client), v.geoIP.ASTitle(x.client)}
 }

@@ -67,6 +67,7 @@ type Thread struct {
 	Tally          telemetry.Tally
 	TopClients     telemetry.Clients
 	TopGroups      telemetry.Groups
+	groupText      []byte // memory for Exchange.groupNames
 	FailedRequests telemetry.FailedRequests
 	backends       telemetry.Batch
 	turns          balance.Turns

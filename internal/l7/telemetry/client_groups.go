@@ -94,7 +94,7 @@ func (g *Groups) Report(now time.Time) stats.Clients {
 
 // groupTable keeps the heaviest groups by the algorithm of Misra and Gries. When it is full, all entries lose the median
 // weight, and those without any are removed.
-type groupTable map[string]*groupEntry
+type groupTable map[string]groupEntry
 
 const maxGroupEntries = 256
 
@@ -104,15 +104,15 @@ type groupEntry struct {
 }
 
 func (t *groupTable) add(name string, load stats.GroupLoad) {
-	e := (*t)[name]
-	if e == nil {
+	e, isKnown := (*t)[name]
+	if !isKnown {
 		t.makeRoom()
-		e = &groupEntry{GroupLoad: stats.GroupLoad{Name: strings.Clone(name)}}
-		(*t)[e.Name] = e
+		e.Name = strings.Clone(name)
 	}
 	e.Add(load)
 	// A request counts as a millisecond more, and 100 kB as another, so that responses from the cache or a folder matter too.
 	e.weight += load.BackendMicros + 1000*load.Requests + load.Bytes/100
+	(*t)[e.Name] = e
 }
 
 func (t *groupTable) makeRoom() {
@@ -133,21 +133,30 @@ func (t *groupTable) makeRoom() {
 			delete(*t, name)
 		} else {
 			e.weight -= median
+			(*t)[name] = e
 		}
 	}
 }
 
-// PathGroup returns the first three segments of a request's path, with "*" for each that is not a plain word, and for the
+// AppendPathGroup appends the first three segments of a request's path, with "*" for each that is not a plain word, and for the
 // rest. So all pages of a kind form one group, and most IDs and tokens stay hidden.
-func PathGroup(target string) string {
-	path, _, _ := strings.Cut(target, "?")
-	segments := strings.SplitN(path, "/", 5) // the first one is empty
-	for i, s := range segments {
-		if i == 4 && s != "" || !isPlainWord(s) {
-			segments[i] = "*"
+func AppendPathGroup(dst []byte, target string) []byte {
+	rest, _, _ := strings.Cut(target, "?")
+	for i, more := 0, true; more; i++ { // the first segment is empty
+		segment := rest
+		more = false
+		if i < 4 {
+			segment, rest, more = strings.Cut(rest, "/")
+		}
+		if i == 4 && segment != "" || !isPlainWord(segment) {
+			segment = "*"
+		}
+		dst = append(dst, segment...)
+		if more {
+			dst = append(dst, '/')
 		}
 	}
-	return strings.Join(segments, "/")
+	return dst
 }
 
 // isPlainWord reports whether a segment is short, and has only small letters and punctuation, apart from two digits or

@@ -52,7 +52,7 @@ func TestAPathsGroupHidesItsQueryAndItsIDs(t *testing.T) {
 		"/users/7/edit": "/users/*/edit", "/reset/Xk3fQ9aa": "/reset/*", "/cart;jsessionid=abc": "/*", "/u/ada@shop.example": "/u/*",
 		"/(S(abc))/page": "/*/page", "/s/abcdefghijklmnopqrstuvwxyz": "/s/*", "*": "*",
 	} {
-		if got := PathGroup(target); got != want {
+		if got := string(AppendPathGroup(nil, target)); got != want {
 			t.Errorf("%s: got %q, want %q", target, got, want)
 		}
 	}
@@ -65,7 +65,7 @@ func BenchmarkGroupsAt30000RequestsPerSecond(b *testing.B) {
 		now = now.Add(time.Second / 30000)
 		if times := g.Sample(time.Millisecond, now); times > 0 {
 			name := fmt.Sprint(now.Nanosecond())
-			g.Count(&GroupNames{name, PathGroup("/a/b/c/d"), name, name, name}, o, time.Millisecond, times, now)
+			g.Count(&GroupNames{name, string(AppendPathGroup(nil, "/a/b/c/d")), name, name, name}, o, time.Millisecond, times, now)
 		}
 	}
 }
