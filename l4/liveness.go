@@ -311,14 +311,18 @@ func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}, cluster
 	ticker := time.NewTicker(heartbeatEvery)
 	defer ticker.Stop()
 	var again <-chan time.Time
-	for due := ticker.C; ; {
-		if !clustered {
-			due = pace.After(heartbeatEvery)
+	next := func() <-chan time.Time {
+		if clustered {
+			return ticker.C
 		}
+		return pace.After(heartbeatEvery)
+	}
+	for due := next(); ; {
 		select {
 		case <-stop:
 			return
 		case <-due:
+			due = next()
 			if p != nil && p.sendRequests() {
 				again = time.After(repeatEvery)
 			}
