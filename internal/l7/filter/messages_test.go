@@ -36,8 +36,6 @@ func TestHabitsOfOtherProxiesGetTheirFix(t *testing.T) {
 		{`match: { path: "~^/(caf%C3%A9|[^ ]+)" }`, "<nil>"},
 		{`match: { header: { a: "~^(?!b)" } }`, "lookaround is not supported"},
 		{`filters: [headers: { response: { replace: { a: { regex: "^(?!b)", to: c } } } }]`, "lookaround is not supported"},
-		{`filters: [access: { deny: [{ file: bad.lst }] }]`, "{ match: { client: { file: FILE } }, respond"},
-		{`filters: [access: { allow: [{ file: good.lst }] }]`, "{ match: { not: { client: { file: FILE } } }, respond"},
 		{`filters: [rate_limit: { per_minute: 10 }]`, "write rate: 10/m"},
 		{`filters: [rate_limit: 10r/m]`, "write rate_limit: { rate: 10/m }"},
 		{`filters: [rate_limit: { rate: 10 }]`, "write 10/s, 10/m or 10/h"},
