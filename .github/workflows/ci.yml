@@ -13,24 +13,21 @@ jobs:
       fail-fast: false
       matrix:
         part: [test, container, check, lint, kernel, lab, upgrade, race, thorough]
-        go: ["1.26", "1.27"]
-        exclude:
-          - { part: check, go: "1.27" } # two versions of gofmt can disagree, so only the version in go.mod decides
-          - { part: lint, go: "1.27" }
-    name: ${{ matrix.part }}, Go ${{ matrix.go }}
+    name: ${{ matrix.part }}
     runs-on: ubuntu-latest
     timeout-minutes: 60
     # .ci/run needs Debian, namespaces and BPF. Without --init, nothing reaps orphans, and tests take them for live processes.
-    container: { image: "golang:${{ matrix.go }}-bookworm", options: --privileged --init }
+    container: { image: "golang:1.27-bookworm", options: --privileged --init }
     steps:
       - uses: actions/checkout@v4
         with: { fetch-depth: 0 } # the linters, the golden files and the upgrades need the released commits
+      - { uses: actions/setup-node@v4, with: { node-version: 26 }, if: "matrix.part == 'lint'" } # Debian's is too old for ESLint
       - run: git config --system --add safe.directory "$PWD" # not --global, because the part "test" has its own HOME
       - run: .ci/run ${{ matrix.part }}
   examples: # the example modules build on the root module, so a change of its go.mod can leave them untidy
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    container: { image: "golang:1.26-bookworm", options: --init }
+    container: { image: "golang:1.27-bookworm", options: --init }
     steps:
       - uses: actions/checkout@v4
       - run: git config --system --add safe.directory "$PWD"

@@ -22,7 +22,7 @@ jobs:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     name: ${{ matrix.suite }}
     runs-on: ubuntu-latest
-    container: { image: "golang:1.26-bookworm", options: --privileged --init }
+    container: { image: "golang:1.27-bookworm", options: --privileged --init }
     steps:
       - uses: actions/checkout@v4
         with: { fetch-depth: 0 } # the suites ci and upgrade need the released commits

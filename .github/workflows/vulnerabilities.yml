@@ -10,7 +10,7 @@ jobs:
   govulncheck:
     runs-on: ubuntu-latest
     timeout-minutes: 20
-    container: { image: "golang:1.26-bookworm", options: --init }
+    container: { image: "golang:1.27-bookworm", options: --init }
     steps:
       - uses: actions/checkout@v4
       - run: git config --system --add safe.directory "$PWD"
