@@ -85,18 +85,12 @@ PACKAGES ?= ./...
 race: ## the tests of PACKAGES (all) with the race detector; needs gcc
 	CGO_ENABLED=1 $(GO) test -race -vet=off -timeout 30m -p $$((2 * $$(nproc))) $(ARGS) $(PACKAGES)
 
-# Go 1.26 sometimes reports the end of the time as a failure (go.dev/issue/75804). That error can hide an input that failed in
-# the last moment. Go has saved such an input, so a run of the saved inputs decides.
 FUZZTIME ?= 30s
 fuzz: ## every fuzz target for 30 s (FUZZTIME)
 	@for pkg in $$(grep -rl --include='*_test.go' '^func Fuzz' . | xargs -n1 dirname | sort -u); do \
 	  for f in $$(grep -ho '^func Fuzz[A-Za-z0-9_]*' $$pkg/*_test.go | cut -d' ' -f2); do \
 	    echo "$$pkg $$f"; \
-	    out=$$($(GO) test -vet=off $$pkg -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) 2>&1); status=$$?; \
-	    printf '%s\n' "$$out"; \
-	    [ $$status = 0 ] && continue; \
-	    printf '%s\n' "$$out" | grep -qx '    context deadline exceeded' || exit 1; \
-	    $(GO) test -vet=off -count=1 $$pkg -run "^$$f\$$" || exit 1; \
+	    $(GO) test -vet=off $$pkg -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) || exit 1; \
 	  done; \
 	done
 	@echo "no fuzz target failed in $(FUZZTIME)"

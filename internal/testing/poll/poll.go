@@ -61,7 +61,7 @@ func Stop(pid int) error {
 }
 
 // OneProcessor runs a test that is not parallel on one processor. Tests with many goroutines in simulated time need
-// it: otherwise the race detector of Go 1.26 crashes in rare runs.
+// it: otherwise the race detector crashes in rare runs.
 func OneProcessor(t interface{ Cleanup(func()) }) {
 	before := runtime.GOMAXPROCS(1)
 	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
