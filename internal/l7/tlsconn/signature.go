@@ -5,6 +5,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
+	"crypto/mldsa"
 	"crypto/rsa"
 	"crypto/tls"
 	"io"
@@ -100,7 +101,7 @@ func isQuick(key crypto.PrivateKey) bool {
 // key must hold no slot meanwhile, or one service that hangs would stop the handshakes of all listeners.
 func IsRemote(key crypto.Signer) bool {
 	switch key.(type) {
-	case *rsa.PrivateKey, *ecdsa.PrivateKey, ed25519.PrivateKey:
+	case *rsa.PrivateKey, *ecdsa.PrivateKey, ed25519.PrivateKey, *mldsa.PrivateKey:
 		return false
 	}
 	return true
