@@ -188,7 +188,7 @@ func (n *Node) recallEvents() {
 	}
 	for _, e := range saved {
 		if e.Kind == "packet.dropped" {
-			e.Detail = withMaskedSource(e, n.Snapshot().Config.Log.Mask())
+			e.Detail = withMaskedSource(e, n.booted.Log.Mask())
 		}
 		n.events.add(e)
 	}
