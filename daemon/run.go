@@ -37,9 +37,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/netdev"
+	"github.com/cirque-lb/lb/internal/pathprobe"
 	"github.com/cirque-lb/lb/internal/privilege"
 	"github.com/cirque-lb/lb/internal/steering"
-	"github.com/cirque-lb/lb/l4"
 )
 
 func newRun() *cobra.Command {
@@ -73,7 +73,7 @@ type daemon struct {
 	datapath   *datapath     // nil if the datapath could not be opened
 	announcer  *l2.Announcer // nil without announce.l2
 	monitor    *health.Monitor
-	paths      l4.PathProber // probes service paths for the monitor
+	paths      pathprobe.Prober // probes service paths for the monitor
 	discovery  *discover.Set
 	interfaces *netdev.Monitor // nil if the node has to poll for address changes
 	acme       *acme.Manager

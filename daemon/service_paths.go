@@ -13,9 +13,9 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 	"github.com/cirque-lb/lb/daemon/internal/traffic"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/pathprobe"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
-	"github.com/cirque-lb/lb/l4"
 )
 
 // probePath probes the path from a service to a backend. A path that cannot be probed counts as up.
@@ -28,7 +28,7 @@ func (d *daemon) probePath(ctx context.Context, path steering.BackendPath) (deta
 		return "the backend is a node", nil
 	}
 	detail, err = d.paths.Probe(ctx, path)
-	if errors.Is(err, l4.ErrNotProbed) {
+	if errors.Is(err, pathprobe.ErrNotProbed) {
 		return err.Error(), nil
 	}
 	return detail, err
@@ -82,7 +82,7 @@ func (d *daemon) dialPath(ctx context.Context, pool string, backend netip.AddrPo
 		return nil, "", nil
 	}
 	conn, err = d.paths.DialUDP(ctx, path)
-	if errors.Is(err, l4.ErrNotProbed) {
+	if errors.Is(err, pathprobe.ErrNotProbed) {
 		return nil, "", nil
 	}
 	return conn, fmt.Sprintf("%s by %s", netip.AddrPortFrom(path.VIP.Addr, path.VIP.Port), path.Forward), err

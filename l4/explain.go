@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -55,7 +56,7 @@ func (e *Explanation) explainPacket(d *Datapath, s *sandbox) error {
 	if err := errors.Join(s.forget(), s.Vips.Put(number, direct)); err != nil {
 		return err
 	}
-	o, err := s.run(e.Tuple, tcpSYN)
+	o, err := s.run(e.Tuple, ippacket.SYN)
 	if err != nil {
 		return err
 	}
@@ -67,7 +68,7 @@ func (e *Explanation) explainPacket(d *Datapath, s *sandbox) error {
 		if err := s.Vips.Put(number, vip); err != nil {
 			return err
 		}
-		if o, err = s.run(e.Tuple, tcpSYN); err != nil {
+		if o, err = s.run(e.Tuple, ippacket.SYN); err != nil {
 			return err
 		}
 	}
@@ -101,7 +102,7 @@ func (e *Explanation) explainService(d *Datapath, s *sandbox, f bpf.Flow) (isNAT
 		err = errors.Join(err, failed, unread)
 		return b
 	}
-	open, first := backendOf(tcpACK), backendOf(tcpSYN) // ACK first, because a SYN removes the flow table entry
+	open, first := backendOf(ippacket.ACK), backendOf(ippacket.SYN) // ACK first, because a SYN removes the flow table entry
 	if first.service != 0 {
 		e.Backend, e.BackendPort = first.address.Addr(), first.port
 	}

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // A switch port with a small MTU drops large tunnel packets without an ICMP message, while small heartbeats still pass.
@@ -119,7 +120,7 @@ func (p *prober) limits() map[netip.Addr]int {
 // heartbeats are lost. It returns a line for the report, or "" if there is no problem.
 func (d *Datapath) narrowByHeartbeats(p *bpf.Peer) (problem string) {
 	peer, clients := p.Address.Addr(), d.clientMTU()
-	if p.MTU == maxMTU || clients == 0 { // there is no route, or no tunnel
+	if p.MTU == netdev.MaxMTU || clients == 0 { // there is no route, or no tunnel
 		return ""
 	}
 	full := min(int(p.MTU), clients+maxOverhead(peer))

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // serviceRing is the ring of one service, in memory shared with the programs.
@@ -170,7 +171,7 @@ func (k *kernel) putBackend(w write) error {
 	n := w.key.(uint32)
 	before := k.loadBackend(n)
 	v, _ := w.value.(backend)
-	b := bpf.Backend{MTU: maxMTU, Address: v.address, Service: uint16(v.service), Life: before.Life, Flags: bpf.BackendSilent}
+	b := bpf.Backend{MTU: netdev.MaxMTU, Address: v.address, Service: uint16(v.service), Life: before.Life, Flags: bpf.BackendSilent}
 	if before.Address == v.address && before.Service == b.Service {
 		b = before
 	} else {

@@ -365,7 +365,7 @@ func (p *prober) vouchFor(peers []netip.Addr) {
 
 // runReplies receives replies until the socket is closed.
 func (p *prober) runReplies() {
-	b := make([]byte, maxMTU)
+	b := make([]byte, netdev.MaxMTU)
 	for {
 		n, from, err := p.conn.ReadFromUDPAddrPort(b)
 		if errors.Is(err, net.ErrClosed) {

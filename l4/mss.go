@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -20,12 +21,6 @@ func maxOverhead(node netip.Addr) int {
 
 const maxSegment = 32767 // limit of TCP_MAXSEG
 
-// Combined size of the IP and TCP headers without options, for each IP version.
-const (
-	headers4 = 20 + 20
-	headers6 = 40 + 20
-)
-
 // segmentLimit returns the MSS at which a client's largest segment, plus the tunnel header, still fits the path MTU to
 // peers. It returns 0 if no limit is needed. For example, with an MTU of 1500 on both sides and 60 bytes of overhead,
 // an IPv4 VIP gets an MSS of 1400.
@@ -34,9 +29,9 @@ func segmentLimit(vip netip.Addr, clients, peerMTU, overhead int) int {
 	if peerMTU == 0 || room >= clients {
 		return 0
 	}
-	headers := headers6
+	headers := ippacket.TCPHeaders6
 	if vip.Is4() {
-		headers = headers4
+		headers = ippacket.TCPHeaders4
 	}
 	return min(room-headers, maxSegment)
 }

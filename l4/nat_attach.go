@@ -6,6 +6,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -71,7 +72,7 @@ func (t *translator) samples() (requests, replies [][]byte) {
 			client = remote6
 		}
 		flow := steering.Tuple{Protocol: s.VIP.Protocol, Src: netip.AddrPortFrom(client, 0), Dst: netip.AddrPortFrom(vip, s.VIP.Port)}
-		requests, replies = append(requests, frameOf(flow, tcpSYN)[ethernetHeader:]), append(replies, anyPacketTo(vip))
+		requests, replies = append(requests, frameOf(flow, ippacket.SYN)[ethernetHeader:]), append(replies, anyPacketTo(vip))
 	}
 	return requests, replies
 }

@@ -12,6 +12,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // NeighbourCheck finds VIPs in the subnet of a network interface. Hosts in that subnet cannot reach such a VIP. They
@@ -63,7 +65,7 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 	ticker := time.NewTicker(lookupTime)
 	defer ticker.Stop()
 	// `asked` holds the addresses that the kernel is resolving right now, and `known` the candidates of the last round.
-	var asked, known map[neighbourKey]Unanswered
+	var asked, known map[netdev.OnLink]Unanswered
 	var last time.Time
 	for {
 		candidates, err := l.candidates()
@@ -77,7 +79,7 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 		case !maps.Equal(candidates, known) || time.Since(last) >= lookupEvery:
 			asked, known, last = candidates, candidates, time.Now()
 			for key := range candidates {
-				(&nextHops{network: l.network}).resolve(key.iface, key.ip)
+				netdev.Resolve(l.network, key)
 			}
 			// Give the kernel the full lookupTime from now. On a busy host, the next tick might otherwise be due
 			// already.
@@ -92,8 +94,8 @@ func (l *NeighbourCheck) Run(ctx context.Context) error {
 }
 
 // candidates returns the VIPs that are part of the network of an interface.
-func (l *NeighbourCheck) candidates() (map[neighbourKey]Unanswered, error) {
-	found := map[neighbourKey]Unanswered{}
+func (l *NeighbourCheck) candidates() (map[netdev.OnLink]Unanswered, error) {
+	found := map[netdev.OnLink]Unanswered{}
 	vips := l.vips()
 	if len(vips) == 0 {
 		return found, nil
@@ -116,7 +118,7 @@ func (l *NeighbourCheck) candidates() (map[neighbourKey]Unanswered, error) {
 			network, err := ip.Unmap().Prefix(ones)
 			for _, vip := range vips {
 				if err == nil && len(found) < maxLookups && !network.IsSingleIP() && network.Contains(vip) {
-					found[neighbourKey{link.Attrs().Index, vip}] = Unanswered{vip, link.Attrs().Name, network}
+					found[netdev.OnLink{Index: link.Attrs().Index, Addr: vip}] = Unanswered{vip, link.Attrs().Name, network}
 				}
 			}
 		}
@@ -126,8 +128,8 @@ func (l *NeighbourCheck) candidates() (map[neighbourKey]Unanswered, error) {
 
 // judge records which of the asked addresses the kernel could not resolve. If the kernel has meanwhile dropped an
 // address from its neighbour table, the address keeps its last result and judge returns false.
-func (l *NeighbourCheck) judge(asked map[neighbourKey]Unanswered) (isComplete bool) {
-	neighbours, err := readNeighbours(l.network)
+func (l *NeighbourCheck) judge(asked map[netdev.OnLink]Unanswered) (isComplete bool) {
+	neighbours, err := netdev.ReadNeighbours(l.network)
 	if err != nil {
 		return false
 	}

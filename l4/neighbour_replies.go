@@ -35,20 +35,21 @@ func (d *Datapath) reconcileReplies() error {
 		return nil // keep the replies that an earlier process set up
 	}
 	var errs []error
-	want, groups := map[bpf.Neighbour]bpf.NeighbourReply{}, map[neighbourKey]bool{}
+	want, groups := map[bpf.Neighbour]bpf.NeighbourReply{}, map[netdev.OnLink]bool{}
 	for _, link := range withTops(d.host, slices.Concat(d.options.Interfaces, d.options.Announce)) {
 		attrs := link.Attrs()
 		vips := d.upkeep.replies[attrs.Index]
 		joined, err := joinGroups(d.network, link, vips)
 		errs = append(errs, err)
-		if slices.ContainsFunc(joined, func(group netip.Addr) bool { return d.upkeep.groups[neighbourKey{attrs.Index, group}] }) {
+		isOurs := func(group netip.Addr) bool { return d.upkeep.groups[netdev.OnLink{Index: attrs.Index, Addr: group}] }
+		if slices.ContainsFunc(joined, isOurs) {
 			d.repaired(attrs.Name, "joined the multicast groups for neighbour discovery again")
 		}
 		var reply bpf.NeighbourReply
 		copy(reply.MAC[:], attrs.HardwareAddr)
 		for _, vip := range vips {
 			want[bpf.Neighbour{VIP: bpf.AddressOf(vip), Ifindex: uint32(attrs.Index)}] = reply
-			groups[neighbourKey{attrs.Index, solicitedNode(vip)}] = vip.Is6()
+			groups[netdev.OnLink{Index: attrs.Index, Addr: solicitedNode(vip)}] = vip.Is6()
 		}
 	}
 	d.upkeep.groups = groups

@@ -35,9 +35,9 @@ type upkeep struct {
 	hashes            *settings
 	merged            mergedPackets
 	orphans           orphans
-	sockets           map[uint64]int        // descriptors by cookie, from the last Apply; nil before the first
-	replies           map[int][]netip.Addr  // argument of the last ReplyFor; nil before the first
-	groups            map[neighbourKey]bool // multicast groups joined for those replies
+	sockets           map[uint64]int         // descriptors by cookie, from the last Apply; nil before the first
+	replies           map[int][]netip.Addr   // argument of the last ReplyFor; nil before the first
+	groups            map[netdev.OnLink]bool // multicast groups joined for those replies
 
 	problems []string
 	notes    []string

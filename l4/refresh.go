@@ -10,6 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/netdev"
 )
 
 // runRefresh keeps the next hops of peers and backends current.
@@ -76,7 +77,7 @@ func (d *Datapath) refreshNextHops() bool {
 		}
 		p, missing := w.peer(address.Addr())
 		d.noteMissing(missing)
-		if p.MTU != maxMTU && (routeMTU == 0 || int(p.MTU) < routeMTU) {
+		if p.MTU != netdev.MaxMTU && (routeMTU == 0 || int(p.MTU) < routeMTU) {
 			routeMTU = int(p.MTU)
 		}
 		if note := d.kernel.narrow(index, &p, monotonic()); note != "" {
@@ -113,11 +114,11 @@ func (d *Datapath) refreshNextHops() bool {
 // hasNewLinkAddress reports whether a next hop has another MAC address than the programs use, as after a gratuitous ARP.
 func (d *Datapath) hasNewLinkAddress(n *netlink.Neigh) bool {
 	all := d.linkAddresses.Load()
-	if all == nil || n.State&reachability == 0 {
+	if all == nil || n.State&netdev.Resolved == 0 {
 		return false
 	}
 	address, _ := netip.AddrFromSlice(n.IP)
-	used, isNextHop := (*all)[neighbourKey{n.LinkIndex, address.Unmap()}]
+	used, isNextHop := (*all)[netdev.OnLink{Index: n.LinkIndex, Addr: address.Unmap()}]
 	return isNextHop && !bytes.Equal(used, n.HardwareAddr)
 }
 

@@ -1,6 +1,7 @@
 // Package netdev finds the network cards behind an address. On a real host the address is often on a VLAN of a
 // bond or on a bridge, while XDP programs and offloads belong to the cards below. The package describes the
-// interfaces, their addresses, and how bonds, VLANs, bridges, macvlans and VRFs are stacked.
+// interfaces, their addresses, and how bonds, VLANs, bridges, macvlans and VRFs are stacked. Routes finds the next hop
+// towards an address.
 //
 //	host, err := netdev.Read(handle)
 //	link := host.Holder(address)

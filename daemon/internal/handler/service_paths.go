@@ -11,6 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/pathprobe"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/l4"
@@ -96,7 +97,7 @@ func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthR
 		}
 	}
 	for _, r := range reports {
-		if !steering.IsPath(r.ID) || !strings.HasPrefix(r.Detail(), l4.ErrNotProbed.Error()) {
+		if !steering.IsPath(r.ID) || !strings.HasPrefix(r.Detail(), pathprobe.ErrNotProbed.Error()) {
 			continue
 		}
 		if note := r.ID.Pool + ": backends are " + r.Detail(); !slices.Contains(out.Notes, note) {

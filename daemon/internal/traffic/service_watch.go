@@ -56,7 +56,7 @@ func (w *ServiceWatch) RunTraffic(ctx context.Context, read func() []steering.Se
 	})
 }
 
-// A SizeProbe tests a path as l4.PathProber.ProbeSize does.
+// A SizeProbe tests a path as pathprobe.Prober.ProbeSize does.
 type SizeProbe func(context.Context, steering.BackendPath) (size int, lost bool, err error)
 
 // RunSizes sends large probes until ctx ends. The keys of the paths are results of steering.PathID.

@@ -1,4 +1,4 @@
-package l4
+package pathprobe
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -31,7 +32,7 @@ var (
 // ProbeSize tests whether the full segments of clients reach the backend of a TCP port. It returns their size in bytes,
 // including the tunnel's headers, and whether they are lost while small packets arrive. An error means that the test
 // shows nothing about sizes. ProbeSize takes up to 3 s.
-func (p *PathProber) ProbeSize(ctx context.Context, path steering.BackendPath) (size int, lost bool, err error) {
+func (p *Prober) ProbeSize(ctx context.Context, path steering.BackendPath) (size int, lost bool, err error) {
 	route, err := p.routes.find(path)
 	if err != nil {
 		return 0, false, err
@@ -46,7 +47,7 @@ func (p *PathProber) ProbeSize(ctx context.Context, path steering.BackendPath) (
 		return 0, false, err
 	}
 	large := small.paddedFor(mss)
-	size = len(large.segment(0, tcpSYN))
+	size = len(large.segment(0, ippacket.SYN))
 	if _, err := p.askMSS(ctx, large); !errors.Is(err, errNoReply) {
 		return size, false, err
 	}
@@ -56,17 +57,17 @@ func (p *PathProber) ProbeSize(ctx context.Context, path steering.BackendPath) (
 
 // paddedFor returns a probe as large as the largest packet that the node forwards to a backend with this MSS.
 func (p pathProbe) paddedFor(mss int) pathProbe {
-	headers := headers6
+	headers := ippacket.TCPHeaders6
 	if p.VIP.Addr.Is4() {
-		headers = headers4
+		headers = ippacket.TCPHeaders4
 	}
 	p.padding = 0
-	p.padding = max(0, min(mss, internetMTU-headers, p.mtu-len(p.segment(0, tcpSYN))))
+	p.padding = max(0, min(mss, internetMTU-headers, p.mtu-len(p.segment(0, ippacket.SYN))))
 	return p
 }
 
 // askMSS sends a SYN with the path, route and padding of a probe, and returns the MSS of the SYN-ACK.
-func (p *PathProber) askMSS(ctx context.Context, like pathProbe) (int, error) {
+func (p *Prober) askMSS(ctx context.Context, like pathProbe) (int, error) {
 	token, replies, err := p.begin()
 	if err != nil {
 		return 0, err
@@ -81,7 +82,7 @@ func (p *PathProber) askMSS(ctx context.Context, like pathProbe) (int, error) {
 			return 0, err
 		}
 		r, ok := probe.await(ctx, replies, time.After(probeRepeat))
-		if ok && r.flags&tcpSYN != 0 {
+		if ok && r.flags&ippacket.SYN != 0 {
 			_ = p.send(probe.probeRoute, reset) // if the reset is lost, the connection expires
 		}
 		switch {

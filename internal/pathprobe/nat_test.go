@@ -1,4 +1,4 @@
-package l4
+package pathprobe
 
 import (
 	"context"
@@ -10,14 +10,21 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 	"github.com/cirque-lb/lb/internal/testing/golden"
+)
+
+var (
+	web4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.10"), Port: 8443, Protocol: terms.TCP}
+	log4 = steering.VIP{Addr: netip.MustParseAddr("192.0.2.20"), Port: 514, Protocol: terms.UDP}
 )
 
 func probeByNAT(t *testing.T, vip steering.VIP, backend net.Addr) error {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err := new(PathProber).Probe(ctx, steering.BackendPath{VIP: vip, Forward: "nat", Backend: netip.MustParseAddrPort(backend.String())})
+	_, err := new(Prober).Probe(ctx, steering.BackendPath{VIP: vip, Forward: "nat", Backend: netip.MustParseAddrPort(backend.String())})
 	return err
 }
 
@@ -76,7 +83,7 @@ func TestTheReplyToANATProbesPingHasARightChecksum(t *testing.T) {
 	}
 	reply := make([]byte, replyBytes)
 	n, _, err := watcher.ReadFrom(reply)
-	if err != nil || internetChecksum(reply[:n]) != 0 {
+	if err != nil || ippacket.Checksum(reply[:n]) != 0 {
 		t.Errorf("the reply is %x: %v", reply[:n], err)
 	}
 }

@@ -1,4 +1,4 @@
-package l4
+package pathprobe
 
 import (
 	"fmt"
@@ -28,7 +28,7 @@ type probeRoute struct {
 // neighbour table, and reads the table again once the copy is older than probeRepeat.
 type probeRoutes struct {
 	mu     sync.Mutex // guards the fields below
-	hops   *nextHops
+	hops   *netdev.Routes
 	readAt time.Time
 }
 
@@ -36,19 +36,19 @@ func (r *probeRoutes) find(path steering.BackendPath) (route probeRoute, err err
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.hops == nil || time.Since(r.readAt) > probeRepeat {
-		r.hops, err = readNextHops()
+		r.hops, err = readRoutes()
 		if err != nil {
 			return route, err
 		}
 		r.readAt = time.Now()
 	}
 	backend := path.Backend.Addr()
-	hop, err := r.hops.find("backend", backend)
-	if err != nil || hop.local {
-		return probeRoute{local: hop.local}, err
+	hop, err := r.hops.Find("backend", backend)
+	if err != nil || hop.Local {
+		return probeRoute{local: hop.Local}, err
 	}
-	link := hop.link.Attrs()
-	route = probeRoute{ifindex: link.Index, source: hop.source, client: hop.source, mtu: int(hop.mtu)}
+	link := hop.Link.Attrs()
+	route = probeRoute{ifindex: link.Index, source: hop.Source, client: hop.Source, mtu: int(hop.MTU)}
 	if !route.source.IsValid() {
 		return route, fmt.Errorf("the route to backend %s has no source address", backend)
 	}
@@ -59,7 +59,7 @@ func (r *probeRoutes) find(path steering.BackendPath) (route probeRoute, err err
 		}
 	}
 	if link.EncapType == "ether" {
-		route.mac, err = r.hops.neighbour(link.Index, hop.gateway)
+		route.mac, err = r.hops.MAC(link.Index, hop.Gateway)
 		if err != nil {
 			return route, fmt.Errorf("MAC address of backend %s: %w", backend, err)
 		}
@@ -67,23 +67,20 @@ func (r *probeRoutes) find(path steering.BackendPath) (route probeRoute, err err
 	return route, nil
 }
 
-// readNextHops reads the state of the caller's network namespace. It looks in the VRF of this process first.
-func readNextHops() (w *nextHops, err error) {
-	w = &nextHops{network: new(netlink.Handle), vrfs: []int{netdev.OwnVRF()}}
-	w.host, err = netdev.Read(w.network)
+// readRoutes reads the state of the caller's network namespace. It looks in the VRF of this process first.
+func readRoutes() (*netdev.Routes, error) {
+	network := new(netlink.Handle)
+	host, err := netdev.Read(network)
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range w.host.Links {
+	vrfs := []int{netdev.OwnVRF()}
+	for _, l := range host.Links {
 		if l.Type() == "vrf" {
-			w.vrfs = append(w.vrfs, l.Attrs().Index)
+			vrfs = append(vrfs, l.Attrs().Index)
 		}
 	}
-	w.neighbours, err = readNeighbours(w.network)
-	if err != nil {
-		return nil, err
-	}
-	return w, nil
+	return netdev.ReadRoutes(network, host, vrfs)
 }
 
 // ownAddress returns a global address of this node with the same IP version as vip. It prefers an address on the given

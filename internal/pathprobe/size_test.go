@@ -1,9 +1,10 @@
-package l4
+package pathprobe
 
 import (
 	"net/netip"
 	"testing"
 
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -19,7 +20,7 @@ func TestALargeProbeIsAsLargeAsAClientsFullSegment(t *testing.T) {
 	} {
 		p := newPathProbe(path, 1)
 		p.probeRoute = probeRoute{source: node, client: node, mtu: c.mtu}
-		if got := len(p.paddedFor(c.mss).segment(0, tcpSYN)); got != c.want {
+		if got := len(p.paddedFor(c.mss).segment(0, ippacket.SYN)); got != c.want {
 			t.Errorf("%+v: the probe has %d bytes", c, got)
 		}
 	}

@@ -1,4 +1,4 @@
-package l4
+package pathprobe
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/bpf"
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -26,16 +27,13 @@ type pathProbe struct {
 }
 
 const (
-	tcpSYN, tcpRST, tcpACK = 0x02, 0x04, 0x10
-
 	// probeTTL allows one forwarding step, so that a backend can pass the probe to a container. The TTL must not be
 	// higher, because a backend that lacks the VIP routes the probe back to a node. That node would forward the probe
 	// to another backend, whose reply would hide the fault. With this TTL, the probe expires at the node.
 	probeTTL = 2
-	outerTTL = 64
 
 	dynamicPorts = 0xc000 // start of the dynamic range (RFC 6335, section 6)
-	probePorts   = 1024   // source ports per PathProber
+	probePorts   = 1024   // source ports per Prober
 	replyBytes   = 1280
 )
 
@@ -60,7 +58,7 @@ func newPathProbe(path steering.BackendPath, token uint32) pathProbe {
 // so a SYN and an echo request follow to get a reply from the host. Both are sent because a firewall may allow only one
 // of them.
 func (p pathProbe) requests() [][]byte {
-	syn := p.segment(p.token-1, tcpSYN)
+	syn := p.segment(p.token-1, ippacket.SYN)
 	if p.needsListener() {
 		return [][]byte{syn}
 	}
@@ -83,7 +81,7 @@ func (p pathProbe) datagram(payload []byte) []byte {
 	return p.packet(unix.IPPROTO_UDP, append(udp, payload...), 6)
 }
 
-func (p pathProbe) reset() []byte { return p.segment(p.token, tcpRST) }
+func (p pathProbe) reset() []byte { return p.segment(p.token, ippacket.RST) }
 
 func (p pathProbe) segment(sequence uint32, flags byte) []byte {
 	tcp := make([]byte, 20)
@@ -101,53 +99,32 @@ func (p pathProbe) packet(protocol byte, payload []byte, checksumAt int) []byte 
 	// same.
 	var pseudo []byte
 	if protocol != unix.IPPROTO_ICMP {
-		pseudo = slices.Concat(p.client.AsSlice(), p.VIP.Addr.AsSlice(), []byte{0, protocol}, lengthOf(len(payload)))
+		pseudo = slices.Concat(p.client.AsSlice(), p.VIP.Addr.AsSlice(), []byte{0, protocol})
+		pseudo = binary.BigEndian.AppendUint16(pseudo, uint16(len(payload)))
 	}
 	// Send a zero checksum as 0xffff, because in UDP zero means "no checksum".
-	binary.BigEndian.PutUint16(payload[checksumAt:], cmp.Or(internetChecksum(append(pseudo, payload...)), 0xffff))
-	inner, innerProtocol := ipPacket(p.client, p.VIP.Addr, protocol, probeTTL, payload), byte(unix.IPPROTO_IPV6)
+	binary.BigEndian.PutUint16(payload[checksumAt:], cmp.Or(ippacket.Checksum(append(pseudo, payload...)), 0xffff))
+	inner, innerProtocol := ippacket.Build(p.client, p.VIP.Addr, protocol, probeTTL, payload), byte(unix.IPPROTO_IPV6)
 	if p.client.Is4() {
 		innerProtocol = unix.IPPROTO_IPIP
 	}
 	inner = append(inner, make([]byte, p.padding)...)
 	switch p.Forward {
 	case "ipip":
-		return ipPacket(p.source, p.Backend.Addr(), innerProtocol, outerTTL, inner)
+		return ippacket.Build(p.source, p.Backend.Addr(), innerProtocol, ippacket.DefaultTTL, inner)
 	case "gue":
 		headers := []byte{11: 0, 9: innerProtocol} // UDP without a checksum, and GUE
 		binary.BigEndian.PutUint16(headers, p.port)
 		binary.BigEndian.PutUint16(headers[2:], bpf.TunnelPort)
 		binary.BigEndian.PutUint16(headers[4:], uint16(len(headers)+len(inner)))
-		return ipPacket(p.source, p.Backend.Addr(), unix.IPPROTO_UDP, outerTTL, append(headers, inner...))
+		return ippacket.Build(p.source, p.Backend.Addr(), unix.IPPROTO_UDP, ippacket.DefaultTTL, append(headers, inner...))
 	}
 	return inner
 }
 
-func lengthOf(n int) []byte { return binary.BigEndian.AppendUint16(nil, uint16(n)) }
-
-func ipPacket(from, to netip.Addr, protocol, ttl byte, payload []byte) []byte {
-	if to.Is6() {
-		return slices.Concat([]byte{0x60, 0, 0, 0}, lengthOf(len(payload)), []byte{protocol, ttl}, from.AsSlice(), to.AsSlice(), payload)
-	}
-	header := slices.Concat([]byte{0x45, 0}, lengthOf(20+len(payload)), []byte{0, 0, 0x40, 0, ttl, protocol, 0, 0},
-		from.AsSlice(), to.AsSlice())
-	binary.BigEndian.PutUint16(header[10:], internetChecksum(header))
-	return append(header, payload...)
-}
-
-// internetChecksum computes the checksum defined in RFC 1071.
-func internetChecksum(b []byte) uint16 {
-	var sum uint32
-	for i, octet := range b {
-		sum += uint32(octet) << (8 * (1 - i%2))
-	}
-	sum = sum>>16 + sum&0xffff
-	return ^uint16(sum + sum>>16)
-}
-
 // parseProbeReply reads a packet that a reply filter has accepted.
 func parseProbeReply(packet []byte) (r probeReply, ok bool) {
-	from, _, protocol, payload := splitIP(packet)
+	from, _, protocol, payload := ippacket.Split(packet)
 	r.from, r.protocol = from, protocol
 	switch {
 	case len(payload) < 8, protocol == unix.IPPROTO_TCP && len(payload) < 20:
@@ -162,7 +139,7 @@ func parseProbeReply(packet []byte) (r probeReply, ok bool) {
 	case payload[0] == 0 || payload[0] == 129: // the types of echo replies
 		r.token = binary.BigEndian.Uint32(payload[4:])
 	default:
-		_, r.from, r.protocol, payload = splitIP(payload[8:])
+		_, r.from, r.protocol, payload = ippacket.Split(payload[8:])
 		if r.protocol != unix.IPPROTO_UDP || len(payload) < 4 {
 			return r, false
 		}
@@ -173,17 +150,6 @@ func parseProbeReply(packet []byte) (r probeReply, ok bool) {
 	return r, true
 }
 
-// splitIP parses an IP packet. If the packet is not plain IP without options, the returned payload is empty.
-func splitIP(packet []byte) (from, to netip.Addr, protocol byte, payload []byte) {
-	switch {
-	case len(packet) >= 20 && packet[0] == 0x45:
-		return netip.AddrFrom4([4]byte(packet[12:])), netip.AddrFrom4([4]byte(packet[16:])), packet[9], packet[20:]
-	case len(packet) >= 40 && packet[0]>>4 == 6:
-		return netip.AddrFrom16([16]byte(packet[8:])), netip.AddrFrom16([16]byte(packet[24:])), packet[6], packet[40:]
-	}
-	return from, to, 0, nil
-}
-
 func replyFilter4(mark uint16) []unix.SockFilter {
 	return replyFilter(mark, 9, 20, unix.IPPROTO_ICMP, 3<<8|3)
 }
@@ -192,7 +158,7 @@ func replyFilter6(mark uint16) []unix.SockFilter {
 	return replyFilter(mark, 6, 40, unix.IPPROTO_ICMPV6, 1<<8|4)
 }
 
-// replyFilter returns a classic BPF program that accepts only the replies to one PathProber's probes.
+// replyFilter returns a classic BPF program that accepts only the replies to one Prober's probes.
 //
 // TCP replies and echo replies carry the probe's token, whose upper 16 bits must equal the mark argument. UDP replies
 // and "port unreachable" errors carry no token. For them, the filter checks that the probe's source port is in this
@@ -214,7 +180,7 @@ func replyFilter(mark uint16, protocolAt, payloadAt, icmp, closed uint32) []unix
 		0:  {Code: loadByte, K: protocolAt},
 		1:  {Code: equal, K: unix.IPPROTO_TCP, Jf: 4}, // to 6
 		2:  {Code: loadByte, K: payloadAt + 13},
-		3:  {Code: anyBit, K: tcpSYN | tcpRST, Jf: 14}, // to 18
+		3:  {Code: anyBit, K: ippacket.SYN | ippacket.RST, Jf: 14}, // to 18
 		4:  {Code: loadHalf, K: payloadAt + 8},
 		5:  {Code: equal, K: uint32(mark), Jt: 11, Jf: 12}, // to 17 or 18
 		6:  {Code: equal, K: unix.IPPROTO_UDP, Jf: 2},      // to 9

@@ -1,4 +1,4 @@
-package l4
+package pathprobe
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 
 // DialUDP opens a UDP flow to the path's VIP and port, delivered to the path's backend. The result behaves like a
 // connected UDP socket, and works until ctx ends. Read returns ECONNREFUSED for "port unreachable".
-func (p *PathProber) DialUDP(ctx context.Context, path steering.BackendPath) (io.ReadWriteCloser, error) {
+func (p *Prober) DialUDP(ctx context.Context, path steering.BackendPath) (io.ReadWriteCloser, error) {
 	route, err := p.routes.find(path)
 	for ; err != nil && !errors.Is(err, ErrNotProbed); route, err = p.routes.find(path) {
 		select {
@@ -43,7 +43,7 @@ func (p *PathProber) DialUDP(ctx context.Context, path steering.BackendPath) (io
 
 type pathConn struct {
 	ctx     context.Context
-	prober  *PathProber
+	prober  *Prober
 	probe   pathProbe
 	replies <-chan probeReply
 	closed  sync.Once

@@ -1,4 +1,5 @@
-package l4
+// Package pathprobe tests whether the backends of L4 services receive the packets that a node forwards to them.
+package pathprobe
 
 import (
 	"cmp"
@@ -13,12 +14,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/netdev"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// A PathProber tests whether backends receive the packets of services without NAT. It sends a SYN to the VIP the same
+// A Prober tests whether backends receive the packets of services without NAT. It sends a SYN to the VIP the same
 // way as bpf/service.h, either through a tunnel or to the backend's MAC address, and waits for the reply. The test
 // therefore needs no support from the backend, and works with any method of decapsulation. For NAT, see probeNAT.
 //
@@ -26,14 +28,14 @@ import (
 // leave the node, and the kernel would drop a reply that came from the VIP.
 //
 // The zero value is usable, and opens its sockets on first use. Probe may be called concurrently.
-type PathProber struct {
+type Prober struct {
 	routes   probeRoutes
 	refusals refusals
 	done     sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
 	sockets []*os.File // receive replies, one for each IP version; the first one also sends
-	// Each probe has a 32-bit ID, called its token. All tokens of this PathProber begin with these 16 bits, which lets
+	// Each probe has a 32-bit ID, called its token. All tokens of this Prober begin with these 16 bits, which lets
 	// the socket filters recognise replies.
 	mark    uint16
 	serial  uint16
@@ -55,7 +57,7 @@ const refusalDelay = 50 * time.Millisecond
 
 // Probe sends a probe along path and describes the reply. If ctx ends without a reply, the error gives the likely
 // cause.
-func (p *PathProber) Probe(ctx context.Context, path steering.BackendPath) (detail string, err error) {
+func (p *Prober) Probe(ctx context.Context, path steering.BackendPath) (detail string, err error) {
 	if path.IsNAT() {
 		return p.probeNAT(ctx, path)
 	}
@@ -117,13 +119,13 @@ func (p pathProbe) matches(r probeReply) bool {
 }
 
 // judge returns the result for a reply, and closes the half-open connection at the backend.
-func (p *PathProber) judge(ctx context.Context, probe pathProbe, r probeReply, more <-chan probeReply) (detail string, err error) {
+func (p *Prober) judge(ctx context.Context, probe pathProbe, r probeReply, more <-chan probeReply) (detail string, err error) {
 	late := time.After(refusalDelay)
 	for ok := true; ok; r, ok = probe.await(ctx, more, late) {
-		if r.flags&tcpSYN != 0 {
+		if r.flags&ippacket.SYN != 0 {
 			_ = p.send(probe.probeRoute, probe.reset()) // if the reset is lost, the connection expires
 		}
-		if r.refused || r.flags&tcpRST != 0 && probe.needsListener() {
+		if r.refused || r.flags&ippacket.RST != 0 && probe.needsListener() {
 			return "", probe.refusal()
 		}
 		if !probe.sendsDatagram() {
@@ -158,7 +160,7 @@ func (p pathProbe) silence() error {
 }
 
 // begin returns the token of a new probe, and the channel for its replies.
-func (p *PathProber) begin() (token uint32, replies chan probeReply, err error) {
+func (p *Prober) begin() (token uint32, replies chan probeReply, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -181,13 +183,13 @@ func (p *PathProber) begin() (token uint32, replies chan probeReply, err error) 
 	return 0, nil, fmt.Errorf("%d probes are in progress", probePorts)
 }
 
-func (p *PathProber) end(token uint32) {
+func (p *Prober) end(token uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.waiting, portOf(token))
 }
 
-func (p *PathProber) open() error {
+func (p *Prober) open() error {
 	p.mark, p.waiting = uint16(rand.Uint32()), map[uint16]chan probeReply{}
 	four, err := replySocket(unix.ETH_P_IP, replyFilter4(p.mark))
 	if err != nil {
@@ -222,7 +224,7 @@ func replySocket(etherType uint16, filter []unix.SockFilter) (*os.File, error) {
 }
 
 // runReplies passes replies to their probes until the socket closes.
-func (p *PathProber) runReplies(socket *os.File) {
+func (p *Prober) runReplies(socket *os.File) {
 	packet := make([]byte, replyBytes)
 	for {
 		n, err := socket.Read(packet)
@@ -243,7 +245,7 @@ func (p *PathProber) runReplies(socket *os.File) {
 }
 
 // send sends IP packets to the next hop. The kernel adds the link-layer header.
-func (p *PathProber) send(route probeRoute, packets ...[]byte) error {
+func (p *Prober) send(route probeRoute, packets ...[]byte) error {
 	raw, err := p.sockets[0].SyscallConn()
 	if err != nil {
 		return err
@@ -263,7 +265,7 @@ func (p *PathProber) send(route probeRoute, packets ...[]byte) error {
 }
 
 // Close closes the sockets. Later probes fail with ErrNotProbed.
-func (p *PathProber) Close() (err error) {
+func (p *Prober) Close() (err error) {
 	p.mu.Lock()
 	p.closed = true
 	for _, s := range p.sockets {

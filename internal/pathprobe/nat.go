@@ -1,4 +1,4 @@
-package l4
+package pathprobe
 
 import (
 	"cmp"
@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/ippacket"
 	"github.com/cirque-lb/lb/internal/steering"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -23,7 +24,7 @@ import (
 
 // probeNAT tests a backend by the same rules as a probe of another service: a TCP port must accept a SYN, a UDP port
 // must not reject an empty datagram, and the host must reply.
-func (p *PathProber) probeNAT(ctx context.Context, path steering.BackendPath) (detail string, err error) {
+func (p *Prober) probeNAT(ctx context.Context, path steering.BackendPath) (detail string, err error) {
 	probe := pathProbe{BackendPath: path}
 	switch {
 	case probe.needsListener():
@@ -97,12 +98,13 @@ func awaitHost(ctx context.Context, to netip.AddrPort) error {
 			stop()
 		}
 	})
-	err := ignoring(unix.ECONNREFUSED, sendSYN(ctx, to))
-	if err == nil {
+	err := sendSYN(ctx, to)
+	answered := err == nil || errors.Is(err, unix.ECONNREFUSED)
+	if answered {
 		stop()
 	}
 	pinging.Wait()
-	if pinged {
+	if pinged || answered {
 		return nil
 	}
 	return err
@@ -114,7 +116,7 @@ func ping(ctx context.Context, to netip.Addr) error {
 	network, request, reply := "ip6:58", []byte{128, 7: 1}, byte(129) // the kernel computes the checksum of ICMPv6
 	if to.Is4() {
 		network, request[0], reply = "ip4:1", 8, 0
-		binary.BigEndian.PutUint16(request[2:], internetChecksum(request))
+		binary.BigEndian.PutUint16(request[2:], ippacket.Checksum(request))
 	}
 	conn, err := net.DialIP(network, nil, &net.IPAddr{IP: to.AsSlice()})
 	if err != nil {
