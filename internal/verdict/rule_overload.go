@@ -192,8 +192,9 @@ func (q *Queue) causes() (who, cure string) {
 	}
 	who += fmt.Sprintf("; %.0f %% come from new addresses", 100*share(q.FromNew))
 	cure = "`lbctl top clients --group agent` shows who they are; against scrapers, add the filter `challenge`; "
-	if q.Challenges {
-		cure = "they get past the challenge, so deny them by what `lbctl top clients --group agent` shows; "
+	if q.Challenges { // the queue and the counts still hold the requests from before it turned on
+		cure = "the challenge is on; if this lasts for over a minute, they get past the challenge, so deny them by what " +
+			"`lbctl top clients --group agent` shows; "
 	}
 	return who, cure
 }
