@@ -122,6 +122,14 @@ func (x *Exchange) laneAt(p *Pool) (_ connpool.Lane, isWithin bool) {
 	return connpool.LaneOf(connpool.NewPass, 0), x.spendRequest(p, now)
 }
 
+// hasTurnOfPass reports whether a request at a backend has a pass within its budget, and is younger than connections.wait.
+// In a flood, some scraper is always about to time out, and must not abort the visitors that the queue has served before it.
+func (x *Exchange) hasTurnOfPass() bool {
+	p := x.Backend.Pool
+	return x.visit.pass.IsValid() && x.admission.rank != connpool.Last && x.View.challenged[p.Name] &&
+		x.Thread.Loop.Now()-x.attemptedAt < p.Config.Connections.Wait
+}
+
 // The budget of a pass, on each node. It counts only while the pool is at a limit.
 const (
 	passBurst, passInterval = 200, time.Second // requests: a large page, and then one per interval

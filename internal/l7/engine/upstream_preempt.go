@@ -112,7 +112,7 @@ func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func
 			largest = h.Network
 		}
 	}
-	holders = slices.DeleteFunc(holders, func(h scannedHolder) bool { return h.Network != largest || h.Loss == LossOfOthers })
+	holders = slices.DeleteFunc(holders, func(h scannedHolder) bool { return h.Network != largest || h.Loss >= LossOfTurn })
 	slices.SortFunc(holders, func(a, b scannedHolder) int {
 		return cmp.Or(cmp.Compare(a.Loss, b.Loss), cmp.Compare(b.Since, a.Since))
 	})

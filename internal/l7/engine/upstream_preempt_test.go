@@ -21,6 +21,7 @@ func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
 		{"aaaa", "bbbb", LossOfStalled, false, 2},
 		{"aaaa", "b", LossOfWork, false, 0},
 		{"aaaa", "b", LossOfWork, true, 1},
+		{"aaaa", "b", LossOfTurn, true, 0},
 		{"aaaa", "b", LossOfOthers, true, 0},
 		{"aaaa", "a", LossOfStalled, true, 0},
 		{"aabc", "d", LossOfStalled, true, 0},

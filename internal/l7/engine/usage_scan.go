@@ -256,6 +256,7 @@ type Loss uint8
 const (
 	LossOfStalled Loss = iota // the holder waits for its client to send or read
 	LossOfWork                // the backend is working on the request, or the holder is a tunnel or TCP connection
+	LossOfTurn                // the client's pass has recently won the permit; see Exchange.hasTurnOfPass
 	LossOfOthers              // the cache or a filter sent the request, and other clients may need the response
 )
 
@@ -309,6 +310,8 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 		h.Loss = LossOfStalled
 	case !x.hasClient():
 		h.Loss = LossOfOthers
+	case x.hasTurnOfPass():
+		h.Loss = LossOfTurn
 	}
 	h.Preempt = func() {
 		if x.Serial == serial && x.load.backend != nil && x.suspension == nil {

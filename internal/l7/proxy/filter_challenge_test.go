@@ -17,6 +17,10 @@ type floodedSite struct {
 }
 
 func startFloodedSite(t *testing.T, filters string) *floodedSite {
+	return startFloodedSiteWith(t, filters, "requests: 1, wait: 5m")
+}
+
+func startFloodedSiteWith(t *testing.T, filters, connections string) *floodedSite {
 	s := &floodedSite{asked: make(chan string, 1000), gate: make(chan bool)}
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -36,7 +40,7 @@ func startFloodedSite(t *testing.T, filters string) *floodedSite {
 trusted: [127.0.0.1/32]
 listeners: { web: { bind: "127.0.0.1:80" } }
 routes: [{ match: { path: /git/ }, pool: app }, { filters: [%s], pool: app }]
-pools: { app: { connections: { requests: 1, wait: 5m }, backends: [%q] } }`, filters, o.addr))
+pools: { app: { connections: { %s }, backends: [%q] } }`, filters, connections, o.addr))
 	return s
 }
 
@@ -165,6 +169,26 @@ func TestAPassFromManyNetworksGoesLast(t *testing.T) {
 	got := s.order(append(requests, [3]string{"10.0.0.2", "/pass", pass}, [3]string{"10.1.0.1", "/tool", ""})...)
 	if slices.Index(got, "/hoarded") != len(got)-2 {
 		t.Errorf("got %q", got)
+	}
+}
+
+// A waiter that is about to time out otherwise aborts the newest request of a network that has all permits.
+func TestAWaiterSparesTheFormOfAVisitorWithAPassButNotAnEndlessRequest(t *testing.T) {
+	t.Parallel()
+	s := startFloodedSiteWith(t, "challenge", "requests: 2, wait: 1m")
+	pass := s.quietPass()
+	for _, path := range []string{"/held/endless", "/held/form"} {
+		s.advance(10 * time.Second)
+		s.dial().send("POST " + path + " HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.9\r\nContent-Length: 0\r\nCookie: " + pass + "\r\n\r\n")
+		<-s.asked
+	}
+	waiter := s.dial().send(requestFor("10.0.1.1", "/"))
+	s.await(func() bool { return s.queued() == 1 })
+	s.advance(59 * time.Second)
+	waiter.response().want(t, "200", "ok")
+	s.await(func() bool { return len(s.proxy.FailedRequests()) > 0 })
+	if got := s.proxy.FailedRequests(); len(got) != 1 || got[0].Path != "/held/endless" {
+		t.Errorf("got %+v", got)
 	}
 }
 
