@@ -23,7 +23,7 @@ const (
 	causeDecay      = 0.6      // the share of a cause's weight that remains after a step
 	maxOutage       = 24 * time.Hour
 
-	// These limit the places in a History. A place takes up to 12 KiB.
+	// These limit the places in a History. A place takes up to 12 KiB, and more during an outage.
 	maxHostPlaces, maxOtherPlaces = 400, 400
 	maxPlaceCauses                = 8
 	maxPlaceRoutes                = 8
@@ -57,6 +57,8 @@ type ongoingOutage struct {
 	IsPartial     bool          // the place still serves a part of its clients
 	Usual, During totals        // per step: before the outage, and in the window that showed it
 	Steps         []attempts    // the last steps of the outage, at most longestWindow
+	// Since is the history of a place for which this outage is usual. Only an outage that began on purpose has one.
+	Since *placeHistory `json:",omitempty"`
 }
 
 // advance ends the current step, and begins or ends an outage. age is the number of steps since the node served its first
@@ -74,6 +76,8 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
 		} else if now.Sub(o.Began) >= maxOutage {
 			p.Outage, p.Steps = nil, nil // this is the new normal
+		} else {
+			o.advanceWatch(now)
 		}
 		return 0
 	}
@@ -151,16 +155,23 @@ func (h *History) addAt(at stats.Place, a *stats.Attempts) {
 	if p == nil {
 		return
 	}
-	for i, n := range [...]uint64{nServed: a.Served, nLost: a.Lost, nClients: a.Clients, nFirstLosses: a.FirstLosses, nDisplacing: a.Displacing} {
-		p.Now[i] = uint32(min(uint64(p.Now[i])+min(n, math.MaxUint32), math.MaxUint32))
-	}
 	if at.Host != "" && a.Route != "" && a.Served > 0 && len(p.Routes) < maxPlaceRoutes && !slices.Contains(p.Routes, a.Route) {
 		p.Routes = append(p.Routes, a.Route)
 	}
+	p.add(a)
+}
+
+func (p *placeHistory) add(a *stats.Attempts) {
+	for i, n := range [...]uint64{nServed: a.Served, nLost: a.Lost, nClients: a.Clients, nFirstLosses: a.FirstLosses, nDisplacing: a.Displacing} {
+		p.Now[i] = uint32(min(uint64(p.Now[i])+min(n, math.MaxUint32), math.MaxUint32))
+	}
+	cause := a.Cause
+	cause.Route = a.Route
 	if n := a.FirstLosses + a.Displacing; n > 0 {
-		cause := a.Cause
-		cause.Route = a.Route
 		p.blame(weightedCause{cause, a.Listener, float64(n)})
+	}
+	if o := p.Outage; o != nil && o.Since != nil && cause != o.Cause.Cause {
+		o.Since.add(a)
 	}
 }
 

@@ -1,17 +1,74 @@
 package verdict
 
-import "github.com/cirque-lb/lb/internal/stats"
+import (
+	"slices"
+	"time"
 
-// pages reports whether an outage should wake somebody. A backend gives a 3xx or 4xx on purpose, for example to a customer
-// who has spent a quota. So these page only if the place serves almost nothing, and never if they say that a site is gone
-// or has moved. Any other reason, such as a redirect loop, is a fault.
+	"github.com/cirque-lb/lb/internal/stats"
+)
+
+// paging reports whether the place's outage should wake somebody, and which cause to name.
+func (p *placeHistory) paging() (cause weightedCause, pages bool) {
+	o := p.Outage
+	for later := o; later != nil; later = later.worse() {
+		if later.pages() {
+			return later.Cause, true
+		}
+	}
+	// A site that is gone or has moved serves nobody, so its service cannot fall again. Only the causes show a fault there.
+	if !o.IsPartial && len(p.Causes) > 0 {
+		heaviest := slices.MaxFunc(p.Causes, byWeight)
+		if c := heaviest.Cause; heaviest.Weight >= minLosses && (!c.Rejected || c.Reason == stats.RedirectLoop) {
+			return heaviest, true
+		}
+	}
+	return o.Cause, false
+}
+
+// pages reports whether an outage's own cause should wake somebody. An answer that is given on purpose pages only if the
+// place serves almost nothing, and never if it says that a site is gone or has moved.
 func (o *ongoingOutage) pages() bool {
 	c := o.Cause.Cause
-	isBackendsAnswer := c.Pool != "" && c.Reason == "" && (c.Status/100 == 3 || c.Status/100 == 4 || c.GRPC != 0 && c.Rejected)
-	if c.Reason == stats.Moved || isBackendsAnswer && c.Status == 410 {
-		return false
+	return !isOnPurpose(c) || !o.IsPartial && c.Reason != stats.Moved && c.Status != 410
+}
+
+// isOnPurpose reports whether a cause is a backend's 3xx or 4xx, for example for a customer who has spent a quota. Any other
+// reason, such as a redirect loop, is a fault.
+func isOnPurpose(c stats.Cause) bool {
+	return c.Reason == stats.Moved || c.Pool != "" && c.Reason == "" && (c.Status/100 == 3 || c.Status/100 == 4 || c.GRPC != 0 && c.Rejected)
+}
+
+// beginWatch lets the rule judge the service that a new outage has left, so that a harmless outage hides no real one. That
+// history omits the visitors whom the outage's own cause hits.
+func (o *ongoingOutage) beginWatch() {
+	if !isOnPurpose(o.Cause.Cause) {
+		return
 	}
-	return !isBackendsAnswer || !o.IsPartial
+	o.Since = &placeHistory{Steps: slices.Clone(o.Steps)}
+	for i := range o.Since.Steps {
+		step := &o.Since.Steps[i]
+		step[nFirstLosses], step[nDisplacing] = uint32(o.Usual[nFirstLosses]), uint32(o.Usual[nDisplacing])
+	}
+}
+
+// advanceWatch ends the current step of the history that beginWatch has made.
+func (o *ongoingOutage) advanceWatch(now time.Time) {
+	if o.Since == nil {
+		o.beginWatch()
+		return
+	}
+	o.Since.advance(now, min(len(o.Since.Steps)+1, keptSteps))
+	if second := o.worse(); second != nil && second.worse() != nil { // keep only the first and the last, to bound the memory
+		o.Since = second.Since
+	}
+}
+
+// worse returns the outage that has begun during this one, or nil.
+func (o *ongoingOutage) worse() *ongoingOutage {
+	if o.Since == nil {
+		return nil
+	}
+	return o.Since.Outage
 }
 
 const (

@@ -103,8 +103,8 @@ func (p *placeHistory) renameRoute(from, to string) {
 	for i := range p.Causes {
 		labels = append(labels, &p.Causes[i].Cause.Route)
 	}
-	if p.Outage != nil {
-		labels = append(labels, &p.Outage.Cause.Cause.Route)
+	for o := p.Outage; o != nil; o = o.worse() {
+		labels = append(labels, &o.Cause.Cause.Route)
 	}
 	for _, label := range labels {
 		if *label == from {

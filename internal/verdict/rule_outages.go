@@ -35,8 +35,9 @@ type Outage struct {
 	Period   time.Duration `json:"period"`
 	Served   float64       `json:"served"`
 	Lost     float64       `json:"lost"`
-	Usual    float64       `json:"usual"` // served attempts in such a period before the outage
-	Cause    stats.Cause   `json:"cause"` // the most frequent one at its start
+	Usual    float64       `json:"usual"`           // served attempts in such a period before the outage
+	Cause    stats.Cause   `json:"cause"`           // the most frequent one at its start, unless IsWorse
+	IsWorse  bool          `json:"worse,omitempty"` // Cause is a fault that followed a harmless start
 	Listener string        `json:"listener"`
 	Routes   []string      `json:"routes,omitempty"` // for a host, the routes that used to serve it
 	Change   string        `json:"change,omitempty"`
@@ -49,9 +50,11 @@ func (h *History) outages() (all []Outage) {
 			if o := p.Outage; o != nil {
 				steps := last(o.Steps, stepsPerMinute)
 				t := sumOf(steps)
+				cause, pages := p.paging()
 				all = append(all, Outage{Place: p.Place, Lasted: h.last.time.Sub(o.Began), Period: time.Duration(len(steps)) * Step,
 					Served: t[nServed], Lost: t[nLost], Usual: o.Usual[nServed] * float64(len(steps)),
-					Cause: o.Cause.Cause, Listener: o.Cause.Listener, Routes: slices.Clone(p.Routes), Change: o.Change, Pages: o.pages()})
+					Cause: cause.Cause, IsWorse: cause != o.Cause, Listener: cause.Listener, Routes: slices.Clone(p.Routes), Change: o.Change,
+					Pages: pages})
 			}
 		}
 	}
@@ -152,11 +155,15 @@ func (r *Report) causesOf(o *Outage) []api.Subject {
 
 func (o *Outage) describe() string {
 	text := fmt.Sprintf("has had an outage for %s: ", o.Lasted.Round(time.Second))
-	if o.Served+o.Lost == 0 {
-		return text + fmt.Sprintf("there were no %s in the last %s; at first, the lost ones mostly %s", o.Place.Kind, o.Period, o.fate())
+	when := "at first"
+	if o.IsWorse {
+		when = "later"
 	}
-	return text + fmt.Sprintf("%.0f of %.0f %s were served in the last %s, instead of %.0f; at first, the lost ones mostly %s",
-		o.Served, o.Served+o.Lost, o.Place.Kind, o.Period, o.Usual, o.fate())
+	if o.Served+o.Lost == 0 {
+		return text + fmt.Sprintf("there were no %s in the last %s; %s, the lost ones mostly %s", o.Place.Kind, o.Period, when, o.fate())
+	}
+	return text + fmt.Sprintf("%.0f of %.0f %s were served in the last %s, instead of %.0f; %s, the lost ones mostly %s",
+		o.Served, o.Served+o.Lost, o.Place.Kind, o.Period, o.Usual, when, o.fate())
 }
 
 // fate says what happens to the lost attempts.

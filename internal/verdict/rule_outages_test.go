@@ -204,6 +204,53 @@ func TestAPartialOutagePagesIfItSuddenlyBecomesTotalButNotAtNight(t *testing.T) 
 	}
 }
 
+func TestAHarmlessOutageDoesNotHideALaterFault(t *testing.T) {
+	tenant := func(f flow) flow { return f.from(visitors, 30) }
+	second := func(f flow) flow { return f.from(visitors+30, 30) }
+	healthy := []flow{served("shop", 5), tenant(served("shop", 5))}
+	gone, quota, moved := tenant(answered("shop", 5, 410)), tenant(answered("shop", 5, 429)), answered("shop", 5, 301).to("a.example")
+	newcomers := func(f flow) flow { return f.from(visitors, 60000) }
+	for name, c := range map[string]struct {
+		harmless, later []flow
+		want            string
+	}{
+		"a tenant is gone, and then a release breaks": {append(shop(5), gone), []flow{gone, answered("shop", 5, 404)}, `later, .*404`},
+		"a tenant is gone, and then the pool hangs":   {append(shop(5), gone), []flow{gone, abandoned(5, 10)}, `later, .*no response`},
+		"a quota is spent, and then the sign-on gateway rejects most": {append(shop(5), quota),
+			[]flow{quota, served("shop", 1.5), toSignIn(3.5)}, `later, .*unauthorized`},
+		"a quota is spent, and then most requests raise": {append(shop(5), quota),
+			[]flow{quota, served("shop", 1.5), answered("shop", 3.5, 500)}, `later, .*500`},
+		"a site has moved, and then redirects to itself": {[]flow{newcomers(moved)},
+			[]flow{newcomers(answered("shop", 5, 301).with(stats.RedirectLoop))}, `later, .*redirect_loop`},
+
+		"a second tenant leaves":     {append(shop(5), gone), []flow{gone, answered("shop", 5, 410)}, ""},
+		"a few requests raise":       {append(shop(5), quota), []flow{quota, served("shop", 4.8), answered("shop", 0.2, 500)}, ""},
+		"a botnet meets a deny rule": {[]flow{moved}, []flow{moved, newcomers(rejected("shop", 20, 403, lb.Unauthorized))}, ""},
+		"a second quota is spent": {[]flow{served("shop", 2), second(served("shop", 3)), quota},
+			[]flow{served("shop", 2), answered("shop", 0.05, 500), second(answered("shop", 3, 429)), quota}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range testenv.Amount[uint64](20, 4) {
+				s := simulate(t, seed, 1)
+				s.run(2*time.Minute, healthy...)
+				s.run([]time.Duration{time.Minute, 20 * time.Minute}[seed%2], c.harmless...)
+				for range 2 { // a fault that returns pages again
+					if got := s.pages(); len(got) > 0 {
+						t.Fatalf("seed %d: without the fault, the pages are %q", seed, got)
+					}
+					s.run(time.Minute, c.later...)
+					s.upgrade()
+					s.run(time.Minute, c.later...)
+					if got := s.pages(); (len(got) > 0) != (c.want != "") || !regexp.MustCompile(c.want).MatchString(strings.Join(got, "\n")) {
+						t.Fatalf("seed %d: the pages are %q, want %q", seed, got, c.want)
+					}
+					s.run(3*time.Minute, c.harmless...)
+				}
+			}
+		})
+	}
+}
+
 func TestErrorsThatAStrangerAddsAreAProblemButWakeNobody(t *testing.T) {
 	scanner := func(rate float64, status int) flow { return answered("shop", rate, status).from(visitors, 1) }
 	for name, flows := range map[string][]flow{
