@@ -78,7 +78,8 @@ type worker struct {
 	stateVersion   uint64 // version of the last state that the worker received
 	ticketKeysHour int64  // the hour for which the worker has session ticket keys
 	stats          stats.Stats
-	finalStats     bool // stats came from the worker's final message
+	finalStats     bool      // stats came from the worker's final message
+	freshUntil     time.Time // until then, runPing need not pull the stats
 	detail         string
 	signer         string // see api.Worker
 }

@@ -268,7 +268,9 @@ func (sv *Supervisor) runPing(w *worker) {
 			interval = idleInterval
 		}
 		if begin := time.Now(); begin.After(next) && (begin.Sub(last) > min(idle, idlePullInterval) || sv.hasConnections(w)) {
-			sv.pull(w)
+			if !sv.hasFreshStats(w) {
+				sv.pull(w)
+			}
 			last, next = begin, begin.Add(pullPause(time.Since(begin), sv.isHandingOver(w)))
 			sv.boundLingering()
 			sv.pairIfAlone(w)
@@ -284,6 +286,16 @@ func pullPause(took time.Duration, drains bool) time.Duration {
 		return min(10*took, statsInterval)
 	}
 	return min(max(100*took, statsInterval), saveInterval)
+}
+
+// hasFreshStats reports whether another reader has saved runPing its next pull.
+func (sv *Supervisor) hasFreshStats(w *worker) bool {
+	if sv.isHandingOver(w) {
+		return false
+	}
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return time.Now().Before(w.freshUntil)
 }
 
 func (sv *Supervisor) hasConnections(w *worker) bool {
@@ -500,11 +512,13 @@ func (sv *Supervisor) replace(w *worker, why string) {
 
 func (sv *Supervisor) pull(w *worker) {
 	var s stats.Stats
+	begin := time.Now()
 	if _, err := w.conn.Quick(sv.ctx, control.OpStats, nil, nil, &s); err != nil {
 		return
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
+	w.freshUntil = begin.Add(pullPause(time.Since(begin), false))
 	if !w.finalStats { // never overwrite the final counters with this older reply
 		sv.setStats(w, s)
 	}
