@@ -129,7 +129,7 @@ func (a *endpointServer) shortState(ctx context.Context) (DashboardState, error)
 
 // clusterState returns the sum of all nodes, with all routes and certificates. A single node needs no JSON for that.
 func (a *endpointServer) clusterState(ctx context.Context) (DashboardState, error) {
-	if _, others := a.nodes(); len(others) == 0 {
+	if a.isAlone() {
 		own, err := a.ownState(ctx)
 		return sumDashboard([]answer[DashboardState]{{node: own.Status.Node, value: own}}, nil), err
 	}
@@ -144,6 +144,11 @@ func (a *endpointServer) clusterState(ctx context.Context) (DashboardState, erro
 		now.Certificates = own.Certificates
 	}
 	return now, err
+}
+
+func (a *endpointServer) isAlone() bool {
+	_, others := a.nodes()
+	return len(others) == 0
 }
 
 func newestEvents(all []terms.Event) []terms.Event { return all[max(0, len(all)-shownEvents):] }
@@ -233,17 +238,24 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 type dashboardCache struct {
 	server *endpointServer
 
-	mu       sync.Mutex // guards the fields below
-	current  *overview
-	expires  time.Time
-	readings []Counters // oldest first
-	release  *time.Timer
+	mu      sync.Mutex // guards the fields below
+	current *overview
+	expires time.Time
+	// followsPoints is set on a single large node, where asking the workers for their counters costs far more than all else.
+	// Such a node makes an overview from the counters of each new point.
+	followsPoints bool
+	position      int        // of the last point that an overview has seen
+	readings      []Counters // oldest first
+	release       *time.Timer
 }
 
 func (c *dashboardCache) latest(ctx context.Context) (*overview, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.current != nil && time.Now().Before(c.expires) {
+	_, position := c.server.control.Points(c.position)
+	if c.followsPoints && position != c.position {
+		ctx = context.WithValue(ctx, lastPointKey{}, true)
+	} else if c.current != nil && time.Now().Before(c.expires) {
 		return c.current, nil
 	}
 	if c.readings == nil { // these let the first look have rates
@@ -258,6 +270,10 @@ func (c *dashboardCache) latest(ctx context.Context) (*overview, error) {
 	c.current = newOverview(now, c.earlier(now.Counters))
 	rows := len(now.Status.Routes) + len(now.Traffic.Hosts) + len(now.Backends) + len(now.Certificates)
 	c.expires = time.Now().Add(min(time.Duration(1+rows/rowsPerSecond)*refreshEvery, slowestRefresh) - refreshEvery/2)
+	c.position, c.followsPoints = position, rows >= rowsPerSecond && c.server.isAlone()
+	if c.followsPoints {
+		c.expires = time.Now().Add(PointStep + 2*refreshEvery) // in case the next point is late
+	}
 	if c.release != nil {
 		c.release.Stop()
 	}
@@ -269,8 +285,13 @@ func (c *dashboardCache) latest(ctx context.Context) (*overview, error) {
 func (c *dashboardCache) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.current, c.readings = nil, nil
+	c.current, c.readings, c.followsPoints = nil, nil, false
 }
+
+type lastPointKey struct{}
+
+// WantsLastPoint reports whether a call of Control should use the counters of the last Point, instead of asking the workers.
+func WantsLastPoint(ctx context.Context) bool { return ctx.Value(lastPointKey{}) != nil }
 
 // earlier returns the newest reading that is about rateWindow old, or else the oldest one, and keeps the present one.
 func (c *dashboardCache) earlier(now Counters) (before Counters) {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
@@ -82,6 +83,49 @@ func TestALookAtManySitesIsSmallAndFindsEachOfThem(t *testing.T) {
 			t.Errorf("%s: %d bytes, %v", query, len(text), err)
 		}
 	}
+}
+
+// stepping counts how often the dashboard would make a node ask its workers.
+type stepping struct {
+	hosting
+	position, asked, reused int
+}
+
+func (s *stepping) Points(int) ([]Point, int) { return nil, s.position }
+
+func (s *stepping) Traffic(ctx context.Context) (Traffic, error) {
+	if WantsLastPoint(ctx) {
+		s.reused++
+	} else {
+		s.asked++
+	}
+	return s.hosting.Traffic(ctx)
+}
+
+func TestAPageOfALargeNodeUsesTheCountersOfItsPoints(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := &stepping{hosting: hosting{newBusy()}}
+		looks := &dashboardCache{server: newAPI(node, Options{}, everyUser)}
+		wait := func(d time.Duration) {
+			for range d / refreshEvery {
+				time.Sleep(refreshEvery)
+				if _, err := looks.latest(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		for range 4 {
+			node.position++
+			wait(PointStep)
+		}
+		if node.asked != 1 || node.reused != 3 {
+			t.Errorf("the workers were asked %d times, and %d points were used; want 1 and 3", node.asked, node.reused)
+		}
+		wait(PointStep)
+		if node.asked != 2 {
+			t.Errorf("the workers were asked %d times, although a point is missing", node.asked)
+		}
+	})
 }
 
 func TestAnOutageLooksDifferentFromADeadBackend(t *testing.T) {

@@ -191,7 +191,8 @@ func (s *scene) backends() table {
 		numberColumn("Since", timeSpan), numberColumn("Weight", amount), numberColumn("Active", amount), numberColumn("Requests/s", amount),
 		numberColumn("Errors/s", amount), numberColumn("p99", latency), textColumn("Failures", "span")}}
 	flowOf := s.flows(s.Traffic.Backends, s.before.Traffic.Backends)
-	var failing, resting, up, standbys []row
+	var failing, resting, standbys []row
+	up := make([]row, 0, len(s.Backends))
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		f, name, weight := flowOf(b.ID), b.ID, numberCell(b.Weight)

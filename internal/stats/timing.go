@@ -45,9 +45,18 @@ func NewTiming(counts *TimingCounts, sum float64) *Timing {
 	return &Timing{First: first, Counts: append([]uint64{}, counts[first:end]...), Sum: sum}
 }
 
+// existing returns the counts of the buckets that exist, from t.First on.
+func (t *Timing) existing() []uint64 {
+	const buckets = len(TimingCounts{})
+	if t == nil || t.First < 0 || t.First >= buckets {
+		return nil
+	}
+	return t.Counts[:min(len(t.Counts), buckets-t.First)]
+}
+
 func (t *Timing) allCounts() (counts TimingCounts) {
-	if t != nil && t.First >= 0 && t.First < len(counts) {
-		copy(counts[t.First:], t.Counts)
+	if some := t.existing(); some != nil {
+		copy(counts[t.First:], some)
 	}
 	return counts
 }
@@ -81,7 +90,7 @@ func (t *Timing) Since(then *Timing) *Timing {
 
 // Total returns the number of observations.
 func (t *Timing) Total() (sum uint64) {
-	for _, n := range t.Buckets() {
+	for _, n := range t.existing() {
 		sum += n
 	}
 	return sum
@@ -91,11 +100,8 @@ func (t *Timing) Total() (sum uint64) {
 // all bounds are yielded as the highest bound.
 func (t *Timing) Buckets() iter.Seq2[float64, uint64] {
 	return func(yield func(float64, uint64) bool) {
-		if t == nil {
-			return
-		}
-		for i, n := range t.allCounts() {
-			if n > 0 && !yield(middleOf(i), n) {
+		for i, n := range t.existing() {
+			if n > 0 && !yield(middleOf(t.First+i), n) {
 				return
 			}
 		}

@@ -25,9 +25,10 @@ var limitCounters = []struct {
 const maxBackends = 500
 
 func windowOf(now, then reading, inService map[terms.BackendID]bool) Window {
-	w := Window{Length: max(now.time.Sub(then.time).Round(time.Second), time.Second), Latency: map[string]Latency{},
+	routes := now.stats.Routes.Since(then.stats.Routes)
+	w := Window{Length: max(now.time.Sub(then.time).Round(time.Second), time.Second), Latency: make(map[string]Latency, len(routes)),
 		Backends: map[terms.BackendID]Backend{}, Queues: queuesOf(now.stats, then.stats)}
-	for _, s := range now.stats.Routes.Since(then.stats.Routes) {
+	for _, s := range routes {
 		w.Latency[s.Name] = Latency{Now: s.Timing()}
 	}
 	for _, s := range then.stats.Routes.Series {
@@ -45,9 +46,9 @@ func windowOf(now, then reading, inService map[terms.BackendID]bool) Window {
 }
 
 func (w *Window) addBackends(now, then stats.Stats, inService map[terms.BackendID]bool) {
-	earlier, rejected := map[terms.BackendID]stats.BackendLoad{}, map[terms.BackendID]float64{}
-	for _, l := range then.Backends {
-		if l.Requests > 0 || l.Failures > 0 {
+	earlier, rejected := make(map[terms.BackendID]*stats.BackendLoad, len(then.Backends)), map[terms.BackendID]float64{}
+	for i := range then.Backends {
+		if l := &then.Backends[i]; l.Requests > 0 || l.Failures > 0 {
 			earlier[l.ID] = l
 		}
 	}
@@ -56,8 +57,9 @@ func (w *Window) addBackends(now, then stats.Stats, inService map[terms.BackendI
 			rejected[cause.BackendID()] += float64(n)
 		}
 	}
+	var none stats.BackendLoad
 	for _, total := range now.Backends {
-		l := total.Since(earlier[total.ID])
+		l := total.Since(*cmp.Or(earlier[total.ID], &none))
 		if q, waits := w.Queues[l.ID.Pool]; waits {
 			q.addBackend(l)
 			w.Queues[l.ID.Pool] = q

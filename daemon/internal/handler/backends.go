@@ -92,7 +92,7 @@ func backendsIn(pool string, s *node.Snapshot, stats stats.Stats, reports []api.
 
 // loadsOf adds up the load of each backend over all workers.
 func loadsOf(all stats.Stats) map[terms.BackendID]stats.BackendLoad {
-	loads := map[terms.BackendID]stats.BackendLoad{}
+	loads := make(map[terms.BackendID]stats.BackendLoad, len(all.Backends))
 	for _, l := range all.Backends {
 		sum := loads[l.ID]
 		sum.Add(l)

@@ -74,7 +74,7 @@ type adminHandler struct{ parts Parts }
 func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
 	s := *c.parts.Node.Snapshot()
 	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, &s)
-	counters := c.parts.Node.Stats() // queries the workers
+	counters, _ := c.counters(ctx)
 	out := c.statusOf(s, counters, c.parts.Node.Packets())
 	out.Routes = routesOf(s.Config, s.State.Canaries, counters.Routes)
 	return out, nil
@@ -118,8 +118,8 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	return out
 }
 
-func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
-	loads := c.parts.Node.Stats()
+func (c adminHandler) Backends(ctx context.Context) ([]admin.Backend, error) {
+	loads, _ := c.counters(ctx)
 	return withRemoved(backendsOf(c.parts.Node.Snapshot(), loads, c.parts.Node.Reports()), loads), nil
 }
 

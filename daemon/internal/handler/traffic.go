@@ -2,6 +2,7 @@ package handler
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/node"
@@ -12,9 +13,18 @@ import (
 )
 
 // Traffic returns the cumulative counters of listeners and backends.
-func (c adminHandler) Traffic(context.Context) (admin.Traffic, error) {
-	s, stats := c.parts.Node.Snapshot(), c.parts.Node.Stats()
-	return trafficOf(s, stats, c.parts.Node.Reports(), c.parts.Node.Packets(), c.parts.Now()), nil
+func (c adminHandler) Traffic(ctx context.Context) (admin.Traffic, error) {
+	counters, readAt := c.counters(ctx)
+	return trafficOf(c.parts.Node.Snapshot(), counters, c.parts.Node.Reports(), c.parts.Node.Packets(), readAt), nil
+}
+
+// counters returns the node's counters, and when they were read.
+func (c adminHandler) counters(ctx context.Context) (stats.Stats, time.Time) {
+	if admin.WantsLastPoint(ctx) {
+		last := c.parts.Timeline.Last()
+		return c.parts.Node.WithNATFlows(last.Stats), last.Time
+	}
+	return c.parts.Node.Stats(), c.parts.Now()
 }
 
 // Points returns the rates of the last hour.
@@ -28,7 +38,7 @@ func (c adminHandler) Earlier() (admin.Counters, bool) {
 
 func trafficOf(s *node.Snapshot, counted stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
 	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, counted.Samples),
-		Backends: []admin.TrafficCounters{}, Packets: []admin.PacketCounter{}}
+		Backends: make([]admin.TrafficCounters, 0, len(counted.Backends)), Packets: []admin.PacketCounter{}}
 	out.Routes, out.Hosts = countersOf(counted.Routes), countersOf(counted.Hosts)
 	loads := loadsOf(counted)
 	for _, b := range backendsOf(s, counted, reports) {
@@ -88,6 +98,7 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 
 // countersOf converts per-route or per-host statistics to the admin API's format.
 func countersOf(b stats.Breakdown) (all []admin.TrafficCounters) {
+	all = slices.Grow(all, len(b.Series))
 	for _, s := range b.Series {
 		c := admin.TrafficCounters{Name: s.Name, Requests: float64(s.Requests()), Errors: float64(s.Errors), Classes: classesOf(s)}
 		c.Latency = admin.LatencyOf(s.Timing())

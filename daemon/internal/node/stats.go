@@ -27,13 +27,18 @@ func (n *Node) Stats() stats.Stats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now := n.opts.Now(); c.readAt.IsZero() || now.Sub(c.readAt) >= statsFresh {
-		c.last = n.opts.Supervisor.Stats()
-		if n.opts.Datapath != nil {
-			c.last = withNATFlows(c.last, n.opts.Datapath.NATFlows())
-		}
+		c.last = n.WithNATFlows(n.opts.Supervisor.Stats())
 		c.readAt = n.opts.Now()
 	}
 	return c.last
+}
+
+// WithNATFlows adds the current flows of NAT services to the totals of the workers.
+func (n *Node) WithNATFlows(s stats.Stats) stats.Stats {
+	if n.opts.Datapath == nil {
+		return s
+	}
+	return withNATFlows(s, n.opts.Datapath.NATFlows())
 }
 
 // forget empties the cache, so that an operator sees the effect of a change.

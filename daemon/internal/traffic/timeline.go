@@ -199,6 +199,13 @@ func (r *Timeline) Points(after int) (points []admin.Point, last int) {
 	return slices.Clone(r.points[max(0, len(r.points)-(r.added-after)):]), r.added
 }
 
+// Last returns the counters of the newest point.
+func (r *Timeline) Last() Reading {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.last
+}
+
 // Earlier returns the counters from a few seconds ago, from which current rates can be computed. The second result is
 // false until Run has begun.
 func (r *Timeline) Earlier() (Reading, bool) {
