@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 // hosting is a node with 2 000 sites and 4 000 backends, whose rates change with time. Site 1437 is slow, and site 1333 fails.
@@ -166,6 +167,42 @@ func TestAPhoneKeepsItsPlaceAndItsSelectionAmongManySites(t *testing.T) {
 		`Math.abs(row.getBoundingClientRect().top - before.top) < 2 && before.selected && String(getSelection()) === before.selected`)
 	b.Run(`getSelection().empty(); const s = document.getElementById("search"); s.value = "site1999."; s.dispatchEvent(new Event("input"))`, nil)
 	b.Until("the last site is found", `document.querySelector("#hosts tbody").innerText.startsWith("site1999.example")`)
+}
+
+func TestAnUpdateLaysOutThePageOnceAndNotForEachCell(t *testing.T) {
+	b := showDashboard(t, ReadOnly(hosting{newBusy()}, Options{}))
+	b.Until("the routes are shown", `window.cell = document.querySelector("#routes tbody tr:nth-child(8) td:last-child")`)
+	b.DevTools("Performance.enable", map[string]any{}, nil) // which starts the count
+	b.Run(`window.before = cell.textContent`, nil)
+	b.Until("the page has changed", `cell.textContent !== before`)
+	type metric struct {
+		Name  string
+		Value float64
+	}
+	var got struct{ Metrics []metric }
+	b.DevTools("Performance.getMetrics", map[string]any{}, &got)
+	if layouts := got.Metrics[slices.IndexFunc(got.Metrics, func(m metric) bool { return m.Name == "LayoutCount" })]; layouts.Value > 50 {
+		t.Errorf("an update took %v layouts", layouts.Value)
+	}
+}
+
+func TestAPageThatIsKeptForTheBackButtonClosesItsStream(t *testing.T) {
+	var streams atomic.Int32
+	h := ReadOnly(newBusy(), Options{})
+	b := showDashboard(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/dashboard/stream" {
+			streams.Add(1)
+			defer streams.Add(-1)
+		}
+		h.ServeHTTP(w, r)
+	}))
+	b.Run(`dispatchEvent(new PageTransitionEvent("pagehide", { persisted: true }))`, nil)
+	if !poll.Until(time.Minute, 50*time.Millisecond, func() bool { return streams.Load() == 0 }) {
+		t.Fatal("the stream is still open")
+	}
+	b.Until("the values are marked as old", `document.body.classList.contains("stale")`)
+	b.Run(`dispatchEvent(new PageTransitionEvent("pageshow", { persisted: true }))`, nil)
+	b.Until("they are current again", `!document.body.classList.contains("stale")`)
 }
 
 // stalling passes nothing on while it is stalled, and keeps the connection open.

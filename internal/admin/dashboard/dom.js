@@ -13,11 +13,16 @@ export function element(tag, ...children) {
   return e;
 }
 
-/** @param {Node} node */
-export function isSelected(node) {
+// Each question to the selection makes the browser lay out the page, which is far too slow to do for every cell.
+/** @type {Range | undefined} */
+let selected;
+document.addEventListener("selectionchange", () => {
   const selection = getSelection();
-  return Boolean(selection && !selection.isCollapsed && selection.containsNode(node, true));
-}
+  selected = selection?.rangeCount ? selection.getRangeAt(0) : undefined;
+});
+
+/** @param {Node} node */
+export function isSelected(node) { return Boolean(selected && !selected.collapsed && selected.intersectsNode(node)); }
 
 /**
  * Sets the text and the class of an element. A text that the user has selected stays until the selection ends.

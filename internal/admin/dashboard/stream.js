@@ -63,6 +63,18 @@ export function listen(listener) {
     };
   }
 
+  // A browser may keep a page that its user has left, for the back button. It would keep the stream open too.
+  addEventListener("pagehide", () => {
+    source?.close();
+    clearTimeout(timer);
+    lose("Reconnecting");
+  });
+  addEventListener("pageshow", (event) => {
+    if (!event.persisted) return;
+    reopen();
+    reopenAfter(patience);
+  });
+
   reopen();
   reopenAfter(patience);
   return { reopen };
