@@ -24,7 +24,7 @@ func (c adminHandler) counters(ctx context.Context) (stats.Stats, time.Time) {
 		last := c.parts.Timeline.Last()
 		return c.parts.Node.WithNATFlows(last.Stats), last.Time
 	}
-	return c.parts.Node.Stats(), c.parts.Now()
+	return c.parts.Node.TimedStats()
 }
 
 // Points returns the rates of the last hour.

@@ -15,22 +15,29 @@ import (
 const statsFresh = 200 * time.Millisecond
 
 type statsCache struct {
-	mu     sync.Mutex // guards the fields below, and is locked during a request
-	readAt time.Time
-	last   stats.Stats
+	mu              sync.Mutex // guards the fields below, and is locked during a request
+	askedAt, readAt time.Time
+	last            stats.Stats
 }
 
 // Stats returns the totals of all workers, including workers that have exited, plus the flows of NAT services. Do not
 // modify the result.
 func (n *Node) Stats() stats.Stats {
+	s, _ := n.TimedStats()
+	return s
+}
+
+// TimedStats is like Stats, and also returns when the workers were asked. Rates need that time: a large node takes a good
+// part of a second to decode the replies, and the result may come from the cache.
+func (n *Node) TimedStats() (stats.Stats, time.Time) {
 	c := &n.stats
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now := n.opts.Now(); c.readAt.IsZero() || now.Sub(c.readAt) >= statsFresh {
 		c.last = n.WithNATFlows(n.opts.Supervisor.Stats())
-		c.readAt = n.opts.Now()
+		c.askedAt, c.readAt = now, n.opts.Now()
 	}
-	return c.last
+	return c.last, c.askedAt
 }
 
 // WithNATFlows adds the current flows of NAT services to the totals of the workers.

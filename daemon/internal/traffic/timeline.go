@@ -117,7 +117,7 @@ func (r *Timeline) load(file string, into any) bool {
 // configuration, and `edits` describes the changed routes (see verdict.EditedRoutes).
 func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]verdict.Edit) {
 	defer r.save()
-	first := r.reading(r.options.Workers.Stats())
+	first := r.reading(r.options.Workers.Stats)
 	r.mu.Lock()
 	r.before, r.last = first, first
 	r.history.Begin(first.Time, first.Stats)
@@ -138,10 +138,10 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 		}
 		// Start with the cached counters, which are exact while the workers are idle. If there is traffic, fetch fresh
 		// counters, because the cached ones can be 10 s old and would distort the rates.
-		reading := r.reading(r.options.Workers.LastStats())
+		reading := r.reading(r.options.Workers.LastStats)
 		now := totalsOf(reading)
 		if busy || now.latency.Total() != then.latency.Total() {
-			reading = r.reading(r.options.Workers.Stats())
+			reading = r.reading(r.options.Workers.Stats)
 			now = totalsOf(reading)
 		}
 		r.mu.Lock()
@@ -165,8 +165,9 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 // Steps delivers the counters after each new point.
 func (r *Timeline) Steps() <-chan stats.Stats { return r.stepped }
 
-func (r *Timeline) reading(s stats.Stats) Reading {
-	return Reading{Time: r.options.Now(), Stats: s, Packets: r.options.Packets()}
+// reading takes the time first, because the workers read their counters at once, and decoding them can take long.
+func (r *Timeline) reading(read func() stats.Stats) Reading {
+	return Reading{Time: r.options.Now(), Packets: r.options.Packets(), Stats: read()}
 }
 
 // add appends a point. It removes the points that are too old, and any points that lie in the future because the clock

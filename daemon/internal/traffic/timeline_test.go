@@ -91,6 +91,29 @@ func TestTheRecorderKeepsTheRatesOfTheLastHour(t *testing.T) {
 	})
 }
 
+// slowWorkers take longer for every second reply.
+type slowWorkers struct{ workers }
+
+func (w *slowWorkers) Stats() stats.Stats {
+	defer time.Sleep(time.Duration(w.woken.Load()%2) * time.Second)
+	return w.workers.Stats()
+}
+
+func TestSlowRepliesDoNotDistortTheRates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "points")
+		r := NewTimeline(TimelineOptions{Workers: &slowWorkers{workers{began: time.Now(), rate: 80}}, File: file, HistoryFile: file + ".history",
+			Packets: func() []stats.Sample { return nil }, Now: time.Now, Log: slog.New(slog.DiscardHandler)})
+		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+		defer stop()
+		r.Run(ctx, "", nil)
+		points, _ := r.Points(0)
+		if len(points) == 0 || slices.ContainsFunc(points, func(p admin.Point) bool { return p.Requests["web"] != 80 }) {
+			t.Errorf("got %+v, want 80 requests a second", points)
+		}
+	})
+}
+
 func TestTheRecorderWakesNoIdleWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, w := record(t, filepath.Join(t.TempDir(), "points"), 0, time.Minute)

@@ -109,6 +109,9 @@ func indexOf(columns []column, name string) int {
 
 // learn adds a sample.
 func (m *model) learn(t admin.Traffic) {
+	if m.since > 0 && t.Time.Equal(m.last.Time) { // lbd has repeated its cached counters
+		return
+	}
 	m.since = 0
 	// Each sample is a sum over nodes. Compute rates only if both samples cover the same nodes. Otherwise, when a node
 	// comes back, its counters would look like a burst of traffic.
