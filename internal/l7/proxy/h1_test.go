@@ -273,9 +273,9 @@ func TestMalformedRequestsGetAResponseAndCloseTheConnection(t *testing.T) {
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{}, pool(o.addr))
 	for request, want := range map[string]string{
-		"GET / HTTP/1.1\r\n\r\n":                                                      "400",
-		"GET / HTTP/2.0\r\nHost: a\r\n\r\n":                                           "505",
-		"TRACE / HTTP/1.1\r\nHost: a\r\n\r\n":                                         "405",
+		"GET / HTTP/1.1\r\n\r\n":              "400",
+		"GET / HTTP/2.0\r\nHost: a\r\n\r\n":   "505",
+		"TRACE / HTTP/1.1\r\nHost: a\r\n\r\n": "405",
 		"GET / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\n": "400",
 		"GET / HTTP/1.1\r\nHost: a\r\nX: " + strings.Repeat("a", 70<<10) + "\r\n\r\n": "431",
 		"GET /" + strings.Repeat("a", 70<<10) + " HTTP/1.1\r\nHost: a\r\n\r\n":        "414",
