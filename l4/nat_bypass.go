@@ -15,7 +15,7 @@ import (
 // interface where an operator has set up any.
 
 // bypassedAt names something of an operator's at an interface that XDP would bypass, or returns "".
-func (d *Datapath) bypassedAt(l netlink.Link, chains []netdev.Chain) string {
+func (d *Datapath) bypassedAt(l netlink.Link) string {
 	name := l.Attrs().Name
 	for _, parent := range []uint32{netlink.HANDLE_MIN_INGRESS, netlink.HANDLE_MIN_EGRESS} {
 		for _, f := range filtersAt(d.network, l, parent) {
@@ -25,11 +25,6 @@ func (d *Datapath) bypassedAt(l netlink.Link, chains []netdev.Chain) string {
 		}
 		if programs := d.foreignTCXPrograms(l, parent); len(programs) > 0 {
 			return fmt.Sprintf("the tcx program %s on %s", programs[0], name)
-		}
-	}
-	for _, c := range chains {
-		if c.Hooks(name) || slices.ContainsFunc(l.Attrs().AltNames, c.Hooks) {
-			return fmt.Sprintf("the chain %s of the nftables table %s on %s", c.Name, c.Table, name)
 		}
 	}
 	qdiscs, err := netdev.Complete(func() ([]netlink.Qdisc, error) { return d.network.QdiscList(l) })
@@ -43,6 +38,19 @@ func (d *Datapath) bypassedAt(l netlink.Link, chains []netdev.Chain) string {
 		}
 		if filters, _ := d.network.FilterList(l, q.Attrs().Handle); len(filters) > 0 || !onlyQueues(q) {
 			return fmt.Sprintf("the qdisc %s on %s", q.Type(), name)
+		}
+	}
+	return ""
+}
+
+// chainAt returns a reason that names a chain of nftables at an interface, or "". The reason must not suggest that the
+// chain filters NAT in traffic control. The kernel runs an ingress chain after that, and no egress chain for a packet that
+// traffic control has redirected.
+func chainAt(l netlink.Link, chains []netdev.Chain) string {
+	name := l.Attrs().Name
+	for _, c := range chains {
+		if c.Hooks(name) || slices.ContainsFunc(l.Attrs().AltNames, c.Hooks) {
+			return fmt.Sprintf("%s has the chain %s of the nftables table %s (translated packets still bypass it)", name, c.Name, c.Table)
 		}
 	}
 	return ""

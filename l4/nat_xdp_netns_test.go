@@ -113,6 +113,19 @@ func TestAnOperatorsRulesKeepNATInTrafficControl(t *testing.T) {
 	s.wantHook(flow, "v4", "tc", "fastpath.nat_in_xdp")
 }
 
+func TestNoChainOfNftablesFiltersNAT(t *testing.T) {
+	t.Parallel()
+	testenv.NeedPrograms(t, "nft")
+	s, n, flow, _ := newXDPSite(t)
+	s.wantHook(flow, "v4", "xdp", "")
+	for _, hook := range []string{"ingress", "egress"} {
+		n.run("nft 'add table netdev t; add chain netdev t c { type filter hook " + hook + " device eth0 priority 0; }; " +
+			"add rule netdev t c meta l4proto udp drop'")
+		s.wantHook(flow, "v4", "tc", "translated packets still bypass it")
+		n.run("nft delete table netdev t")
+	}
+}
+
 func TestACaptureAndAnExplanationAreTheSameAtBothHooks(t *testing.T) {
 	t.Parallel()
 	s, n, flow, _ := newXDPSite(t)
