@@ -78,8 +78,15 @@ func (n *Node) tickNodeDrain() bool {
 	if !n.expire(&d.drain) {
 		return false
 	}
-	// The drain has just become overdue. Schedule a call of Node.examine, which ends the remaining NAT flows.
-	n.pinned.examineSoon()
+	// The drain has just become overdue, so the remaining NAT flows end.
+	switch {
+	case n.opts.Cluster != nil && n.steers():
+		n.pinned.examineSoon() // Node.examine ends them
+	case n.opts.Datapath == nil || d.leaving: // they keep working after lbd exits
+	case n.started.Sub(d.since) <= n.running.config.Drain.Timeout:
+		// Such a node still gets new flows. A supervisor that starts after the deadline must not end those.
+		n.group.Go(n.endNATFlows)
+	}
 	return true
 }
 

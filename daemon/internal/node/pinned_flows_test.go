@@ -12,6 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/retention"
 	"github.com/cirque-lb/lb/internal/steering"
+	"github.com/cirque-lb/lb/internal/terms"
 )
 
 var twoEpochs = []steering.Epoch{{Counter: 2, Members: []steering.Member{{Name: "a"}}}, {Counter: 1}}
@@ -151,6 +152,37 @@ func TestOnlyAnOverdueDrainEndsNATFlows(t *testing.T) {
 		n.group.Wait()
 		if events, _ := n.Events(0); len(events) != want {
 			t.Errorf("overdue %t: events %v", overdue, events)
+		}
+	}
+}
+
+func TestAStandaloneNodeEndsNATFlowsAtTheDeadlineOfAnOperatorsDrain(t *testing.T) {
+	const timeout = 30 * time.Second
+	since := time.Now()
+	for _, c := range []struct {
+		name         string
+		started, now time.Duration // from the start of the drain
+		leaving      bool
+		ends         int
+	}{
+		{name: "before the deadline", now: timeout - 1},
+		{name: "at the deadline", now: timeout, ends: 1},
+		{name: "after a restart during the drain", started: timeout / 2, now: timeout, ends: 1},
+		{name: "after a restart past the deadline", started: 2 * timeout, now: 2 * timeout},
+		{name: "in a shutdown", now: timeout, leaving: true},
+	} {
+		n := &Node{log: slog.New(slog.DiscardHandler), booted: &config.Config{}, started: since.Add(c.started)}
+		n.opts = Options{Datapath: &natDatapath{}, Now: func() time.Time { return since.Add(c.now) }}
+		n.running.config = &config.Config{}
+		n.running.config.Drain.Timeout = timeout
+		n.nodeDrain = nodeDrain{drain: drain{object: "node", since: since}, leaving: c.leaving, done: make(chan struct{})}
+		for range 2 {
+			n.tickNodeDrain()
+			n.group.Wait()
+		}
+		events, _ := n.Events(0)
+		if events = slices.DeleteFunc(events, func(e terms.Event) bool { return e.Kind != "node.flows-ended" }); len(events) != c.ends {
+			t.Errorf("%s: events %v, want %d", c.name, events, c.ends)
 		}
 	}
 }
