@@ -59,7 +59,7 @@ func run() error {
 		return err
 	}
 	defer origin.Close()
-	table := driver.NewTable(slices.Concat([]string{""}, names, []string{"ratios (targets)"})...)
+	table := driver.NewTable(slices.Concat([]string{"HTTP/3"}, names, []string{"ratios (targets)"})...)
 	var errs []error
 	for _, r := range rows {
 		if !only(r.name) {

@@ -69,7 +69,7 @@ func runHosting(binary, against string, sites, rounds int) (*driver.Table, error
 }
 
 func hostingTable(sites int, own, haproxy, older hostingCosts) *driver.Table {
-	table := driver.NewTable(fmt.Sprintf("%d sites", sites), "lbd", "HAProxy", "older lbd", "ratio", "target")
+	table := driver.NewTable(fmt.Sprintf("%d sites", sites), "lbd", "HAProxy", "older lbd", "lbd / HAProxy, or else / older", "target")
 	row := func(what string, own, haproxy, older, other []float64, target float64) {
 		ratio := 0.0
 		if len(other) > 0 {
@@ -78,11 +78,11 @@ func hostingTable(sites int, own, haproxy, older hostingCosts) *driver.Table {
 		table.Row(ratio <= target, what, driver.Spread(own), driver.Spread(haproxy), driver.Spread(older),
 			driver.Cell("%.2f", ratio), fmt.Sprintf("%.2f", target))
 	}
-	row("% of a core at rest, to HAProxy", own.rest, haproxy.rest, older.rest, haproxy.rest, 1.2)
-	row("MiB at rest, to HAProxy", own.memory, haproxy.memory, older.memory, haproxy.memory, 1.2)
-	row("ms of CPU for the start, to HAProxy", own.start, haproxy.start, older.start, haproxy.start, 1.8)
-	row("MiB after requests to each site, to the older lbd", own.afterRequests, nil, older.afterRequests, older.afterRequests, 1)
-	row(fmt.Sprintf("MiB after %d reloads, to the older lbd", hostingReloads), own.afterReload, nil, older.afterReload, older.afterReload, 1)
+	row("% of a core at rest", own.rest, haproxy.rest, older.rest, haproxy.rest, 1.2)
+	row("MiB at rest", own.memory, haproxy.memory, older.memory, haproxy.memory, 1.2)
+	row("ms of CPU for the start", own.start, haproxy.start, older.start, haproxy.start, 1.8)
+	row("MiB after requests to each site", own.afterRequests, nil, older.afterRequests, older.afterRequests, 1)
+	row(fmt.Sprintf("MiB after %d reloads", hostingReloads), own.afterReload, nil, older.afterReload, older.afterReload, 1)
 	return table
 }
 
