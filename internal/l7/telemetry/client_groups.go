@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Groups finds the User-Agents, paths and networks that cause most of a thread's load. It needs at most 1.5 MiB. Naming the
+// Groups finds the User-Agents, paths and networks that cause most of a thread's load. It needs at most 3 MiB. Naming the
 // groups of a request takes too long to do it for each, so the thread asks Sample first.
 //
 // Only the thread may call Sample. The other methods may be called concurrently.
@@ -83,7 +83,7 @@ func (g *Groups) Report(now time.Time) stats.Clients {
 		}
 		all.Total.Add(m.total)
 		for i, by := range stats.Groupings {
-			for _, e := range m.tables[i] {
+			for _, e := range m.tables[i].entries {
 				all.Groups[by] = append(all.Groups[by], e.GroupLoad)
 			}
 		}
@@ -94,7 +94,10 @@ func (g *Groups) Report(now time.Time) stats.Clients {
 
 // groupTable keeps the heaviest groups by the algorithm of Misra and Gries. When it is full, all entries lose the median
 // weight, and those without any are removed.
-type groupTable map[string]groupEntry
+type groupTable struct {
+	entries map[string]groupEntry
+	names   strings.Builder // holds the names of the entries, so that a new group needs no allocation of its own
+}
 
 const maxGroupEntries = 256
 
@@ -104,36 +107,46 @@ type groupEntry struct {
 }
 
 func (t *groupTable) add(name string, load stats.GroupLoad) {
-	e, isKnown := (*t)[name]
+	e, isKnown := t.entries[name]
 	if !isKnown {
 		t.makeRoom()
-		e.Name = strings.Clone(name)
+		e.Name = t.keep(name)
 	}
 	e.Add(load)
 	// A request counts as a millisecond more, and 100 kB as another, so that responses from the cache or a folder matter too.
 	e.weight += load.BackendMicros + 1000*load.Requests + load.Bytes/100
-	(*t)[e.Name] = e
+	t.entries[e.Name] = e
+}
+
+// keep returns a copy of a name.
+func (t *groupTable) keep(name string) string {
+	t.names.Grow(len(name)) // unlike WriteString, it doubles the size; earlier names keep the smaller buffers alive
+	t.names.WriteString(name)
+	return t.names.String()[t.names.Len()-len(name):]
 }
 
 func (t *groupTable) makeRoom() {
-	if *t == nil {
-		*t = groupTable{}
+	if t.entries == nil {
+		t.entries = map[string]groupEntry{}
 	}
-	if len(*t) < maxGroupEntries {
+	if len(t.entries) < maxGroupEntries {
 		return
 	}
 	weights := make([]uint64, 0, maxGroupEntries)
-	for _, e := range *t {
+	for _, e := range t.entries {
 		weights = append(weights, e.weight)
 	}
 	slices.Sort(weights)
 	median := weights[len(weights)/2]
-	for name, e := range *t {
+	size := t.names.Len()
+	t.names.Reset()
+	t.names.Grow(size)
+	for name, e := range t.entries {
 		if e.weight <= median {
-			delete(*t, name)
+			delete(t.entries, name)
 		} else {
-			e.weight -= median
-			(*t)[name] = e
+			e.Name, e.weight = t.keep(name), e.weight-median
+			t.entries[e.Name] = e // this replaces the key too
 		}
 	}
 }

@@ -38,11 +38,27 @@ func TestRareSlowRequestsLeadTheGroupsOfAFlood(t *testing.T) {
 	if top[1].Name != "frequent" || math.Abs(float64(top[1].Requests)/249500-1) > .15 || math.Abs(float64(report.Total.Requests)/5e5-1) > .15 {
 		t.Errorf("got %+v of %+v, want half of 500 000 requests", top[1], report.Total)
 	}
-	if size := len(g.minutes[1].tables[0]); samples > seconds*130 || size == 0 || size > maxGroupEntries {
+	if size := len(g.minutes[1].tables[0].entries); samples > seconds*130 || size == 0 || size > maxGroupEntries {
 		t.Errorf("%d samples were taken, and a table has %d entries", samples, size)
 	}
 	if later := g.Report(now.Add(3 * time.Minute)); later.Groups != nil || later.Total.Requests > 0 {
 		t.Errorf("after three minutes, %+v remains", later)
+	}
+}
+
+func TestNewGroupsShareTheirAllocations(t *testing.T) {
+	var table groupTable
+	names := make([]string, 10*maxGroupEntries)
+	for i := range names {
+		names[i] = fmt.Sprint("group ", i)
+	}
+	n := testing.AllocsPerRun(5, func() {
+		for _, name := range names {
+			table.add(name, stats.GroupLoad{Requests: 1})
+		}
+	})
+	if n > float64(len(names))/20 {
+		t.Errorf("%v allocations for %d groups", n, len(names))
 	}
 }
 
