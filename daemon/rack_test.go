@@ -464,7 +464,8 @@ func (r *rack) lonely() {
 			r.t.Fatal(err)
 		}
 		for _, p := range s.Problems {
-			if string(p.Subject) == subject {
+			// The backend has really failed before, and may still be reported for those errors.
+			if string(p.Subject) == subject && !strings.HasPrefix(p.Text, "has errors") {
 				text = p.Text
 			}
 		}
