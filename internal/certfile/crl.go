@@ -97,14 +97,31 @@ func (s *CRLs) HasSignersOf(other *CRLs) bool {
 	return true
 }
 
-// IssuedAt returns when the first revocation list of a file was issued, or zero if the file has none.
-func IssuedAt(text []byte) time.Time {
-	//lint:ignore SA1019 version 1
-	list, err := x509.ParseDERCRL(append(blocks(text, "X509 CRL"), text)[0])
-	if err != nil {
-		return time.Time{}
+// HasNewerCRL reports whether a file has a newer revocation list than another file has from the same issuer.
+func HasNewerCRL(text, than []byte) bool {
+	old := issueTimes(than)
+	for issuer, issued := range issueTimes(text) {
+		if before, ok := old[issuer]; ok && issued.After(before) {
+			return true
+		}
 	}
-	return list.TBSCertList.ThisUpdate
+	return false
+}
+
+// issueTimes returns the time of each issuer's newest list in a file.
+func issueTimes(text []byte) map[string]time.Time {
+	times := map[string]time.Time{}
+	for _, der := range append(blocks(text, "X509 CRL"), text) {
+		//lint:ignore SA1019 version 1
+		list, err := x509.ParseDERCRL(der)
+		if err != nil {
+			continue
+		}
+		if issuer := list.TBSCertList.Issuer.String(); list.TBSCertList.ThisUpdate.After(times[issuer]) {
+			times[issuer] = list.TBSCertList.ThisUpdate
+		}
+	}
+	return times
 }
 
 func blocks(text []byte, kind string) (all [][]byte) {

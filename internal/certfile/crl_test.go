@@ -4,7 +4,9 @@ import (
 	"crypto/x509"
 	"math/big"
 	"os"
+	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/certtest"
@@ -45,4 +47,27 @@ func TestAListStillRevokesAfterItsIntermediateCAHasLeftTheFile(t *testing.T) {
 			t.Errorf("revoked: %v, want %v", got, want)
 		}
 	}
+}
+
+func TestOnlyListsOfOneIssuerAreComparedByAge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := certtest.New("a"), certtest.New("b")
+		oldA, oldB := a.Revoke(), b.Revoke()
+		time.Sleep(time.Minute)
+		newA := a.Revoke()
+		for name, c := range map[string]struct {
+			text, than []byte
+			want       bool
+		}{
+			"a renewal":                 {newA, oldA, true},
+			"a renewal in second place": {slices.Concat(oldB, newA), slices.Concat(oldB, oldA), true},
+			"an older list":             {oldA, newA, false},
+			"another issuer":            {newA, oldB, false},
+			"no list":                   {newA, a.PEM(), false},
+		} {
+			if got := HasNewerCRL(c.text, c.than); got != c.want {
+				t.Errorf("%s: got %v", name, got)
+			}
+		}
+	})
 }

@@ -34,18 +34,18 @@ type diskCopy struct {
 // compareDisk compares each shared file with its copy on disk. last is the previous result, or the zero value.
 func (r running) compareDisk(last diskCopies) diskCopies {
 	found, read := diskCopies{r.shared, map[string]diskCopy{}}, Reader(r.file)
-	superseded := map[string]bool{}
+	supersedes, superseded := r.renewalOrder(), map[string]bool{}
 	for name, f := range r.shared.Files() {
 		content, err := read(name)
 		switch {
 		case err != nil || bytes.Equal(content, f.Content) || certfile.IsName(name) && certfile.IsEmpty(content):
-		case supersedes(f.Content, content):
+		case supersedes(name, f.Content, content):
 			superseded[name] = true
 		default:
 			digest, before := digestOf(name, content), last.differing[name]
 			shared, had := last.set.Files()[name]
 			edited := had && bytes.Equal(shared.Content, f.Content) && (before.isNew || before.digest != digest)
-			found.differing[name] = diskCopy{digest, edited || supersedes(content, f.Content)}
+			found.differing[name] = diskCopy{digest, edited || supersedes(name, content, f.Content)}
 		}
 	}
 	if len(superseded) > 0 {

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
@@ -249,8 +250,9 @@ func undoneRenewals(now, then running) (all config.Errors) {
 	if now.shared == then.shared {
 		return nil
 	}
+	supersedes := then.renewalOrder()
 	for _, name := range slices.Sorted(maps.Keys(then.shared.Files())) {
-		if supersedes(now.contents[name], then.contents[name]) {
+		if supersedes(name, now.contents[name], then.contents[name]) {
 			all = append(all,
 				config.FatalNote(name, staleCopyHint, "it is older than the one in use"))
 		}
@@ -258,16 +260,25 @@ func undoneRenewals(now, then running) (all config.Errors) {
 	return all
 }
 
-// supersedes reports whether renewed is a newer version of the certificate or revocation list old.
-func supersedes(renewed, old []byte) bool {
-	if bytes.Equal(renewed, old) {
-		return false
+// renewalOrder returns a function that reports whether renewed is a newer version of a certificate or revocation list than
+// old. A file of CAs has no such order: the dates of its first entry say nothing about an edit that removes a CA.
+func (r running) renewalOrder() func(name string, renewed, old []byte) bool {
+	hasKey := sync.OnceValue(func() map[string]bool {
+		names := map[string]bool{}
+		for _, pair := range r.keyPairs() {
+			names[pair.Cert] = true
+		}
+		return names
+	})
+	return func(name string, renewed, old []byte) bool {
+		if bytes.Equal(renewed, old) {
+			return false
+		}
+		if a, b := leafOf(renewed), leafOf(old); a != nil && b != nil && hasKey()[name] {
+			return a.NotAfter.After(b.NotAfter) && !a.NotBefore.Before(b.NotBefore)
+		}
+		return certfile.HasNewerCRL(renewed, old)
 	}
-	if a, b := leafOf(renewed), leafOf(old); a != nil && b != nil {
-		return a.NotAfter.After(b.NotAfter) && !a.NotBefore.Before(b.NotBefore)
-	}
-	issued := certfile.IssuedAt(old)
-	return !issued.IsZero() && certfile.IssuedAt(renewed).After(issued)
 }
 
 // strandedTraffic returns a fatal note for each pool in which an edit leaves traffic without a working backend. It fails
