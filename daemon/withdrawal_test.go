@@ -136,6 +136,11 @@ func (m *accessModel) admits(host int, guard string, p person) bool {
 // has yet to notice an edit.
 func (m *accessModel) check(mayLag bool) {
 	m.t.Helper()
+	m.checkFiles(guardFiles, mayLag)
+}
+
+func (m *accessModel) checkFiles(files []string, mayLag bool) {
+	m.t.Helper()
 	var wrong []string
 	poll.Until(time.Minute, 200*time.Millisecond, func() bool {
 		wrong = nil
@@ -143,7 +148,7 @@ func (m *accessModel) check(mayLag bool) {
 			if !m.admits(i, "open", m.people[0]) {
 				m.t.Fatalf("%s does not serve its open route", h.name)
 			}
-			for _, guard := range append([]string{"token"}, guardFiles...) {
+			for _, guard := range append([]string{"token"}, files...) {
 				for number, p := range m.people {
 					want := m.inForce[guard][number] || guard == "token" && m.tokens[h] == number
 					got := m.admits(i, guard, p)
@@ -266,11 +271,12 @@ func (m *accessModel) apply() {
 			changed[file] = string(text)
 		}
 	}
-	if slices.ContainsFunc(slices.Collect(maps.Keys(changed)), func(file string) bool { return m.byPut[file] }) {
+	conflicts := slices.DeleteFunc(slices.Collect(maps.Keys(changed)), func(file string) bool { return !m.byPut[file] })
+	if len(conflicts) > 0 {
 		if code, out := m.anyHost().tryCtl(append([]string{"config"}, args...)...); code == 0 || !strings.Contains(out, "conflicts") {
 			m.t.Fatalf("an apply that undoes a put has exit code %d: %s", code, out)
 		}
-		m.check(false)
+		m.checkFiles(conflicts, false) // the adopting node may follow the other files, and share their edits by itself
 		args = append(args, "--force")
 	}
 	if m.change(args...) {

@@ -54,7 +54,8 @@ func (f followedFiles) supplied(set *sharedfiles.Set, name string) bool {
 type following struct {
 	turn     semaphore // held for each change of `files`, and during an update
 	files    atomic.Pointer[followedFiles]
-	troubles []string // why changes are not shared; only the node's loop uses it
+	switched chan struct{} // signalled when the shared files may have been replaced
+	troubles []string      // why changes are not shared; only the node's loop uses it
 }
 
 func (f *following) current() followedFiles { return *f.files.Load() }
@@ -65,7 +66,7 @@ func (lc *Lifecycle) loadFollowed() {
 		files = nil
 		lc.log.Warn("changes of adopted files need `lbctl config put`", "err", warning)
 	}
-	lc.following.turn = newSemaphore()
+	lc.following.turn, lc.following.switched = newSemaphore(), make(chan struct{}, 1)
 	lc.following.files.Store(&files)
 }
 
@@ -94,9 +95,7 @@ func (lc *Lifecycle) runFollowedFiles(ctx context.Context) {
 	var shared *sharedfiles.Set // the shared files at the last comparison
 	var again time.Time         // when to retry; zero if nothing has failed
 	for pause := filesEvery; ; {
-		select {
-		case <-pace.After(pause):
-		case <-ctx.Done():
+		if !lc.watchReplacements(ctx, pace.After(pause)) {
 			return
 		}
 		if len(lc.following.current()) == 0 {
@@ -119,6 +118,24 @@ func (lc *Lifecycle) runFollowedFiles(ctx context.Context) {
 		handled, shared, again = before, set, time.Time{}
 		if troubles != nil {
 			again = began.Add(filesRetryDelay)
+		}
+	}
+}
+
+// watchReplacements stops following files as soon as they are replaced, until the timer fires. It returns false if ctx ends.
+// A later look would miss a change that was rolled back meanwhile, and lbd would share the disk's content again.
+func (lc *Lifecycle) watchReplacements(ctx context.Context, timer <-chan time.Time) bool {
+	for {
+		select {
+		case <-timer:
+			return true
+		case <-ctx.Done():
+			return false
+		case <-lc.following.switched:
+			if len(lc.following.current()) > 0 && lc.following.turn.acquire(ctx) == nil {
+				lc.unfollowReplaced(lc.current())
+				lc.following.turn.release()
+			}
 		}
 	}
 }
@@ -146,9 +163,7 @@ func (lc *Lifecycle) followFiles(ctx context.Context, isStable func(path string)
 	if now.owner != datadir.OwnedShared || now.superseded {
 		return nil
 	}
-	if now.trial == nil { // otherwise a revert may bring the supplied content back
-		lc.unfollowReplaced(now)
-	}
+	lc.unfollowReplaced(now)
 	groups := now.changedGroups(lc.following.current(), isStable)
 	// Try all groups together first, because two certificates may have the same key. A bad one must not hold up the others.
 	if len(groups) > 1 {
@@ -180,6 +195,10 @@ func withMembers(group []string, files map[string]api.File) []string {
 // unfollowReplaced stops following each group of files in which somebody has replaced one. A content from this node's disk,
 // as when a hook runs `lbctl config put`, is no replacement.
 func (lc *Lifecycle) unfollowReplaced(now running) {
+	// During a trial, a revert may bring the supplied content back.
+	if now.owner != datadir.OwnedShared || now.superseded || now.trial != nil {
+		return
+	}
 	followed, shared, read := lc.following.current().with(nil), now.shared.Files(), Reader(now.file)
 	var replaced []string
 	for group := range now.listed.SharedFileGroups {

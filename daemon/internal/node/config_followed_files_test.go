@@ -7,9 +7,11 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/testing/certtest"
 )
 
 const followedObjects = `listeners: { web: { bind: ":443", protocol: https, tls: { certificates: { cert: shop.pem, key: shop.key } } } }
@@ -103,6 +105,37 @@ func TestTheAdoptingNodeSharesValidChangesOfItsFiles(t *testing.T) {
 		if got := l.must("content a.lst", ""); got != "10.0.0.4" {
 			t.Errorf("after a reload: %q", got)
 		}
+	})
+}
+
+func TestAnImmediateRollbackOfAFollowedFileLasts(t *testing.T) {
+	t.Parallel()
+	withFollowLab(t, followedObjects, func(followLab) {}, func(l followLab) {
+		adopted := l.files([]string{"files=a.lst"})
+		l.must("write a.lst", "10.0.0.2")
+		l.must("put files=a.lst", "")
+		if _, err := l.node.Config().PutFiles(l.t.Context(), adopted, api.ChangeOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		l.expectInUse("after the rollback", false, "a.lst")
+	})
+}
+
+func TestTheRemovalOfTheNewestCAIsShared(t *testing.T) {
+	t.Parallel()
+	objects := strings.Replace(followedObjects, "tls: {", "tls: { client_ca: cas, client_crl: crls,", 1)
+	var olderCA, olderCRL string
+	withFollowLab(t, objects, func(l followLab) {
+		older := certtest.New("older")
+		olderCA, olderCRL = string(older.PEM()), string(older.Revoke())
+		time.Sleep(time.Minute)
+		newer := certtest.New("newer")
+		l.must("write cas", string(newer.PEM())+olderCA)
+		l.must("write crls", string(newer.Revoke())+olderCRL)
+	}, func(l followLab) {
+		l.must("write cas", olderCA)
+		l.must("write crls", olderCRL)
+		l.expectInUse("after the removal", true, "cas", "crls")
 	})
 }
 

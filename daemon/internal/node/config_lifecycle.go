@@ -133,7 +133,12 @@ func (lc *Lifecycle) current() running { return *lc.running.Load() }
 
 // use makes r the running configuration. Only the node's loop may call it.
 func (lc *Lifecycle) use(r running) {
-	lc.running.Store(&r)
+	if before := lc.running.Swap(&r); before.shared != r.shared || before.trial != nil {
+		select {
+		case lc.following.switched <- struct{}{}:
+		default: // a signal is pending
+		}
+	}
 	lc.host.follow(r)
 }
 

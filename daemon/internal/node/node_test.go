@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -298,7 +299,8 @@ func plain(args []string) string {
 func (l *lab) files(args []string) map[string]api.File {
 	all := map[string]api.File{}
 	for name := range strings.FieldsFuncSeq(option(args, "files"), func(r rune) bool { return r == ',' }) {
-		content, err := os.ReadFile(filepath.Join(l.dir, name))
+		name, from, _ := strings.Cut(name, "=") // as in lbctl config put
+		content, err := os.ReadFile(filepath.Join(l.dir, cmp.Or(from, name)))
 		if err != nil {
 			l.t.Fatal(err)
 		}
