@@ -142,7 +142,7 @@ func testMiddleware(t *testing.T, site *programtest.Site) {
 		for line := range strings.Lines(string(log)) {
 			var span struct{ StartTime, EndTime time.Time }
 			_ = json.Unmarshal([]byte(line), &span) // most lines are no spans
-			if strings.Contains(line, `"Value":418`) && span.EndTime.Sub(span.StartTime) >= delay {
+			if strings.Contains(line, `"http.response.status_code":418`) && span.EndTime.Sub(span.StartTime) >= delay {
 				return nil
 			}
 		}
