@@ -26,7 +26,7 @@ type tools struct {
 
 // install downloads the missing programs into the user's cache directory.
 func install(ctx context.Context) (t tools, err error) {
-	const hint = "apt install chromium curl etcd-server npm postgresql"
+	const hint = "install Node.js 26, and apt install chromium curl etcd-server postgresql"
 	for _, name := range []string{"chromium", "curl", "etcd", "npm"} {
 		if _, err := exec.LookPath(name); err != nil {
 			return t, fmt.Errorf("%w (%s)", err, hint)

@@ -7,7 +7,7 @@
     <dependency>
       <groupId>org.eclipse.jetty.http2</groupId>
       <artifactId>jetty-http2-client-transport</artifactId>
-      <version>12.1.15</version>
+      <version>12.1.16</version>
     </dependency>
   </dependencies>
 </project>
