@@ -51,16 +51,16 @@ func (s *site) clientTLS() *tls.Config {
 	return &tls.Config{InsecureSkipVerify: true, ServerName: siteName}
 }
 
-// readBodies takes real HTML and source code from Go's installation.
+// readBodies takes real prose and source code from Go's source tree. Not every installation has Go's HTML documents.
 func (s *site) readBodies() error {
 	root, err := exec.Command("go", "env", "GOROOT").Output()
 	if err != nil {
 		return fmt.Errorf("go env GOROOT: %w", err)
 	}
 	var text []byte
-	for _, name := range []string{"doc/go_spec.html", "src/net/http/server.go", "src/net/http/transport.go", "src/net/http/request.go",
-		"src/net/http/client.go", "src/net/http/fs.go", "src/net/http/serve_test.go", "src/net/http/transport_test.go"} {
-		file, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(root)), name))
+	for _, name := range []string{"testdata/Isaac.Newton-Opticks.txt", "net/http/server.go", "net/http/transport.go", "net/http/request.go",
+		"net/http/client.go", "net/http/fs.go", "net/http/serve_test.go", "net/http/transport_test.go"} {
+		file, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(root)), "src", name))
 		if err != nil {
 			return err
 		}
