@@ -81,7 +81,7 @@ func TestARouteServesItsFolderAndNothingElse(t *testing.T) {
 	s.await("/static/a.css", "new")
 	expect("GET /static/a.css", "If-None-Match: "+h.Get("Etag"), 200, "<new>")
 	expect("GET /cached/a.css", "Cookie: a=b", 200, "<www/a.css>")
-	expect("GET /cached/", "", 404, "") // a page is revalidated
+	s.await("/cached/", "Not Found\n") // a page is revalidated; the folder remembers each file for its own second
 }
 
 func TestAFileHasItsGuardsUnderEveryName(t *testing.T) {
