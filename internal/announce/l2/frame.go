@@ -7,6 +7,8 @@ import (
 	"net/netip"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/ippacket"
 )
 
 // Protocol constants for ARP (RFC 826) and neighbour discovery (RFC 4861).
@@ -196,16 +198,9 @@ func neighbourFrame(kind byte, flags uint32, mac, to net.HardwareAddr, source, d
 // checksum computes the ICMPv6 checksum of body (RFC 8200, section 8.1). The first argument is the packet's source
 // address followed by its destination address.
 func checksum(addresses, body []byte) uint16 {
-	sum := uint32(len(body)) + unix.IPPROTO_ICMPV6
-	for _, part := range [][]byte{addresses, body} {
-		for i := 0; i+1 < len(part); i += 2 {
-			sum += uint32(binary.BigEndian.Uint16(part[i:]))
-		}
-	}
-	for sum > 0xffff {
-		sum = sum>>16 + sum&0xffff
-	}
-	return ^uint16(sum)
+	pseudoHeader := binary.BigEndian.AppendUint32(bytes.Clone(addresses), uint32(len(body)))
+	pseudoHeader = append(pseudoHeader, 0, 0, 0, unix.IPPROTO_ICMPV6)
+	return ippacket.Checksum(append(pseudoHeader, body...))
 }
 
 // parseNeighbour reads an ICMPv6 message.
