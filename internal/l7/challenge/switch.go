@@ -3,6 +3,7 @@ package challenge
 import (
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -16,6 +17,7 @@ type Switch struct {
 	mu                  sync.Mutex
 	began               time.Time // when it last turned on
 	overloaded, onUntil time.Time
+	nodeUntil           *atomic.Uint64 // the latest onUntil of the node's workers, as a Unix time; may be nil
 
 	periodBegan        time.Time
 	served, unanswered int     // in this period
@@ -39,6 +41,20 @@ func (s *Switch) IsOn(now time.Time) bool {
 	return now.Before(s.onUntil)
 }
 
+// Inherit connects the switch to a value that outlives the process. A worker that replaces another one during a flood thus
+// challenges from its first request. Later calls do nothing.
+func (s *Switch) Inherit(nodeUntil *atomic.Uint64, now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.nodeUntil != nil || nodeUntil == nil {
+		return
+	}
+	s.nodeUntil = nodeUntil
+	if now.Unix() < int64(nodeUntil.Load()) {
+		s.began, s.overloaded, s.onUntil = now, now, now.Add(hold)
+	}
+}
+
 // NoteOverload turns the switch on.
 func (s *Switch) NoteOverload(now time.Time) {
 	s.mu.Lock()
@@ -46,7 +62,15 @@ func (s *Switch) NoteOverload(now time.Time) {
 	if !now.Before(s.onUntil) {
 		s.began = now
 	}
-	s.overloaded, s.onUntil = now, now.Add(hold)
+	s.overloaded = now
+	s.stayOn(now)
+}
+
+func (s *Switch) stayOn(now time.Time) {
+	s.onUntil = now.Add(hold)
+	if until := uint64(s.onUntil.Unix()); s.nodeUntil != nil && s.nodeUntil.Load() != until {
+		s.nodeUntil.Store(until)
+	}
 }
 
 // NoteServed counts a navigation without a pass that a backend has served.
@@ -66,7 +90,7 @@ func (s *Switch) NoteChallenge(now time.Time) {
 	s.unanswered++
 	bearable := max(s.bearable, period.Seconds()) * math.Exp2(now.Sub(s.overloaded).Seconds()/memory.Seconds())
 	if now.Before(s.onUntil) && float64(s.unanswered) > bearable {
-		s.onUntil = now.Add(hold)
+		s.stayOn(now)
 	}
 }
 

@@ -53,6 +53,14 @@ func newChallengedPools(s *Snapshot) (pools challengedPools) {
 	return pools
 }
 
+// inheritChallenges continues the challenges of the node's earlier workers.
+func (en *Engine) inheritChallenges(s *Snapshot) {
+	for name := range s.challenged {
+		until := en.Limits.Counter(en.balancerKeys.Key("challenge " + name))
+		s.ByName[name].challenge.Inherit(until, en.Threads[0].Loop.WallClock())
+	}
+}
+
 func (x *Exchange) takePass(req *l7.Request) {
 	x.visit.pass = x.View.signer.Take(&req.Header, x.Session.Start)
 	req.Target, x.visit.followsLink = challenge.CutLink(req.Target)

@@ -89,6 +89,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	s.Background, s.Unstarted = filters.background(), filters.unstarted
 	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
 	s.challenged = newChallengedPools(s)
+	sb.Engine.inheritChallenges(s)
 	s.digestReserved()
 	if err := filters.joinRoutes(s); err != nil {
 		return nil, err

@@ -2,11 +2,14 @@ package proxy
 
 import (
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/l7/quota"
 )
 
 // floodedSite has one backend for one request at a time. That responds to paths with /held/ only after a value from gate.
@@ -17,10 +20,10 @@ type floodedSite struct {
 }
 
 func startFloodedSite(t *testing.T, filters string) *floodedSite {
-	return startFloodedSiteWith(t, filters, "requests: 1, wait: 5m")
+	return startFloodedSiteWith(t, filters, "requests: 1, wait: 5m", nil)
 }
 
-func startFloodedSiteWith(t *testing.T, filters, connections string) *floodedSite {
+func startFloodedSiteWith(t *testing.T, filters, connections string, limits *os.File) *floodedSite {
 	s := &floodedSite{asked: make(chan string, 1000), gate: make(chan bool)}
 	o := startOrigin(t, func(c *peer) {
 		for head := c.request(); head != ""; head = c.request() {
@@ -36,7 +39,8 @@ func startFloodedSiteWith(t *testing.T, filters, connections string) *floodedSit
 		}
 	})
 	t.Cleanup(func() { close(s.gate) })
-	s.lab = startLab(t, labOptions{stock: true, files: map[string][]byte{"/sorry.html": []byte("sorry")}}, fmt.Sprintf(`
+	options := labOptions{stock: true, limits: limits, files: map[string][]byte{"/sorry.html": []byte("sorry")}}
+	s.lab = startLab(t, options, fmt.Sprintf(`
 trusted: [127.0.0.1/32]
 listeners: { web: { bind: "127.0.0.1:80" } }
 routes: [{ match: { path: /git/ }, pool: app }, { filters: [%s], pool: app }]
@@ -99,6 +103,21 @@ func TestOnlyAnOverloadedPoolChallenges(t *testing.T) {
 	}
 	s.advance(11 * time.Second)
 	s.navigate("192.0.2.9", "/", "a=1").response().want(t, "200", "ok")
+}
+
+func TestTheWorkerOfAnUpgradeContinuesTheChallenge(t *testing.T) {
+	t.Parallel()
+	limits, err := quota.Create()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { limits.Close() })
+	start := func() *floodedSite { return startFloodedSiteWith(t, "challenge", "requests: 1, wait: 5m", limits) }
+	start().overload()
+	next := start()
+	next.passFromPage()
+	next.advance(11 * time.Second)
+	next.navigate("192.0.2.9", "/", "a=1").response().want(t, "200", "ok")
 }
 
 func TestAChallengeInterruptsAMissButNoHit(t *testing.T) {
@@ -175,7 +194,7 @@ func TestAPassFromManyNetworksGoesLast(t *testing.T) {
 // A waiter that is about to time out otherwise aborts the newest request of a network that has all permits.
 func TestAWaiterSparesTheFormOfAVisitorWithAPassButNotAnEndlessRequest(t *testing.T) {
 	t.Parallel()
-	s := startFloodedSiteWith(t, "challenge", "requests: 2, wait: 1m")
+	s := startFloodedSiteWith(t, "challenge", "requests: 2, wait: 1m", nil)
 	pass := s.quietPass()
 	for _, path := range []string{"/held/endless", "/held/form"} {
 		s.advance(10 * time.Second)
