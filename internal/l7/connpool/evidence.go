@@ -11,7 +11,7 @@ import (
 // RFC 8289), and latency rises step by step with the number of requests that are ahead.
 //
 // A queue that is longer than the clients' patience yields no responses. Its sign is that the clients give up; see
-// history.addLoss.
+// history.addLoss. flood.go has a quicker test for a sudden flood.
 
 // A Class is a group of similar requests. Each class is judged separately, because some requests, such as those for
 // static files, bypass the application's queue. Such requests should neither hide the queue nor have to wait because of

@@ -31,8 +31,9 @@ type Limit struct {
 	queuedUntil atomic.Int64
 	history     histories
 
-	mu       sync.Mutex // guards the fields below, and most of history
-	evidence *evidence  // nil until the first slow response
+	mu       sync.Mutex  // guards the fields below, and most of history
+	evidence *evidence   // nil until the first slow response
+	floods   *floodWatch // nil until the first call of WatchRequest
 	leases   leases
 	episode
 
@@ -51,7 +52,9 @@ type episode struct {
 	target, lowest time.Duration
 	round          round
 
-	isDraining bool // the backends are still working on requests from before the limit
+	isDraining bool          // the backends are still working on requests from before the limit
+	needsTrial bool          // a flood has turned the limit on, and no page has tested that yet; see BeginTrial
+	patience   time.Duration // the trial ends the episode if its page takes less
 	// doubted is the latency at which a gradual rise turned the limit on. Such a rise may not be due to a queue.
 	// It is 0 if there is no such doubt; see resolveDoubt.
 	doubted time.Duration
@@ -253,6 +256,7 @@ func (l *Limit) measure(r Response, now time.Duration) {
 	}
 	if l.isDraining {
 		l.isDraining = false
+		l.needsTrial = l.needsTrial && r.Latency < l.patience // a later page would miss the queue that this request has met
 		l.beginRound(l.window, now)
 		return
 	}
@@ -338,16 +342,27 @@ func (l *Limit) advance(now time.Duration) {
 	}
 }
 
-// hasRoom reports whether a client of this rank may have a permit. Clients that are already being served get a larger
+// Claim describes a request that asks for a permit.
+type Claim struct {
+	Rank     Rank
+	HasLanes bool // the waiters of its pool take turns by Lane
+}
+
+// hasRoom reports whether a request may have a permit. Clients that are already being served get a larger
 // window, so they seldom wait. This does not overload the pool: if they send more requests, the latency rises, and all
 // processes respond by admitting fewer new clients.
-func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
+func (l *Limit) hasRoom(c Claim, now time.Duration) bool {
 	l.advance(now)
 	window := l.window
-	if rank == Served || rank == New && isTurnOfNew(l.sinceNew) {
-		window = 1.5*window + 2
-	} else if rank == Last {
+	switch {
+	case c.Rank == Last:
 		window = max(1, window/2) // enough to keep the backends busy, but it builds no queue in front of the others
+	case c.HasLanes:
+		// No rank gets more than another, because it would take the turns of other lanes. The constant is FAST TCP's alpha,
+		// which evens out the processes' shares. A process with a small share could not serve even its quiet lanes.
+		window += 2
+	case c.Rank == Served, c.Rank == New && isTurnOfNew(l.sinceNew):
+		window = 1.5*window + 2
 	}
 	if !l.IsOn() || float64(l.leases.held) < math.Round(window) {
 		return true
@@ -357,23 +372,23 @@ func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
 }
 
 // HasRoom reports whether Acquire would succeed.
-func (l *Limit) HasRoom(rank Rank, now time.Duration) bool {
+func (l *Limit) HasRoom(c Claim, now time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.hasRoom(rank, now)
+	return l.hasRoom(c, now)
 }
 
 // Acquire returns a permit unless the limit is reached. The caller gives the permit back with Release. A permit also
 // expires by itself after four times the target latency, so that long polls, uploads and hung requests do not keep
 // other requests out.
-func (l *Limit) Acquire(rank Rank, now time.Duration) (Permit, bool) {
+func (l *Limit) Acquire(c Claim, now time.Duration) (Permit, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.hasRoom(rank, now) {
+	if !l.hasRoom(c, now) {
 		return Permit{}, false
 	}
 	l.sinceNew++
-	if rank == New {
+	if c.Rank == New {
 		l.sinceNew = 0
 	}
 	return l.leases.add(now), true

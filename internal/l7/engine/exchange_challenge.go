@@ -13,10 +13,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The filter `challenge` acts at four points of a request, wherever it stands among the filters:
+// The filter `challenge` acts at five points of a request, wherever it stands among the filters:
 //
 //	takePass       removes the cookie before routing, so that no condition, cache or backend sees it
 //	sendChallenge  sends the page in place of a request to an overloaded pool
+//	watchForFlood  lets an adaptive limit begin before responses show the queue
 //	laneAt         selects the request's lane in the pool's queue
 //	givePass       adds the cookie to a page while all is quiet
 
@@ -115,6 +116,17 @@ func (x *Exchange) givePass(res *l7.Response) {
 
 // UsePass gives a request from another node the pass of that node's client.
 func (x *Exchange) UsePass(p challenge.Pass) { x.visit.pass = p }
+
+func (x *Exchange) watchesForFlood(p *Pool) bool {
+	return x.View.challenged != nil && p.hasAdaptiveLimit() && !p.limit.IsOn() && x.View.challenged[p.Name]
+}
+
+func (x *Exchange) watchForFlood(p *Pool) {
+	if x.watchesForFlood(p) {
+		r := connpool.Request{Class: x.admission.class, Client: p.visitKey(x.visitor()), IsPage: x.mayBeChallenged()}
+		p.limit.WatchRequest(r, x.Thread.Loop.Now(), p.Config.Connections.Wait)
+	}
+}
 
 // laneAt returns the request's lane in p's queues, and reports whether its pass is within the budget.
 func (x *Exchange) laneAt(p *Pool) (_ connpool.Lane, isWithin bool) {

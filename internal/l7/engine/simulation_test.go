@@ -94,15 +94,17 @@ type incident struct {
 	downAt  time.Duration // after so much of it, the checks find all backends down for 5 s
 	movesAt time.Duration // after so much of it, a reload replaces the pool by one with another name and without the first backend
 	burst   int           // the requests that 50 new clients send at its beginning
+	flood   *flood        // replaces all other clients, and puts the pool behind a challenge
 
-	batch    int           // visitors send so many requests together; default: 1
-	files    float64       // the share of the requests that are static files
-	visitors int           // default: 250
-	nodes    int           // the processes are divided among them; default: 1
-	timeout  time.Duration // replaces the patience of clients
-	retries  int           // how often a visitor or a member of a crowd repeats a failed request, which it does at once
-	batches  bool          // backends run all their requests together; see runInBatch
-	isModel  bool          // work varies as much as that of a model server, and a stream keeps its worker until it ends
+	batch      int           // visitors send so many requests together; default: 1
+	files      float64       // the share of the requests that are static files
+	visitors   int           // default: 250
+	nodes      int           // the processes are divided among them; default: 1
+	timeout    time.Duration // replaces the patience of clients
+	retries    int           // how often a visitor or a member of a crowd repeats a failed request, which it does at once
+	batches    bool          // backends run all their requests together; see runInBatch
+	timeShares bool          // backends work on all their requests at once, each with an equal share of the workers
+	isModel    bool          // work varies as much as that of a model server, and a stream keeps its worker until it ends
 
 	// At slowdownAt, the work of all backends grows by the factor slowerBy, as if their database had become slow. The
 	// fields work and load describe the time after that.
@@ -299,7 +301,11 @@ func (s *simulation) configure(t *testing.T, pool string, first int) {
 	for i := first; i < len(s.weights); i++ {
 		backends += fmt.Sprintf(`{ address: %q, weight: %d },`, serverAddress(i), s.weights[i])
 	}
-	text := `{ listeners: { web: { bind: ":1" } }, routes: [{ ` + s.routeKeys + ` pool: ` + pool + ` }],
+	routes := `{ ` + s.routeKeys + ` pool: ` + pool + ` }`
+	if s.flood != nil {
+		routes = floodRoutes
+	}
+	text := `{ listeners: { web: { bind: ":1" } }, routes: [` + routes + `],
 		pools: { ` + pool + `: { ` + keys + ` backends: [` + backends + `] } } }`
 	cfg, err := config.Parse([]byte(text), config.Options{})
 	if err != nil {
@@ -308,7 +314,7 @@ func (s *simulation) configure(t *testing.T, pool string, first int) {
 	s.unlockEngines()
 	defer s.lockEngines()
 	for _, thread := range s.threads {
-		snapshot, err := (&SnapshotBuilder{Engine: thread.Engine}).Prepare(1, cfg, nil)
+		snapshot, err := (&SnapshotBuilder{Engine: thread.Engine, Filters: floodFilters}).Prepare(1, cfg, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -363,6 +369,8 @@ type simulatedRequest struct {
 	kind        requestKind
 	user        *simulatedUser // nil if the client keeps no cookies
 	cookie      string
+	target      string // default: /
+	header      l7.Header
 	work, hold  time.Duration // hold is how long a poll or a stream lasts
 	luck        float64
 	failedTries int  // how many earlier tries of this request have failed
@@ -377,6 +385,10 @@ type simulatedRequest struct {
 }
 
 func (s *simulation) startClients() {
+	if s.flood != nil {
+		s.flood.start(s)
+		return
+	}
 	s.openSessions()
 	visitors := rand.New(rand.NewPCG(s.seed, 100))
 	visit := func() {
@@ -538,8 +550,8 @@ func (r *simulatedRequest) sendAndRetry(all *[]*simulatedRequest, t *Thread, cli
 }
 
 func (r *simulatedRequest) send(t *Thread, client int) {
-	head := &l7.Request{Method: "GET", Scheme: "http", Host: "a", Target: "/", Version: l7.HTTP11, Listener: "web",
-		Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(1 + client>>16), byte(client >> 8), byte(client)}), 1)}
+	head := &l7.Request{Method: "GET", Scheme: "http", Host: "a", Target: cmp.Or(r.target, "/"), Version: l7.HTTP11, Listener: "web",
+		Header: r.header, Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(1 + client>>16), byte(client >> 8), byte(client)}), 1)}
 	if r.kind == staticFile {
 		head.Target = "/static/a.css"
 	}
@@ -710,7 +722,7 @@ func (s *simulatedServer) stopsFor() time.Duration {
 
 // serve gives the next request to a free worker.
 func (s *simulatedServer) serve() {
-	if len(s.queue) == 0 || s.busy == s.workers*s.weights[s.index] && !s.batches {
+	if len(s.queue) == 0 || s.busy == s.workers*s.weights[s.index] && !s.batches && !s.timeShares {
 		return
 	}
 	a := s.queue[0]
@@ -745,6 +757,10 @@ func (s *simulatedServer) serve() {
 	case f == failsHalf && a.request.luck < 0.5:
 		status = 500
 	}
+	if s.timeShares {
+		s.runTimeShared(work, func() { a.respond(delay, status) })
+		return
+	}
 	if s.batches {
 		s.after(stop, func() { s.runInBatch(work-stop, batchSteps, func() { a.respond(delay, status) }) })
 		return
@@ -772,6 +788,20 @@ func (s *simulatedServer) runInBatch(work time.Duration, steps int, then func())
 	}
 	stretch := 2.5 + float64(s.busy)/float64(s.workers*s.weights[s.index])
 	s.after(time.Duration(stretch*float64(work)/batchSteps), func() { s.runInBatch(work, steps-1, then) })
+}
+
+// runTimeShared does the remaining work of a request in time slices, as a server with a thread for each request does.
+func (s *simulatedServer) runTimeShared(work time.Duration, then func()) {
+	const slice = 50 * time.Millisecond
+	speed := min(1, float64(s.workers*s.weights[s.index])/float64(s.busy))
+	if left := work - time.Duration(speed*float64(slice)); left > 0 {
+		s.after(slice, func() { s.runTimeShared(left, then) })
+		return
+	}
+	s.after(time.Duration(float64(work)/speed), func() {
+		s.busy--
+		then()
+	})
 }
 
 func (a *simulatedAttempt) respond(delay time.Duration, status int) {

@@ -45,6 +45,7 @@ type admissionState struct {
 	lane           connpool.Lane
 	isRanked       bool
 	hasLanes       bool // the pool is behind a challenge
+	isTrial        bool // this attempt tests a flood; see connpool.Limit.BeginTrial
 	forRestart     bool // the request waits for an outage to end, not for the limit
 	hasFallback    bool // see Internal.HasFallback
 }
@@ -60,6 +61,7 @@ func (p *Pool) hasAdaptiveLimit() bool {
 // failed.
 func (x *Exchange) admit(p *Pool) bool {
 	a := &x.admission
+	a.isTrial = false
 	if x.hasLostPool(p) {
 		x.admission.returnPermit(x.Thread.Loop)
 		x.Fail(&l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
@@ -82,10 +84,15 @@ func (x *Exchange) admit(p *Pool) bool {
 	}
 	if !p.limit.AppliesTo(a.class) {
 		p.limit.CountArrival(a.class)
+		x.watchForFlood(p)
 		return true
 	}
 	x.rankAt(p)
-	if !p.hasWaitersBefore(a.limitRank()) && a.acquirePermit(x.Thread.Loop, p) {
+	if !p.hasWaitersBefore(a.claim()) && a.acquirePermit(x.Thread.Loop, p) {
+		return true
+	}
+	if x.mayBeChallenged() && p.limit.BeginTrial() {
+		a.isTrial = true
 		return true
 	}
 	if a.hasLanes {
@@ -130,16 +137,17 @@ func errorOverloaded(p *Pool) *l7.Error {
 	return &l7.Error{Status: 503, Reason: lb.Overload, RetryAfter: p.Config.Connections.Wait}
 }
 
-// limitRank returns the rank with which the request asks the adaptive limit. With lanes, no rank gets a larger window or
-// passes the queue, because it would take the turns of the other lanes.
-func (a *admissionState) limitRank() connpool.Rank {
-	if a.hasLanes {
-		return max(a.rank, connpool.Heavy)
-	}
-	return a.rank
+func (a *admissionState) claim() connpool.Claim {
+	return connpool.Claim{Rank: a.rank, HasLanes: a.hasLanes}
 }
 
-func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
+// hasWaitersBefore reports whether a request must join the queue even if there is room. With lanes, no rank passes the queue,
+// because it would take the turns of the other lanes.
+func (a *admission) hasWaitersBefore(c connpool.Claim) bool {
+	rank := c.Rank
+	if c.HasLanes {
+		rank = max(rank, connpool.Heavy)
+	}
 	for r := range rank + 1 {
 		if a.byRank[r].Load() > 0 {
 			return true
@@ -149,7 +157,7 @@ func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
 }
 
 func (a *admissionState) acquirePermit(l *loop.Loop, p *Pool) bool {
-	permit, ok := p.limit.Acquire(a.limitRank(), l.Now())
+	permit, ok := p.limit.Acquire(a.claim(), l.Now())
 	if ok {
 		a.releasePermit(l) // after a fallback, the request may still hold a permit for the previous pool
 		a.pool, a.permit = p.poolState, permit
@@ -201,6 +209,12 @@ func (x *Exchange) noteServed() {
 				maxWait = p.Config.Connections.Wait
 			}
 			p.limit.Observe(r, a.answeredAt, maxWait)
+		}
+		if x.admission.isTrial {
+			p.limit.EndTrial(latency)
+		}
+		if a.sentAt > 0 && x.watchesForFlood(p) {
+			p.limit.WatchResponse(x.admission.class, x.mayBeChallenged(), latency, a.answeredAt)
 		}
 	}
 	x.admission.releasePermit(x.Thread.Loop)
@@ -273,7 +287,7 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 	ticket := connpool.Ticket{Waiter: (*admissionWaiter)(x), Pool: cause, Client: stock.Of(&x.Session).ShareOwner(), Loop: t.Loop,
 		KeepsOrder: x.keepsOrder()}
 	if cause == forRoom {
-		room.rank, ticket.Rank, ticket.Lane, ticket.MaxWait = a.limitRank(), a.rank, a.lane, p.Config.Connections.Wait
+		room.claim, ticket.Rank, ticket.Lane, ticket.MaxWait = a.claim(), a.rank, a.lane, p.Config.Connections.Wait
 		p.byRank[a.rank].Add(1)
 	}
 	ticket.Backend = room
@@ -292,7 +306,7 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 type poolRoom struct {
 	pool   *Pool
 	thread *Thread
-	rank   connpool.Rank
+	claim  connpool.Claim
 	cause  waitCause
 }
 
@@ -304,7 +318,7 @@ func (r poolRoom) HasRoom() bool {
 	case forEarlierWrite:
 		return false // writeQueue.advance ends the wait
 	}
-	return r.pool.limit.HasRoom(r.rank, now)
+	return r.pool.limit.HasRoom(r.claim, now)
 }
 
 func (poolRoom) HasConnection() bool { return true }

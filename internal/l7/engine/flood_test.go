@@ -1,0 +1,163 @@
+package engine
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/challenge"
+	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
+	"github.com/cirque-lb/lb/l7"
+)
+
+// This file adds the scrapers and visitors of bench/surge to the simulation.
+
+const floodRoutes = "{ match: { path: /git/ }, pool: a }, { filters: [challenge], pool: a }"
+
+var floodFilters = map[string]stock.Builder{"challenge": func(config.Node) (l7.Filter, error) {
+	return stock.Extend(l7.Filter{}, stock.Extras{Challenge: &challenge.Settings{Page: challenge.NewPage("")}}), nil
+}}
+
+// An agent is a kind of visitor or scraper.
+type agent string
+
+const (
+	returning    agent = "returning visitors"
+	firstTime    agent = "first-time visitors"
+	tool         agent = "tools"
+	git          agent = "tools with their own route"
+	poller       agent = "long polls"
+	withoutPass  agent = "scrapers without cookies"
+	withOnePass  agent = "scrapers that share one cookie"
+	withScripts  agent = "scrapers that run scripts"
+	posingAsTool agent = "scrapers that pose as tools"
+)
+
+var visitorKinds = []agent{returning, firstTime, tool, git}
+
+// flood sends visitors at 30 % of the capacity, and strangers during the incident. Each visit has a new address.
+type flood struct {
+	strangers agent
+	perSecond float64 // of the strangers
+
+	*simulation
+	random            *rand.Rand
+	onePass           string
+	limitedInIncident time.Duration // simulation.limitedFor at its end
+	visits            map[agent][]*simulatedRequest
+}
+
+func (f *flood) start(s *simulation) {
+	f.simulation, f.random, f.visits = s, rand.New(rand.NewPCG(s.seed, 103)), map[agent][]*simulatedRequest{}
+	s.after(s.until, func() { f.limitedInIncident = s.limitedFor })
+	f.onePass = f.newPass(24 * time.Hour)
+	for _, a := range visitorKinds {
+		s.repeat(f.random, 0.3*s.capacity()/float64(len(visitorKinds)), s.end, func() { f.visit(a) })
+	}
+	if f.perSecond > 0 {
+		s.after(s.from, func() { s.repeat(f.random, f.perSecond, s.until, func() { f.visit(f.strangers) }) })
+	}
+}
+
+func (f *flood) newPass(age time.Duration) string {
+	t := f.threads[0]
+	cookie, _, _ := strings.Cut(string(t.Engine.View.Load().signer.AppendCookie(nil, t.Loop.Time().Add(-age), false)), ";")
+	return cookie
+}
+
+func (f *flood) visit(a agent) {
+	r, thread, client := f.newRequest(f.random), oneOf(f.random, f.threads...), f.random.IntN(100_000)*131
+	r.target = "/commit/1"
+	if slices.Contains(visitorKinds, a) {
+		r.target = "/issues/1"
+	}
+	switch a {
+	case returning:
+		r.header.Add("Cookie", f.newPass(24*time.Hour))
+	case withOnePass:
+		r.header.Add("Cookie", f.onePass)
+	case git:
+		r.target = "/git/1"
+	case poller:
+		r.kind = longPoll
+	}
+	if !slices.Contains([]agent{tool, git, poller, posingAsTool}, a) {
+		r.header.Add("Accept", "text/html")
+	}
+	reload, at := *r, len(f.visits[a])
+	reload.header = slices.Clone(r.header)
+	f.visits[a] = append(f.visits[a], r)
+	r.then = func(*simulatedRequest) {
+		if isChallenged := r.status == 503 && r.server == nil; isChallenged && (a == firstTime || a == withScripts) {
+			reload.header.Add("Cookie", f.newPass(0))
+			f.visits[a][at] = &reload
+			f.after(roundTrip, func() { reload.send(thread, client) })
+		}
+	}
+	r.send(thread, client)
+}
+
+// run completes an incident with the pool of bench/surge, which serves 60 pages a second.
+func (f *flood) run(t *testing.T, in incident, seed int) {
+	in = surge(in, seed)
+	in.flood, in.work, in.end, in.processes = f, 200*time.Millisecond, in.until, 2*max(1, in.nodes)
+	in.run(t)
+}
+
+// late summarises the visits after the first 10 s of the incident.
+func (f *flood) late(a agent) summary {
+	return f.summarise(f.visits[a], f.from+10*time.Second, f.until)
+}
+
+func TestTheAdaptiveLimitServesVisitorsInASuddenFlood(t *testing.T) {
+	const quietP95 = 400 * time.Millisecond
+	pools := []incident{{nodes: 3}, {nodes: 3, timeShares: true}, {nodes: 1}, {nodes: 1, timeShares: true}}
+	for _, in := range pools[:testenv.Amount(len(pools), 1)] {
+		for _, scrapers := range []agent{withoutPass, withOnePass, withScripts, posingAsTool} {
+			for seed := range *surgeRuns {
+				f := flood{strangers: scrapers, perSecond: 600}
+				f.run(t, in, seed)
+				protected, p95 := visitorKinds, 2*quietP95
+				if scrapers == withScripts || scrapers == posingAsTool {
+					protected, p95 = []agent{returning, git}, time.Hour
+				}
+				for _, a := range protected {
+					if got := f.late(a); got.failed > 0.05 || got.p95 > p95 {
+						t.Errorf("%d nodes, time-shared %t, %s, seed %d: %s: %v", in.nodes, in.timeShares, scrapers, seed, a, got)
+					}
+				}
+			}
+		}
+	}
+}
+
+func TestASlowServiceAndABearableCrowdAreNoFlood(t *testing.T) {
+	for seed := range *surgeRuns {
+		slowService, crowd := flood{}, flood{strangers: firstTime, perSecond: 25}
+		slowService.run(t, incident{fault: remote, nodes: 3}, seed)
+		crowd.run(t, incident{nodes: 3}, seed)
+		if slowService.limitedFor > 0 || crowd.limitedFor > 0 {
+			t.Errorf("seed %d: the limit was on for %v and %v", seed, slowService.limitedFor, crowd.limitedFor)
+		}
+	}
+}
+
+// In about half of the runs, a page is slow by chance just as the polls begin. In a few, the trial's page is slow too.
+func TestAPageThatMeetsNoQueueEndsTheLimitOnLongPolls(t *testing.T) {
+	const runs = 20
+	var failed float64
+	var limitedFor time.Duration
+	for seed := range runs {
+		f := flood{strangers: poller, perSecond: 600}
+		f.run(t, incident{nodes: 3, until: 5 * time.Second}, seed)
+		limitedFor += f.limitedInIncident / runs
+		failed += f.summarise(f.visits[tool], f.from, f.until).failed / runs
+	}
+	if limitedFor == 0 || limitedFor > time.Second || failed > 0.01 {
+		t.Errorf("on average, the limit lasted for %v, and %.3f of the tools beside the polls failed", limitedFor, failed)
+	}
+}
