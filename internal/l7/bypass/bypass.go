@@ -4,7 +4,7 @@
 //	notes, err := bypass.Find(configuration, files, builders)
 //
 // The package guesses candidate requests, and runs them through the proxy's own route selection and filters. So a note
-// is never wrong about its request, but some bypasses may go unnoticed. docs/internals/routing.md gives
+// is never wrong about its request, but some bypasses may go unnoticed. docs/reference/routing.md gives
 // the rules that separate mistakes from deliberate exceptions. The same guesses find redirect loops (redirects.go).
 package bypass
 
