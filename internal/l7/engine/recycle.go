@@ -17,7 +17,21 @@ import (
 //   - The holder remembers the struct's serial number, and checks it before each use.
 //   - The holder suspends the exchange, and reaches it only through the Ticket, unless it has set Wait.Hurry.
 //
-// docs/internals/proxy.md lists the holders of each object.
+// These are the holders of each object; internal/l7/cache/link.go has those of the cache:
+//
+//	object                holder                                          protection
+//	Exchange              its downstream, its upstream, a backend's queue link, cleared by Done, detach and Leave
+//	Exchange              a Blocking phase, a DNS lookup, a subrequest    a Ticket, whose serial number expires with the wait
+//	Exchange              a rate check at another node                    Wait.Hurry: Finish waits for Resume
+//	Exchange              the caller of a method that may finish it       serial number
+//	Exchange              the held writes of its connection               link, cleared by leaveWriteQueue
+//	Exchange              the spools of its bodies                        link: Finish closes them, and a closed spool calls nobody
+//	Exchange              the timer wheel                                 the timer is disarmed
+//	connpool.QueueEntry   its waiter, a backend's queue                   link, cleared by Leave
+//	StreamH2, RequestH2   the stream of the codec                         link, cleared by unlink
+//	RequestH2             the requests that wait for a connection         serial number
+//
+// requestState, responseState, requestTrace, buffers and compressors have one owner, which drops them with the object.
 
 // NewExchange returns an exchange for the next request of d.
 func (t *Thread) NewExchange(d Downstream) *Exchange {
