@@ -204,27 +204,105 @@ func referencePage(r *reference) string {
 		"A pool is a group of backends, like an `upstream` in nginx. " +
 		"[Placeholders](placeholders.md), such as `{client}`, are like variables in nginx.\n\n" +
 		"[examples/full.yaml](../../examples/full.yaml) shows where each key goes. `lbd validate -c FILE` reports all errors in a file. " +
-		"`lbd validate --schema` prints a JSON Schema, which editors can use to complete and describe keys.\n\n" + notation + "\n")
+		"`lbd validate --schema` prints a JSON Schema, which editors can use to complete and describe keys.\n\n" + notation +
+		" [Lists of networks](#lists-of-networks) can include files.\n")
 	for _, s := range r.sections() {
 		if s.head == nil {
 			page.WriteString("\n## Top level\n")
 		} else {
-			fmt.Fprintf(&page, "\n## `%s`\n\n%s\n", strings.TrimSuffix(s.prefix, "."), s.head.text)
+			fmt.Fprintf(&page, "\n## `%s`\n\n%s", strings.TrimSuffix(s.prefix, "."), s.head.text)
 			if guide := guides[strings.TrimSuffix(s.prefix, ".")]; guide != "" {
-				fmt.Fprintf(&page, "\nThe [guide](../guides/%s) shows how to use these keys.\n", guide)
+				fmt.Fprintf(&page, " See the [guide](../guides/%s).", guide)
 			}
+			page.WriteString("\n")
 		}
 		page.WriteString("\n| key | value | default | meaning |\n|---|---|---|---|\n")
 		for _, w := range s.rows {
-			text := w.text
-			if w.example != "" {
-				text += " Example: `" + w.example + "`"
+			if !r.isDescribedElsewhere(w) {
+				fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n",
+					strings.TrimPrefix(w.path, s.prefix), w.kind, w.preset, strings.ReplaceAll(r.cell(w), "|", "\\|"))
 			}
-			fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n",
-				strings.TrimPrefix(w.path, s.prefix), w.kind, w.preset, strings.ReplaceAll(text, "|", "\\|"))
 		}
 	}
+	page.WriteString("\n## Lists of networks\n\nAn entry in a list of networks is a network, or has one of these keys:\n\n")
+	for _, key := range []string{"file", "network"} {
+		fmt.Fprintf(&page, "- `%s`: %s\n", key, r.cell(r.row(networkEntry+key)))
+	}
 	return page.String()
+}
+
+// cell returns what the page says about a key.
+func (r *reference) cell(w *row) string {
+	for _, s := range r.sections() {
+		if s.head == w {
+			return "See " + sectionLink(s.prefix, strings.TrimSuffix(s.prefix, ".")) + "."
+		}
+	}
+	text := w.text
+	for prefix, original := range sameKeys {
+		if strings.TrimSuffix(strings.TrimSuffix(prefix, "."), "[]") == w.path {
+			text += " " + r.nameSameKeys(prefix, original)
+		}
+	}
+	if w.needsExample() {
+		text += " Example: `" + w.example + "`"
+	}
+	return text
+}
+
+// plainKind matches the kinds of values whose form the notation explains.
+var plainKind = regexp.MustCompile(`^(true or false|integer|number|duration|size|percentage|factor|IP address$)`)
+
+// needsExample reports whether the example shows something that the rest of its row does not.
+func (w *row) needsExample() bool {
+	value := strings.Trim(w.example, `"`)
+	return value != "" && value != w.preset && !w.choices && !plainKind.MatchString(w.kind) && !strings.Contains(w.text, "`"+value+"`")
+}
+
+// sameKeys maps the prefix of keys that repeat others to the prefix under which the page describes them.
+var sameKeys = map[string]string{
+	"routes[].timeout.":                    "listeners.NAME.timeout.",
+	"routes[].match.not[].":                "routes[].match.",
+	"routes[].filters[].headers.response.": "routes[].filters[].headers.request.",
+}
+
+// networkEntry is the entry whose keys stand for those of every list of networks.
+const networkEntry = "trusted.from[]."
+
+// isDescribedElsewhere reports whether another key has the same description, so that the page needs no row for w.
+func (r *reference) isDescribedElsewhere(w *row) bool {
+	if _, key, ok := strings.CutLast(w.path, "[]."); ok && r.describes(networkEntry+key, w) {
+		return true
+	}
+	for prefix, original := range sameKeys {
+		if key, ok := strings.CutPrefix(w.path, prefix); ok {
+			return r.describes(original+key, w)
+		}
+	}
+	return false
+}
+
+func (r *reference) describes(path string, w *row) bool {
+	return slices.ContainsFunc(r.rows, func(o *row) bool {
+		return o.path == path && o.kind == w.kind && o.preset == w.preset && o.text == w.text
+	})
+}
+
+// nameSameKeys returns a sentence with the keys below prefix that have no row, and the place of their description.
+func (r *reference) nameSameKeys(prefix, original string) string {
+	var keys []string
+	for _, w := range r.rows {
+		if key, ok := strings.CutPrefix(w.path, prefix); ok && !strings.Contains(key, ".") && r.isDescribedElsewhere(w) {
+			keys = append(keys, "`"+key+"`")
+		}
+	}
+	section := prefixes[slices.IndexFunc(prefixes, func(p string) bool { return strings.HasPrefix(original, p) })]
+	return fmt.Sprintf("It takes %s, as in %s.", strings.Join(keys, ", "), sectionLink(section, strings.TrimSuffix(original, ".")))
+}
+
+// sectionLink returns a link to the section with a prefix.
+func sectionLink(prefix, text string) string {
+	return fmt.Sprintf("[`%s`](#%s)", text, strings.ToLower(strings.NewReplacer(".", "", "[]", "").Replace(prefix)))
 }
 
 const notation = "`NAME` stands for a name that you choose, and `[]` for each item of a list. A list with one item can be written without brackets. " +

@@ -6,6 +6,9 @@ package manual
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -67,13 +70,17 @@ func Markdown(root *cobra.Command, a About) []byte {
 	if root.Long != "" {
 		b.WriteString("\n" + root.Long + "\n")
 	}
+	common := commonFlags(root)
 	for _, c := range Commands(root) {
-		fmt.Fprintf(&b, "\n## %s\n\n    %s\n\n%s\n", c.CommandPath(), usage(c), description(c))
-		table(&b, c.NonInheritedFlags())
+		section(&b, c, common)
+	}
+	if len(common) > 0 {
+		b.WriteString("\n## Common flags\n\nSeveral commands take these flags.\n")
+		listFlags(&b, common)
 	}
 	if root.HasPersistentFlags() {
 		b.WriteString("\n## Flags of every command\n")
-		table(&b, root.PersistentFlags())
+		listFlags(&b, flagRows(root.PersistentFlags()))
 	}
 	for _, s := range a.Sections {
 		fmt.Fprintf(&b, "\n## %s\n\n%s", s.Head, strings.Join(s.Text, "\n\n"))
@@ -135,12 +142,64 @@ func flags(set *pflag.FlagSet, each func(name, what string)) {
 	})
 }
 
-func table(b *strings.Builder, set *pflag.FlagSet) {
-	head := "\n| flag | |\n|---|---|\n"
-	flags(set, func(name, what string) {
-		fmt.Fprintf(b, "%s| `%s` | %s |\n", head, name, strings.ReplaceAll(what, "|", "\\|"))
-		head = ""
+// flagRow is a flag as the page shows it: "--node", "--node name" and its help text.
+type flagRow struct{ long, name, what string }
+
+var longFlag = regexp.MustCompile(`--\S+`)
+
+func flagRows(set *pflag.FlagSet) (rows []flagRow) {
+	flags(set, func(name, what string) { rows = append(rows, flagRow{longFlag.FindString(name), name, what}) })
+	return rows
+}
+
+// minCommon is how many commands must share a flag and its help text before the page explains it only once.
+const minCommon = 3
+
+// commonFlags returns the flags that many commands share. Of several meanings of one flag, it takes the most frequent.
+func commonFlags(root *cobra.Command) []flagRow {
+	uses := map[flagRow]int{}
+	for _, c := range Commands(root) {
+		for _, row := range flagRows(c.NonInheritedFlags()) {
+			uses[row]++
+		}
+	}
+	maps.DeleteFunc(uses, func(_ flagRow, n int) bool { return n < minCommon })
+	rows := slices.SortedFunc(maps.Keys(uses), func(a, b flagRow) int {
+		return cmp.Or(cmp.Compare(a.long, b.long), cmp.Compare(uses[b], uses[a]), cmp.Compare(a.what, b.what), cmp.Compare(a.name, b.name))
 	})
+	return slices.CompactFunc(rows, func(a, b flagRow) bool { return a.long == b.long })
+}
+
+// section describes a command. It omits a synopsis that would only repeat the heading, and only names the common flags.
+func section(b *strings.Builder, c *cobra.Command, common []flagRow) {
+	fmt.Fprintf(b, "\n## %s\n", c.CommandPath())
+	if synopsis := strings.TrimSuffix(usage(c), " [flags]"); synopsis != c.CommandPath() {
+		fmt.Fprintf(b, "\n    %s\n", synopsis)
+	}
+	fmt.Fprintf(b, "\n%s\n", description(c))
+	var own []flagRow
+	var named []string
+	for _, row := range flagRows(c.NonInheritedFlags()) {
+		if slices.Contains(common, row) {
+			named = append(named, "`"+row.long+"`")
+		} else {
+			own = append(own, row)
+		}
+	}
+	listFlags(b, own)
+	if len(named) > 0 {
+		fmt.Fprintf(b, "\n[Common flags](#common-flags): %s\n", strings.Join(named, ", "))
+	}
+}
+
+// listFlags writes flags with their help texts.
+func listFlags(b *strings.Builder, rows []flagRow) {
+	if len(rows) > 0 {
+		b.WriteString("\n")
+	}
+	for _, row := range rows {
+		fmt.Fprintf(b, "- `%s`: %s\n", row.name, row.what)
+	}
 }
 
 // paragraphs converts text to roff. Indented lines are examples, and are not reflowed.
