@@ -15,7 +15,6 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/cirque-lb/lb/bench/internal/driver"
@@ -24,7 +23,6 @@ import (
 
 var (
 	binary = flag.String("lbd", "bin/lbd", "the lbd binary")
-	plot   = flag.String("plot", "", "draw served against offered load into this SVG `file`, with gnuplot")
 	atOnce = flag.Int("parallel", 1, "how many rows run at the same time")
 	only   = driver.OnlyFlag()
 )
@@ -32,16 +30,16 @@ var (
 type event string
 
 const (
-	crowd   event = "crowd"   // new addresses raise the load
-	scraper event = "scraper" // one address keeps 500 requests open
-	slowDB  event = "slowdb"  // all work takes three times as long
+	crowd   event = "a crowd"         // new addresses raise the load
+	scraper event = "one scraper"     // one address keeps 500 requests open
+	slowDB  event = "a slow database" // all work takes three times as long
 
 	// The pool can cope with these.
-	remote event = "remote" // each request waits 2 s for another service, without a worker
-	creep  event = "creep"  // the same, but that time grows slowly
-	polls  event = "polls"  // 50 long polls of 8 s begin each second
-	burst  event = "burst"  // 500 requests arrive at once
-	stall  event = "stall"  // the pool pauses for 12 s, and clients try each request up to three times
+	remote event = "a slow service"    // each request waits 2 s for another service, without a worker
+	creep  event = "a slowing service" // the same, but that time grows slowly
+	polls  event = "long polls"        // 50 long polls of 8 s begin each second
+	burst  event = "a burst"           // 500 requests arrive at once
+	stall  event = "a stall"           // the pool pauses for 12 s, and clients try each request up to three times
 )
 
 type scenario struct {
@@ -184,10 +182,7 @@ func runTable(selected []scenario, title string, moreHeadings ...string) (*drive
 			table.Row(r.holds(), r.cells()...)
 		}
 	}
-	if *plot != "" && !selected[0].isFlood() {
-		err = draw(*plot, all, rows)
-	}
-	return table, err
+	return table, nil
 }
 
 func (r row) cells() []string {
@@ -257,27 +252,4 @@ func (r row) holds() bool {
 		return isBusy && own.Regulars >= 0.99 && own.P95 <= tuned.P95*3/10
 	}
 	return own.Failed <= plain.Failed+plain.Failed/10 // the tenth is the noise of a stall, in which both lose requests
-}
-
-// draw plots the rows with a crowd on one node.
-func draw(file string, all []subject, rows []row) error {
-	var curves []string
-	var data strings.Builder
-	for k, s := range all {
-		curves = append(curves, fmt.Sprintf(`"-" with linespoints linewidth 2 pointtype %d title %q`, 4+2*k, s.name))
-		data.WriteString("0 0\n")
-		for _, r := range rows {
-			if r.scenario == (scenario{event: crowd, load: r.load}) {
-				fmt.Fprintln(&data, r.load*capacity, r.results[k].PerSecond)
-			}
-		}
-		data.WriteString("e\n")
-	}
-	c := exec.Command("gnuplot")
-	c.Stderr = os.Stderr
-	c.Stdin = strings.NewReader(fmt.Sprintf(`set terminal svg size 720,360 font "sans-serif,14" background "white"; set output %q
-set xlabel "requests that come, per second"; set ylabel "responses that reach a client"; set key right center; set grid; set yrange [-5:140]
-plot %s
-%s`, file, strings.Join(curves, ", "), &data))
-	return c.Run()
 }

@@ -32,12 +32,11 @@ const (
 
 // result describes the last 20 s of the event, except for Recovery and Failed.
 type result struct {
-	Regulars  float64       // the share of their requests that succeeded
-	P95       time.Duration // 95th percentile of the latency of the regulars' successful requests
-	Use       float64       // the share of the workers' time that went into responses that reached a client
-	PerSecond float64       // the number of those responses
-	Recovery  int           // the last second after the event in which over 5 requests of regulars failed or took over 1 s
-	Failed    int           // all failed requests of the run
+	Regulars float64       // the share of their requests that succeeded
+	P95      time.Duration // 95th percentile of the latency of the regulars' successful requests
+	Use      float64       // the share of the workers' time that went into responses that reached a client
+	Recovery int           // the last second after the event in which over 5 requests of regulars failed or took over 1 s
+	Failed   int           // all failed requests of the run
 
 	Visits [classes]visits // in a flood of scrapers, in place of the other fields
 }
@@ -273,7 +272,6 @@ func (e *experiment) result() (out result) {
 		if !r.ok {
 			out.Failed++
 		} else if isLate(r.done) {
-			out.PerSecond += 1 / seconds
 			out.Use += r.work.Seconds() / seconds / (backends * workers)
 		}
 		if r.isRegular && isLate(r.sent) {
