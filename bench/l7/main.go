@@ -199,6 +199,9 @@ func (b *bench) measureRow(ctx context.Context, r row, p plan) ([]verdict, error
 	}
 	if slices.Equal(r.who, peers) || slices.Equal(r.who, withPingora) || slices.Equal(r.who, all) {
 		b.beside = append(b.beside, besidePeers(r.name, results))
+	} else if slices.Contains(r.who, cacheHAProxy) {
+		caches := map[string][]cost{"lbd": results[cacheLBD], "nginx": results[cacheNginx], "haproxy": results[cacheHAProxy]}
+		b.beside = append(b.beside, besidePeers(r.name, caches))
 	}
 	return report(r, results), nil
 }
