@@ -28,7 +28,7 @@ type ACMESettings struct {
 	Profile string `yaml:"profile"`
 	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this. For
 	// other domains, lbd tries DNS first, and falls back to a challenge on port 80 or 443. For `on_demand` domains, it
-	// tries DNS last. Default: the CA connects to port 80 or 443.
+	// tries DNS second. Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `yaml:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
 	// orders a certificate when the first client requests the domain. Default: off.
