@@ -84,7 +84,7 @@ func smallSite(ctx context.Context, b *bench, p plan) ([]verdict, error) {
 	for _, r := range running {
 		memory = append(memory, fmt.Sprintf("%.0f", float64(r.ProportionalMemory())/(1<<20)))
 	}
-	b.beside = append(b.beside, besidePeers(smallSiteName, results), append(memory, ""))
+	b.beside = append(b.beside, besidePeers(smallSiteName, results), append(memory, "", ""))
 	return []verdict{{what: string(total), measured: ratio(typical(results["lbd"]), results, total, "nginx")}}, nil
 }
 
