@@ -45,7 +45,7 @@ func (r *report) print(to io.Writer) {
 	}
 }
 
-// verdict prints the sums, or returns them as an error. Only lbd can fail.
+// verdict prints the sums as a table for bench/README.md and as a line. Only lbd can fail, and the error then replaces that line.
 func (r *report) verdict() error {
 	var cut, reconnects, wrong int
 	for _, c := range r.results {
@@ -60,6 +60,8 @@ func (r *report) verdict() error {
 	if r.options.proxy != "lbd" || r.options.reload {
 		changes = "reloads"
 	}
+	fmt.Printf("\n| %d upgrades or reloads | clients that were cut | reconnects | old processes afterwards |\n|---|---|---|---|\n", r.upgrades)
+	fmt.Printf("| %s | %d | %d | %d |\n\n", r.options.proxy, cut, reconnects, r.oldProcesses)
 	sums := fmt.Sprintf("%s, %d %s, %d clients: %d cut, %d reconnects, %d wrong; %d old processes with %d MiB",
 		r.options.proxy, r.upgrades, changes, len(r.results), cut, reconnects, wrong, r.oldProcesses, r.oldMemory>>20)
 	if r.options.proxy == "lbd" && cut+reconnects+wrong+r.oldProcesses > 0 {

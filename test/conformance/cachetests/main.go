@@ -58,7 +58,7 @@ func run(peer, only, folder, source string) error {
 		return err
 	}
 	score := count(tests)
-	fmt.Printf("%s: %s\n", peer, score)
+	score.print(peer)
 	if peer == "lbd" && !score.good() {
 		return fmt.Errorf("the target is %d required tests, none failed, and %d optimal ones", wantRequired, wantOptimal)
 	}
@@ -120,9 +120,10 @@ func (s score) good() bool {
 	return s.required >= wantRequired && s.failed == 0 && s.optimal >= wantOptimal
 }
 
-func (s score) String() string {
-	return fmt.Sprintf("%d of %d required tests passed, %d failed; %d of %d optimal ones passed",
-		s.required, s.requiredOf, s.failed, s.optimal, s.optimalOf)
+// print prints a table for bench/README.md.
+func (s score) print(cache string) {
+	fmt.Printf("\n| cache | required tests passed | failed | optimal tests passed |\n|---|---|---|---|\n| %s | %d of %d | %d | %d of %d |\n",
+		cache, s.required, s.requiredOf, s.failed, s.optimal, s.optimalOf)
 }
 
 // count prints each test that did not pass.
