@@ -3,6 +3,7 @@ package challenge
 import (
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -117,6 +118,18 @@ func onFor(challenges, answers int) time.Duration {
 		now = now.Add(time.Second / time.Duration(challenges))
 	}
 	return now.Sub(began).Round(time.Second)
+}
+
+func TestAPassFromTheFloodIsStillNewAfterAnUpgrade(t *testing.T) {
+	var saved atomic.Uint64
+	var old, next Switch
+	old.Inherit(&saved, start)
+	old.NoteOverload(start)
+	now := start.Add(5 * time.Second)
+	next.Inherit(&saved, now)
+	if !next.IsOn(now) || next.IsOld(Pass{1, start.Unix() + 1}, now) || !next.IsOld(Pass{1, start.Unix() - 1}, now) {
+		t.Errorf("the switch began at %v, and is on until %v", next.began, next.onUntil)
+	}
 }
 
 func TestTheSwitchStaysOnWhileTheUnansweredWouldOverloadThePool(t *testing.T) {

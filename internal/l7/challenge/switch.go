@@ -17,7 +17,7 @@ type Switch struct {
 	mu                  sync.Mutex
 	began               time.Time // when it last turned on
 	overloaded, onUntil time.Time
-	nodeUntil           *atomic.Uint64 // the latest onUntil of the node's workers, as a Unix time; may be nil
+	saved               *atomic.Uint64 // has the Unix times began<<32 | onUntil of one of the node's workers; may be nil
 
 	periodBegan        time.Time
 	served, unanswered int     // in this period
@@ -43,15 +43,15 @@ func (s *Switch) IsOn(now time.Time) bool {
 
 // Inherit connects the switch to a value that outlives the process. A worker that replaces another one during a flood thus
 // challenges from its first request. Later calls do nothing.
-func (s *Switch) Inherit(nodeUntil *atomic.Uint64, now time.Time) {
+func (s *Switch) Inherit(saved *atomic.Uint64, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.nodeUntil != nil || nodeUntil == nil {
+	if s.saved != nil || saved == nil {
 		return
 	}
-	s.nodeUntil = nodeUntil
-	if now.Unix() < int64(nodeUntil.Load()) {
-		s.began, s.overloaded, s.onUntil = now, now, now.Add(hold)
+	s.saved = saved
+	if times := saved.Load(); now.Unix() < int64(uint32(times)) {
+		s.began, s.overloaded, s.onUntil = time.Unix(int64(times>>32), 0), now, now.Add(hold)
 	}
 }
 
@@ -68,8 +68,8 @@ func (s *Switch) NoteOverload(now time.Time) {
 
 func (s *Switch) stayOn(now time.Time) {
 	s.onUntil = now.Add(hold)
-	if until := uint64(s.onUntil.Unix()); s.nodeUntil != nil && s.nodeUntil.Load() != until {
-		s.nodeUntil.Store(until)
+	if until := uint32(s.onUntil.Unix()); s.saved != nil && uint32(s.saved.Load()) != until {
+		s.saved.Store(uint64(s.began.Unix())<<32 | uint64(until))
 	}
 }
 

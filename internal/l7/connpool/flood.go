@@ -13,10 +13,10 @@ import (
 //
 // A flood has four signs, and each one excludes something harmless:
 //
-//	no page arrives in time           long polls, which are never pages
-//	requests have at least doubled    a service that has slowed down
-//	most of them are unanswered       a crowd that the pool can serve
-//	they come from many networks      one client that asks for slow pages
+//	most pages are overdue              long polls, which are never pages
+//	requests have at least doubled      a service that has slowed down
+//	most of them are unanswered         a crowd that the pool can serve
+//	they come from many networks        one client that asks for slow pages
 
 // Request describes a request that needs no permit.
 type Request struct {
@@ -36,65 +36,53 @@ type floodWatch struct {
 	probe probe
 }
 
-// probe counts the traffic from when a page was requested until that page or a later one arrives in time.
+// probe counts the traffic from a request for a page until the pages since then have proved to be in time.
 type probe struct {
 	began   time.Duration // 0 if no probe is in progress
 	usual   time.Duration // pageTimes.usual at that time
+	surged  time.Duration // when the requests had doubled, or 0
 	clients uint64        // one bit for each client's hash
-	byClass [classes]tally
+	pages   tally         // its responses are only those in time
 	all     tally
+	byClass [classes]tally
 }
-
-// patience returns the latency up to which a page is in time.
-func (p *probe) patience() time.Duration { return max(minTarget, 2*p.usual) }
 
 type tally struct{ requests, responses int }
 
 func (t tally) keepsUp() bool { return 2*t.responses > t.requests }
 
 const (
-	rateSpan = 5 * time.Second
+	rateSpan = 20 * time.Second
 	// longestProbe keeps a long calm from diluting a flood, in case a probe's page has failed and no other one has followed.
 	longestProbe = 10 * time.Second
+	longestDrain = 20 * time.Second
 	floodClients = 8
+	// slowPage is the least latency of a page that shows a queue without regard to the pool's past.
+	slowPage = time.Second
 )
 
-// WatchRequest counts a request, and turns the limit on if the request shows a flood. Observe explains maxWait.
-func (l *Limit) WatchRequest(r Request, now, maxWait time.Duration) {
+// WatchRequest counts a request, and reports whether it shows a flood. The limit then turns on, but only if the process has
+// seen how long pages take, because all pages of a site may be slow. Observe explains maxWait.
+func (l *Limit) WatchRequest(r Request, now, maxWait time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.floods == nil {
 		l.floods = &floodWatch{sampledAt: now}
 	}
-	w := l.floods
+	w, p := l.floods, &l.floods.probe
 	w.add(r, now)
-	target := targetFor(w.probe.usual * 3 / 2)
-	if l.IsOn() || target > maxWait/2 || !w.isFlood(now) {
-		return
+	if l.IsOn() || !w.isFlood(now) {
+		return false
 	}
-	served := float64(w.probe.all.responses) / (now - w.probe.began).Seconds()
-	l.begin(max(served, min(w.rate, 2*served), 1), target, target, now)
-	l.limited.Store(w.probe.queueing())
-	l.evidence, l.needsTrial, l.patience = nil, true, w.probe.patience()
-	w.probe.began, w.requests, w.sampledAt = 0, 0, now
-}
-
-// BeginTrial reports whether a page may pass the limit to test a flood. Only the first one does.
-func (l *Limit) BeginTrial() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	isDue := l.needsTrial
-	l.needsTrial = false
-	return isDue
-}
-
-// EndTrial turns the limit off if the trial's page has met no queue. The probe's page was then slow by chance.
-func (l *Limit) EndTrial(latency time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if latency < l.patience {
-		l.limited.Store(0)
+	if target := targetFor(p.usual * 3 / 2); p.usual > 0 && target <= maxWait/2 {
+		served := float64(p.all.responses) / (now - p.began).Seconds()
+		l.begin(max(served, min(w.rate, 2*served), 1), target, target, now)
+		l.limited.Store(p.queueing())
+		l.evidence, l.needsTrial, l.patience = nil, true, max(slowPage, 2*p.patience())
+		l.floodDrainsUntil = now + longestDrain
 	}
+	p.began, w.requests, w.sampledAt = 0, 0, now
+	return true
 }
 
 // WatchResponse counts the response to a request that WatchRequest has counted.
@@ -113,16 +101,34 @@ func (l *Limit) WatchResponse(c Class, isPage bool, latency, now time.Duration) 
 	}
 	w.pages.add(latency, now)
 	if latency < p.patience() && now-latency >= p.began {
-		p.began = 0
+		p.pages.responses++
+	}
+}
+
+// BeginTrial reports whether a page may pass the limit to test a flood. Only the first one does.
+func (l *Limit) BeginTrial() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	isDue := l.needsTrial
+	l.needsTrial = false
+	return isDue
+}
+
+// EndTrial turns the limit off if the trial's page has met no queue. The probe's pages were then slow for another reason.
+func (l *Limit) EndTrial(latency time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if latency < l.patience {
+		l.limited.Store(0)
 	}
 }
 
 func (w *floodWatch) add(r Request, now time.Duration) {
 	p := &w.probe
-	if now-p.began > longestProbe {
+	if span := now - p.began; span > longestProbe || !p.arePagesOverdue() && span >= p.patience() {
 		p.began = 0
 	}
-	if p.began == 0 && r.IsPage && w.pages.count > 0 {
+	if p.began == 0 && r.IsPage {
 		w.sampleRate(now)
 		*p = probe{began: now, usual: w.pages.usual}
 	}
@@ -130,6 +136,15 @@ func (w *floodWatch) add(r Request, now time.Duration) {
 	p.all.requests++
 	p.byClass[r.Class].requests++
 	p.clients |= 1 << (r.Client % 64)
+	if r.IsPage {
+		p.pages.requests++
+	}
+	usual := w.rate * max(now-p.began, p.patience()).Seconds()
+	if float64(p.all.requests) <= 2*usual+8 { // the margin is for chance at a low rate
+		p.surged = 0
+	} else if p.surged == 0 {
+		p.surged = now
+	}
 }
 
 func (w *floodWatch) sampleRate(now time.Duration) {
@@ -141,10 +156,24 @@ func (w *floodWatch) sampleRate(now time.Duration) {
 
 func (w *floodWatch) isFlood(now time.Duration) bool {
 	p := &w.probe
-	span := now - p.began
-	hasDoubled := float64(p.all.requests) > 2*w.rate*span.Seconds()+8 // the margin is for chance at a low rate
-	return p.began != 0 && span >= p.patience() && hasDoubled && !p.all.keepsUp() && bits.OnesCount64(p.clients) >= floodClients
+	// In the first moments of a surge, the trial would find no queue yet, and let the waiters in all at once.
+	if p.began == 0 || now-p.began < p.patience() || p.surged == 0 || now-p.surged < p.patience()/2 {
+		return false
+	}
+	return p.arePagesOverdue() && !p.all.keepsUp() && bits.OnesCount64(p.clients) >= floodClients
 }
+
+// patience returns the latency up to which a page is in time.
+func (p *probe) patience() time.Duration {
+	if p.usual == 0 {
+		return slowPage
+	}
+	return max(minTarget, 2*p.usual)
+}
+
+// arePagesOverdue reports whether under 40 % of the pages have arrived in time. Once the patience has passed, a healthy pool
+// has sent about half of them or more, and a flooded one only the cheapest.
+func (p *probe) arePagesOverdue() bool { return 5*p.pages.responses < 2*p.pages.requests }
 
 // queueing returns a bit mask of the classes, without those that evidently bypass the queue.
 func (p *probe) queueing() (mask uint32) {
@@ -162,14 +191,14 @@ type pageTimes struct {
 	samples   [32]time.Duration
 	count     int
 	sampledAt time.Duration
-	usual     time.Duration // the 75th percentile, which the limit compares with its target
+	usual     time.Duration // the 75th percentile, which the limit compares with its target; 0 without samples
 }
 
 func (t *pageTimes) add(latency, now time.Duration) {
 	if now-t.sampledAt < 2*groupTime {
 		return
 	}
-	t.samples[t.count%len(t.samples)], t.sampledAt = latency, now
+	t.samples[t.count%len(t.samples)], t.sampledAt = max(latency, time.Microsecond), now
 	t.count++
 	all := t.samples
 	sorted := all[:min(t.count, len(all))]

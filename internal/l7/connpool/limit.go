@@ -30,10 +30,12 @@ type Limit struct {
 	// the queue has gone, and no such response comes if the class gets no more requests.
 	queuedUntil atomic.Int64
 	history     histories
+	mayInherit  atomic.Bool // see Inherit
 
-	mu       sync.Mutex  // guards the fields below, and most of history
-	evidence *evidence   // nil until the first slow response
-	floods   *floodWatch // nil until the first call of WatchRequest
+	mu       sync.Mutex     // guards the fields below, and most of history
+	evidence *evidence      // nil until the first slow response
+	floods   *floodWatch    // nil until the first call of WatchRequest
+	saved    *atomic.Uint64 // holds a savedLimit; may be nil
 	leases   leases
 	episode
 
@@ -55,6 +57,9 @@ type episode struct {
 	isDraining bool          // the backends are still working on requests from before the limit
 	needsTrial bool          // a flood has turned the limit on, and no page has tested that yet; see BeginTrial
 	patience   time.Duration // the trial ends the episode if its page takes less
+	// Until floodDrainsUntil, only a response within the patience ends isDraining. Processes that notice a flood later keep
+	// filling the backends, so a round would blame the limit for the latency, and give it up.
+	floodDrainsUntil time.Duration
 	// doubted is the latency at which a gradual rise turned the limit on. Such a rise may not be due to a queue.
 	// It is 0 if there is no such doubt; see resolveDoubt.
 	doubted time.Duration
@@ -144,6 +149,7 @@ func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	defer l.mu.Unlock()
 	if l.AppliesTo(r.Class) {
 		l.measure(r, now)
+		l.save(r.Time)
 	} else {
 		l.watch(r, now, maxWait)
 	}
@@ -254,9 +260,12 @@ func (l *Limit) measure(r Response, now time.Duration) {
 	if r.Permit.number < d.first {
 		return
 	}
+	if now < l.floodDrainsUntil && r.Latency >= l.patience {
+		l.needsTrial = false // a later page could miss the queue that this request has met
+		return
+	}
 	if l.isDraining {
-		l.isDraining = false
-		l.needsTrial = l.needsTrial && r.Latency < l.patience // a later page would miss the queue that this request has met
+		l.isDraining, l.floodDrainsUntil = false, 0
 		l.beginRound(l.window, now)
 		return
 	}
@@ -296,8 +305,10 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 		l.capacity += (rate - l.capacity) / 8
 	}
 	// The window is the throughput times the target latency. By Little's law, this round's throughput is load/latency.
+	// But a backend that works on all requests at once may have answered only the cheap ones, so the real rate bounds that.
+	throughput := min(load/latency.Seconds(), 2*rate)
 	// Mix in a little of the long-term capacity, so that the processes' shares of the pool do not drift apart.
-	window := ((1-anchor)*load/latency.Seconds() + anchor*min(l.capacity, 2*rate)) * l.target.Seconds()
+	window := ((1-anchor)*throughput + anchor*min(l.capacity, 2*rate)) * l.target.Seconds()
 	return min(max(window, 0.7*l.window), 1.5*l.window)
 }
 
@@ -324,6 +335,10 @@ func (l *Limit) costsThroughput(rate float64, latency time.Duration) bool {
 	isFalling, wasFull := latency < l.lastLatency*3/4, l.lastFull >= l.round.began
 	l.lastLatency = latency
 	l.shortfall = max(0, l.shortfall+0.7-rate/l.capacity)
+	if l.window < 3 && latency > 3*l.target/2 {
+		// The window has nothing left to give. The capacity may hide that, if it was first measured with a few responses.
+		l.shortfall += 0.5
+	}
 	if latency <= l.target || isFalling || !wasFull {
 		l.shortfall = 0
 	}

@@ -17,7 +17,7 @@ import (
 //
 //	takePass       removes the cookie before routing, so that no condition, cache or backend sees it
 //	sendChallenge  sends the page in place of a request to an overloaded pool
-//	watchForFlood  lets an adaptive limit begin before responses show the queue
+//	watchForFlood  starts the challenge and an adaptive limit before responses show the queue
 //	laneAt         selects the request's lane in the pool's queue
 //	givePass       adds the cookie to a page while all is quiet
 
@@ -57,8 +57,8 @@ func newChallengedPools(s *Snapshot) (pools challengedPools) {
 // inheritChallenges continues the challenges of the node's earlier workers.
 func (en *Engine) inheritChallenges(s *Snapshot) {
 	for name := range s.challenged {
-		until := en.Limits.Counter(en.balancerKeys.Key("challenge " + name))
-		s.ByName[name].challenge.Inherit(until, en.Threads[0].Loop.WallClock())
+		saved := en.Limits.Counter(en.balancerKeys.Key("challenge " + name))
+		s.ByName[name].challenge.Inherit(saved, en.Threads[0].Loop.WallClock())
 	}
 }
 
@@ -122,9 +122,12 @@ func (x *Exchange) watchesForFlood(p *Pool) bool {
 }
 
 func (x *Exchange) watchForFlood(p *Pool) {
-	if x.watchesForFlood(p) {
-		r := connpool.Request{Class: x.admission.class, Client: p.visitKey(x.visitor()), IsPage: x.mayBeChallenged()}
-		p.limit.WatchRequest(r, x.Thread.Loop.Now(), p.Config.Connections.Wait)
+	if !x.watchesForFlood(p) {
+		return
+	}
+	r := connpool.Request{Class: x.admission.class, Client: p.visitKey(x.visitor()), IsPage: x.mayBeChallenged()}
+	if p.limit.WatchRequest(r, x.Thread.Loop.Now(), p.Config.Connections.Wait) {
+		p.challenge.NoteOverload(x.Thread.Loop.Time())
 	}
 }
 

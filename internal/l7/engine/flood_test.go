@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -42,7 +43,8 @@ var visitorKinds = []agent{returning, firstTime, tool, git}
 // flood sends visitors at 30 % of the capacity, and strangers during the incident. Each visit has a new address.
 type flood struct {
 	strangers agent
-	perSecond float64 // of the strangers
+	perSecond float64 // the requests of the strangers
+	cheap     float64 // the share of their pages that need almost no work
 
 	*simulation
 	random            *rand.Rand
@@ -59,7 +61,14 @@ func (f *flood) start(s *simulation) {
 		s.repeat(f.random, 0.3*s.capacity()/float64(len(visitorKinds)), s.end, func() { f.visit(a) })
 	}
 	if f.perSecond > 0 {
-		s.after(s.from, func() { s.repeat(f.random, f.perSecond, s.until, func() { f.visit(f.strangers) }) })
+		s.after(s.from, func() { s.repeat(f.random, f.perSecond/2, s.until, f.sendStranger) })
+	}
+}
+
+// sendStranger sends one to three requests, a second apart.
+func (f *flood) sendStranger() {
+	for i := range 1 + f.random.IntN(3) {
+		f.after(time.Duration(i)*time.Second, func() { f.visit(f.strangers) })
 	}
 }
 
@@ -70,10 +79,12 @@ func (f *flood) newPass(age time.Duration) string {
 }
 
 func (f *flood) visit(a agent) {
-	r, thread, client := f.newRequest(f.random), oneOf(f.random, f.threads...), f.random.IntN(100_000)*131
+	r, thread, client := f.newRequest(f.random), oneOf(f.random, f.serving...), f.random.IntN(100_000)*131
 	r.target = "/commit/1"
 	if slices.Contains(visitorKinds, a) {
 		r.target = "/issues/1"
+	} else if f.cheap > 0 && f.random.Float64() < f.cheap {
+		r.work /= 100
 	}
 	switch a {
 	case returning:
@@ -118,20 +129,43 @@ func TestTheAdaptiveLimitServesVisitorsInASuddenFlood(t *testing.T) {
 	pools := []incident{{nodes: 3}, {nodes: 3, timeShares: true}, {nodes: 1}, {nodes: 1, timeShares: true}}
 	for _, in := range pools[:testenv.Amount(len(pools), 1)] {
 		for _, scrapers := range []agent{withoutPass, withOnePass, withScripts, posingAsTool} {
-			for seed := range *surgeRuns {
-				f := flood{strangers: scrapers, perSecond: 600}
-				f.run(t, in, seed)
+			t.Run(fmt.Sprintf("%d nodes, time-shared %t, %s", in.nodes, in.timeShares, scrapers), func(t *testing.T) {
 				protected, p95 := visitorKinds, 2*quietP95
 				if scrapers == withScripts || scrapers == posingAsTool {
 					protected, p95 = []agent{returning, git}, time.Hour
 				}
-				for _, a := range protected {
-					if got := f.late(a); got.failed > 0.05 || got.p95 > p95 {
-						t.Errorf("%d nodes, time-shared %t, %s, seed %d: %s: %v", in.nodes, in.timeShares, scrapers, seed, a, got)
+				for seed := range *surgeRuns {
+					f := flood{strangers: scrapers, perSecond: 600}
+					f.run(t, in, seed)
+					for _, a := range protected {
+						if got := f.late(a); got.failed > 0.05 || got.p95 > p95 {
+							t.Errorf("seed %d: %s: %v", seed, a, got)
+						}
 					}
 				}
-			}
+			})
 		}
+	}
+}
+
+func TestAFloodIsNoticedAroundAnUpgradeAndBesideCheapPages(t *testing.T) {
+	for name, c := range map[string]struct {
+		flood
+		upgradesAt time.Duration
+	}{
+		"new workers just before it": {flood{strangers: withoutPass, perSecond: 300}, time.Nanosecond},
+		"new workers in its middle":  {flood{strangers: posingAsTool, perSecond: 600}, 15 * time.Second},
+		"cheap pages":                {flood{strangers: withScripts, perSecond: 600, cheap: 0.3}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range *surgeRuns {
+				f := c.flood
+				f.run(t, incident{timeShares: true, upgradesAt: c.upgradesAt}, seed)
+				if got := f.late(returning); got.failed > 0.05 {
+					t.Errorf("seed %d: %v", seed, got)
+				}
+			}
+		})
 	}
 }
 
@@ -140,7 +174,7 @@ func TestASlowServiceAndABearableCrowdAreNoFlood(t *testing.T) {
 		slowService, crowd := flood{}, flood{strangers: firstTime, perSecond: 25}
 		slowService.run(t, incident{fault: remote, nodes: 3}, seed)
 		crowd.run(t, incident{nodes: 3}, seed)
-		if slowService.limitedFor > 0 || crowd.limitedFor > 0 {
+		if slowService.limitedFor > 0 || crowd.limitedFor > time.Second { // a trial ends an alarm by chance
 			t.Errorf("seed %d: the limit was on for %v and %v", seed, slowService.limitedFor, crowd.limitedFor)
 		}
 	}

@@ -89,12 +89,13 @@ type incident struct {
 	hasSession bool        // that client keeps its cookie
 
 	// These happen during the incident.
-	crowd   float64       // the further share of the capacity that new addresses ask for, with one page each
-	scraper int           // the requests that one client keeps open
-	downAt  time.Duration // after so much of it, the checks find all backends down for 5 s
-	movesAt time.Duration // after so much of it, a reload replaces the pool by one with another name and without the first backend
-	burst   int           // the requests that 50 new clients send at its beginning
-	flood   *flood        // replaces all other clients, and puts the pool behind a challenge
+	crowd      float64       // the further share of the capacity that new addresses ask for, with one page each
+	scraper    int           // the requests that one client keeps open
+	downAt     time.Duration // after so much of it, the checks find all backends down for 5 s
+	movesAt    time.Duration // after so much of it, a reload replaces the pool by one with another name and without the first backend
+	upgradesAt time.Duration // after so much of it, new processes get all further requests
+	burst      int           // the requests that 50 new clients send at its beginning
+	flood      *flood        // replaces all other clients, and puts the pool behind a challenge
 
 	batch      int           // visitors send so many requests together; default: 1
 	files      float64       // the share of the requests that are static files
@@ -160,6 +161,7 @@ type simulation struct {
 	events     events
 	isTicking  bool
 	threads    []*Thread
+	serving    []*Thread                    // those that get new requests
 	balancers  map[*Thread]balance.Balancer // as of the last tick
 	servers    map[string]*simulatedServer  // by address
 	users      [250]simulatedUser
@@ -224,7 +226,12 @@ func (s *simulation) startEngines(t *testing.T) {
 		t.Cleanup(func() { discardLimits(t, limits) })
 		nodes[i].Limits = limits
 	}
-	for i := range s.processes {
+	sets := 1
+	if s.upgradesAt > 0 {
+		sets = 2
+		s.after(s.from+s.upgradesAt, func() { s.serving = s.threads[s.processes:] })
+	}
+	for i := range sets * s.processes {
 		en, err := New(nodes[i%len(nodes)])
 		if err != nil {
 			t.Fatal(err)
@@ -236,6 +243,7 @@ func (s *simulation) startEngines(t *testing.T) {
 		thread.simulatedConnect, thread.simulatedProbe = s.connect, s.probeOutage
 		s.threads = append(s.threads, thread)
 	}
+	s.serving = s.threads[:s.processes]
 }
 
 // lockEngines holds back the goroutines that apply ejections until the next tick. Otherwise Go's scheduler would decide how
@@ -395,7 +403,7 @@ func (s *simulation) startClients() {
 		if s.fault == cold && s.now < s.from && visitors.IntN(sum(s.weights)) < sum(s.weights[:s.sick]) {
 			return // the load grows when the cold backends join
 		}
-		r, client, thread := s.newRequest(visitors), visitors.IntN(s.visitors), oneOf(visitors, s.threads...)
+		r, client, thread := s.newRequest(visitors), visitors.IntN(s.visitors), oneOf(visitors, s.serving...)
 		if visitors.Float64() < s.sessions {
 			r.user = &s.users[client]
 		}
@@ -424,7 +432,7 @@ func (s *simulation) startClients() {
 			if s.hasSession && user.cookie == "" {
 				r.kind = page
 			}
-			r.send(oneOf(hostile, s.threads...), len(s.users))
+			r.send(oneOf(hostile, s.serving...), len(s.users))
 		})
 	})
 }
@@ -435,7 +443,7 @@ func (s *simulation) startSurge() {
 	send := func(client int, then func(*simulatedRequest)) {
 		r := s.newRequest(random)
 		r.kind, r.then = page, then
-		r.sendAndRetry(&s.strangers, oneOf(random, s.threads...), firstStranger+client)
+		r.sendAndRetry(&s.strangers, oneOf(random, s.serving...), firstStranger+client)
 	}
 	if s.downAt > 0 {
 		s.after(s.downAt, func() { s.setHealth(terms.Down) })

@@ -181,6 +181,9 @@ func (en *Engine) poolState(c *config.Pool) *poolState {
 		p.outage.since = cmp.Or(en.Limits.Counter(^p.key), p.outage.since)
 		en.pools[c.Name] = p
 	}
+	if c.Connections.Adaptive {
+		en.pools[c.Name].limit.SaveIn(en.Limits.Counter(en.balancerKeys.Key("limit " + c.Name)))
+	}
 	return en.pools[c.Name]
 }
 

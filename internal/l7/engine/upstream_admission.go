@@ -82,17 +82,15 @@ func (x *Exchange) admit(p *Pool) bool {
 	if a.pool == p.poolState || !p.hasAdaptiveLimit() {
 		return true
 	}
+	p.limit.Inherit(x.Thread.Loop.Now(), x.Thread.Loop.Time())
 	if !p.limit.AppliesTo(a.class) {
 		p.limit.CountArrival(a.class)
 		x.watchForFlood(p)
 		return true
 	}
 	x.rankAt(p)
-	if !p.hasWaitersBefore(a.claim()) && a.acquirePermit(x.Thread.Loop, p) {
-		return true
-	}
-	if x.mayBeChallenged() && p.limit.BeginTrial() {
-		a.isTrial = true
+	a.isTrial = x.mayBeChallenged() && p.limit.BeginTrial()
+	if a.isTrial || !p.hasWaitersBefore(a.claim()) && a.acquirePermit(x.Thread.Loop, p) {
 		return true
 	}
 	if a.hasLanes {
