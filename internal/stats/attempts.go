@@ -42,8 +42,13 @@ func IsPlainHost(name string) bool {
 	return len(name) <= 253 && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789.-_:[]") == ""
 }
 
-// MaxAttempts limits the entries in a worker's Stats.Attempts.
-const MaxAttempts = 2048
+// Limits on the entries in a worker's Stats.Attempts. Only places with recent traffic have entries.
+const (
+	MaxAttempts = 1 << 17 // so that the worker's report fits into a message
+	// MaxHostAttempts is the number of entries from which new hosts get none, because clients choose these names. A site has
+	// one entry for its requests, one for its handshakes, and often one for the 404s of scanners.
+	MaxHostAttempts = 3 * MaxSeries
+)
 
 // Attempts counts a worker's attempts at one place. An entry has either Served, Lost and Clients, or a Cause with
 // FirstLosses and Displacing.

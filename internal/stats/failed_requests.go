@@ -15,7 +15,7 @@ import (
 
 // MaxFailures limits how many distinct causes of failure a worker reports. Half of the entries are reserved for errors
 // and half for rejections, so that a scanner's 404s cannot displace the errors.
-const MaxFailures = 1024
+const MaxFailures = 4 * MaxSeries
 
 // Failure counts a worker's failed requests that share one cause. If the cause goes away and later returns, the count
 // starts again.

@@ -31,12 +31,12 @@ type History struct {
 	advances int
 }
 
-// Bounds on a History. A series takes up to 3 KiB.
+// Bounds on a History. A series takes up to 3 KiB. Routes need no bound, because they come from a stats.Breakdown.
 const (
-	maxNames   = 400                   // maximum number of entries in Routes, and likewise in Caches
+	maxCaches  = stats.MaxSeries
 	maxCauses  = stats.MaxFailures / 2 // applies separately to errors and to rejections
 	maxChanges = 32
-	maxEdits   = 1000
+	maxEdits   = 1000 // of routes without traffic
 	markEvery  = 6
 )
 
@@ -112,15 +112,12 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		return
 	}
 	h.last = reading{now, s}
-	failed := map[string]uint64{}
-	for cause, n := range failuresSince(s, then) {
+	failures, failed := failuresSince(s, then), map[string]uint64{}
+	for cause, n := range failures {
 		failed[cause.Route] += n
-		h.failure(cause).add(n)
 	}
+	h.addFailures(failures)
 	for _, more := range s.Routes.Since(then.Routes) {
-		if h.Routes[more.Name] == nil && len(h.Routes) >= maxNames && (failed[more.Name] == 0 || !h.forgetAHealthyRoute()) {
-			continue
-		}
 		// Exclude the known failures from the served requests, because the status class alone can mislead. A rejected
 		// gRPC call has status 200, and a redirect loop has 301.
 		requests := more.Requests()
@@ -135,7 +132,7 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 	h.addAttempts(s.Attempts, then.Attempts)
 	for labels, n := range samplesSince(s, then, stats.MetricCacheRequests, "pool", "result") {
 		switch pool, result := labels[0], labels[1]; {
-		case h.Caches[pool] == nil && len(h.Caches) >= maxNames:
+		case h.Caches[pool] == nil && len(h.Caches) >= maxCaches:
 		case stats.SavesRequest(result):
 			entry(h.Caches, pool).Hits.add(uint64(n))
 		default:
@@ -144,39 +141,27 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 	}
 }
 
-// forgetAHealthyRoute makes room for a route with failures, so that its problem counts its own requests. It removes the
-// quietest of the routes that have had no failure in the last minute, and reports whether there was one.
-func (h *History) forgetAHealthyRoute() bool {
-	isFailing := map[string]bool{}
+// addFailures adds counts to the current step, and overwrites the map that it is given. Errors and rejections have separate
+// limits, beyond which the least recently seen causes are forgotten.
+func (h *History) addFailures(counts map[stats.Cause]uint64) {
 	for _, f := range h.Failures {
-		counts := f.Counts.counts()
-		isFailing[f.Cause.Route] = isFailing[f.Cause.Route] || counts.last(minuteBands) > 0
+		f.Counts.add(counts[f.Cause])
+		delete(counts, f.Cause)
 	}
-	quietest, least := "", uint32(math.MaxUint32)
-	for name, route := range h.Routes {
-		if n := slices.Max(append(series{0}, route.Requests[:min(len(route.Requests), 2)]...)); !isFailing[name] && n < least {
-			quietest, least = name, n
-		}
-	}
-	delete(h.Routes, quietest)
-	return quietest != ""
-}
-
-// failure returns the series for a cause, and creates it if necessary. Errors and rejections have separate limits. At
-// the limit, the new cause evicts the least recently seen cause of its own kind.
-func (h *History) failure(cause stats.Cause) *series {
-	if i := slices.IndexFunc(h.Failures, func(f *failureHistory) bool { return f.Cause == cause }); i >= 0 {
-		return &h.Failures[i].Counts
-	}
-	alike := slices.DeleteFunc(slices.Clone(h.Failures), func(f *failureHistory) bool { return f.Cause.Rejected != cause.Rejected })
-	f := new(failureHistory)
-	if len(alike) < maxCauses {
+	for cause, n := range counts {
+		f := &failureHistory{Cause: cause}
+		f.Counts.add(n)
 		h.Failures = append(h.Failures, f)
-	} else {
-		f = slices.MinFunc(alike, func(a, b *failureHistory) int { return slices.Compare(a.Counts, b.Counts) })
 	}
-	*f = failureHistory{Cause: cause}
-	return &f.Counts
+	if len(counts) == 0 || len(h.Failures) <= maxCauses {
+		return
+	}
+	slices.SortFunc(h.Failures, func(a, b *failureHistory) int { return slices.Compare(b.Counts, a.Counts) })
+	alike := map[bool]int{}
+	h.Failures = slices.DeleteFunc(h.Failures, func(f *failureHistory) bool {
+		alike[f.Cause.Rejected]++
+		return alike[f.Cause.Rejected] > maxCauses
+	})
 }
 
 // Advance ends the current step with these counters.
@@ -242,7 +227,7 @@ func (h *History) Changed(text string, edits map[string]Edit) {
 // an operator has excluded. A map value is true if a hash or session affinity selects the backend (see Backend.Bound).
 func (h *History) Report(node string, inService map[terms.BackendID]bool, pools map[string]string) *Report {
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes), Outages: h.outages(),
-		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},
+		Routes: make(map[string]Route, len(h.Routes)), Caches: map[string]Cache{}, Edits: map[string]Edit{},
 		Short: windowOf(h.last, h.recent[0], inService), Long: windowOf(h.last, h.marks[0], inService)}
 	for name, route := range h.Routes {
 		r.Routes[name] = Route{route.Requests.counts(), route.Served.counts(), route.Displacing.counts(), pools[name]}

@@ -35,17 +35,17 @@ func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	for _, r := range reports {
 		alone := sum([]*Report{r})
 		maps.DeleteFunc(alone.Edits, func(route string, _ Edit) bool { return isEditedEverywhere(route, reports) })
-		own := alone.problems()
-		failing := r.failingSubjects()
+		own, failing := alone.problems(), r.failingSubjects()
+		isOwn, isListed := keysOf(own), keysOf(problems)
 		for i, p := range problems {
 			contributes := i < inSum && failing[problemKey{p.Subject, p.Kind}]
-			if contributes || slices.ContainsFunc(own, sameAs(p)) {
+			if contributes || isOwn[keyOf(p)] {
 				problems[i].Nodes = append(p.Nodes, r.Node)
 			}
 		}
 		for _, p := range own {
-			if !slices.ContainsFunc(problems, sameAs(p)) {
-				p.Nodes = []string{r.Node}
+			if !isListed[keyOf(p)] {
+				p.Nodes, isListed[keyOf(p)] = []string{r.Node}, true
 				problems = append(problems, p)
 			}
 		}
@@ -106,15 +106,19 @@ type problemKey struct {
 
 func keyOf(p api.Problem) problemKey { return problemKey{p.Subject, cmp.Or(p.Kind, p.Text)} }
 
-func sameAs(p api.Problem) func(api.Problem) bool {
-	return func(other api.Problem) bool { return keyOf(p) == keyOf(other) }
+func keysOf(problems []api.Problem) map[problemKey]bool {
+	keys := make(map[problemKey]bool, len(problems))
+	for _, p := range problems {
+		keys[keyOf(p)] = true
+	}
+	return keys
 }
 
 // Fold merges related problems, so that each fault is listed once. It also drops duplicates.
 //
 // A problem's PartOf field lists the subjects that it may belong to. Fold finds the first of these subjects that has a
 // problem, and merges the two problems. For example, a pool has no usable backend. Its down backends and its failing
-// routes are then listed under the pool's problem.
+// routes are then listed under the pool's problem, which pages if one of them does.
 func Fold(problems []api.Problem) []api.Problem {
 	var all []api.Problem
 	seen, bySubject := map[problemKey]bool{}, map[api.Subject]int{}
@@ -145,7 +149,7 @@ func Fold(problems []api.Problem) []api.Problem {
 			p.PartOf = []api.Subject{api.AboutPool.Named(backend.Pool)}
 		}
 		for _, subject := range p.PartOf {
-			if parent, ok := bySubject[subject]; ok && rootOf(parent) != i {
+			if parent, ok := bySubject[subject]; ok && subject != "" && rootOf(parent) != i {
 				parents[i] = parent
 				break
 			}
@@ -155,6 +159,7 @@ func Fold(problems []api.Problem) []api.Problem {
 	for i, p := range all {
 		if root := rootOf(i); root != i {
 			related[root] = append(related[root], string(p.Subject)+" "+p.Text)
+			all[root].Pages = all[root].Pages || p.Pages
 		}
 	}
 	folded := []api.Problem{}
@@ -178,18 +183,28 @@ func truncateList(all []string) []string {
 // maxOfAKind bounds the problems that one rule adds to a status.
 const maxOfAKind = 20
 
+// boundKinds keeps the problems that page before the others, so that many harmless ones cannot hide an outage.
 func boundKinds(all []api.Problem) []api.Problem {
-	total, listed := map[string]int{}, map[string]int{}
+	total, room, listed := map[string]int{}, map[string]int{}, map[string]int{}
+	for _, kind := range []string{kindErrors, kindRejects, kindSlow, KindOverload, KindOutage} {
+		room[kind] = maxOfAKind // for those that do not page
+	}
 	for _, p := range all {
 		total[p.Kind]++
+		if p.Pages && room[p.Kind] > 0 {
+			room[p.Kind]--
+		}
 	}
 	kept := all[:0]
 	for _, p := range all {
-		listed[p.Kind]++
-		if slices.Contains([]string{kindErrors, kindRejects, kindSlow, KindOverload, KindOutage}, p.Kind) && total[p.Kind] > maxOfAKind {
-			if listed[p.Kind] > maxOfAKind {
+		if left, isBounded := room[p.Kind]; isBounded && total[p.Kind] > maxOfAKind {
+			if listed[p.Kind] == maxOfAKind || !p.Pages && left == 0 {
 				continue
 			}
+			if !p.Pages {
+				room[p.Kind]--
+			}
+			listed[p.Kind]++
 			if listed[p.Kind] == maxOfAKind {
 				p.Text += fmt.Sprintf("; %d more have this problem", total[p.Kind]-maxOfAKind)
 			}

@@ -190,15 +190,15 @@ func TestAHistoryIsBoundedAndEmptiesInAnHour(t *testing.T) {
 	s := simulate(t, 1, 1)
 	s.send(answered("shop", 0, 500))
 	s.run(Step)
+	h := &s.nodes[0].history
 	for i := range 2 * maxCauses {
-		s.send(answered(fmt.Sprint(i), 0, 404))
-		s.nodes[0].history.Changed("a change", map[string]Edit{fmt.Sprint(i): {}})
+		s.send(answered("shop", 0, 404).at(fmt.Sprint(i)))
+		h.Changed("a change", map[string]Edit{fmt.Sprint(i): {}})
 	}
 	s.run(Step)
-	h := &s.nodes[0].history
-	if len(h.Routes) != maxNames || len(h.Failures) != maxCauses+1 || h.Failures[0].Cause.Status != 500 ||
-		len(h.Changes) != maxChanges || len(h.Edits) != maxEdits {
-		t.Errorf("%d routes, %d causes, %d changes, %d edits", len(h.Routes), len(h.Failures), len(h.Changes), len(h.Edits))
+	hasError := slices.ContainsFunc(h.Failures, func(f *failureHistory) bool { return f.Cause.Status == 500 })
+	if len(h.Failures) != maxCauses+1 || !hasError || len(h.Changes) != maxChanges || len(h.Edits) != maxEdits {
+		t.Errorf("%d causes, %d changes, %d edits; the error is kept: %v", len(h.Failures), len(h.Changes), len(h.Edits), hasError)
 	}
 	h.Advance(s.now.Add(time.Hour), s.nodes[0].stats(s.now))
 	if left := len(h.Routes) + len(h.Failures) + len(h.Changes) + len(h.Edits); left > 0 || firstStep[bands] != steps {

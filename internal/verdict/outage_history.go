@@ -23,10 +23,11 @@ const (
 	causeDecay      = 0.6      // the share of a cause's weight that remains after a step
 	maxOutage       = 24 * time.Hour
 
-	// These limit the places in a History. A place takes up to 12 KiB, and more during an outage.
-	maxHostPlaces, maxOtherPlaces = 400, 400
-	maxPlaceCauses                = 8
-	maxPlaceRoutes                = 8
+	// These limit the places in a History. A place takes up to 6 KiB, and more during an outage.
+	maxHostPlaces  = 2 * stats.MaxSeries // clients choose the hosts, and each has a place for requests and one for handshakes
+	maxOtherPlaces = stats.MaxAttempts   // more than a configuration has routes, so only a compromised worker reaches it
+	maxPlaceCauses = 8
+	maxPlaceRoutes = 8
 )
 
 // windows lists the lengths of the windows, in steps.
@@ -70,7 +71,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 		p.Causes[i].Weight *= causeDecay
 	}
 	if o := p.Outage; o != nil {
-		o.Steps = last(append(o.Steps, step), longestWindow)
+		o.Steps = push(o.Steps, step, longestWindow)
 		o.updateExtent()
 		if n := o.recovery(); n > 0 {
 			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
@@ -81,7 +82,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 		}
 		return 0
 	}
-	p.Steps = last(append(p.Steps, step), keptSteps)
+	p.Steps = push(p.Steps, step, keptSteps)
 	if step[nLost] == 0 || len(p.Causes) == 0 {
 		return 0
 	}
@@ -120,6 +121,17 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 	return 0
 }
 
+// push appends a step, and keeps only the newest ones. Unlike append, it reserves no room beyond the limit, which would
+// nearly double the memory of each place.
+func push(steps []attempts, step attempts, limit int) []attempts {
+	if len(steps) >= limit {
+		steps = steps[:copy(steps, last(steps, limit-1))]
+	} else if len(steps) == cap(steps) {
+		steps = append(make([]attempts, 0, min(2*len(steps)+1, limit)), steps...)
+	}
+	return append(steps, step)
+}
+
 // isIdle reports whether the place has too little traffic ever to be judged, and none in the last two minutes.
 func (p *placeHistory) isIdle() bool {
 	return p.Outage == nil && sumOf(last(p.Steps, 2*stepsPerMinute))[nServed] == 0 && sumOf(p.Steps)[nServed] < minHarm
@@ -133,6 +145,9 @@ func (h *History) addAttempts(now, then []stats.Attempts) {
 	}
 	for _, a := range now {
 		if e := earlier[a.ID]; e != nil {
+			if a == *e {
+				continue
+			}
 			a.Served, a.Lost = a.Served-min(a.Served, e.Served), a.Lost-min(a.Lost, e.Lost)
 			a.Clients, a.FirstLosses = a.Clients-min(a.Clients, e.Clients), a.FirstLosses-min(a.FirstLosses, e.FirstLosses)
 			a.Displacing -= min(a.Displacing, e.Displacing)

@@ -18,7 +18,7 @@ import (
 // fail there. That includes their handshakes, because a site's certificate often goes with it.
 func (h *History) Configured(before, after *config.Config) {
 	was, is := indexRoutes(cmp.Or(before, new(config.Config))), indexRoutes(after)
-	closedHosts, closedRoutes := map[string]bool{}, map[string]bool{}
+	closedHosts, closedRoutes, renamed := map[string]bool{}, map[string]bool{}, map[string]string{}
 	for _, p := range h.Hosts {
 		// A route that exempts some clients is a maintenance page only when it is new. Otherwise it guards an internal site.
 		r := is.closing(p.Place.Host)
@@ -29,14 +29,18 @@ func (h *History) Configured(before, after *config.Config) {
 		if hasOpenHost && is.serving[label] != nil {
 			continue
 		}
-		if hasOpenHost && was.serving[label] != nil && h.follow(was.serving[label], hosts, was, is) {
-			continue
+		if old := was.serving[label]; hasOpenHost && old != nil {
+			if heir := follow(old, hosts, was, is); heir != nil {
+				renamed[label] = heir.Label()
+				continue
+			}
 		}
 		closedRoutes[label] = true
 		for _, p := range hosts {
 			closedHosts[p.Place.Host] = closedHosts[p.Place.Host] || slices.Contains(p.Routes, label)
 		}
 	}
+	h.renameRoutes(renamed)
 	maps.DeleteFunc(h.Hosts, func(_ string, p *placeHistory) bool { return closedHosts[p.Place.Host] })
 	maps.DeleteFunc(h.Places, func(_ string, p *placeHistory) bool {
 		if at := p.Place; at.Listener != "" {
@@ -65,13 +69,13 @@ func (h *History) hostsByRoute() map[string][]*placeHistory {
 }
 
 // follow passes the hosts of a route whose label is gone to the routes that now serve them. If one new route gets them all,
-// it also inherits the route's history, and follow returns true.
-func (h *History) follow(old *config.Route, hosts []*placeHistory, was, is routeIndex) bool {
+// it also inherits the route's history, and follow returns it.
+func follow(old *config.Route, hosts []*placeHistory, was, is routeIndex) *config.Route {
 	var heirs []*config.Route
 	for _, p := range hosts {
 		heir := is.heirOf(old, p.Place.Host, was)
 		if heir != nil {
-			p.renameRoute(old.Label(), heir.Label())
+			p.renameRoutes(map[string]string{old.Label(): heir.Label()})
 		}
 		heirs = append(heirs, heir)
 	}
@@ -82,20 +86,25 @@ func (h *History) follow(old *config.Route, hosts []*placeHistory, was, is route
 	}
 	heirs = slices.Compact(heirs)
 	if len(heirs) > 1 || heirs[0] == nil || was.serving[heirs[0].Label()] != nil {
-		return false
+		return nil
 	}
-	for _, p := range slices.Collect(maps.Values(h.Places)) {
-		delete(h.Places, placeKey(p.Place))
-		p.renameRoute(old.Label(), heirs[0].Label())
-		// The heir may have begun a history of its own since the reload.
-		if other := h.Places[placeKey(p.Place)]; other == nil || len(other.Steps) <= len(p.Steps) {
-			h.Places[placeKey(p.Place)] = p
-		}
-	}
-	return true
+	return heirs[0]
 }
 
-func (p *placeHistory) renameRoute(from, to string) {
+// renameRoutes gives routes their new labels. renamed has them by the old ones.
+func (h *History) renameRoutes(renamed map[string]string) {
+	all := make(map[string]*placeHistory, len(h.Places))
+	for _, p := range h.Places {
+		p.renameRoutes(renamed)
+		// The heir may have begun a history of its own since the reload.
+		if key := placeKey(p.Place); all[key] == nil || len(all[key].Steps) < len(p.Steps) {
+			all[key] = p
+		}
+	}
+	h.Places = all
+}
+
+func (p *placeHistory) renameRoutes(renamed map[string]string) {
 	labels := []*string{&p.Place.Route}
 	for i := range p.Routes {
 		labels = append(labels, &p.Routes[i])
@@ -107,9 +116,7 @@ func (p *placeHistory) renameRoute(from, to string) {
 		labels = append(labels, &o.Cause.Cause.Route)
 	}
 	for _, label := range labels {
-		if *label == from {
-			*label = to
-		}
+		*label = cmp.Or(renamed[*label], *label)
 	}
 }
 

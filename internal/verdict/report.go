@@ -30,6 +30,11 @@ type Report struct {
 
 	Short Window `json:"short"` // the last 5 to 10 s, which reveal a new fault quickly
 	Long  Window `json:"long"`  // the last 30 to 60 s, which reveal a fault at low request rates
+
+	// Only a sum has these; see summarize.
+	suspects     []terms.BackendID // the backends that may have a problem, sorted
+	pools        map[string]poolSummary
+	rejectionsAt map[terms.BackendID][]Failure
 }
 
 // Route counts the requests of a route.
@@ -77,6 +82,8 @@ type Window struct {
 	Backends map[terms.BackendID]Backend `json:"backends,omitempty"` // backends in service that had requests or are ejected
 	Queues   map[string]Queue            `json:"queues,omitempty"`   // by pool
 	Limits   []Limit                     `json:"limits,omitempty"`
+
+	pools map[string]Backend // the sums of Backends; see Report.summarize
 }
 
 // Latency holds two histograms of response times.
@@ -152,6 +159,7 @@ func sum(reports []*Report) *Report {
 	}
 	slices.SortStableFunc(total.Changes, func(a, b Change) int { return cmp.Compare(a.Step, b.Step) })
 	total.Failures = sortedFailures(failures)
+	total.summarize()
 	return total
 }
 
@@ -192,7 +200,7 @@ func (w *Window) add(more Window) {
 func merge[K comparable, V any](sums *map[K]V, more map[K]V, add func(sum *V, more V)) {
 	for key, value := range more {
 		if *sums == nil {
-			*sums = map[K]V{}
+			*sums = make(map[K]V, len(more))
 		}
 		sum := (*sums)[key]
 		add(&sum, value)

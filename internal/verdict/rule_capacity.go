@@ -59,8 +59,7 @@ func (r *Report) slowRoutes() (all []api.Problem) {
 			// count as errors too.
 			p.PartOf = []api.Subject{p.Subject}
 			if pool := r.Routes[route].Pool; pool != "" {
-				p.PartOf = append(p.PartOf, api.AboutPool.Named(pool))
-				p.PartOf = append(p.PartOf, r.slowSubjectsIn(pool)...)
+				p.PartOf = append(p.PartOf, api.AboutPool.Named(pool), r.pools[pool].firstSlow)
 			}
 			all = append(all, p)
 		}
@@ -71,7 +70,7 @@ func (r *Report) slowRoutes() (all []api.Problem) {
 // slowBackends reports the backends that are slow. The workers' balancers have already compared the latencies. This
 // rule only filters out slowdowns that are too small to need an operator's attention.
 func (r *Report) slowBackends() (all []api.Problem) {
-	for _, id := range r.Long.backendIDs() {
+	for _, id := range r.suspects {
 		b := r.Long.Backends[id]
 		if !b.isSlow() {
 			continue
@@ -80,7 +79,7 @@ func (r *Report) slowBackends() (all []api.Problem) {
 			Text: fmt.Sprintf("is slow: its responses take at least %d times as long as they did, "+
 				"or as those of most of its pool; some took more than %s",
 				b.Slowness, seconds(b.Slowest))}
-		p.PartOf = []api.Subject{p.Subject, r.slowSubjectsIn(id.Pool)[0]}
+		p.PartOf = []api.Subject{p.Subject, r.pools[id.Pool].firstSlow}
 		if r.isHeldBySlowClients(id.Pool) {
 			p.PartOf = []api.Subject{api.AboutPool.Named(id.Pool)}
 		}
@@ -90,16 +89,6 @@ func (r *Report) slowBackends() (all []api.Problem) {
 }
 
 func (b Backend) isSlow() bool { return b.Slowness >= slowFactor && b.Slowest >= slowBackend }
-
-func (r *Report) slowSubjectsIn(pool string) (subjects []api.Subject) {
-	for id, b := range r.Long.Backends {
-		if id.Pool == pool && b.isSlow() {
-			subjects = append(subjects, api.BackendSubject(id))
-		}
-	}
-	slices.Sort(subjects)
-	return subjects
-}
 
 // limitCounts adds up the limits by object and cause.
 func (w *Window) limitCounts() map[[2]string]int {

@@ -90,7 +90,7 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	for _, name := range sortedKeys(byRoute) {
 		route, isCounted := r.Routes[name]
 		if !isCounted {
-			continue // the history is full of other failing routes
+			continue // its requests count under stats.Other
 		}
 		// Rejections by lbd are not counted as requests, so that a scanner cannot dilute the errors. Rejections by a
 		// backend are counted, because they show that the backend works.
@@ -135,24 +135,24 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	return all
 }
 
-// ListenerOf returns the listener at which a problem's requests arrive, or "". A Report does not say which listeners a
-// route with errors has, so this takes the one that has lost the most attempts of the route.
-func ListenerOf(p api.Problem, attempts []stats.Attempts) string {
-	if p.Listener != "" {
-		return p.Listener
-	}
-	lost, most := map[string]uint64{}, ""
+// ListenersOfRoutes returns the listener at which each route has lost the most attempts. A Report does not say which
+// listeners a route with errors has.
+func ListenersOfRoutes(attempts []stats.Attempts) map[api.Subject]string {
+	lost := map[string]map[string]uint64{} // by route and listener
 	for _, a := range attempts {
-		if a.Lost > 0 && a.Route != "" && routeSubject(a.Route) == p.Subject {
-			lost[a.Listener] += a.Lost
+		if a.Lost == 0 || a.Route == "" {
+			continue
 		}
-	}
-	for _, listener := range sortedKeys(lost) {
-		if lost[listener] > lost[most] {
-			most = listener
+		if lost[a.Route] == nil {
+			lost[a.Route] = map[string]uint64{}
 		}
+		lost[a.Route][a.Listener] += a.Lost
 	}
-	return most
+	listeners := map[api.Subject]string{}
+	for route, at := range lost {
+		listeners[routeSubject(route)] = slices.MaxFunc(sortedKeys(at), func(a, b string) int { return cmp.Compare(at[a], at[b]) })
+	}
+	return listeners
 }
 
 // mainCause returns the most frequent cause in the newest n bands. The cause names a backend only if that backend
@@ -218,25 +218,11 @@ func (r *Report) failsWithItsPool(id terms.BackendID) bool {
 		(!own.Ejected || rest.Failures > 0 || rest.Requests == 0)
 }
 
-// restOfPool adds up the other backends in a pool.
-func (w *Window) restOfPool(id terms.BackendID) (rest Backend) {
-	for other, b := range w.Backends {
-		if other.Pool == id.Pool && other != id {
-			rest.Requests, rest.Failures, rest.Rejected = rest.Requests+b.Requests, rest.Failures+b.Failures, rest.Rejected+b.Rejected
-		}
-	}
-	return rest
-}
-
-func (w *Window) backendIDs() []terms.BackendID {
-	return slices.SortedFunc(maps.Keys(w.Backends), compareIDs)
-}
-
 // backendErrors reports the backends that fail too often, including attempts that a retry hid from the client. An
 // ejected backend gets no requests, so the ejection itself counts as evidence.
 func (r *Report) backendErrors() (all []api.Problem) {
-	firstInPool := map[string]api.Subject{}
-	for _, id := range r.Long.backendIDs() {
+	explanations := map[string][]api.Subject{} // by pool: its failing routes, and then the first backend that fails with it
+	for _, id := range r.suspects {
 		s, l := r.Short.Backends[id], r.Long.Backends[id]
 		short, long := tally{s.Failures, s.Requests, r.Short.Length}, tally{l.Failures, l.Requests, r.Long.Length}
 		p := api.Problem{Subject: api.BackendSubject(id), Kind: kindErrors, Do: "lbctl why backend " + id.String()}
@@ -251,23 +237,16 @@ func (r *Report) backendErrors() (all []api.Problem) {
 			continue
 		}
 		if r.failsWithItsPool(id) {
-			firstInPool[id.Pool] = cmp.Or(firstInPool[id.Pool], p.Subject)
-			p.PartOf = append(r.routesFailingIn(id.Pool), firstInPool[id.Pool])
+			if explanations[id.Pool] == nil {
+				explanations[id.Pool] = slices.Concat(r.pools[id.Pool].failingRoutes, []api.Subject{p.Subject})
+			}
+			p.PartOf = slices.Clip(explanations[id.Pool])
 		} else {
 			p.Do += "; fix it, or drain it"
 		}
 		all = append(all, p)
 	}
 	return all
-}
-
-func (r *Report) routesFailingIn(pool string) (subjects []api.Subject) {
-	for i := range r.Failures {
-		if f := &r.Failures[i]; f.Cause.Pool == pool && !f.Cause.Rejected && f.Counts.last(minuteBands) > 0 {
-			subjects = append(subjects, routeSubject(f.Cause.Route))
-		}
-	}
-	return slices.Compact(subjects)
 }
 
 func mainReason(counts map[lb.Reason]uint64) string {

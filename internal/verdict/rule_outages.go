@@ -63,9 +63,13 @@ func (h *History) outages() (all []Outage) {
 
 // addOutages adds another node's outages to a list, and sums those at the same place.
 func addOutages(all, more []Outage) []Outage {
+	positions := make(map[stats.Place]int, len(all))
+	for i := range all {
+		positions[all[i].Place] = i
+	}
 	for _, o := range more {
-		i := slices.IndexFunc(all, func(other Outage) bool { return other.Place == o.Place })
-		if i < 0 {
+		i, isKnown := positions[o.Place]
+		if !isKnown {
 			all = append(all, o)
 			continue
 		}
@@ -100,11 +104,14 @@ func rank(at stats.Place) int {
 }
 
 func (r *Report) outages() (all []api.Problem) {
-	firstWith := map[stats.Cause]api.Subject{}
+	firstWith, explained := map[stats.Cause]api.Subject{}, explanations{}
+	for i := range r.Outages {
+		explained.add(&r.Outages[i])
+	}
 	for _, o := range slices.SortedFunc(slices.Values(r.Outages), func(a, b Outage) int {
 		return cmp.Or(cmp.Compare(rank(a.Place), rank(b.Place)), cmp.Compare(subjectOf(a.Place), subjectOf(b.Place)))
 	}) {
-		if o.Place.Route == "" && slices.ContainsFunc(r.Outages, func(of Outage) bool { return of.explains(&o) }) {
+		if explained.covers(&o) {
 			continue
 		}
 		p := api.Problem{Subject: subjectOf(o.Place), Kind: KindOutage, Pages: o.Pages, Listener: o.Listener, Pool: o.Cause.Pool,
@@ -126,12 +133,39 @@ func (r *Report) outages() (all []api.Problem) {
 	return all
 }
 
-// explains reports whether an outage of a host or listener would only repeat this one. One that pages needs an
+// explanations holds what the outages of requests have in common with wider ones. A value is true if such an outage pages.
+type explanations map[explanation]bool
+
+// An explanation has either a cause or a listener.
+type explanation struct {
+	rank     int
+	cause    stats.Cause
+	listener string
+}
+
+func (e explanations) add(o *Outage) {
+	if o.Place.Kind != stats.RequestAttempts {
+		return
+	}
+	for _, key := range []explanation{{rank: rank(o.Place), cause: o.Cause}, {rank: rank(o.Place), listener: o.Listener}} {
+		e[key] = e[key] || o.Pages
+	}
+}
+
+// covers reports whether an outage of a host or listener would only repeat a narrower one. One that pages needs an
 // explanation that pages too.
-func (o *Outage) explains(wider *Outage) bool {
-	areRequests := o.Place.Kind == stats.RequestAttempts && wider.Place.Kind == stats.RequestAttempts
-	return areRequests && (o.Pages || !wider.Pages) &&
-		rank(o.Place) < rank(wider.Place) && (o.Cause == wider.Cause || o.Listener == wider.Place.Listener)
+func (e explanations) covers(wider *Outage) bool {
+	has := func(key explanation) bool {
+		pages, exists := e[key]
+		return exists && (pages || !wider.Pages)
+	}
+	for narrower := range rank(wider.Place) {
+		hasListener := wider.Place.Listener != "" && has(explanation{rank: narrower, listener: wider.Place.Listener})
+		if wider.Place.Kind == stats.RequestAttempts && (hasListener || has(explanation{rank: narrower, cause: wider.Cause})) {
+			return true
+		}
+	}
+	return false
 }
 
 // causesOf returns the subjects whose problems would explain an outage.
@@ -143,12 +177,7 @@ func (r *Report) causesOf(o *Outage) []api.Subject {
 		}
 	}
 	if pool := o.Cause.Pool; pool != "" {
-		for _, id := range r.Long.backendIDs() {
-			if id.Pool == pool && r.rejectsAlone(id) != nil {
-				subjects = append(subjects, api.BackendSubject(id))
-			}
-		}
-		subjects = append(subjects, api.AboutPool.Named(pool))
+		subjects = append(subjects, r.pools[pool].firstRejects, api.AboutPool.Named(pool))
 	}
 	return subjects
 }

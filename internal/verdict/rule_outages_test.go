@@ -438,11 +438,8 @@ func TestEachRouteOfOneClientHasItsOwnOutage(t *testing.T) {
 func TestHostsCannotCrowdOutRoutes(t *testing.T) {
 	s := simulate(t, 1, 1)
 	s.run(time.Minute, served("shop", 5))
-	for i := range 4 * maxHostPlaces {
+	for i := range 2 * stats.MaxHostAttempts {
 		s.send(served("any", 0).forHost(fmt.Sprintf("h%d.example", i)))
-		if i%200 == 0 {
-			s.run(Step, served("shop", 5))
-		}
 	}
 	s.run(time.Minute, served("shop", 5))
 	if n := len(s.nodes[0].history.Hosts); n != maxHostPlaces {

@@ -45,9 +45,10 @@ func (r *Report) rejections() (all []api.Problem) {
 		}
 		return r.gain(&a.failure.Counts, a.bands) > r.gain(&b.failure.Counts, b.bands)
 	}
+	narrowed := slices.DeleteFunc(sortedKeys(r.Edits), func(route string) bool { return !r.Edits[route].Narrowed })
 	worst := map[string]finding{} // by victim
 	for _, f := range sortedFailures(groups) {
-		for _, o := range r.harmsBy(&f) {
+		for _, o := range r.harmsBy(&f, narrowed) {
 			if other, known := worst[o.victim]; !known || isLikelier(finding{o, &f}, other) {
 				worst[o.victim] = finding{o, &f}
 			}
@@ -93,8 +94,8 @@ func (r *Report) rejectionProblem(cause stats.Cause, rejected *Counts, o harm) a
 	return p
 }
 
-// harmsBy returns the routes that the rejections in f hurt.
-func (r *Report) harmsBy(f *Failure) (all []harm) {
+// harmsBy returns the routes that the rejections in f hurt. narrowed lists the routes whose edits may have cost them requests.
+func (r *Report) harmsBy(f *Failure, narrowed []string) (all []harm) {
 	if f.Counts.last(bands) < minFailures || !r.continues(&f.Counts, bands) {
 		return nil
 	}
@@ -106,7 +107,7 @@ func (r *Report) harmsBy(f *Failure) (all []harm) {
 		}
 	}
 	// The victim may be another route, whose requests have ended up here since its edit.
-	for victim := range r.Edits {
+	for _, victim := range narrowed {
 		if o := r.afterEdit(f, victim); victim != own && o.bands > 0 {
 			all = append(all, o)
 		}
@@ -215,7 +216,7 @@ func (r *Report) rejectsAlone(id terms.BackendID) *Window {
 		}
 		neverServes := w == &r.Long
 		restIsClean := rest.Rejected <= b.Rejected/10
-		isLasting := slices.ContainsFunc(r.rejectionsAt(id), func(f Failure) bool {
+		isLasting := slices.ContainsFunc(r.rejectionsAt[id], func(f Failure) bool {
 			newest := f.Counts.newest()
 			return newest < minuteBands && f.Counts[newest+1] > 0 && f.Counts[newest+2] > 0
 		})
@@ -226,22 +227,13 @@ func (r *Report) rejectsAlone(id terms.BackendID) *Window {
 	return nil
 }
 
-func (r *Report) rejectionsAt(id terms.BackendID) (all []Failure) {
-	for i := range r.Failures {
-		if f := &r.Failures[i]; isBackendsRejection(f.Cause) && f.Cause.BackendID() == id {
-			all = append(all, *f)
-		}
-	}
-	return all
-}
-
 func (r *Report) rejectingBackends() (all []api.Problem) {
-	for _, id := range r.Long.backendIDs() {
+	for _, id := range r.suspects {
 		w := r.rejectsAlone(id)
 		if w == nil {
 			continue
 		}
-		cause, _ := mainCause(r.rejectionsAt(id), minuteBands+1)
+		cause, _ := mainCause(r.rejectionsAt[id], minuteBands+1)
 		cause.Pool, cause.Backend = "", ""
 		t := tally{w.Backends[id].Rejected, w.Backends[id].Requests, w.Length}
 		all = append(all,

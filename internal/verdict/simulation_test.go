@@ -151,13 +151,13 @@ func (n *simulatedNode) stats(now time.Time) (s stats.Stats) {
 
 // A simulation is a cluster at which requests arrive at random times.
 type simulation struct {
-	t      *testing.T
+	t      testing.TB
 	random *rand.Rand
 	now    time.Time
 	nodes  []*simulatedNode
 }
 
-func simulate(t *testing.T, seed uint64, nodes int) *simulation {
+func simulate(t testing.TB, seed uint64, nodes int) *simulation {
 	s := &simulation{t: t, random: rand.New(rand.NewPCG(seed, 1)), now: time.Unix(1e9, 0)}
 	for range nodes {
 		n := &simulatedNode{
@@ -224,15 +224,23 @@ func (s *simulation) upgrade() {
 	}
 }
 
-// status returns a line for each problem, and the notes.
-func (s *simulation) status() (lines, notes []string) {
-	var reports []*Report
+func (s *simulation) reports() (reports []*Report) {
 	for i, n := range s.nodes {
 		n.history.Add(s.now, n.stats(s.now))
-		reports = append(reports, n.history.Report(fmt.Sprint("n", i+1),
-			map[terms.BackendID]bool{{Pool: "app", Address: "a:80"}: false, {Pool: "app", Address: "b:80"}: false}, nil))
+		inService := map[terms.BackendID]bool{}
+		for id := range n.backends {
+			if id.Address == "a:80" || id.Address == "b:80" {
+				inService[id] = false
+			}
+		}
+		reports = append(reports, n.history.Report(fmt.Sprint("n", i+1), inService, nil))
 	}
-	problems, notes := Judge(reports...)
+	return reports
+}
+
+// status returns a line for each problem, and the notes.
+func (s *simulation) status() (lines, notes []string) {
+	problems, notes := Judge(s.reports()...)
 	for _, p := range Fold(problems) {
 		lines = append(lines, fmt.Sprintf("%s on %v: %s", string(p.Subject)+" "+startOf(p, s.now).Detail, p.Nodes, p.Do))
 	}

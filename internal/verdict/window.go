@@ -3,8 +3,6 @@ package verdict
 import (
 	"cmp"
 	"maps"
-	"math"
-	"slices"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/stats"
@@ -20,9 +18,6 @@ var limitCounters = []struct {
 	{stats.MetricBufferOverflows, "pool", "cause"},
 	{metric: stats.MetricDroppedLogLines},
 }
-
-// maxBackends bounds the backends in a window. Backends with failures are kept first.
-const maxBackends = 500
 
 func windowOf(now, then reading, inService map[terms.BackendID]bool) Window {
 	routes := now.stats.Routes.Since(then.stats.Routes)
@@ -76,22 +71,6 @@ func (w *Window) addBackends(now, then stats.Stats, inService map[terms.BackendI
 		b.Slowest, _ = quantile(l.Latency, 1)
 		w.Backends[l.ID] = b
 	}
-	if len(w.Backends) > maxBackends {
-		ids := slices.SortedFunc(maps.Keys(w.Backends), func(a, b terms.BackendID) int {
-			return cmp.Or(cmp.Compare(w.Backends[b].trouble(), w.Backends[a].trouble()), compareIDs(a, b))
-		})
-		for _, id := range ids[maxBackends:] {
-			delete(w.Backends, id)
-		}
-	}
-}
-
-// trouble ranks the backends by how likely they are to have a problem.
-func (b Backend) trouble() float64 {
-	if b.Ejected {
-		return math.MaxFloat64
-	}
-	return b.Failures + float64(b.Slowness) + b.Rejected/max(b.Requests, 1)
 }
 
 func compareIDs(a, b terms.BackendID) int {

@@ -1,6 +1,7 @@
 package handler
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -95,12 +96,12 @@ const maxProblemSamples = 50
 
 // outageSamples returns lbd_outage. The problems must not be folded, because an outage may be listed as a symptom.
 func outageSamples(problems []api.Problem, attempts []stats.Attempts) (all []stats.Sample) {
-	seen := map[[2]string]bool{}
+	seen, listeners := map[[2]string]bool{}, verdict.ListenersOfRoutes(attempts)
 	for _, p := range problems {
 		if !p.Pages || len(seen) == maxProblemSamples {
 			continue
 		}
-		listener := verdict.ListenerOf(p, attempts)
+		listener := cmp.Or(p.Listener, listeners[p.Subject])
 		if key := [2]string{listener, p.Pool}; !seen[key] {
 			seen[key] = true
 			all = append(all, stats.Sample{Name: "lbd_outage", Labels: []string{"listener", listener, "pool", p.Pool}, Gauge: true, Value: 1})

@@ -29,7 +29,9 @@ func TestAScannerDisplacesNoOtherFailure(t *testing.T) {
 		route, r := &config.Route{Name: fmt.Sprint(i)}, failedRequest(i, i, 404, fmt.Sprint("/", i))
 		list.Add(nil, failedRequest(i, 2, 404, r.Path), nil)
 		list.Add(route, r, nil)
-		tally.Failed(route, r.Cause)
+	}
+	for i := range 2 * maxCauses {
+		tally.Failed(&config.Route{Name: fmt.Sprint(i)}, stats.Cause{Status: 404, Rejected: true})
 	}
 	all := list.AppendTo(nil)
 	has := func(path string) bool {

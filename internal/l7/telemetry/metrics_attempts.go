@@ -101,19 +101,18 @@ type attemptCounts struct {
 	clients, firstLosses, displacing uint64
 }
 
-// A table of rows admits new hosts while it is less than half full, and then new routes and causes until it is full.
-// Further attempts count only for their listener. Rows end after attemptsIdle without attempts.
 const (
-	maxThreadRows = stats.MaxAttempts / 2
-	attemptsIdle  = 2 * time.Minute
+	maxRows      = stats.MaxAttempts * 3 / 4 // the rest is for the rows of listeners
+	attemptsIdle = 2 * time.Minute           // a row ends after this time without attempts
 )
 
-// fit returns the key under which a table with this many of its rows in use counts a new place.
-func (k attemptKey) fit(rows, limit int) attemptKey {
-	if rows >= limit/2 {
+// fit returns the key under which a table with this many rows counts a new place. Hosts cannot crowd out routes, and a full
+// table counts an attempt only for its listener.
+func (k attemptKey) fit(rows int) attemptKey {
+	if rows >= stats.MaxHostAttempts {
 		k.Host = ""
 	}
-	if rows >= limit {
+	if rows >= maxRows {
 		k.Route, k.cause = "", stats.Cause{}
 	}
 	return k
@@ -129,7 +128,7 @@ func (a *attempts) find(key attemptKey) *attemptRow {
 // row returns the row that counts a key. A new row copies the key's strings, because they may belong to a request.
 func (a *attempts) row(key attemptKey) *attemptRow {
 	if a.find(key) == nil {
-		key = key.fit(len(a.rows), maxThreadRows)
+		key = key.fit(len(a.rows))
 	}
 	if a.find(key) == nil {
 		key.Listener, key.Host, key.cause.Pool = strings.Clone(key.Listener), strings.Clone(key.Host), strings.Clone(key.cause.Pool)
@@ -245,6 +244,7 @@ func (w *Attempts) Collect(tallies []*Tally, now time.Time) (all []stats.Attempt
 			w.add(&row, now)
 		}
 	}
+	all = slices.Grow(all, len(w.totals))
 	for _, t := range w.totals {
 		all = append(all, t.Attempts)
 	}
@@ -280,7 +280,7 @@ func (w *Attempts) add(row *attemptRow, now time.Time) {
 	}
 	key := row.key
 	if w.totals[key] == nil {
-		key = key.fit(len(w.totals), stats.MaxAttempts*3/4) // the rest is for the rows of listeners
+		key = key.fit(len(w.totals))
 	}
 	t := Entry(w.totals, key)
 	if t.ID == 0 {

@@ -101,10 +101,10 @@ func TestHostsEnterTheTablesOnlyIfServedAndUpToABound(t *testing.T) {
 	if _, hosts := r.sum(); len(hosts) != 1 || !hosts[""] {
 		t.Errorf("the hosts are %v", hosts)
 	}
-	for i := range 2 * stats.MaxAttempts {
+	for i := range 2 * stats.MaxHostAttempts {
 		r.request(fmt.Sprintf("h%d.example", i), "192.0.2.1", 200)
 	}
-	if got, hosts := r.sum(); got.Served != 2*stats.MaxAttempts+1 || len(hosts) > maxThreadRows/2 || len(hosts) < 100 {
+	if got, hosts := r.sum(); got.Served != 2*stats.MaxHostAttempts+1 || len(hosts) > stats.MaxHostAttempts || len(hosts) < 2*stats.MaxSeries {
 		t.Errorf("%d attempts were served at %d hosts", got.Served, len(hosts))
 	}
 	r.now = r.now.Add(2 * attemptsIdle)
