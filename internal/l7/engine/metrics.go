@@ -23,6 +23,7 @@ func CollectMetrics(en *Engine) stats.Stats {
 	en.mu.Lock()
 	defer en.mu.Unlock()
 	open, serving := en.openConnections(), en.View.Load().servingBackends()
+	s.Backends = slices.Grow(s.Backends, len(en.Loads))
 	for id, l := range en.Loads {
 		active := int(l.Active.Load()) + en.kept[id]
 		if en.removed[id] != nil && active == 0 && l.aborted.Load() == 0 {

@@ -1,9 +1,8 @@
 package telemetry
 
 import (
+	"cmp"
 	"maps"
-	"math"
-	"math/bits"
 	"slices"
 	"strings"
 	"sync"
@@ -194,88 +193,17 @@ func (t *Tally) FilterEvent(filter, event string) {
 // asLabel returns the first 128 bytes of a text, as the valid UTF-8 that Prometheus requires.
 func asLabel(text string) string { return strings.ToValidUTF8(text[:min(len(text), 128)], "?") }
 
-// Histogram counts durations by bucket. The last bucket has no upper bound.
-type Histogram struct {
-	sum     atomic.Uint64 // nanoseconds
-	Buckets [len(stats.TimingCounts{})]atomic.Uint64
-}
-
-// Observe counts a duration.
-func (h *Histogram) Observe(d time.Duration) { h.add(bucketOf(d), d) }
-
-func (h *Histogram) add(bucket int, d time.Duration) {
-	h.Buckets[bucket].Add(1)
-	h.sum.Add(uint64(max(d, 0)))
-}
-
-// bucketOf returns the index of a duration in stats.TimingCounts. A request needs it four times, so a table replaces
-// all but the last two steps of the search.
-func bucketOf(d time.Duration) int {
-	if d <= boundDurations[0] {
-		return 0
-	}
-	shift := bits.Len64(uint64(d)) - 4
-	i := int(firstBuckets[shift][d>>shift&7])
-	for i < len(boundDurations) && d > boundDurations[i] {
-		i++
-	}
-	return i
-}
-
-var boundDurations = func() (d [len(stats.TimingBounds)]time.Duration) {
-	for i, b := range stats.TimingBounds {
-		d[i] = time.Duration(math.Round(b * float64(time.Second)))
-	}
-	return d
-}()
-
-// firstBuckets[shift][n] is the bucket of the duration (8+n)<<shift.
-var firstBuckets = func() (table [60][8]uint8) {
-	for shift := range table {
-		for n := range table[shift] {
-			bucket, _ := slices.BinarySearch(boundDurations[:], time.Duration(8+n)<<shift)
-			table[shift][n] = uint8(bucket)
-		}
-	}
-	return table
-}()
-
-// Timing returns the contents of the histogram, or nil if it is empty.
-func (h *Histogram) Timing() *stats.Timing {
-	var s histogramSum
-	s.add(h)
-	if s.buckets == (stats.TimingCounts{}) {
-		return nil
-	}
-	return s.timing()
-}
-
-// histogramSum is the sum of the histograms of several threads.
-type histogramSum struct {
-	buckets stats.TimingCounts
-	sum     uint64
-}
-
-func (s *histogramSum) add(h *Histogram) {
-	for i := range h.Buckets {
-		s.buckets[i] += h.Buckets[i].Load()
-	}
-	s.sum += h.sum.Load()
-}
-
-func (s *histogramSum) timing() *stats.Timing { return stats.NewTiming(&s.buckets, float64(s.sum)/1e9) }
-
 // Samples returns the sums of the tallies of all threads, in a fixed order.
 func Samples(tallies []*Tally) []stats.Sample {
 	requests := map[seriesKey]*seriesSum{}
-	totals, firstBytes := map[seriesKey]*histogramSum{}, map[string]*histogramSum{}
+	totals, firstBytes := map[seriesKey]*stats.Timing{}, map[string]*stats.Timing{}
 	events := map[eventKey]uint64{}
 	for _, t := range tallies {
 		t.mu.Lock()
 		for key, s := range t.series {
 			Entry(requests, key).add(s)
-			Entry(totals, key).add(&s.total)
-			Entry(firstBytes, key.pool).add(&s.firstByte)
+			totals[key] = totals[key].Add(s.total.Timing())
+			firstBytes[key.pool] = firstBytes[key.pool].Add(s.firstByte.Timing())
 		}
 		for key, n := range t.filterEvents {
 			events[eventKey{"lbd_filter_events_total", "filter", key[0], "event", key[1]}] += *n
@@ -285,19 +213,20 @@ func Samples(tallies []*Tally) []stats.Sample {
 		}
 		t.mu.Unlock()
 	}
-	var out []stats.Sample
-	for _, key := range slices.SortedFunc(maps.Keys(requests), compareSeries) {
+	const usualSamples = 6 // of a series
+	keys, out := slices.SortedFunc(maps.Keys(requests), compareSeries), make([]stats.Sample, 0, usualSamples*len(requests)+len(events))
+	for _, key := range keys {
 		out = append(out, requests[key].samples(key)...)
 	}
-	for _, key := range slices.SortedFunc(maps.Keys(totals), compareSeries) {
-		timing := totals[key].timing()
+	for _, key := range keys {
+		timing := cmp.Or(totals[key], &stats.Timing{Counts: []uint64{}})
 		sample := timing.Sample(stats.MetricRequestDuration, "listener", key.listener, "pool", key.pool)
 		sample.Timing = timing
 		out = append(out, sample)
 	}
 	for _, pool := range slices.Sorted(maps.Keys(firstBytes)) {
-		if s := firstBytes[pool]; s.sum > 0 {
-			out = append(out, s.timing().Sample("lbd_upstream_first_byte_seconds", "pool", pool))
+		if t := firstBytes[pool]; t != nil {
+			out = append(out, t.Sample("lbd_upstream_first_byte_seconds", "pool", pool))
 		}
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(events), compareEvents) {
@@ -353,7 +282,7 @@ func (k eventKey) sample(n uint64) stats.Sample {
 }
 
 func compareSeries(a, b seriesKey) int {
-	return strings.Compare(a.listener+"\x00"+a.pool, b.listener+"\x00"+b.pool)
+	return cmp.Or(strings.Compare(a.listener, b.listener), strings.Compare(a.pool, b.pool))
 }
 
 func compareEvents(a, b eventKey) int {

@@ -45,7 +45,8 @@ const batchSlots = 64
 
 type batchCounts struct {
 	requests uint64
-	times    histogramSum
+	buckets  stats.TimingCounts
+	sum      uint64 // nanoseconds
 }
 
 // Request counts a request to b. number selects the slot, so the backends of a pool should have consecutive numbers.
@@ -66,8 +67,8 @@ func (t *Batch) Response(b *Backend, number int, d time.Duration) {
 		b.histogram().Observe(d)
 		return
 	}
-	c.times.buckets[bucketOf(d)]++
-	c.times.sum += uint64(max(d, 0))
+	c.buckets[bucketOf(d)]++
+	c.sum += uint64(max(d, 0))
 	t.mu.Unlock()
 }
 
@@ -91,12 +92,16 @@ func (t *Batch) Flush() {
 			continue
 		}
 		c := &t.counts[i]
-		addUnlessZero(&b.Requests, c.requests)
-		if c.times.buckets != (stats.TimingCounts{}) {
+		if c.requests > 0 {
+			b.Requests.Add(c.requests)
+		}
+		if c.buckets != (stats.TimingCounts{}) {
 			h := b.histogram()
-			addUnlessZero(&h.sum, c.times.sum)
-			for k, n := range &c.times.buckets {
-				addUnlessZero(&h.Buckets[k], n)
+			h.sum.Add(c.sum)
+			for k, n := range &c.buckets {
+				if n > 0 {
+					h.bucket(k).Add(n)
+				}
 			}
 		}
 		*c = batchCounts{}
@@ -109,10 +114,4 @@ func (t *Batch) Reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	clear(t.owners[:])
-}
-
-func addUnlessZero(to *atomic.Uint64, n uint64) {
-	if n != 0 {
-		to.Add(n)
-	}
 }

@@ -134,13 +134,11 @@ func (c *counts) take() (s stats.Series, ok bool) {
 		s.Classes[i] = take(&c.classes[i])
 	}
 	s.Errors = take(&c.errors)
-	for i := len(c.times.Buckets) - 1; i >= 0; i-- {
-		if n := take(&c.times.Buckets[i]); n > 0 {
-			if s.Buckets == nil {
-				s.Buckets = make([]uint64, i+1)
-			}
-			s.Buckets[i] = n
+	for i, n := range c.times.used() {
+		if s.Buckets == nil {
+			s.Buckets = make([]uint64, i+1)
 		}
+		s.Buckets[i] = take(n)
 	}
 	s.Seconds = float64(take(&c.times.sum)) / 1e9
 	return s, ok

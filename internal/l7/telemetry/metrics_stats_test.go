@@ -121,11 +121,24 @@ func TestHistogramBoundsAreInclusive(t *testing.T) {
 	for _, d := range []time.Duration{-1, 0, 250 * time.Microsecond, 250*time.Microsecond + 1, time.Minute, time.Hour} {
 		h.Observe(d)
 	}
-	var s histogramSum
-	s.add(&h)
-	got := s.timing().Sample("x")
+	got := h.Timing().Sample("x")
 	if got.Buckets[0].N != 3 || got.Buckets[1].N != 4 || got.Buckets[len(got.Buckets)-1].N != 5 || got.Count != 6 {
 		t.Errorf("got %+v", got)
+	}
+}
+
+func TestAHistogramHasRoomOnlyForTheDurationsThatItHasSeen(t *testing.T) {
+	var h Histogram
+	h.Observe(time.Millisecond)
+	h.Observe(time.Hour)
+	chunks := 0
+	for i := range h.chunks {
+		if h.chunks[i].Load() != nil {
+			chunks++
+		}
+	}
+	if got := h.Timing(); chunks != 2 || got.Total() != 2 || got.First != bucketOf(time.Millisecond) {
+		t.Errorf("%d chunks hold %+v", chunks, got)
 	}
 }
 
