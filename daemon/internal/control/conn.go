@@ -304,6 +304,8 @@ func encode(m Message, body any, fds int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	var head [4]byte
+	parts := [][]byte{head[:], text}
 	if body != nil {
 		// Splice the encoded body into the JSON by hand. If it were passed as a RawMessage, json.Marshal would parse it
 		// again.
@@ -311,12 +313,15 @@ func encode(m Message, body any, fds int) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		text = slices.Concat(text[:len(text)-1], []byte(`,"body":`), raw, []byte("}"))
+		parts = [][]byte{head[:], text[:len(text)-1], []byte(`,"body":`), raw, []byte("}")}
 	}
-	if len(text) > maxMessage {
-		return nil, fmt.Errorf("a message of %d bytes; the limit is %d", len(text), maxMessage)
+	frame := slices.Concat(parts...)
+	size := len(frame) - len(head)
+	if size > maxMessage {
+		return nil, fmt.Errorf("a message of %d bytes; the limit is %d", size, maxMessage)
 	}
-	return append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...), nil
+	binary.BigEndian.PutUint32(frame, uint32(size))
+	return frame, nil
 }
 
 // errNoRoom means that this process had too many open files to receive a message's descriptors.

@@ -3,7 +3,10 @@ package supervisor
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -81,12 +84,7 @@ func (sv *Supervisor) LastStats() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sum := newSum()
-	// Preallocate room for the backends. With 10 000 backends, growing the map and the slice would take longer than
-	// computing the sum.
-	if all := sv.allWorkers(); len(all) > 0 {
-		n := len(all[0].stats.Backends)
-		sum.backends, sum.stats.Backends = make(map[terms.BackendID]int, n), slices.Grow(sum.stats.Backends, n)
-	}
+	sum.reserve(sv.allWorkers())
 	sum.add(sv.counters.retired)
 	for _, w := range sv.allWorkers() {
 		sum.add(w.stats)
@@ -280,13 +278,28 @@ func (sv *Supervisor) saveStats() {
 		t.Live[w.pid] = w.stats
 	}
 	sv.mu.Unlock()
-	text, err := json.Marshal(t)
-	if saved, _ := os.ReadFile(sv.totalsPath()); err == nil && !bytes.Equal(text, saved) {
-		err = renameio.WriteFile(sv.totalsPath(), text, 0o600, renameio.WithTempDir(sv.options.RunDir))
-	}
-	if err != nil {
+	if err := sv.writeTotals(&t); err != nil {
 		sv.options.Log.Warn("save the counters of exited workers", "err", err)
 	}
+}
+
+// writeTotals replaces the file, unless it has this content. The text takes megabytes with thousands of sites, so it gets
+// one buffer of the file's size, and is compared by a hash.
+func (sv *Supervisor) writeTotals(t *totals) error {
+	var text bytes.Buffer
+	saved := sha256.New()
+	if file, err := os.Open(sv.totalsPath()); err == nil {
+		size, _ := io.Copy(saved, file) // after an error the hashes differ
+		file.Close()
+		text.Grow(int(size + size/8))
+	}
+	if err := jsonv2.MarshalWrite(&text, t, json.DefaultOptionsV1()); err != nil {
+		return err
+	}
+	if sum := sha256.Sum256(text.Bytes()); bytes.Equal(sum[:], saved.Sum(nil)) {
+		return nil
+	}
+	return renameio.WriteFile(sv.totalsPath(), text.Bytes(), 0o600, renameio.WithTempDir(sv.options.RunDir))
 }
 
 // restoreStats loads the counters that an earlier supervisor saved. If a worker has exited since then, its counters are

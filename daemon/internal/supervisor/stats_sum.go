@@ -2,7 +2,6 @@ package supervisor
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -14,10 +13,25 @@ type statsSum struct {
 	stats    stats.Stats
 	samples  map[string]int
 	backends map[terms.BackendID]int
+	key      []byte // reused, so that looking a sample up allocates nothing
 }
 
 func newSum() *statsSum {
 	return &statsSum{samples: map[string]int{}, backends: map[terms.BackendID]int{}}
+}
+
+// reserve makes room for the reports of these workers in an empty sum. With thousands of sites, growing the maps and the
+// slices would take longer than computing the sum.
+func (s *statsSum) reserve(workers []*worker) {
+	var samples, backends, attempts int
+	for _, w := range workers {
+		samples, backends = max(samples, len(w.stats.Samples)), max(backends, len(w.stats.Backends))
+		attempts += len(w.stats.Attempts)
+	}
+	samples += samples / 8 // no worker has all
+	s.samples, s.backends = make(map[string]int, samples), make(map[terms.BackendID]int, backends)
+	s.stats.Samples, s.stats.Backends = slices.Grow(s.stats.Samples, samples), slices.Grow(s.stats.Backends, backends)
+	s.stats.Attempts = slices.Grow(s.stats.Attempts, attempts)
 }
 
 func (s *statsSum) add(o stats.Stats) {
@@ -38,10 +52,13 @@ func (s *statsSum) add(o stats.Stats) {
 }
 
 func (s *statsSum) sample(x stats.Sample) {
-	key := string(x.Name) + "\x00" + strings.Join(x.Labels, "\x00")
-	i, ok := s.samples[key]
+	s.key = append(s.key[:0], x.Name...)
+	for _, label := range x.Labels {
+		s.key = append(append(s.key, 0), label...)
+	}
+	i, ok := s.samples[string(s.key)]
 	if !ok {
-		s.samples[key] = len(s.stats.Samples)
+		s.samples[string(s.key)] = len(s.stats.Samples)
 		x.Buckets = slices.Clone(x.Buckets)
 		s.stats.Samples = append(s.stats.Samples, x)
 		return

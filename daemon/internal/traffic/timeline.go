@@ -136,10 +136,14 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 			return
 		case <-pace.After(step):
 		}
-		// Start with the cached counters, which are exact while the workers are idle. If there is traffic, fetch fresh
-		// counters, because the cached ones can be 10 s old and would distort the rates.
-		reading := r.reading(r.options.Workers.LastStats)
-		now := totalsOf(reading)
+		// The cached counters are exact while the workers are idle. If there is traffic, fetch fresh counters, because the
+		// cached ones can be 10 s old and would distort the rates.
+		var reading Reading
+		var now totals
+		if !busy {
+			reading = r.reading(r.options.Workers.LastStats)
+			now = totalsOf(reading)
+		}
 		if busy || now.latency.Total() != then.latency.Total() {
 			reading = r.reading(r.options.Workers.Stats)
 			now = totalsOf(reading)
