@@ -45,6 +45,23 @@ type reading struct {
 	stats stats.Stats
 }
 
+// asBaseline omits the large parts that no Window compares with. A History keeps four baselines, and with thousands of
+// sites, these parts would take most of its memory.
+func (r reading) asBaseline() reading {
+	var samples []stats.Sample
+	for _, s := range r.stats.Samples {
+		if s.Buckets == nil && !slices.Contains(countersOfPools, s.Name) {
+			samples = append(samples, s)
+		}
+	}
+	r.stats.Samples, r.stats.Attempts, r.stats.Hosts = samples, nil, stats.Breakdown{}
+	return r
+}
+
+var countersOfPools = []stats.Metric{
+	stats.MetricRequests, stats.MetricRequestErrors, stats.MetricRequestBodyBytes, stats.MetricResponseBodyBytes,
+}
+
 // A series holds a count for each step, newest first. Trailing zeros are left out.
 type series []uint32
 
@@ -101,8 +118,9 @@ func (h *History) Begin(now time.Time, s stats.Stats) {
 		h.ForgetPlaces()
 	}
 	h.age(h.stepsUntil(now))
-	first := reading{now, s}
-	h.StepBegan, h.last, h.recent, h.marks = now, first, [2]reading{first, first}, [2]reading{first, first}
+	h.last = reading{now, s}
+	first := h.last.asBaseline()
+	h.StepBegan, h.recent, h.marks = now, [2]reading{first, first}, [2]reading{first, first}
 }
 
 // Add adds the requests since the previous reading to the current step.
@@ -170,10 +188,10 @@ func (h *History) Advance(now time.Time, s stats.Stats) {
 	h.Add(now, s)
 	h.age(1)
 	h.advancePlaces(now)
-	h.StepBegan, h.recent = now, [2]reading{h.recent[1], h.last}
+	h.StepBegan, h.recent = now, [2]reading{h.recent[1], h.last.asBaseline()}
 	h.advances++
 	if h.advances%markEvery == 0 {
-		h.marks = [2]reading{h.marks[1], h.last}
+		h.marks = [2]reading{h.marks[1], h.recent[1]}
 	}
 }
 

@@ -13,8 +13,10 @@ func (r *Report) notes() []string {
 	for _, name := range sortedKeys(r.Routes) {
 		route := r.Routes[name]
 		n := route.Requests.newest()
-		if rate := r.steadyRate(&route.Served, n); r.span(n) >= minSilence && r.span(n) <= maxNoteAge &&
-			rate*r.span(n).Seconds() >= minMissing {
+		if r.span(n) < minSilence || r.span(n) > maxNoteAge {
+			continue
+		}
+		if rate := r.steadyRate(&route.Served, n); rate*r.span(n).Seconds() >= minMissing {
 			silent = append(silent,
 				fmt.Sprintf("%s has had no request for %s, after %s%s; if that is unexpected, "+
 					"check DNS and the network path to the listener",
