@@ -301,6 +301,10 @@ func fakeStory(b admin.Backend) admin.BackendExplanation {
 func (n *fakeNode) Points(int) ([]admin.Point, int) { return nil, 0 }
 func (n *fakeNode) Earlier() (admin.Counters, bool) { return admin.Counters{}, false }
 
+func (n *fakeNode) LastPoint(context.Context) (admin.Status, []admin.Backend, admin.Counters) {
+	return admin.Status{}, nil, admin.Counters{}
+}
+
 func (n *fakeNode) Traffic(context.Context) (admin.Traffic, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -175,6 +175,10 @@ func (f *fake) FailedRequests(context.Context) ([]stats.FailedRequest, error) {
 func (f *fake) Points(int) ([]Point, int) { return nil, 0 }
 func (f *fake) Earlier() (Counters, bool) { return Counters{}, false }
 
+func (f *fake) LastPoint(context.Context) (Status, []Backend, Counters) {
+	return Status{}, nil, Counters{}
+}
+
 func (f *fake) Traffic(context.Context) (Traffic, error) {
 	return Traffic{Node: "edge-1", Listeners: []TrafficCounters{}, Backends: []TrafficCounters{}, Packets: []PacketCounter{}}, f.heard()
 }

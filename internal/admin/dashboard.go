@@ -95,28 +95,45 @@ func (a *endpointServer) dashboardEndpoints() []endpoint {
 	})
 }
 
-func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err error) {
-	now.evidence, err = a.ownEvidence(ctx)
+// ownState asks the workers for their counters.
+func (a *endpointServer) ownState(ctx context.Context) (DashboardState, error) {
+	status, err := a.control.Status(ctx)
 	if err != nil {
-		return now, err
+		return DashboardState{}, err
 	}
-	now.Certificates, err = a.control.Certificates(ctx)
+	backends, err := a.control.Backends(ctx)
 	if err != nil {
-		return now, err
+		return DashboardState{}, err
 	}
-	slices.SortStableFunc(now.Certificates, func(a, b api.Certificate) int { return validUntil(a).Compare(validUntil(b)) })
-	now.Backends, err = a.control.Backends(ctx)
+	traffic, err := a.control.Traffic(ctx)
 	if err != nil {
-		return now, err
+		return DashboardState{}, err
 	}
-	now.Traffic, err = a.control.Traffic(ctx)
+	cache, err := a.control.Cache(ctx)
 	if err != nil {
-		return now, err
+		return DashboardState{}, err
 	}
+	return a.stateWith(ctx, status, backends, Counters{traffic, cache})
+}
+
+// stateWith adds the parts that need no counters.
+func (a *endpointServer) stateWith(ctx context.Context, status Status, backends []Backend, counters Counters) (DashboardState, error) {
+	certificates, err := a.control.Certificates(ctx)
+	slices.SortStableFunc(certificates, func(a, b api.Certificate) int { return validUntil(a).Compare(validUntil(b)) })
 	events, _ := a.control.Events(0)
-	now.Events = newestEvents(slices.DeleteFunc(slices.Clone(events), api.IsRoutine))
-	now.Cache, err = a.control.Cache(ctx)
-	return now, err
+	return DashboardState{evidence: evidence{status, status.Recent}, Certificates: certificates, Backends: backends, Counters: counters,
+		Events: newestEvents(slices.DeleteFunc(slices.Clone(events), api.IsRoutine))}, err
+}
+
+// stateAtLastPoint is clusterState for a single node, with the counters of its newest point.
+func (a *endpointServer) stateAtLastPoint(ctx context.Context) (DashboardState, error) {
+	status, backends, counters := a.control.LastPoint(ctx)
+	own, err := a.stateWith(ctx, status, backends, counters)
+	return sumOfOne(own), err
+}
+
+func sumOfOne(own DashboardState) DashboardState {
+	return sumDashboard([]answer[DashboardState]{{node: own.Status.Node, value: own}}, nil)
 }
 
 func (a *endpointServer) shortState(ctx context.Context) (DashboardState, error) {
@@ -131,7 +148,7 @@ func (a *endpointServer) shortState(ctx context.Context) (DashboardState, error)
 func (a *endpointServer) clusterState(ctx context.Context) (DashboardState, error) {
 	if a.isAlone() {
 		own, err := a.ownState(ctx)
-		return sumDashboard([]answer[DashboardState]{{node: own.Status.Node, value: own}}, nil), err
+		return sumOfOne(own), err
 	}
 	sum, _, err := a.gather(ctx, dashboardState, nil)
 	now, _ := sum.(DashboardState)
@@ -253,8 +270,9 @@ func (c *dashboardCache) latest(ctx context.Context) (*overview, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	_, position := c.server.control.Points(c.position)
-	if c.followsPoints && position != c.position {
-		ctx = context.WithValue(ctx, lastPointKey{}, true)
+	read := c.server.clusterState
+	if c.followsPoints && position != c.position && c.server.isAlone() {
+		read = c.server.stateAtLastPoint
 	} else if c.current != nil && time.Now().Before(c.expires) {
 		return c.current, nil
 	}
@@ -263,7 +281,7 @@ func (c *dashboardCache) latest(ctx context.Context) (*overview, error) {
 			c.readings = []Counters{earlier.(Counters)}
 		}
 	}
-	now, err := c.server.clusterState(ctx)
+	now, err := read(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -287,11 +305,6 @@ func (c *dashboardCache) forget() {
 	defer c.mu.Unlock()
 	c.current, c.readings, c.followsPoints = nil, nil, false
 }
-
-type lastPointKey struct{}
-
-// WantsLastPoint reports whether a call of Control should use the counters of the last Point, instead of asking the workers.
-func WantsLastPoint(ctx context.Context) bool { return ctx.Value(lastPointKey{}) != nil }
 
 // earlier returns the newest reading that is about rateWindow old, or else the oldest one, and keeps the present one.
 func (c *dashboardCache) earlier(now Counters) (before Counters) {

@@ -66,6 +66,14 @@ func (h hosting) Earlier() (Counters, bool) {
 	return Counters{Traffic: t}, true
 }
 
+func (h hosting) LastPoint(ctx context.Context) (Status, []Backend, Counters) {
+	status, _ := h.Status(ctx)
+	backends, _ := h.Backends(ctx)
+	traffic, _ := h.Traffic(ctx)
+	cache, _ := h.Cache(ctx)
+	return status, backends, Counters{traffic, cache}
+}
+
 func TestALookAtManySitesIsSmallAndFindsEachOfThem(t *testing.T) {
 	o, err := (&dashboardCache{server: newAPI(hosting{newBusy()}, Options{}, everyUser)}).latest(t.Context())
 	if err != nil {
@@ -95,12 +103,13 @@ type stepping struct {
 func (s *stepping) Points(int) ([]Point, int) { return nil, s.position }
 
 func (s *stepping) Traffic(ctx context.Context) (Traffic, error) {
-	if WantsLastPoint(ctx) {
-		s.reused++
-	} else {
-		s.asked++
-	}
+	s.asked++
 	return s.hosting.Traffic(ctx)
+}
+
+func (s *stepping) LastPoint(ctx context.Context) (Status, []Backend, Counters) {
+	s.reused++
+	return s.hosting.LastPoint(ctx)
 }
 
 func TestAPageOfALargeNodeUsesTheCountersOfItsPoints(t *testing.T) {

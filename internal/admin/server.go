@@ -54,6 +54,9 @@ type Control interface {
 	Points(after int) (points []Point, last int)
 	// Earlier returns the counters as they were a few seconds ago, or false while the node is starting.
 	Earlier() (Counters, bool)
+	// LastPoint returns what Status, Backends, Traffic and Cache do, but with the counters of the newest Point. That costs a
+	// large node far less than asking its workers.
+	LastPoint(context.Context) (Status, []Backend, Counters)
 
 	Document(ctx context.Context, generation string) (Document, error) // "" selects the running generation
 	History(context.Context) ([]api.HistoryEntry, error)

@@ -12,9 +12,8 @@ import (
 )
 
 // Cache returns the HTTP cache's memory usage and hit ratios.
-func (c adminHandler) Cache(ctx context.Context) (admin.Cache, error) {
-	counters, _ := c.counters(ctx)
-	return cacheOf(counters.Samples), nil
+func (c adminHandler) Cache(context.Context) (admin.Cache, error) {
+	return cacheOf(c.parts.Node.Stats().Samples), nil
 }
 
 // cacheOf reads the metrics of the cache.

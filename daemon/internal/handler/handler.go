@@ -72,25 +72,28 @@ func New(p Parts) admin.Control { return adminHandler{p} }
 type adminHandler struct{ parts Parts }
 
 func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
-	s := *c.parts.Node.Snapshot()
-	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, &s)
-	counters, _ := c.counters(ctx)
-	out := c.statusOf(s, counters, c.parts.Node.Packets())
-	out.Routes = routesOf(s.Config, s.State.Canaries, counters.Routes)
-	return out, nil
+	return c.wholeStatus(ctx, c.read(c.parts.Node.Stats())), nil
+}
+
+func (c adminHandler) wholeStatus(ctx context.Context, r reading) admin.Status {
+	s := r.snapshot
+	s.ConfigStatuses = c.parts.Node.ConfigStatuses(ctx, s)
+	out := c.statusOf(r, c.parts.Node.Packets())
+	out.Routes = routesOf(s.Config, s.State.Canaries, r.counters.Routes)
+	return out
 }
 
 // statusOf builds the status without contacting the store, so that metrics scrapes do not depend on the store. The
 // status omits the routes, because there may be 100 000 of them.
-func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []stats.Sample) admin.Status {
+func (c adminHandler) statusOf(r reading, packets []stats.Sample) admin.Status {
+	s := r.snapshot
 	if s.Serving {
 		s.Workers = c.parts.Workers.Workers()
 	}
-	reports := c.parts.Node.Reports()
-	out := statusOf(&s, counters, reports, packets)
+	out := statusOf(r, packets)
 	relateProblems(&out)
-	c.parts.Timeline.Count(counters)
-	out.Recent = c.recentTraffic(&s)
+	c.parts.Timeline.Count(r.counters)
+	out.Recent = c.recentTraffic(s)
 	out.Problems = append(out.Problems, c.parts.Problems...)
 	crashes := c.parts.Workers.CrashesSince(c.parts.Now().Add(-readiness.CrashMemory))
 	out.Problems = append(out.Problems, readiness.CrashProblems(s.Name, crashes)...)
@@ -105,8 +108,8 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	out.Notes = append(slices.Clip(out.Notes), standbyNotes(&out)...)
 	out.Canaries, out.Unreachable = c.parts.Node.Canaries(), c.parts.Node.Unreachable()
 	out.Routers = c.parts.Node.Routers()
-	for _, r := range out.Routers {
-		out.Problems = append(out.Problems, r.Problems...)
+	for _, router := range out.Routers {
+		out.Problems = append(out.Problems, router.Problems...)
 	}
 	out.Problems = append(out.Problems, unselectedVIPs(s.Config.Announce.BGP, s.Reach)...)
 	if c.parts.Services != nil {
@@ -118,14 +121,14 @@ func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []
 	return out
 }
 
-func (c adminHandler) Backends(ctx context.Context) ([]admin.Backend, error) {
-	loads, _ := c.counters(ctx)
-	return withRemoved(backendsOf(c.parts.Node.Snapshot(), loads, c.parts.Node.Reports()), loads), nil
+func (c adminHandler) Backends(context.Context) ([]admin.Backend, error) {
+	r := c.read(c.parts.Node.Stats())
+	return withRemoved(r.backends, r.counters), nil
 }
 
 func (c adminHandler) Samples() []stats.Sample {
 	counters := c.parts.Node.Stats()
-	s := c.statusOf(*c.parts.Node.Snapshot(), counters, nil)
+	s := c.statusOf(c.read(counters), nil)
 	problems := c.watchedProblems(s)
 	return slices.Concat(c.parts.Node.Samples(), storeSamples(s.Store),
 		outageSamples(problems, counters.Attempts), problemSamples(verdict.Fold(problems)))

@@ -78,7 +78,7 @@ func TestStatusReportsExposuresAndFaults(t *testing.T) {
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "pool", "app", "code_class", "2xx"}, Value: 7},
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "pool", "app", "code_class", "4xx"}, Value: 3},
 	}}
-	got := statusOf(s, stats, []api.HealthReport{{ID: first, Last: []api.CheckResult{{Detail: "status 503"}}}}, nil)
+	got := statusOf(readingOf(s, stats, []api.HealthReport{{ID: first, Last: []api.CheckResult{{Detail: "status 503"}}}}), nil)
 	if got.State != "serving" || got.Generation != "42@edge-1" || got.Connections != 5 {
 		t.Errorf("status %+v", got)
 	}
@@ -124,8 +124,8 @@ func TestABackendWithoutAHealthCheckIsUp(t *testing.T) {
 
 // A backend that this node alone finds down is a problem of the way there.
 func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
-	got := statusOf(snapshot(t), stats.Stats{},
-		[]api.HealthReport{{ID: first, Disputed: true, Last: []api.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
+	got := statusOf(readingOf(snapshot(t), stats.Stats{},
+		[]api.HealthReport{{ID: first, Disputed: true, Last: []api.CheckResult{{Detail: "connect: no response within 1s"}}}}), nil)
 	want := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Kind: "disputed",
 		Text: "is down, but only for this node: connect: no response within 1s",
 		Do:   "check the network between this node and the backend; the other nodes reach it"}}
@@ -139,7 +139,7 @@ func TestABackendThatRecoversFromADeployIsNoProblem(t *testing.T) {
 		{ID: first, Health: terms.Down, Recovering: true, Disputed: true},
 		{ID: first, Health: terms.Up}, // it has recovered since the snapshot was taken
 	} {
-		if got := statusOf(snapshot(t), stats.Stats{}, []api.HealthReport{r}, nil); len(got.Problems) > 0 {
+		if got := statusOf(readingOf(snapshot(t), stats.Stats{}, []api.HealthReport{r}), nil); len(got.Problems) > 0 {
 			t.Errorf("report %+v: problems %+v", r, got.Problems)
 		}
 	}
@@ -158,7 +158,7 @@ func TestOrdersAreNoProblemsButAnEmptyPoolIs(t *testing.T) {
 	s := snapshot(t)
 	s.State.Health = nil
 	s.Overrides.Backends = map[terms.BackendID]state.Admin{first: {Drain: true}, spare: {Disable: true}}
-	got := statusOf(s, stats.Stats{Backends: []stats.BackendLoad{{ID: first, Active: 2}, {ID: first, Active: 1}}}, nil, nil)
+	got := statusOf(readingOf(s, stats.Stats{Backends: []stats.BackendLoad{{ID: first, Active: 2}, {ID: first, Active: 1}}}, nil), nil)
 	if len(got.Problems) != 1 || got.Problems[0].Subject != "pool spare" {
 		t.Errorf("problems %+v, want the pool spare's", got.Problems)
 	}
@@ -439,7 +439,7 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 			s.State.Health = map[terms.BackendID]terms.Health{first: terms.Up, second: terms.Up}
 			s.Overrides.Backends[third] = state.Admin{Drain: true}
 			stats := stats.Stats{Backends: []stats.BackendLoad{ejectedBy(first, c.first), ejectedBy(second, c.second)}}
-			got := statusOf(s, stats, nil, nil)
+			got := statusOf(readingOf(s, stats, nil), nil)
 			if got.Pools[0].Usable != c.usable || len(got.Problems) > 0 {
 				t.Errorf("%d backends are usable, want %d; problems %v", got.Pools[0].Usable, c.usable, got.Problems)
 			}

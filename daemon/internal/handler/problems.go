@@ -54,16 +54,17 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 			return
 		case counters = <-p.Timeline.Steps():
 		}
-		now := p.Node.Snapshot()
+		r := c.read(counters)
+		now := r.snapshot
 		if now.State.Draining && !now.State.Leaving { // an operator has drained the node
 			p.Timeline.ForgetPlaces()
 		}
-		status := c.statusOf(*now, counters, nil)
+		status := c.statusOf(r, nil)
 		if pause <= 0 {
 			var inSum []api.Problem
 			peers := admin.TrafficOfPeers(ctx, o)
-			for _, r := range peers { // they may have other settings for their logs
-				r.MaskClients(now.Config.Log.Mask())
+			for _, report := range peers { // they may have other settings for their logs
+				report.MaskClients(now.Config.Log.Mask())
 			}
 			if len(peers) > 0 {
 				inSum, _ = verdict.Judge(append([]*verdict.Report{status.Recent}, peers...)...)

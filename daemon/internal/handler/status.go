@@ -17,8 +17,8 @@ import (
 )
 
 // statusOf converts a node's state to the status that the admin API returns.
-func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, packets []stats.Sample) admin.Status {
-	backends := backendsOf(s, stats, reports)
+func statusOf(r reading, packets []stats.Sample) admin.Status {
+	s, stats, reports, backends := r.snapshot, r.counters, r.reports, r.backends
 	out := admin.Status{
 		Node: s.Name, Version: s.Version, Started: s.Started, State: stateOf(s), Withdrawn: s.Readiness.Withdrawn,
 		Generation: s.Generation.String(), Since: s.Since, Trial: s.Trial, Owner: string(s.Owner), File: s.File,

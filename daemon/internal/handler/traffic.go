@@ -7,24 +7,14 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/node"
 	"github.com/cirque-lb/lb/internal/admin"
-	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
 // Traffic returns the cumulative counters of listeners and backends.
-func (c adminHandler) Traffic(ctx context.Context) (admin.Traffic, error) {
-	counters, readAt := c.counters(ctx)
-	return trafficOf(c.parts.Node.Snapshot(), counters, c.parts.Node.Reports(), c.parts.Node.Packets(), readAt), nil
-}
-
-// counters returns the node's counters, and when they were read.
-func (c adminHandler) counters(ctx context.Context) (stats.Stats, time.Time) {
-	if admin.WantsLastPoint(ctx) {
-		last := c.parts.Timeline.Last()
-		return c.parts.Node.WithNATFlows(last.Stats), last.Time
-	}
-	return c.parts.Node.TimedStats()
+func (c adminHandler) Traffic(context.Context) (admin.Traffic, error) {
+	counters, readAt := c.parts.Node.TimedStats()
+	return trafficOf(c.read(counters), c.parts.Node.Packets(), readAt), nil
 }
 
 // Points returns the rates of the last hour.
@@ -33,15 +23,17 @@ func (c adminHandler) Points(after int) ([]admin.Point, int) { return c.parts.Ti
 // Earlier returns the counters as they were a few seconds ago, so that the caller can compute rates.
 func (c adminHandler) Earlier() (admin.Counters, bool) {
 	r, ok := c.parts.Timeline.Earlier()
-	return admin.Counters{Traffic: trafficOf(c.parts.Node.Snapshot(), r.Stats, nil, r.Packets, r.Time), Cache: cacheOf(r.Stats.Samples)}, ok
+	traffic := trafficOf(readingOf(c.parts.Node.Snapshot(), r.Stats, nil), r.Packets, r.Time)
+	return admin.Counters{Traffic: traffic, Cache: cacheOf(r.Stats.Samples)}, ok
 }
 
-func trafficOf(s *node.Snapshot, counted stats.Stats, reports []api.HealthReport, packets []stats.Sample, now time.Time) admin.Traffic {
+func trafficOf(r reading, packets []stats.Sample, now time.Time) admin.Traffic {
+	s, counted := r.snapshot, r.counters
 	out := admin.Traffic{Time: now, Node: s.Name, State: stateOf(s), Listeners: listenerFlows(s, counted.Samples),
 		Backends: make([]admin.TrafficCounters, 0, len(counted.Backends)), Packets: []admin.PacketCounter{}}
 	out.Routes, out.Hosts = countersOf(counted.Routes), countersOf(counted.Hosts)
 	loads := loadsOf(counted)
-	for _, b := range backendsOf(s, counted, reports) {
+	for _, b := range r.backends {
 		l := loads[terms.BackendID{Pool: b.Pool, Address: b.Address}]
 		out.Backends = append(out.Backends, admin.TrafficCounters{
 			Name: b.ID, State: b.State, Connections: b.Connections, Active: b.Active,
@@ -59,7 +51,7 @@ func trafficOf(s *node.Snapshot, counted stats.Stats, reports []api.HealthReport
 // listenerFlows adds up the metrics of each listener.
 func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCounters {
 	all := make([]admin.TrafficCounters, len(s.Config.Listeners))
-	at := map[string]*admin.TrafficCounters{}
+	at, latency := map[string]*admin.TrafficCounters{}, map[string]*stats.Timing{}
 	for i, l := range s.Config.Listeners {
 		all[i] = admin.TrafficCounters{Name: l.Name}
 		at[l.Name] = &all[i]
@@ -90,8 +82,11 @@ func listenerFlows(s *node.Snapshot, samples []stats.Sample) []admin.TrafficCoun
 				f.Cached += x.Value
 			}
 		case stats.MetricRequestDuration:
-			f.Latency = f.Latency.Add(admin.LatencyOf(x.Timing))
+			latency[f.Name] = latency[f.Name].Add(x.Timing)
 		}
+	}
+	for name, t := range latency {
+		at[name].Latency = admin.LatencyOf(t)
 	}
 	return all
 }
