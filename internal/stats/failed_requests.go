@@ -44,6 +44,9 @@ const RedirectLoop lb.Reason = "redirect_loop"
 // Moved is the reason in the Cause of Attempts if a backend responds with a 301 or 308 to another public host.
 const Moved lb.Reason = "moved"
 
+// ToHTTPS is the reason in the Cause of Attempts if a backend redirects a plain request to the same URL with HTTPS.
+const ToHTTPS lb.Reason = "to_https"
+
 // NoRoute takes the place of the route's name for requests that have none.
 const NoRoute = "(none)"
 

@@ -56,6 +56,7 @@ type ongoingOutage struct {
 	Cause         weightedCause // the most frequent one when it was found
 	Harm          float64       // the share of its service that the place had lost then
 	IsPartial     bool          // the place still serves a part of its clients
+	IsFollowed    bool          `json:",omitempty"` // Cause is a redirect to HTTPS, where the visitors were served
 	Usual, During totals        // per step: before the outage, and in the window that showed it
 	Steps         []attempts    // the last steps of the outage, at most longestWindow
 	// Since is the history of a place for which this outage is usual. Only an outage that began on purpose has one.
@@ -223,16 +224,19 @@ func (p *placeHistory) blame(more weightedCause) {
 // advancePlaces ends the current step at all places. Steps that the supervisor has missed are left out, because zeros in
 // their place would hide outages for the next quarter of an hour.
 func (h *History) advancePlaces(now time.Time) {
+	var begun []*placeHistory
 	for _, all := range []map[string]*placeHistory{h.Places, h.Hosts} {
 		for key, p := range all {
 			if n := p.advance(now, h.Age); n > 0 {
 				p.Outage.Change = h.changeBetween(n/2, n+1)
+				begun = append(begun, p)
 			}
 			if p.isIdle() {
 				delete(all, key)
 			}
 		}
 	}
+	h.markFollowed(begun)
 	// The first step with traffic is incomplete, so the age leaves it out.
 	if h.Age > 0 || len(h.Places) > 0 {
 		h.Age = min(h.Age+1, keptSteps)

@@ -26,16 +26,45 @@ func (p *placeHistory) paging() (cause weightedCause, pages bool) {
 }
 
 // pages reports whether an outage's own cause should wake somebody. An answer that is given on purpose pages only if the
-// place serves almost nothing, and never if it says that a site is gone or has moved.
+// place serves almost nothing, and never if it says that a site is gone or has moved, or leads visitors to HTTPS.
 func (o *ongoingOutage) pages() bool {
 	c := o.Cause.Cause
-	return !isOnPurpose(c) || !o.IsPartial && c.Reason != stats.Moved && c.Status != 410
+	return !isOnPurpose(c) || !o.IsPartial && c.Reason != stats.Moved && c.Status != 410 && !o.IsFollowed
+}
+
+// minFollowedShare is the share of the redirects for which a host must serve a request. A loop loses about 20 for each visit.
+const minFollowedShare = 1.0 / 2
+
+// markFollowed finds the redirects to HTTPS that work, among the causes of new outages. A host's counts cover all listeners
+// and routes, so they show whether its visitors arrive. If the redirect later becomes a loop, the host has its own outage.
+func (h *History) markFollowed(begun []*placeHistory) {
+	var hostsOf map[string][]*placeHistory
+	for _, p := range begun {
+		o := p.Outage
+		if o.Cause.Cause.Reason != stats.ToHTTPS || p.Place.Host != "" {
+			continue
+		}
+		if hostsOf == nil {
+			hostsOf = h.hostsByRoute()
+		}
+		var served, lost float64
+		for _, host := range hostsOf[o.Cause.Cause.Route] {
+			if host.Outage != nil {
+				lost += sumOf(last(host.Outage.Steps, len(o.Steps)))[nLost]
+				continue
+			}
+			t := sumOf(last(host.Steps, len(o.Steps)))
+			served, lost = served+t[nServed], lost+t[nLost]
+		}
+		o.IsFollowed = served > 0 && served >= minFollowedShare*lost
+	}
 }
 
 // isOnPurpose reports whether a cause is a backend's 3xx or 4xx, for example for a customer who has spent a quota. Any other
 // reason, such as a redirect loop, is a fault.
 func isOnPurpose(c stats.Cause) bool {
-	return c.Reason == stats.Moved || c.Pool != "" && c.Reason == "" && (c.Status/100 == 3 || c.Status/100 == 4 || c.GRPC != 0 && c.Rejected)
+	return c.Reason == stats.Moved || c.Reason == stats.ToHTTPS ||
+		c.Pool != "" && c.Reason == "" && (c.Status/100 == 3 || c.Status/100 == 4 || c.GRPC != 0 && c.Rejected)
 }
 
 // beginWatch lets the rule judge the service that a new outage has left, so that a harmless outage hides no real one. That

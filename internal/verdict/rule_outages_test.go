@@ -32,6 +32,12 @@ func sockets(rate, seconds float64) flow { return answered("shop", rate, 101).ta
 
 func toSignIn(rate float64) flow { return rejected("shop", rate, 302, lb.Unauthorized) }
 
+func toHTTPS(route string, rate float64) flow {
+	f := answered(route, rate, 301).plain()
+	f.toHTTPS = true
+	return f
+}
+
 func otherSites() (all []flow) {
 	for i := range 49 {
 		all = append(all, served(fmt.Sprint("s", i), 0.5).forHost(fmt.Sprintf("s%d.example", i)))
@@ -69,7 +75,12 @@ var situations = map[string]situation{
 	// The situations from here on were written down after the rule.
 	"two hosts redirect to each other": {shop(4), []flow{answered("shop", 4, 301).to("a.example"),
 		answered("shop", 4, 301).forHost("a.example").to("shop.example")}, `^route shop .*redirect_loop`},
-	"every page leads to a foreign login": {shop(4), []flow{answered("shop", 4, 302).to("a.example")}, `^route shop .*302`},
+	"a redirect to HTTPS loops there": {[]flow{served("shop", 4).plain(), served("shop", 1)},
+		[]flow{toHTTPS("shop", 4), answered("shop", 20, 301).with(stats.RedirectLoop)}, `^route shop .*(redirect_loop|to_https)`},
+	"a redirect to HTTPS returns through a CDN": {[]flow{served("shop", 2).plain()}, []flow{toHTTPS("shop", 40).inBurstsOf(20)},
+		`^route shop .*to_https`},
+	"a redirect to HTTPS finds no listener": {[]flow{served("shop", 4).plain()}, []flow{toHTTPS("shop", 4)}, `^route shop .*to_https`},
+	"every page leads to a foreign login":   {shop(4), []flow{answered("shop", 4, 302).to("a.example")}, `^route shop .*302`},
 	"one tenant of two gets only 404s": {[]flow{served("shop", 4).forHost("a.example"), served("shop", 8)},
 		[]flow{served("shop", 4).forHost("a.example"), answered("shop", 8, 404)}, `^host shop.example .*404`},
 	"the backends get a new CA": {shop(3), []flow{answered("shop", 3, 502).with(lb.UpstreamTLS)}, `^route shop .*upstream_tls`},
@@ -176,6 +187,35 @@ func TestAnswersThatABackendGivesOnPurposeAreAnOutageButWakeNobody(t *testing.T)
 				s.run(2*time.Minute, c.before...)
 				s.run(time.Minute, c.after...)
 				s.want(`^route shop has had an outage`)
+			}
+		})
+	}
+}
+
+func TestARedirectToHTTPSThatVisitorsFollowWakesNobodyUntilItLoops(t *testing.T) {
+	for name, plainRoute := range map[string]string{"one route": "shop", "a route for each listener": "old"} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range testenv.Amount[uint64](20, 4) {
+				s := simulate(t, seed, 1)
+				s.run(2*time.Minute, served(plainRoute, 4).plain(), served("shop", float64(seed%2)))
+				for _, flows := range [][]flow{
+					{toHTTPS(plainRoute, 4), served("shop", 4)},
+					{toHTTPS(plainRoute, 0.5).from(visitors, 500), served("shop", 0.05)}, // at night, bots follow no redirect
+					{toHTTPS(plainRoute, 4), served("shop", 4)},
+				} {
+					for range 20 * stepsPerMinute {
+						s.run(Step, flows...)
+						if got := s.pages(); len(got) > 0 {
+							t.Fatalf("seed %d: the pages are %q", seed, got)
+						}
+					}
+					s.upgrade()
+				}
+				s.want(`has had an outage .*to_https`)
+				s.run(time.Minute, toHTTPS(plainRoute, 4), answered("shop", 20, 301).with(stats.RedirectLoop))
+				if len(s.pages()) == 0 {
+					t.Errorf("seed %d: the loop wakes nobody", seed)
+				}
 			}
 		})
 	}

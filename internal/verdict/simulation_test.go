@@ -30,6 +30,8 @@ type flow struct {
 	kind     stats.AttemptKind // "": requests
 	host     string            // "": shop.example
 	location string            // the other public host to which a redirect leads
+	listener string            // "": web
+	toHTTPS  bool              // a redirect leads to the same URL with HTTPS
 	networks [2]int            // the first of the clients' networks, and their number; 0: the usual visitors
 	burst    int               // requests that a client makes at once; 0: one
 	bytes    telemetry.Bytes   // of a connection
@@ -53,6 +55,7 @@ func (f flow) taking(seconds float64) flow  { f.seconds = seconds; return f }
 func (f flow) fromCache(result string) flow { f.cache = result; return f }
 func (f flow) on(node int) flow             { f.node = node; return f }
 
+func (f flow) plain() flow                       { f.listener = "plain"; return f }
 func (f flow) forHost(name string) flow          { f.host = name; return f }
 func (f flow) to(host string) flow               { f.location = host; return f }
 func (f flow) from(first, n int) flow            { f.networks = [2]int{first, n}; return f }
@@ -84,7 +87,7 @@ type simulatedNode struct {
 // attempt passes the record of one of a flow's attempts to the counters that workers use.
 func (n *simulatedNode) attempt(f flow, client netip.Addr, now time.Time) {
 	c, took := f.cause, time.Duration(max(f.seconds, 0.002)*float64(time.Second))
-	at := stats.Place{Kind: cmp.Or(f.kind, stats.RequestAttempts), Listener: "web", Host: cmp.Or(f.host, "shop.example")}
+	at := stats.Place{Kind: cmp.Or(f.kind, stats.RequestAttempts), Listener: cmp.Or(f.listener, "web"), Host: cmp.Or(f.host, "shop.example")}
 	switch {
 	case at.Kind == stats.ConnectionAttempts:
 		at.Listener, at.Host = "db", ""
@@ -94,7 +97,7 @@ func (n *simulatedNode) attempt(f flow, client netip.Addr, now time.Time) {
 		at.Route = c.Route
 	}
 	o := telemetry.Record{Host: at.Host, Status: c.Status, Reason: c.Reason, Pool: c.Pool, Generated: c.Pool == "" && c.Status != 0,
-		Latency: took, Total: took, BytesIn: f.bytes.In, BytesOut: f.bytes.Out, RedirectHost: f.location}
+		Latency: took, Total: took, BytesIn: f.bytes.In, BytesOut: f.bytes.Out, RedirectHost: f.location, RedirectsToHTTPS: f.toHTTPS}
 	if c.GRPC != 0 {
 		o.GRPCStatus = fmt.Sprint(int(c.GRPC))
 	}

@@ -15,6 +15,7 @@ func (x *Exchange) describeRedirect(o *telemetry.Record) {
 	}
 	location := res.Header.Get("location")
 	o.RedirectsToItself = x.redirectsToItself(location)
+	o.RedirectsToHTTPS = x.Session.Scheme() == "http" && isSecureURLOf(location, x.Authority.Name, x.Session.Request.Target)
 	// A backend that redirects to the name by which lbd has called it reveals a wrong setting.
 	if host := publicHostOf(location); host != x.Authority.Name && !strings.EqualFold(host, x.UpstreamRequest.Host) {
 		o.RedirectHost = host
@@ -32,6 +33,14 @@ func (x *Exchange) redirectsToItself(location string) bool {
 	}
 	scheme, host, _ := strings.Cut(origin, "://")
 	return origin == "" || scheme == x.Session.Scheme() && strings.EqualFold(host, req.Host)
+}
+
+// isSecureURLOf reports whether a URL has the scheme https, this host with any port, and this target.
+func isSecureURLOf(url, host, target string) bool {
+	rest, isSecure := strings.CutPrefix(url, "https://")
+	authority, hasTarget := strings.CutSuffix(rest, target)
+	name, port, _ := strings.Cut(authority, ":")
+	return isSecure && hasTarget && strings.EqualFold(name, host) && strings.Trim(port, "0123456789") == ""
 }
 
 // privateDomains are the top-level domains that are reserved for private networks, or commonly used in them.

@@ -13,3 +13,15 @@ func TestASiteCanMoveOnlyToAPublicName(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheSameURLCountsAsARedirectToHTTPS(t *testing.T) {
+	for url, want := range map[string]bool{
+		"https://Shop.example/cart?a": true, "https://shop.example:8443/cart?a": true,
+		"http://shop.example/cart?a": false, "https://other.example/cart?a": false, "https://shop.example/login": false,
+		"https://shop.example/en/cart?a": false, "https://shop.example:443/login?next=/cart?a": false, "/cart?a": false,
+	} {
+		if got := isSecureURLOf(url, "shop.example", "/cart?a"); got != want {
+			t.Errorf("%q: got %v", url, got)
+		}
+	}
+}

@@ -67,6 +67,7 @@ type Record struct {
 	Err        error
 
 	RedirectsToItself bool   // the response redirects the client to the URL that it has just requested
+	RedirectsToHTTPS  bool   // it redirects a plain request to the same URL with HTTPS
 	RedirectHost      string // the other public host to which the response redirects, or ""
 
 	Fields  []*placeholder.Template // the templates from log.fields

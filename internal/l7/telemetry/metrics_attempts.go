@@ -206,9 +206,12 @@ func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record,
 	}
 }
 
-// reasonOfRedirect tells a site that has moved from two hosts that redirect to each other. It returns "" for other responses.
+// reasonOfRedirect tells a site that has moved, to HTTPS or to another host, from two hosts that redirect to each other. It
+// returns "" for other responses.
 func (w *Attempts) reasonOfRedirect(host string, o *Record, now time.Time) lb.Reason {
 	switch {
+	case o.RedirectsToHTTPS:
+		return stats.ToHTTPS
 	case o.RedirectHost == "" || o.Status != 301 && o.Status != 308:
 		return ""
 	case w.redirects.has(redirectKey(o.RedirectHost, host), now):
