@@ -52,9 +52,7 @@ func (s *Series) Requests() (n uint64) {
 
 // Timing returns the latencies of the requests.
 func (s *Series) Timing() *Timing {
-	var counts TimingCounts
-	copy(counts[:], s.Buckets)
-	return NewTiming(&counts, s.Seconds)
+	return new(trimmedTiming(0, s.Buckets[:min(len(s.Buckets), len(TimingCounts{}))], s.Seconds))
 }
 
 // Add adds the counts of another series.

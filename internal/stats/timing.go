@@ -3,6 +3,7 @@ package stats
 import (
 	"iter"
 	"math"
+	"slices"
 )
 
 // Timing is a histogram of response times. It leaves out the empty buckets at both ends, so Counts[i] is the count of
@@ -35,14 +36,22 @@ var MetricBounds = [...]float64{.00025, .0005, .001, .0025, .005, .01, .025, .05
 
 // NewTiming returns a Timing with a copy of the counts. sum is in seconds.
 func NewTiming(counts *TimingCounts, sum float64) *Timing {
-	first, end := 0, len(counts)
-	for end > 0 && counts[end-1] == 0 {
-		end--
+	t := trimmedTiming(0, counts[:], sum)
+	return &Timing{First: t.First, Counts: append([]uint64{}, t.Counts...), Sum: sum}
+}
+
+// trimmedTiming returns a Timing that shares the counts, which begin with the bucket first.
+func trimmedTiming(first int, counts []uint64, sum float64) Timing {
+	for len(counts) > 0 && counts[len(counts)-1] == 0 {
+		counts = counts[:len(counts)-1]
 	}
-	for first < end && counts[first] == 0 {
-		first++
+	if len(counts) == 0 {
+		return Timing{Counts: []uint64{}, Sum: sum}
 	}
-	return &Timing{First: first, Counts: append([]uint64{}, counts[first:end]...), Sum: sum}
+	for counts[0] == 0 {
+		first, counts = first+1, counts[1:]
+	}
+	return Timing{First: first, Counts: counts, Sum: sum}
 }
 
 // existing returns the counts of the buckets that exist, from t.First on.
@@ -81,11 +90,13 @@ func (t *Timing) Since(then *Timing) *Timing {
 	if t == nil || then == nil {
 		return t
 	}
-	rest := t.allCounts()
-	for i, n := range then.allCounts() {
-		rest[i] -= min(n, rest[i])
+	rest := slices.Clone(t.existing())
+	for i, n := range then.existing() {
+		if at := then.First + i - t.First; 0 <= at && at < len(rest) {
+			rest[at] -= min(n, rest[at])
+		}
 	}
-	return NewTiming(&rest, max(0, t.Sum-then.Sum))
+	return new(trimmedTiming(t.First, rest, max(0, t.Sum-then.Sum)))
 }
 
 // Total returns the number of observations.

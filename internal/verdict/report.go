@@ -133,8 +133,27 @@ func (r *Report) MaskClients(mask *clientaddr.Mask) {
 
 // sum adds up reports, and does not change them.
 func sum(reports []*Report) *Report {
-	total := new(Report)
+	var total *Report
+	if len(reports) == 1 { // sharing the maps saves most of the time that a single node needs for its verdict
+		total = new(*reports[0])
+		total.Edits = maps.Clone(total.Edits)
+	} else {
+		total = addAll(reports)
+	}
 	failures := map[stats.Cause]*Counts{}
+	for _, r := range reports {
+		for i := range r.Failures {
+			entry(failures, r.Failures[i].Cause).add(&r.Failures[i].Counts)
+		}
+	}
+	total.Failures = sortedFailures(failures)
+	total.summarize()
+	return total
+}
+
+// addAll adds up everything but the failures.
+func addAll(reports []*Report) *Report {
+	total := new(Report)
 	for _, r := range reports {
 		total.Elapsed += r.Elapsed / time.Duration(len(reports))
 		total.Changes = append(total.Changes, r.Changes...)
@@ -149,17 +168,12 @@ func sum(reports []*Report) *Report {
 			sum.Misses.add(&more.Misses)
 		})
 		merge(&total.Edits, r.Edits, (*Edit).add)
-		for i := range r.Failures {
-			entry(failures, r.Failures[i].Cause).add(&r.Failures[i].Counts)
-		}
 		total.Outages = addOutages(total.Outages, r.Outages)
 		merge(&total.Stalls, r.Stalls, addStalls)
 		total.Short.add(r.Short)
 		total.Long.add(r.Long)
 	}
 	slices.SortStableFunc(total.Changes, func(a, b Change) int { return cmp.Compare(a.Step, b.Step) })
-	total.Failures = sortedFailures(failures)
-	total.summarize()
 	return total
 }
 

@@ -22,7 +22,7 @@ var limitCounters = []struct {
 func windowOf(now, then reading, inService map[terms.BackendID]bool) Window {
 	routes := now.stats.Routes.Since(then.stats.Routes)
 	w := Window{Length: max(now.time.Sub(then.time).Round(time.Second), time.Second), Latency: make(map[string]Latency, len(routes)),
-		Backends: map[terms.BackendID]Backend{}, Queues: queuesOf(now.stats, then.stats)}
+		Backends: make(map[terms.BackendID]Backend, len(routes)), Queues: queuesOf(now.stats, then.stats)}
 	for _, s := range routes {
 		w.Latency[s.Name] = Latency{Now: s.Timing()}
 	}
