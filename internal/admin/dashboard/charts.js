@@ -19,6 +19,14 @@ const gap = 12e3; // no line joins points this many milliseconds apart, because 
 const classes = ["2xx", "3xx", "4xx", "5xx"];
 const height = 140;
 
+// Asking for the widths after each update would make the browser lay out all tables a second time.
+const widths = new ResizeObserver((entries) => {
+  for (const { target, contentRect } of entries) {
+    const u = Object.values(charts).find((c) => c.place === target)?.u, width = Math.max(200, Math.floor(contentRect.width));
+    if (u && u.width !== width) u.setSize({ width, height });
+  }
+});
+
 /** @type {Point[]} */
 export let points = [];
 /** @type {Record<string, {u: Plot, names: string[], place: HTMLElement}>} */
@@ -66,7 +74,6 @@ function plotAll(names) {
   const last = points.filter((p) => p.change).at(-1);
   byID("changes").hidden = !last;
   showText(byID("changes"), last ? `Dashed lines mark changes; point at one for its name. The last was ${last.change}.` : "");
-  resize();
 }
 
 /**
@@ -136,6 +143,7 @@ function create(id, names) {
     axes: [{ ...axis, space: 80, size: 28, values: labels((t) => clockTime(new Date(t * 1000))) }, { ...axis, size: 48, values: labels(amount) }],
   }, [[], ...names.map(() => [])], place);
   charts[id] = { u, names, place };
+  widths.observe(place);
 }
 
 /** @param {number | null | undefined} n */
@@ -186,7 +194,4 @@ function nameChange(u) {
   u.over.title = inLocalTime(near.map((p) => p.change).join("\n"));
 }
 
-function resize() { for (const c of Object.values(charts)) c.u.setSize({ width: Math.max(200, c.place.clientWidth), height }); }
-
-addEventListener("resize", resize);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => { for (const c of Object.values(charts)) c.u.redraw(); });

@@ -32,7 +32,8 @@ export function isSelected(node) { return Boolean(selected && !selected.collapse
  */
 export function showText(e, text, className) {
   const local = inLocalTime(text);
-  if (e.textContent !== local && !(e.textContent && isSelected(e))) e.textContent = local;
+  if (!(e.firstChild instanceof Text)) e.textContent = local;
+  else if (e.firstChild.data !== local && !isSelected(e)) e.firstChild.data = local; // a new node would need a new style
   if (className !== undefined && e.className !== className) e.className = className;
 }
 
@@ -46,7 +47,12 @@ export function showText(e, text, className) {
  */
 export function showList(parent, items, create, fill) {
   while (parent.children.length > items.length) parent.lastElementChild?.remove();
-  items.forEach((item, i) => fill(parent.children[i] ?? parent.appendChild(create(i)), item, i));
+  let next = parent.firstElementChild;
+  items.forEach((item, i) => {
+    const child = next ?? parent.appendChild(create(i));
+    next = child.nextElementSibling;
+    fill(child, item, i);
+  });
 }
 
 /** @param {Date} date */
@@ -54,6 +60,7 @@ export function clockTime(date) { return date.toTimeString().slice(0, 8); }
 
 /** @param {string} text in which lbd has written times of day in UTC */
 export function inLocalTime(text) {
+  if (!text.includes(" UTC")) return text;
   return text.replace(/\b(\d\d):(\d\d):(\d\d) UTC\b/g, (_, hours, minutes, seconds) =>
     clockTime(new Date(new Date().setUTCHours(Number(hours), Number(minutes), Number(seconds)))));
 }

@@ -64,15 +64,29 @@ function showRows(body, table) {
     else if (!keys.has(key)) tr.remove();
   }
   table.rows.forEach((row, i) => {
-    const tr = unused.get(row.key) ?? document.createElement("tr");
+    const tr = unused.get(row.key) ?? emptyRow(row.key);
     unused.delete(row.key);
-    tr.dataset.key = row.key;
-    tr.className = row.failing ? "failing" : "";
-    showList(tr, row.cells, (k) => emptyCell(table.columns[k]), (td, [text, tone], k) =>
-      showText(td, text, [table.columns[k].class, tone, text.includes("\n") && "lines", text === "-" && "nothing"].filter(Boolean).join(" ")));
+    const className = row.failing ? "failing" : "";
+    if (tr.className !== className) tr.className = className;
+    showList(tr, row.cells, (k) => emptyCell(table.columns[k]), (td, cell, k) => showText(td, cell[0], classOf(table.columns[k], cell)));
     if (!holds && body.rows[i] !== tr) body.insertBefore(tr, body.rows[i] ?? null);
   });
   while (!holds && body.rows.length > table.rows.length) body.deleteRow(-1);
+}
+
+/**
+ * @param {Column} column
+ * @param {Cell} cell
+ */
+function classOf(column, [text, tone]) {
+  return `${column.class ?? ""} ${tone} ${text === "-" ? "nothing" : text.includes("\n") ? "lines" : ""}`.trim();
+}
+
+/** @param {string} key */
+function emptyRow(key) {
+  const tr = document.createElement("tr");
+  tr.dataset.key = key;
+  return tr;
 }
 
 /** @param {Column} column */
