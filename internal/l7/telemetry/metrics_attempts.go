@@ -144,8 +144,7 @@ func (a *attempts) row(key attemptKey) *attemptRow {
 // Attempts counts the outcomes of a worker's attempts, for the rule that reports outages and for lbd_client_attempts_total.
 // The zero value is ready to use, and its methods may be called concurrently.
 type Attempts struct {
-	credits   credits
-	redirects credits // has the pairs of hosts between which clients were recently redirected
+	credits credits // also has the pairs of hosts between which clients were recently redirected
 
 	mu        sync.Mutex // guards the fields below
 	totals    map[attemptKey]*attemptTotal
@@ -166,7 +165,7 @@ func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record,
 		return // CountOpen has counted it
 	}
 	if o.RedirectHost != "" {
-		w.redirects.earn(redirectKey(at.Host, o.RedirectHost), now)
+		w.credits.earn(redirectKey(at.Host, o.RedirectHost), now)
 	}
 	a, key := &t.attempts, attemptKey{Place: at}
 	a.mu.Lock()
@@ -214,7 +213,7 @@ func (w *Attempts) reasonOfRedirect(host string, o *Record, now time.Time) lb.Re
 		return stats.ToHTTPS
 	case o.RedirectHost == "" || o.Status != 301 && o.Status != 308:
 		return ""
-	case w.redirects.has(redirectKey(o.RedirectHost, host), now):
+	case w.credits.has(redirectKey(o.RedirectHost, host), now):
 		return stats.RedirectLoop
 	}
 	return stats.Moved
@@ -298,13 +297,16 @@ func (w *Attempts) add(row *attemptRow, now time.Time) {
 }
 
 // credits remembers how often each client has been served, so that its losses can be told from a scanner's; see
-// stats.Attempts.Displacing. It is a hash table of 64 KiB in which a new client replaces the one in its slot.
+// stats.Attempts.Displacing. It is a hash table of 1 MiB in which a new client replaces the one in its slot. All sites
+// share it, and the regulars of one site must outlast some minutes of the others' visitors.
 //
 // A slot holds 32 bits of the key, the tick of its last credit, and the balance. Threads may overwrite each other's
 // updates, which costs a credit. They write only when a value changes, so a busy client causes no contention.
-type credits [1 << 13]atomic.Uint64
+type credits [1 << slotBits]atomic.Uint64
 
 const (
+	slotBits       = 17
+	tagShift       = 64 - slotBits - 32 // a slot holds the bits of the key that follow its index
 	secondsPerTick = 5
 	creditTicks    = 15 * 60 / secondsPerTick // then a client counts as new again
 )
@@ -330,15 +332,15 @@ func creditKey(seed, network uint64) uint64 {
 
 // look returns a key's slot, its content, and whether that content is the key's and has not expired.
 func (c *credits) look(key uint64, now time.Time) (slot *atomic.Uint64, content uint64, isKnown bool) {
-	slot = &c[key>>51]
+	slot = &c[key>>(64-slotBits)]
 	content = slot.Load()
-	return slot, content, uint32(content>>32) == uint32(key>>19) && tickOf(now)-uint16(content>>16) <= creditTicks
+	return slot, content, uint32(content>>32) == uint32(key>>tagShift) && tickOf(now)-uint16(content>>16) <= creditTicks
 }
 
 func tickOf(t time.Time) uint16 { return uint16(t.Unix() / secondsPerTick) }
 
 func slotContent(key uint64, now time.Time, balance uint16) uint64 {
-	return key>>19<<32 | uint64(tickOf(now))<<16 | uint64(balance)
+	return key>>tagShift<<32 | uint64(tickOf(now))<<16 | uint64(balance)
 }
 
 func (c *credits) has(key uint64, now time.Time) bool {

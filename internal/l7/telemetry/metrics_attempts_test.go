@@ -94,6 +94,22 @@ func TestOneNetworkCountsAsOneClient(t *testing.T) {
 	}
 }
 
+func TestRegularsAreRememberedAmongTheVisitorsOfManySites(t *testing.T) {
+	const regulars, others = 200, 20_000
+	r := &attemptsRig{now: time.Unix(1e9, 0)}
+	visit := func(host string, clients, status int) {
+		for i := range clients {
+			r.request(host, fmt.Sprintf("10.%d.%d.1", i/256, i%256), status)
+		}
+	}
+	visit("a.example", regulars, 200)
+	visit("b.example", others, 200)
+	visit("a.example", regulars, 404)
+	if got, _ := r.sum(); got.Displacing < regulars*3/4 {
+		t.Errorf("only %d of %d regulars are known", got.Displacing, regulars)
+	}
+}
+
 func TestHostsEnterTheTablesOnlyIfServedAndUpToABound(t *testing.T) {
 	r := &attemptsRig{now: time.Unix(1e9, 0)}
 	r.request("unknown.example", "192.0.2.1", 404)
