@@ -46,11 +46,12 @@ func TestAFaultOfTheLastOfManySitesIsFound(t *testing.T) {
 			`^route site2000 has had an outage`, true},
 		"its certificate expires": {[]flow{site(handshakes(3, ""))}, []flow{site(handshakes(3, "certificate_expired"))},
 			`^host site2000.example .*certificate_expired`, true},
-		"it shares a route": {[]flow{served("", 40).ofSite(0), tenant(served("", 3))}, []flow{served("", 40).ofSite(0), tenant(answered("", 3, 404))},
-			`^host tenant.example has had an outage`, true},
+		"it shares a route": {[]flow{served("", 40).ofSite(0), tenant(served("", 3))},
+			[]flow{served("", 40).ofSite(0), tenant(answered("", 3, 404))}, `^host tenant.example has had an outage`, true},
 		"a tenth of its requests fail": {[]flow{site(served("", 10))}, []flow{site(served("", 9)), site(answered("", 1, 500))},
 			`^route site2000 has errors: \d+ of \d\d\d? requests`, false},
-		"a deploy misses one backend": {[]flow{site(served("", 4))}, []flow{site(served("", 2)).at("a:80"), site(answered("", 2, 404)).at("b:80")},
+		"a deploy misses one backend": {[]flow{site(served("", 4))},
+			[]flow{site(served("", 2)).at("a:80"), site(answered("", 2, 404)).at("b:80")},
 			`^backend p2000/b:80 rejects the requests that the rest`, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -77,14 +78,17 @@ func TestManyHarmlessProblemsHideNoneThatPages(t *testing.T) {
 	}
 	broken := all[len(all)-1].Subject
 	got := Fold(append(all, api.Problem{Subject: broken, Kind: KindOutage, Pages: true, PartOf: []api.Subject{broken}}))
-	if p := got[len(got)-1]; len(got) != maxOfAKind || p.Subject != broken || !p.Pages || !strings.HasSuffix(p.Text, "20 more have this problem") {
+	p := got[len(got)-1]
+	if len(got) != maxOfAKind || p.Subject != broken || !p.Pages || !strings.HasSuffix(p.Text, "20 more have this problem") {
 		t.Errorf("the last of %d problems is %+v", len(got), p)
 	}
 }
 
 // BenchmarkJudge judges the reports of two nodes with many sites.
 func BenchmarkJudge(b *testing.B) {
-	for name, after := range map[string]flow{"healthy": served("", 2), "all fail": answered("", 2, 500), "all reject": answered("", 2, 404)} {
+	for name, after := range map[string]flow{
+		"healthy": served("", 2), "all fail": answered("", 2, 500), "all reject": answered("", 2, 404),
+	} {
 		b.Run(name, func(b *testing.B) {
 			s := simulate(b, 1, 1)
 			s.run(time.Minute, atEachSite(served("", 2))...)

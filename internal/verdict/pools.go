@@ -55,7 +55,8 @@ func (w *Window) sumPools() {
 	w.pools = map[string]Backend{}
 	for id, b := range w.Backends {
 		sum := w.pools[id.Pool]
-		w.pools[id.Pool] = Backend{Requests: sum.Requests + b.Requests, Failures: sum.Failures + b.Failures, Rejected: sum.Rejected + b.Rejected}
+		sum.Requests, sum.Failures, sum.Rejected = sum.Requests+b.Requests, sum.Failures+b.Failures, sum.Rejected+b.Rejected
+		w.pools[id.Pool] = sum
 	}
 }
 

@@ -120,7 +120,8 @@ func TestHostsEnterTheTablesOnlyIfServedAndUpToABound(t *testing.T) {
 	for i := range 2 * stats.MaxHostAttempts {
 		r.request(fmt.Sprintf("h%d.example", i), "192.0.2.1", 200)
 	}
-	if got, hosts := r.sum(); got.Served != 2*stats.MaxHostAttempts+1 || len(hosts) > stats.MaxHostAttempts || len(hosts) < 2*stats.MaxSeries {
+	got, hosts := r.sum()
+	if got.Served != 2*stats.MaxHostAttempts+1 || len(hosts) > stats.MaxHostAttempts || len(hosts) < 2*stats.MaxSeries {
 		t.Errorf("%d attempts were served at %d hosts", got.Served, len(hosts))
 	}
 	r.now = r.now.Add(2 * attemptsIdle)
