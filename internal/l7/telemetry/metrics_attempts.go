@@ -144,7 +144,8 @@ func (a *attempts) row(key attemptKey) *attemptRow {
 // Attempts counts the outcomes of a worker's attempts, for the rule that reports outages and for lbd_client_attempts_total.
 // The zero value is ready to use, and its methods may be called concurrently.
 type Attempts struct {
-	credits credits // also has the pairs of hosts between which clients were recently redirected
+	credits   credits
+	redirects credits // has the pairs of hosts between which clients were recently redirected
 
 	mu        sync.Mutex // guards the fields below
 	totals    map[attemptKey]*attemptTotal
@@ -165,7 +166,7 @@ func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record,
 		return // CountOpen has counted it
 	}
 	if o.RedirectHost != "" {
-		w.credits.earn(redirectKey(at.Host, o.RedirectHost), now)
+		w.redirects.earn(redirectKey(at.Host, o.RedirectHost), now)
 	}
 	a, key := &t.attempts, attemptKey{Place: at}
 	a.mu.Lock()
@@ -213,7 +214,7 @@ func (w *Attempts) reasonOfRedirect(host string, o *Record, now time.Time) lb.Re
 		return stats.ToHTTPS
 	case o.RedirectHost == "" || o.Status != 301 && o.Status != 308:
 		return ""
-	case w.credits.has(redirectKey(o.RedirectHost, host), now):
+	case w.redirects.has(redirectKey(o.RedirectHost, host), now):
 		return stats.RedirectLoop
 	}
 	return stats.Moved
@@ -297,8 +298,8 @@ func (w *Attempts) add(row *attemptRow, now time.Time) {
 }
 
 // credits remembers how often each client has been served, so that its losses can be told from a scanner's; see
-// stats.Attempts.Displacing. It is a hash table of 1 MiB in which a new client replaces the one in its slot. All sites
-// share it, and the regulars of one site must outlast some minutes of the others' visitors.
+// stats.Attempts.Displacing. It is a hash table of 1 MiB in which a new client replaces the one in its slot, unless that is
+// active. All sites share it, and the regulars of one site must outlast some minutes of the others' visitors.
 //
 // A slot holds 32 bits of the key, the tick of its last credit, and the balance. Threads may overwrite each other's
 // updates, which costs a credit. They write only when a value changes, so a busy client causes no contention.
@@ -308,6 +309,7 @@ const (
 	slotBits       = 17
 	tagShift       = 64 - slotBits - 32 // a slot holds the bits of the key that follow its index
 	secondsPerTick = 5
+	activeTicks    = 3
 	creditTicks    = 15 * 60 / secondsPerTick // then a client counts as new again
 )
 
@@ -343,6 +345,12 @@ func slotContent(key uint64, now time.Time, balance uint16) uint64 {
 	return key>>tagShift<<32 | uint64(tickOf(now))<<16 | uint64(balance)
 }
 
+// isActive reports whether a slot's client has several credits, and has just earned one. It keeps its slot, because the outage
+// of a site with one caller shows only in that client's credits.
+func isActive(content uint64, now time.Time) bool {
+	return uint16(content) > 1 && tickOf(now)-uint16(content>>16) <= activeTicks
+}
+
 func (c *credits) has(key uint64, now time.Time) bool {
 	_, _, isKnown := c.look(key, now)
 	return isKnown
@@ -356,7 +364,7 @@ func (c *credits) earn(key uint64, now time.Time) bool {
 		balance = min(uint16(content)+1, stats.MaxCredit)
 	}
 	next := slotContent(key, now, balance)
-	if next != content {
+	if next != content && (isKnown || !isActive(content, now)) {
 		slot.Store(next)
 	}
 	return next>>16 != content>>16
@@ -369,7 +377,9 @@ func (c *credits) spend(atRoute, atHost uint64, now time.Time) (first, displacin
 	if !isKnown {
 		hostSlot, balance, hasBeenServed := c.look(atHost, now)
 		if !hasBeenServed || uint16(balance) == 0 {
-			slot.Store(slotContent(atRoute, now.Add(-secondsPerTick*time.Second), 0)) // so that earn still counts the client
+			if !isActive(content, now) {
+				slot.Store(slotContent(atRoute, now.Add(-secondsPerTick*time.Second), 0)) // so that earn still counts the client
+			}
 			return 1, 0
 		}
 		slot, content = hostSlot, balance

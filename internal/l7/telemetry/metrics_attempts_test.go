@@ -110,6 +110,25 @@ func TestRegularsAreRememberedAmongTheVisitorsOfManySites(t *testing.T) {
 	}
 }
 
+func TestNoCrowdTakesTheCreditsOfAnActiveClient(t *testing.T) {
+	var c credits
+	now, caller := time.Unix(1e9, 0), creditKey(1, 1)
+	for range stats.MaxCredit {
+		c.earn(caller, now)
+	}
+	sameSlot := caller ^ 1<<tagShift
+	c.earn(sameSlot, now)
+	c.spend(sameSlot, sameSlot, now)
+	if _, displacing := c.spend(caller, caller, now); displacing != 1 {
+		t.Error("the caller has lost its credits")
+	}
+	later := now.Add(time.Minute)
+	c.earn(sameSlot, later)
+	if !c.has(sameSlot, later) {
+		t.Error("an idle client keeps its slot")
+	}
+}
+
 func TestHostsEnterTheTablesOnlyIfServedAndUpToABound(t *testing.T) {
 	r := &attemptsRig{now: time.Unix(1e9, 0)}
 	r.request("unknown.example", "192.0.2.1", 404)
