@@ -35,7 +35,7 @@ func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
 // further table that is eight times as large. So a site with few routes needs little memory.
 const (
 	probes              = 16
-	firstBits, lastBits = 8, 14
+	firstBits, lastBits = 8, 17
 )
 
 // slots is a bounded hash table in which a thread counts requests by route or by host. The keys are pointers into
