@@ -51,6 +51,8 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 		return handover.Buffer, nil
 	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.response.hasBegun():
 		return handover.Busy, nil
+	case x.admission.holdsUpWaiters():
+		return handover.Busy, nil
 	case x.needsFilters():
 		return handover.Filter, nil
 	case !x.Thread.Engine.View.Load().Has(x.Backend):

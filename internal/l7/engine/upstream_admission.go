@@ -173,6 +173,12 @@ func (a *admissionState) releasePermit(l *loop.Loop) {
 	}
 }
 
+// holdsUpWaiters reports whether other requests wait for this one's permit. It must then stay in its process. A permit cannot
+// move, so the next waiter would get it, move too, and so on until all of them are at the backends.
+func (a *admissionState) holdsUpWaiters() bool {
+	return a.permit != (connpool.Permit{}) && a.pool.waiting.Count.Load() > 0
+}
+
 // returnPermit is like releasePermit, but the request's next attempt needs a new permit.
 func (a *admissionState) returnPermit(l *loop.Loop) {
 	a.releasePermit(l)

@@ -15,8 +15,9 @@ import (
 // floodedSite has one backend for one request at a time. That responds to paths with /held/ only after a value from gate.
 type floodedSite struct {
 	*lab
-	asked chan string
-	gate  chan bool
+	document string
+	asked    chan string
+	gate     chan bool
 }
 
 func startFloodedSite(t *testing.T, filters string) *floodedSite {
@@ -40,11 +41,12 @@ func startFloodedSiteWith(t *testing.T, filters, connections string, limits *os.
 	})
 	t.Cleanup(func() { close(s.gate) })
 	options := labOptions{stock: true, limits: limits, files: map[string][]byte{"/sorry.html": []byte("sorry")}}
-	s.lab = startLab(t, options, fmt.Sprintf(`
+	s.document = fmt.Sprintf(`
 trusted: [127.0.0.1/32]
 listeners: { web: { bind: "127.0.0.1:80" } }
 routes: [{ match: { path: /git/ }, pool: app }, { filters: [%s], pool: app }]
-pools: { app: { connections: { %s }, backends: [%q] } }`, filters, connections, o.addr))
+pools: { app: { connections: { %s }, backends: [%q] } }`, filters, connections, o.addr)
+	s.lab = startLab(t, options, s.document)
 	return s
 }
 
@@ -118,6 +120,39 @@ func TestTheWorkerOfAnUpgradeContinuesTheChallenge(t *testing.T) {
 	next.passFromPage()
 	next.advance(11 * time.Second)
 	next.navigate("192.0.2.9", "/", "a=1").response().want(t, "200", "ok")
+}
+
+func TestAnUpgradeDoesNotSendTheWaitersOfAFloodToTheBackend(t *testing.T) {
+	t.Parallel()
+	s := startFloodedSiteWith(t, "challenge", "adaptive: true", nil)
+	next := startLab(t, labOptions{stock: true}, s.document)
+	clients := 0
+	send := func(count, admitted int) {
+		for range count {
+			clients++
+			s.dial().send(requestFor(fmt.Sprintf("10.%d.0.1", clients), "/held/"))
+		}
+		for range admitted {
+			<-s.asked
+		}
+	}
+	s.quietPass()
+	s.advance(time.Second)
+	s.navigate("192.0.2.9", "/held/", "a=1")
+	<-s.asked
+	send(40, 40)
+	s.advance(time.Second)
+	send(1, 1) // it turns the limit on
+	const permits, waiters = 3, 7
+	send(permits+waiters, permits)
+	s.await(func() bool { return s.proxy.Stats().Requests == 42+permits+waiters })
+
+	handOver(t, s.lab, next)
+	s.await(func() bool { return s.proxy.Stats().Connections <= permits+waiters })
+	s.finishTurn()
+	if left := s.proxy.Stats().Connections; left != permits+waiters || len(s.asked) > 0 {
+		t.Errorf("%d connections are left, and the backend has got %d waiters", left, len(s.asked))
+	}
 }
 
 func TestAChallengeInterruptsAMissButNoHit(t *testing.T) {
