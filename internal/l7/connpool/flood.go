@@ -30,6 +30,7 @@ type floodWatch struct {
 	pages pageTimes
 
 	rate      float64 // requests per second before the probe, averaged over rateSpan
+	weight    float64 // grows to 1, so that the first samples count fully
 	sampledAt time.Duration
 	requests  int // since sampledAt
 
@@ -55,7 +56,6 @@ const (
 	rateSpan = 20 * time.Second
 	// longestProbe keeps a long calm from diluting a flood, in case a probe's page has failed and no other one has followed.
 	longestProbe = 10 * time.Second
-	longestDrain = 20 * time.Second
 	floodClients = 8
 	// slowPage is the least latency of a page that shows a queue without regard to the pool's past.
 	slowPage = time.Second
@@ -78,8 +78,9 @@ func (l *Limit) WatchRequest(r Request, now, maxWait time.Duration) bool {
 		served := float64(p.all.responses) / (now - p.began).Seconds()
 		l.begin(max(served, min(w.rate, 2*served), 1), target, target, now)
 		l.limited.Store(p.queueing())
-		l.evidence, l.needsTrial, l.patience = nil, true, max(slowPage, 2*p.patience())
-		l.floodDrainsUntil = now + longestDrain
+		l.evidence = nil
+		l.alarm = alarm{needsTrial: true, patience: max(slowPage, 2*p.patience()), drainsUntil: now + longestDrain,
+			arrivedIn: now - p.began, unanswered: p.all.requests - p.all.responses}
 	}
 	p.began, w.requests, w.sampledAt = 0, 0, now
 	return true
@@ -102,24 +103,6 @@ func (l *Limit) WatchResponse(c Class, isPage bool, latency, now time.Duration) 
 	w.pages.add(latency, now)
 	if latency < p.patience() && now-latency >= p.began {
 		p.pages.responses++
-	}
-}
-
-// BeginTrial reports whether a page may pass the limit to test a flood. Only the first one does.
-func (l *Limit) BeginTrial() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	isDue := l.needsTrial
-	l.needsTrial = false
-	return isDue
-}
-
-// EndTrial turns the limit off if the trial's page has met no queue. The probe's pages were then slow for another reason.
-func (l *Limit) EndTrial(latency time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if latency < l.patience {
-		l.limited.Store(0)
 	}
 }
 
@@ -148,8 +131,11 @@ func (w *floodWatch) add(r Request, now time.Duration) {
 }
 
 func (w *floodWatch) sampleRate(now time.Duration) {
-	if elapsed := (now - w.sampledAt).Seconds(); elapsed > 0 {
-		w.rate += (float64(w.requests)/elapsed - w.rate) * -math.Expm1(-elapsed/rateSpan.Seconds())
+	// The first requests of a process come together, so a rate from them alone would hide any flood.
+	if elapsed := (now - w.sampledAt).Seconds(); elapsed >= slowPage.Seconds()/2 {
+		share := -math.Expm1(-elapsed / rateSpan.Seconds())
+		w.weight += (1 - w.weight) * share
+		w.rate += (float64(w.requests)/elapsed - w.rate) * share / w.weight
 		w.sampledAt, w.requests = now, 0
 	}
 }

@@ -43,9 +43,9 @@ func (l *Limit) Inherit(now time.Duration, at time.Time) {
 	l.limited.Store(uint32(s >> 16 & 0xffff))
 }
 
-// save does nothing once the limit is off. The caller holds mu.
+// save does nothing until the limit has proved itself, because an heir could not test it. The caller holds mu.
 func (l *Limit) save(at time.Time) {
-	if l.saved == nil || !l.IsOn() {
+	if l.saved == nil || !l.IsOn() || l.isDraining {
 		return
 	}
 	doublings := min(bits.Len64(uint64(l.target/minTarget))-1, 0xf)

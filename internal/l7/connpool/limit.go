@@ -54,12 +54,8 @@ type episode struct {
 	target, lowest time.Duration
 	round          round
 
-	isDraining bool          // the backends are still working on requests from before the limit
-	needsTrial bool          // a flood has turned the limit on, and no page has tested that yet; see BeginTrial
-	patience   time.Duration // the trial ends the episode if its page takes less
-	// Until floodDrainsUntil, only a response within the patience ends isDraining. Processes that notice a flood later keep
-	// filling the backends, so a round would blame the limit for the latency, and give it up.
-	floodDrainsUntil time.Duration
+	isDraining bool  // the backends are still working on requests from before the limit
+	alarm      alarm // zero unless a flood has begun the episode
 	// doubted is the latency at which a gradual rise turned the limit on. Such a rise may not be due to a queue.
 	// It is 0 if there is no such doubt; see resolveDoubt.
 	doubted time.Duration
@@ -257,15 +253,19 @@ func (l *Limit) measure(r Response, now time.Duration) {
 	l.lastResponse = now
 	d := &l.round
 	d.responses++
-	if r.Permit.number < d.first {
+	isEarlier, isBacklog := r.Permit.number < d.first, now < l.alarm.drainsUntil && r.Latency >= l.alarm.patience
+	switch {
+	case isEarlier && isBacklog:
+		l.noteEarlier(r.Latency, now)
 		return
-	}
-	if now < l.floodDrainsUntil && r.Latency >= l.patience {
-		l.needsTrial = false // a later page could miss the queue that this request has met
+	case isEarlier:
+		return
+	case isBacklog:
+		l.alarm.needsTrial = false // a later page could miss the queue that this request has met
 		return
 	}
 	if l.isDraining {
-		l.isDraining, l.floodDrainsUntil = false, 0
+		l.isDraining, l.alarm.drainsUntil = false, 0
 		l.beginRound(l.window, now)
 		return
 	}

@@ -180,6 +180,24 @@ func TestASlowServiceAndABearableCrowdAreNoFlood(t *testing.T) {
 	}
 }
 
+func TestAServiceThatSlowsDownAfterAnUpgradeOrInACrowdFailsNobody(t *testing.T) {
+	for name, c := range map[string]struct {
+		flood
+		upgradesAt time.Duration
+	}{
+		"an upgrade": {flood{}, -3 * time.Second},
+		"a crowd":    {flood{strangers: firstTime, perSecond: 250}, 0},
+	} {
+		for seed := range *surgeRuns {
+			f := c.flood
+			f.run(t, incident{fault: remote, workers: 40, upgradesAt: c.upgradesAt}, seed)
+			if got := f.late(firstTime); got.failures > 0 {
+				t.Errorf("%s, seed %d: %v, after a limit for %v", name, seed, got, f.limitedFor)
+			}
+		}
+	}
+}
+
 // In about half of the runs, a page is slow by chance just as the polls begin. In a few, the trial's page is slow too.
 func TestAPageThatMeetsNoQueueEndsTheLimitOnLongPolls(t *testing.T) {
 	const runs = 20

@@ -227,7 +227,7 @@ func (s *simulation) startEngines(t *testing.T) {
 		nodes[i].Limits = limits
 	}
 	sets := 1
-	if s.upgradesAt > 0 {
+	if s.upgradesAt != 0 {
 		sets = 2
 		s.after(s.from+s.upgradesAt, func() { s.serving = s.threads[s.processes:] })
 	}
