@@ -25,6 +25,8 @@ type History struct {
 	Hosts  map[string]*placeHistory `json:"hosts"`
 	Age    int                      `json:"age"` // complete steps since the first served attempt, up to keptSteps
 
+	retired map[string]*retiredLabel
+
 	last     reading
 	recent   [2]reading // counter snapshots from the start of the previous and the current step
 	marks    [2]reading // the last two snapshots for Report.Long, taken every markEvery steps
@@ -214,6 +216,10 @@ func (h *History) age(n int) {
 	for _, e := range h.Edits {
 		e.Step += n
 	}
+	for _, r := range h.retired {
+		r.age += n
+	}
+	maps.DeleteFunc(h.retired, func(_ string, r *retiredLabel) bool { return r.age >= steps })
 	h.Changes = slices.DeleteFunc(h.Changes, func(c Change) bool { return c.Step >= steps })
 	maps.DeleteFunc(h.Edits, func(_ string, e *Edit) bool { return e.Step >= steps })
 }

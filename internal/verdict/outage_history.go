@@ -153,6 +153,9 @@ func (h *History) addAttempts(now, then []stats.Attempts) {
 			a.Clients, a.FirstLosses = a.Clients-min(a.Clients, e.Clients), a.FirstLosses-min(a.FirstLosses, e.FirstLosses)
 			a.Displacing -= min(a.Displacing, e.Displacing)
 		}
+		if r := h.retired[a.Route]; r != nil {
+			a.Route = r.heir
+		}
 		h.addAt(stats.Place{Kind: a.Kind, Listener: a.Listener}, &a)
 		if a.Route != "" {
 			h.addAt(stats.Place{Kind: a.Kind, Route: a.Route}, &a)

@@ -24,6 +24,10 @@ func (h *History) Configured(before, after *config.Config) {
 		r := is.closing(p.Place.Host)
 		closedHosts[p.Place.Host] = r != nil && (len(r.Match.Not) == 0 || before != nil && was.closing(p.Place.Host) == nil)
 	}
+	if before != nil {
+		h.forgetLeftovers(was, is)
+	}
+	orphans := map[string]bool{} // apart from closedHosts, so that one route's fate does not depend on another's
 	for label, hosts := range h.hostsByRoute() {
 		hasOpenHost := len(hosts) == 0 || slices.ContainsFunc(hosts, func(p *placeHistory) bool { return !closedHosts[p.Place.Host] })
 		if hasOpenHost && is.serving[label] != nil {
@@ -37,17 +41,56 @@ func (h *History) Configured(before, after *config.Config) {
 		}
 		closedRoutes[label] = true
 		for _, p := range hosts {
-			closedHosts[p.Place.Host] = closedHosts[p.Place.Host] || slices.Contains(p.Routes, label)
+			orphans[p.Place.Host] = orphans[p.Place.Host] || slices.Contains(p.Routes, label)
 		}
 	}
+	h.retire(renamed, was, is)
 	h.renameRoutes(renamed)
-	maps.DeleteFunc(h.Hosts, func(_ string, p *placeHistory) bool { return closedHosts[p.Place.Host] })
+	maps.DeleteFunc(h.Hosts, func(_ string, p *placeHistory) bool { return closedHosts[p.Place.Host] || orphans[p.Place.Host] })
 	maps.DeleteFunc(h.Places, func(_ string, p *placeHistory) bool {
 		if at := p.Place; at.Listener != "" {
 			return after.Listener(at.Listener) == nil || at.Kind != stats.ConnectionAttempts && len(closedRoutes) > 0
 		}
 		return closedRoutes[p.Place.Route]
 	})
+}
+
+// forgetLeftovers removes the routes that serve in neither configuration. This edit has not closed them, so they must not
+// take their hosts and listeners with them.
+func (h *History) forgetLeftovers(was, is routeIndex) {
+	isLeftover := func(label string) bool { return label != "" && was.serving[label] == nil && is.serving[label] == nil }
+	maps.DeleteFunc(h.Places, func(_ string, p *placeHistory) bool { return isLeftover(p.Place.Route) })
+	for _, p := range h.Hosts {
+		p.Routes = slices.DeleteFunc(p.Routes, isLeftover)
+	}
+}
+
+// A retiredLabel belongs to a route that no longer serves under it. Counts still arrive for it, because workers are read only
+// once in a step, and a request keeps the label with which it began. They must not bring the route back, because a start cannot
+// tell it from a route that was removed while lbd was down.
+type retiredLabel struct {
+	heir string // the route's new label, or "" if it is closed
+	age  int    // in steps; the label is forgotten after an hour
+}
+
+// retire notes the labels that an edit has ended. renamed has the new labels by the old ones.
+func (h *History) retire(renamed map[string]string, was, is routeIndex) {
+	all := map[string]*retiredLabel{}
+	for label, r := range h.retired {
+		if is.serving[label] != nil {
+			continue
+		}
+		if is.serving[r.heir] == nil {
+			r.heir = renamed[r.heir]
+		}
+		all[label] = r
+	}
+	for label := range was.serving {
+		if is.serving[label] == nil {
+			all[label] = &retiredLabel{heir: renamed[label]}
+		}
+	}
+	h.retired = all
 }
 
 // hostsByRoute returns the hosts that each route with a history has served.
@@ -94,7 +137,8 @@ func follow(old *config.Route, hosts []*placeHistory, was, is routeIndex) *confi
 // renameRoutes gives routes their new labels. renamed has them by the old ones.
 func (h *History) renameRoutes(renamed map[string]string) {
 	all := make(map[string]*placeHistory, len(h.Places))
-	for _, p := range h.Places {
+	for _, oldKey := range sortedKeys(h.Places) {
+		p := h.Places[oldKey]
 		p.renameRoutes(renamed)
 		// The heir may have begun a history of its own since the reload.
 		if key := placeKey(p.Place); all[key] == nil || len(all[key].Steps) < len(p.Steps) {
@@ -118,6 +162,8 @@ func (p *placeHistory) renameRoutes(renamed map[string]string) {
 	for _, label := range labels {
 		*label = cmp.Or(renamed[*label], *label)
 	}
+	slices.Sort(p.Routes)
+	p.Routes = slices.Compact(p.Routes) // the heir may have served the host already
 }
 
 // A routeIndex finds the routes of a configuration by label and by host.
@@ -125,13 +171,14 @@ type routeIndex struct {
 	routes  []*config.Route
 	serving map[string]*config.Route // by label; without the routes that use respond or redirect
 	byHost  map[string][]int         // positions, by each host as it is written; "" for routes that match any host
+	keys    map[*config.Route]string // see conditions
 }
 
 // anyExpression is the key in routeIndex.byHost of all serving routes that match hosts by a regular expression.
 const anyExpression = "~"
 
 func indexRoutes(c *config.Config) routeIndex {
-	x := routeIndex{c.Routes, map[string]*config.Route{}, map[string][]int{}}
+	x := routeIndex{c.Routes, map[string]*config.Route{}, map[string][]int{}, map[*config.Route]string{}}
 	for i, r := range c.Routes {
 		if serves(r) {
 			x.serving[r.Label()] = r
@@ -169,13 +216,28 @@ func (x routeIndex) withHosts(hosts []string) (routes []*config.Route) {
 func (x routeIndex) heirOf(old *config.Route, host string, was routeIndex) *config.Route {
 	expressions := slices.DeleteFunc(slices.Clone(old.Match.Host), func(h string) bool { return !strings.HasPrefix(h, "~") })
 	conditions := conditionsOf(old.Match)
+	var likely *config.Route
 	for _, r := range x.withHosts(append(config.WiderHosts(host), expressions...)) {
 		isNew, hasPool := was.serving[r.Label()] == nil, r.Pool == old.Pool
-		if serves(r) && (isNew && hasPool || (isNew || hasPool) && conditionsOf(r.Match) == conditions) {
+		if !serves(r) || !isNew && !hasPool {
+			continue
+		}
+		switch isAlike := x.conditions(r) == conditions; {
+		case isAlike && likely == nil, isAlike && isNew && hasPool:
 			return r
+		case isNew && hasPool && likely == nil:
+			likely = r // unless a better one follows: the routes for several paths of a pool may be renamed at once
 		}
 	}
-	return nil
+	return likely
+}
+
+// conditions remembers the results of conditionsOf, because one edit may compare thousands of routes with each other.
+func (x routeIndex) conditions(r *config.Route) string {
+	if _, isKnown := x.keys[r]; !isKnown {
+		x.keys[r] = conditionsOf(r.Match)
+	}
+	return x.keys[r]
 }
 
 // closing returns the route that sends all requests for a host to respond or redirect, or nil. It may exempt some clients,

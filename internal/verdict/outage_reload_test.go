@@ -1,0 +1,80 @@
+package verdict
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+const renamedSites = 10
+
+// sitesNamed returns the routes of some sites with this prefix in their names, and a flow for each.
+func sitesNamed(prefix string, f flow) (routes string, flows []flow) {
+	for i := range renamedSites {
+		f.cause.Route = fmt.Sprint(prefix, i)
+		routes += fmt.Sprintf("{ name: %s, match: { host: s%d.example }, pool: app }, ", f.cause.Route, i)
+		flows = append(flows, f.forHost(fmt.Sprintf("s%d.example", i)))
+	}
+	return routes, flows
+}
+
+func TestCountsUnderAnOldLabelEndNoOutageAtTheNextEditOrUpgrade(t *testing.T) {
+	const extra = "{ name: extra, match: { host: extra.example }, pool: app }"
+	old, oldFlows := sitesNamed("old", served("", 4))
+	renamed, healthy := sitesNamed("new", served("", 4))
+	_, broken := sitesNamed("new", answered("", 4, 404))
+	removed := served("extra", 4).forHost("extra.example")
+	for name, next := range map[string]func(*simulation){
+		"edit": func(s *simulation) {
+			s.nodes[0].history.Configured(withRoutes(t, renamed), withRoutes(t, renamed+extra))
+		},
+		"upgrade": func(s *simulation) {
+			s.upgrade()
+			s.nodes[0].history.Configured(nil, withRoutes(t, renamed))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := simulate(t, 1, 1)
+			h := &s.nodes[0].history
+			s.run(2*time.Minute+3*time.Second, append(oldFlows, removed)...) // the last seconds are read after the edit
+			h.Configured(withRoutes(t, old+extra), withRoutes(t, renamed))
+			s.run(25*time.Second, healthy...)
+			s.run(40*time.Second, broken...)
+			places, hosts := len(h.Places), len(h.Hosts)
+			next(s)
+			if got := s.pages(); len(got) != renamedSites || len(h.Places) != places || len(h.Hosts) != hosts {
+				t.Errorf("%d of %d places and %d of %d hosts are left, and the pages are %q", len(h.Places), places, len(h.Hosts), hosts, got)
+			}
+		})
+	}
+}
+
+func TestALabelThatNeitherConfigurationHasClosesNothing(t *testing.T) {
+	s, routes := simulate(t, 1, 1), withRoutes(t, "{ name: shop, pool: app }")
+	others := served("shop", 30).forHost("a.example")
+	s.run(2*time.Minute, others, served("shop", 2), served("leftover", 0.1))
+	s.run(time.Minute, others, answered("shop", 2, 404))
+	s.nodes[0].history.Configured(routes, routes)
+	s.want(`^host shop.example has had an outage`)
+}
+
+func TestTheRemovalOfARouteEndsNoOutageOfAnotherRouteOfItsHost(t *testing.T) {
+	const shop = "{ name: shop, pool: app }"
+	for seed := range uint64(20) { // maps have a random order
+		s := simulate(t, seed, 1)
+		s.run(2*time.Minute, served("shop", 5), served("api", 5))
+		s.run(time.Minute, answered("shop", 5, 404), served("api", 5))
+		s.nodes[0].history.Configured(withRoutes(t, "{ name: api, match: { path: /api }, pool: app }, "+shop), withRoutes(t, shop))
+		s.want(`^route shop has had an outage`)
+	}
+}
+
+func TestRoutesOfOneHostAndPoolKeepTheirOwnOutagesThroughARename(t *testing.T) {
+	const routes = "{ name: old-api, match: { path: /api }, pool: app }, { name: old-shop, pool: app }"
+	s := simulate(t, 1, 1)
+	s.run(2*time.Minute, served("old-shop", 5), served("old-api", 5))
+	s.run(time.Minute, answered("old-shop", 5, 404), served("old-api", 5))
+	s.nodes[0].history.Configured(withRoutes(t, routes), withRoutes(t, strings.ReplaceAll(routes, "old-", "")))
+	s.want(`^route shop has had an outage`)
+}
