@@ -42,6 +42,8 @@ type placeHistory struct {
 	Causes []weightedCause // of the recent first and displacing losses
 	Routes []string        // for a host, the routes that have served it
 	Outage *ongoingOutage
+	// HasGaps means that Steps omits an outage. Its length then no longer shows when the place had its first attempt.
+	HasGaps bool `json:",omitempty"`
 }
 
 type weightedCause struct {
@@ -76,8 +78,9 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 		o.updateExtent()
 		if n := o.recovery(); n > 0 {
 			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
+			p.HasGaps = true
 		} else if now.Sub(o.Began) >= maxOutage {
-			p.Outage, p.Steps = nil, nil // this is the new normal
+			p.Outage, p.Steps, p.HasGaps = nil, nil, false // this is the new normal
 		} else {
 			o.advanceWatch(now)
 		}
@@ -88,9 +91,9 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 		return 0
 	}
 	// The place had no attempts before its first step. Without these zeros, a crawler that turns into a scanner could
-	// raise an outage at a site that nobody else visits.
+	// raise an outage at a site that nobody else visits. An earlier outage has left its zeros in Steps.
 	steps := last(p.Steps, age)
-	if len(steps) < age {
+	if len(steps) < age && !p.HasGaps {
 		steps = append(make([]attempts, age-len(steps), age), steps...)
 	}
 	var served [keptSteps + 1]uint64 // in the first i steps

@@ -384,6 +384,25 @@ func TestAnOutageEndsOnlyWithServiceOrByDecision(t *testing.T) {
 	}
 }
 
+func TestASecondOutageOnAYoungNodePages(t *testing.T) {
+	loop := answered("shop", 5, 301).with(stats.RedirectLoop)
+	for seed := range testenv.Amount[uint64](40, 5) {
+		s := simulate(t, seed, 1)
+		s.run(2*time.Minute, served("shop", 5))
+		for round := range 3 {
+			s.run(90*time.Second, loop)
+			if got := s.pages(); len(got) != 1 {
+				t.Fatalf("seed %d: in outage %d the pages are %q", seed, round+1, got)
+			}
+			s.run(25*time.Second, served("shop", 5))
+			if got := s.pages(); len(got) > 0 {
+				t.Fatalf("seed %d: after outage %d the pages are %q", seed, round+1, got)
+			}
+			s.upgrade()
+		}
+	}
+}
+
 func TestTheOutageOfOneHostEndsIfItGetsARouteThatResponds(t *testing.T) {
 	const shop, gone = "{ name: shop, pool: app }", "{ match: { host: shop.example }, respond: { status: 410 } }, "
 	s, others := simulate(t, 1, 1), served("shop", 30).forHost("a.example")
