@@ -25,7 +25,8 @@ type History struct {
 	Hosts  map[string]*placeHistory `json:"hosts"`
 	Age    int                      `json:"age"` // complete steps since the first served attempt, up to keptSteps
 
-	retired map[string]*retiredLabel
+	retired    map[string]*retiredLabel
+	namedHosts map[string]bool
 
 	last     reading
 	recent   [2]reading // counter snapshots from the start of the previous and the current step
@@ -114,7 +115,8 @@ func (s series) counts() (c Counts) {
 // Begin sets the baseline counters from which the history continues.
 func (h *History) Begin(now time.Time, s stats.Stats) {
 	if h.Routes == nil || h.Caches == nil || h.Edits == nil {
-		*h = History{Routes: map[string]*routeHistory{}, Caches: map[string]*cacheHistory{}, Edits: map[string]*Edit{}}
+		*h = History{Routes: map[string]*routeHistory{}, Caches: map[string]*cacheHistory{}, Edits: map[string]*Edit{},
+			namedHosts: h.namedHosts} // Configured may come first
 	}
 	if h.Places == nil || h.Hosts == nil || h.stepsUntil(now) > usualSteps {
 		h.ForgetPlaces()

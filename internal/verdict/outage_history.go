@@ -59,6 +59,7 @@ type ongoingOutage struct {
 	Harm          float64       // the share of its service that the place had lost then
 	IsPartial     bool          // the place still serves a part of its clients
 	IsFollowed    bool          `json:",omitempty"` // Cause is a redirect to HTTPS, where the visitors were served
+	MayBeInvented bool          `json:",omitempty"` // see History.mayBeInvented
 	Usual, During totals        // per step: before the outage, and in the window that showed it
 	Steps         []attempts    // the last steps of the outage, at most longestWindow
 	// Since is the history of a place for which this outage is usual. Only an outage that began on purpose has one.
@@ -76,6 +77,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 	if o := p.Outage; o != nil {
 		o.Steps = push(o.Steps, step, longestWindow)
 		o.updateExtent()
+		o.MayBeInvented = o.MayBeInvented && o.hitsOneClient()
 		if n := o.recovery(); n > 0 {
 			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
 			p.HasGaps = true
@@ -235,6 +237,7 @@ func (h *History) advancePlaces(now time.Time) {
 		for key, p := range all {
 			if n := p.advance(now, h.Age); n > 0 {
 				p.Outage.Change = h.changeBetween(n/2, n+1)
+				p.Outage.MayBeInvented = h.mayBeInvented(p)
 				begun = append(begun, p)
 			}
 			if p.isIdle() {

@@ -10,6 +10,9 @@ import (
 // paging reports whether the place's outage should wake somebody, and which cause to name.
 func (p *placeHistory) paging() (cause weightedCause, pages bool) {
 	o := p.Outage
+	if o.MayBeInvented {
+		return o.Cause, false
+	}
 	for later := o; later != nil; later = later.worse() {
 		if later.pages() {
 			return later.Cause, true
@@ -30,6 +33,26 @@ func (p *placeHistory) paging() (cause weightedCause, pages bool) {
 func (o *ongoingOutage) pages() bool {
 	c := o.Cause.Cause
 	return !isOnPurpose(c) || !o.IsPartial && c.Reason != stats.Moved && c.Status != 410 && !o.IsFollowed
+}
+
+// mayBeInvented reports whether a stranger could have staged a place's new outage. A route for all hosts or for a wildcard
+// serves any name, and the only client of such a name decides alone what is usual there and what fails. A real site with one
+// caller looks the same, so the outage is still reported, and pages if a route names the host.
+func (h *History) mayBeInvented(p *placeHistory) bool {
+	at := p.Place
+	return at.Host != "" && at.Kind != stats.ConnectionAttempts && !h.namedHosts[at.Host] && p.Outage.hitsOneClient()
+}
+
+const (
+	oneClientRate   = 1.5                   // a client counts once in a step, and the rest is a margin for uneven steps
+	oneClientLosses = 2*stats.MaxCredit + 1 // its credits at a route and at the host, and its first loss
+)
+
+// hitsOneClient reports whether a single client explains both the usual service and the visitors' losses. The few visitors
+// of a quiet site also count as one in a step, but together they soon lose more. Each served attempt earns another credit.
+func (o *ongoingOutage) hitsOneClient() bool {
+	t := sumOf(o.Steps)
+	return o.Usual[nClients] <= oneClientRate && t[nFirstLosses]+t[nDisplacing] <= oneClientLosses+t[nServed]
 }
 
 // minFollowedShare is the share of the redirects for which a host must serve a request. A loop loses about 20 for each visit.

@@ -44,6 +44,7 @@ func (h *History) Configured(before, after *config.Config) {
 			orphans[p.Place.Host] = orphans[p.Place.Host] || slices.Contains(p.Routes, label)
 		}
 	}
+	h.noteNamedHosts(is)
 	h.retire(renamed, was, is)
 	h.renameRoutes(renamed)
 	maps.DeleteFunc(h.Hosts, func(_ string, p *placeHistory) bool { return closedHosts[p.Place.Host] || orphans[p.Place.Host] })
@@ -53,6 +54,19 @@ func (h *History) Configured(before, after *config.Config) {
 		}
 		return closedRoutes[p.Place.Route]
 	})
+}
+
+// noteNamedHosts remembers the hosts that the routes name, because no client can have invented these.
+func (h *History) noteNamedHosts(is routeIndex) {
+	h.namedHosts = make(map[string]bool, len(is.byHost))
+	for host := range is.byHost {
+		h.namedHosts[host] = true
+	}
+	for _, p := range h.Hosts {
+		if p.Outage != nil && h.namedHosts[p.Place.Host] {
+			p.Outage.MayBeInvented = false
+		}
+	}
 }
 
 // forgetLeftovers removes the routes that serve in neither configuration. This edit has not closed them, so they must not

@@ -494,6 +494,46 @@ func TestEachRouteOfOneClientHasItsOwnOutage(t *testing.T) {
 	s.want(`^route api has had an outage`, `^route shop has had an outage`)
 }
 
+func TestTheOnlyClientOfAHostPagesOnlyIfARouteNamesTheHost(t *testing.T) {
+	const named = "{ name: shop, match: { host: [a.example, shop.example] }, pool: app }"
+	others, caller := served("shop", 30).forHost("a.example"), func(f flow) flow { return f.from(visitors, 1) }
+	for routes, pages := range map[string]bool{
+		"{ name: shop, pool: app }": false, "{ name: shop, match: { host: '*.example' }, pool: app }": false, named: true,
+	} {
+		for _, status := range []int{404, 500} {
+			for seed := range testenv.Amount[uint64](10, 2) {
+				s := simulate(t, seed, 1)
+				h := &s.nodes[0].history
+				*h = History{}
+				h.Configured(nil, withRoutes(t, routes)) // at a start, this may precede Begin
+				h.Begin(s.now, stats.Stats{})
+				s.run(90*time.Second, others, caller(served("shop", 3)))
+				for _, rate := range []float64{3, 3, 3, 0} {
+					s.run(40*time.Second, others, caller(answered("shop", rate, status)))
+					if got := s.pages(); (len(got) > 0) != pages {
+						t.Fatalf("seed %d: with %s and status %d, the pages are %q", seed, routes, status, got)
+					}
+					s.upgrade()
+				}
+				s.want(`^host shop.example has had an outage`)
+				h.Configured(withRoutes(t, routes), withRoutes(t, named))
+				if len(s.pages()) == 0 {
+					t.Errorf("seed %d: the host wakes nobody although a route now names it", seed)
+				}
+			}
+		}
+	}
+}
+
+func TestAQuietHostWithSeveralVisitorsPagesAlthoughNoRouteNamesIt(t *testing.T) {
+	s, others := simulate(t, 1, 1), served("shop", 10).forHost("a.example")
+	s.run(20*time.Minute, others, served("shop", 0.25))
+	s.run(10*time.Minute, others, answered("shop", 0.25, 404))
+	if got := s.pages(); len(got) != 1 {
+		t.Errorf("the pages are %q", got)
+	}
+}
+
 func TestHostsCannotCrowdOutRoutes(t *testing.T) {
 	s := simulate(t, 1, 1)
 	s.run(time.Minute, served("shop", 5))
