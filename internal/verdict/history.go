@@ -68,7 +68,10 @@ var countersOfPools = []stats.Metric{
 // A series holds a count for each step, newest first. Trailing zeros are left out.
 type series []uint32
 
-type routeHistory struct{ Requests, Served, Displacing series }
+type routeHistory struct {
+	Requests, Served, Displacing series
+	IsGone                       bool `json:",omitempty"` // the configuration no longer has this label
+}
 
 type cacheHistory struct{ Hits, Misses series }
 
@@ -85,6 +88,13 @@ func (s *series) add(n uint64) {
 		*s = series{0}
 	}
 	(*s)[0] = uint32(min(uint64((*s)[0])+n, math.MaxUint32))
+}
+
+func (s *series) merge(more series) {
+	*s = append(*s, make(series, max(len(more)-len(*s), 0))...)
+	for step, n := range more {
+		(*s)[step] = uint32(min(uint64((*s)[step])+uint64(n), math.MaxUint32))
+	}
 }
 
 // shift makes all counts older by n steps, and reports whether no count is left.
@@ -134,9 +144,11 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		return
 	}
 	h.last = reading{now, s}
-	failures, failed := failuresSince(s, then), map[string]uint64{}
-	for cause, n := range failures {
+	failures, failed := map[stats.Cause]uint64{}, map[string]uint64{}
+	for cause, n := range failuresSince(s, then) {
 		failed[cause.Route] += n
+		cause.Route = h.currentLabel(cause.Route)
+		failures[cause] += n
 	}
 	h.addFailures(failures)
 	for _, more := range s.Routes.Since(then.Routes) {
@@ -144,10 +156,11 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		// gRPC call has status 200, and a redirect loop has 301.
 		requests := more.Requests()
 		served := min(more.Classes[1]+more.Classes[2]+more.Classes[3], requests-min(requests, failed[more.Name]))
-		route := entry(h.Routes, more.Name)
+		label := h.currentLabel(more.Name)
+		route := entry(h.Routes, label)
 		route.Requests.add(requests)
 		route.Served.add(served)
-		if edit := h.Edits[more.Name]; edit != nil {
+		if edit := h.Edits[label]; edit != nil {
 			edit.ServedSince += float64(served)
 		}
 	}
@@ -255,8 +268,14 @@ func (h *History) Report(node string, inService map[terms.BackendID]bool, pools 
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes), Outages: h.outages(),
 		Routes: make(map[string]Route, len(h.Routes)), Caches: map[string]Cache{}, Edits: map[string]Edit{},
 		Short: windowOf(h.last, h.recent[0], inService), Long: windowOf(h.last, h.marks[0], inService)}
+	hasSeries := make(map[string]bool, len(h.last.stats.Routes.Series))
+	for i := range h.last.stats.Routes.Series {
+		hasSeries[h.last.stats.Routes.Series[i].Name] = true
+	}
 	for name, route := range h.Routes {
-		r.Routes[name] = Route{route.Requests.counts(), route.Served.counts(), route.Displacing.counts(), pools[name]}
+		// After a rename of many routes, the old labels fill the workers' table, and the new ones count as stats.Other.
+		isUncounted := route.IsGone || name == stats.Other || hasSeries[stats.Other] && !hasSeries[name]
+		r.Routes[name] = Route{route.Requests.counts(), route.Served.counts(), route.Displacing.counts(), pools[name], isUncounted}
 		if edit := h.Edits[name]; edit != nil {
 			r.Edits[name] = *edit
 		}

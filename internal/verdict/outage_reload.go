@@ -44,6 +44,15 @@ func (h *History) Configured(before, after *config.Config) {
 			orphans[p.Place.Host] = orphans[p.Place.Host] || slices.Contains(p.Routes, label)
 		}
 	}
+	for label, old := range was.serving { // a route that has served nothing has no place, but it may have errors
+		if is.serving[label] == nil && !closedRoutes[label] && renamed[label] == "" {
+			if heir := follow(old, nil, was, is); heir != nil {
+				renamed[label] = heir.Label()
+			}
+		}
+	}
+	h.renameCounts(renamed)
+	h.markGone(after)
 	h.noteNamedHosts(is)
 	h.retire(renamed, was, is)
 	h.renameRoutes(renamed)
@@ -104,6 +113,11 @@ func (h *History) retire(renamed map[string]string, was, is routeIndex) {
 			all[label] = &retiredLabel{heir: renamed[label]}
 		}
 	}
+	for _, route := range is.routes {
+		if r := all[route.Label()]; r != nil {
+			r.heir = "" // the label now counts the requests of a route that responds or redirects
+		}
+	}
 	h.retired = all
 }
 
@@ -136,7 +150,7 @@ func follow(old *config.Route, hosts []*placeHistory, was, is routeIndex) *confi
 		}
 		heirs = append(heirs, heir)
 	}
-	if len(hosts) == 0 { // the table of hosts is full
+	if len(hosts) == 0 { // the route has served nothing, or the table of hosts is full
 		for _, s := range selectorsOf(old) {
 			heirs = append(heirs, is.heirOf(old, s.host, was))
 		}
@@ -146,6 +160,53 @@ func follow(old *config.Route, hosts []*placeHistory, was, is routeIndex) *confi
 		return nil
 	}
 	return heirs[0]
+}
+
+// renameCounts moves the requests, failures and edits of routes to their new labels, which may have counts already.
+func (h *History) renameCounts(renamed map[string]string) {
+	for _, old := range sortedKeys(renamed) {
+		if route := h.Routes[old]; route != nil {
+			heir := entry(h.Routes, renamed[old])
+			heir.Requests.merge(route.Requests)
+			heir.Served.merge(route.Served)
+			heir.Displacing.merge(route.Displacing)
+			delete(h.Routes, old)
+		}
+		if edit := h.Edits[old]; edit != nil {
+			h.Edits[renamed[old]] = edit
+			delete(h.Edits, old)
+		}
+	}
+	byCause := make(map[stats.Cause]*failureHistory, len(h.Failures))
+	h.Failures = slices.DeleteFunc(h.Failures, func(f *failureHistory) bool {
+		f.Cause.Route = cmp.Or(renamed[f.Cause.Route], f.Cause.Route)
+		if first := byCause[f.Cause]; first != nil {
+			first.Counts.merge(f.Counts)
+			return true
+		}
+		byCause[f.Cause] = f
+		return false
+	})
+}
+
+// markGone marks the labels that a configuration lacks. Their counts stay, because they show if an edit has cost requests.
+func (h *History) markGone(c *config.Config) {
+	for _, route := range h.Routes {
+		route.IsGone = true
+	}
+	for _, r := range c.Routes {
+		if route := h.Routes[r.Label()]; route != nil {
+			route.IsGone = false
+		}
+	}
+}
+
+// currentLabel returns the label under which a route's late counts belong.
+func (h *History) currentLabel(label string) string {
+	if r := h.retired[label]; r != nil {
+		return cmp.Or(r.heir, label)
+	}
+	return label
 }
 
 // renameRoutes gives routes their new labels. renamed has them by the old ones.

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/stats"
 )
 
 const renamedSites = 10
@@ -77,4 +79,50 @@ func TestRoutesOfOneHostAndPoolKeepTheirOwnOutagesThroughARename(t *testing.T) {
 	s.run(time.Minute, answered("old-shop", 5, 404), served("old-api", 5))
 	s.nodes[0].history.Configured(withRoutes(t, routes), withRoutes(t, strings.ReplaceAll(routes, "old-", "")))
 	s.want(`^route shop has had an outage`)
+}
+
+func TestARenamedRouteHasItsProblemsOnlyUnderItsNewName(t *testing.T) {
+	for name, rate := range map[string]float64{"some requests fail": 8, "it has never served": 0} {
+		t.Run(name, func(t *testing.T) {
+			s := simulate(t, 1, 1)
+			s.run(2*time.Minute+3*time.Second, served("old", rate), answered("old", 2, 500))
+			s.nodes[0].history.Configured(withRoutes(t, "{ name: old, pool: app }"), withRoutes(t, "{ name: shop, pool: app }"))
+			for range 12 {
+				s.run(10*time.Second, served("shop", rate), answered("shop", 2, 500))
+				problems, notes := Judge(s.reports()...)
+				text := fmt.Sprint(problems, notes)
+				if !strings.Contains(text, "route shop") || strings.Contains(text, "route old") {
+					t.Fatalf("the status is %s", text)
+				}
+			}
+		})
+	}
+}
+
+func TestOnlyARouteThatIsStillCountedGetsANoteForItsSilence(t *testing.T) {
+	const old, renamed = "{ name: old, pool: app }", "{ name: shop, pool: app }"
+	const redirect = ", redirect: { host: a.example } }"
+	for name, c := range map[string]struct {
+		before, after string
+		first, then   flow
+		want          string
+	}{
+		"it is renamed":                {old, renamed, served("old", 5), served("shop", 5), ""},
+		"it redirects, and is renamed": {"{ name: old" + redirect, "{ name: shop" + redirect, served("old", 5), served("shop", 5), ""},
+		"it leaves the overflow":       {old, old, served(stats.Other, 5), served("old", 5), ""},
+		"it joins the overflow":        {old, renamed, served("old", 5), served(stats.Other, 5), ""},
+		"it is renamed, and silent":    {old, renamed, served("old", 5), served("shop", 0), "route shop has had no request"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := simulate(t, 1, 1)
+			s.run(2*time.Minute+3*time.Second, c.first)
+			s.nodes[0].history.Configured(withRoutes(t, c.before), withRoutes(t, c.after))
+			s.run(90*time.Second, c.then)
+			s.upgrade()
+			_, notes := s.status()
+			if got := strings.Join(notes, "\n"); (got == "") != (c.want == "") || !strings.HasPrefix(got, c.want) {
+				t.Errorf("the notes are %q, want %q", notes, c.want)
+			}
+		})
+	}
 }

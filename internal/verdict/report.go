@@ -43,6 +43,8 @@ type Route struct {
 	Served     Counts `json:"served"`              // neither failed nor rejected
 	Displacing Counts `json:"displacing,omitzero"` // the errors among stats.Attempts.Displacing
 	Pool       string `json:"pool,omitempty"`      // the pool that the route sends requests to
+	// IsUncounted means that the route's requests may now count under another name, so a lack of them proves nothing.
+	IsUncounted bool `json:"uncounted,omitempty"`
 }
 
 // Failure counts the requests that have failed for one cause.
@@ -159,6 +161,7 @@ func addAll(reports []*Report) *Report {
 		total.Changes = append(total.Changes, r.Changes...)
 		merge(&total.Routes, r.Routes, func(sum *Route, more Route) {
 			sum.Pool = cmp.Or(sum.Pool, more.Pool)
+			sum.IsUncounted = sum.IsUncounted || more.IsUncounted
 			sum.Requests.add(&more.Requests)
 			sum.Served.add(&more.Served)
 			sum.Displacing.add(&more.Displacing)

@@ -13,7 +13,7 @@ func (r *Report) notes() []string {
 	for _, name := range sortedKeys(r.Routes) {
 		route := r.Routes[name]
 		n := route.Requests.newest()
-		if r.span(n) < minSilence || r.span(n) > maxNoteAge {
+		if route.IsUncounted || r.span(n) < minSilence || r.span(n) > maxNoteAge {
 			continue
 		}
 		if rate := r.steadyRate(&route.Served, n); rate*r.span(n).Seconds() >= minMissing {
