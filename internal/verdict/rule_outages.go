@@ -30,18 +30,19 @@ const KindOutage = "outage"
 
 // Outage describes an outage at one place. The counts are those of its last minute.
 type Outage struct {
-	Place    stats.Place   `json:"place"`
-	Lasted   time.Duration `json:"lasted"`
-	Period   time.Duration `json:"period"`
-	Served   float64       `json:"served"`
-	Lost     float64       `json:"lost"`
-	Usual    float64       `json:"usual"`           // served attempts in such a period before the outage
-	Cause    stats.Cause   `json:"cause"`           // the most frequent one at its start, unless IsWorse
-	IsWorse  bool          `json:"worse,omitempty"` // Cause is a fault that followed a harmless start
-	Listener string        `json:"listener"`
-	Routes   []string      `json:"routes,omitempty"` // for a host, the routes that used to serve it
-	Change   string        `json:"change,omitempty"`
-	Pages    bool          `json:"-"` // each node pages only for its own outages
+	Place      stats.Place   `json:"place"`
+	Lasted     time.Duration `json:"lasted"`
+	Period     time.Duration `json:"period"`
+	Served     float64       `json:"served"`
+	Lost       float64       `json:"lost"`
+	Usual      float64       `json:"usual"`              // served attempts in such a period before the outage
+	Cause      stats.Cause   `json:"cause"`              // the most frequent one at its start, unless IsWorse
+	IsWorse    bool          `json:"worse,omitempty"`    // Cause is a fault that followed a harmless start
+	IsFollowed bool          `json:"followed,omitempty"` // Cause is a redirect to HTTPS, where the visitors were served
+	Listener   string        `json:"listener"`
+	Routes     []string      `json:"routes,omitempty"` // for a host, the routes that used to serve it
+	Change     string        `json:"change,omitempty"`
+	Pages      bool          `json:"-"` // each node pages only for its own outages
 }
 
 func (h *History) outages() (all []Outage) {
@@ -54,7 +55,7 @@ func (h *History) outages() (all []Outage) {
 				all = append(all, Outage{Place: p.Place, Lasted: h.last.time.Sub(o.Began), Period: time.Duration(len(steps)) * Step,
 					Served: t[nServed], Lost: t[nLost], Usual: o.Usual[nServed] * float64(len(steps)),
 					Cause: cause.Cause, IsWorse: cause != o.Cause, Listener: cause.Listener, Routes: slices.Clone(p.Routes), Change: o.Change,
-					Pages: pages})
+					IsFollowed: o.IsFollowed && cause == o.Cause, Pages: pages})
 			}
 		}
 	}
@@ -75,7 +76,7 @@ func addOutages(all, more []Outage) []Outage {
 		}
 		sum := &all[i]
 		sum.Served, sum.Lost, sum.Usual = sum.Served+o.Served, sum.Lost+o.Lost, sum.Usual+o.Usual
-		sum.Pages = sum.Pages || o.Pages
+		sum.Pages, sum.IsFollowed = sum.Pages || o.Pages, sum.IsFollowed && o.IsFollowed
 		sum.Lasted, sum.Period, sum.Change = max(sum.Lasted, o.Lasted), max(sum.Period, o.Period), cmp.Or(sum.Change, o.Change)
 	}
 	return all
@@ -213,6 +214,12 @@ func (o *Outage) fate() string {
 	}
 	if o.Place.Route == "" && c.Route != "" {
 		text += " on " + string(routeSubject(c.Route))
+	}
+	switch {
+	case o.IsFollowed:
+		text += ", and their clients were then served with HTTPS"
+	case c.Reason == stats.ToHTTPS && o.Pages:
+		text += ", and lbd did not see their clients served with HTTPS"
 	}
 	return text
 }

@@ -221,6 +221,15 @@ func TestARedirectToHTTPSThatVisitorsFollowWakesNobodyUntilItLoops(t *testing.T)
 	}
 }
 
+func TestTheStatusSaysWhetherVisitorsFollowARedirectToHTTPS(t *testing.T) {
+	for rate, want := range map[float64]string{4: "were then served with HTTPS", 0: "did not see their clients served with HTTPS"} {
+		s := simulate(t, 1, 1)
+		s.run(2*time.Minute, served("old", 4).plain())
+		s.run(time.Minute, toHTTPS("old", 4), served("shop", rate))
+		s.want(`^route old has had an outage .*to_https.*` + want)
+	}
+}
+
 func TestAPartialOutagePagesIfItSuddenlyBecomesTotalButNotAtNight(t *testing.T) {
 	for _, age := range []time.Duration{time.Minute, time.Hour} {
 		sudden, night := simulate(t, 1, 1), simulate(t, 1, 1)
