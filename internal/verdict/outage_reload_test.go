@@ -46,7 +46,8 @@ func TestCountsUnderAnOldLabelEndNoOutageAtTheNextEditOrUpgrade(t *testing.T) {
 			places, hosts := len(h.Places), len(h.Hosts)
 			next(s)
 			if got := s.pages(); len(got) != renamedSites || len(h.Places) != places || len(h.Hosts) != hosts {
-				t.Errorf("%d of %d places and %d of %d hosts are left, and the pages are %q", len(h.Places), places, len(h.Hosts), hosts, got)
+				t.Errorf("%d of %d places and %d of %d hosts are left, and the pages are %q",
+					len(h.Places), places, len(h.Hosts), hosts, got)
 			}
 		})
 	}
