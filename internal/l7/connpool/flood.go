@@ -79,7 +79,7 @@ func (l *Limit) WatchRequest(r Request, now, maxWait time.Duration) bool {
 		l.begin(max(served, min(w.rate, 2*served), 1), target, target, now)
 		l.limited.Store(p.queueing())
 		l.evidence = nil
-		l.alarm = alarm{needsTrial: true, patience: max(slowPage, 2*p.patience()), drainsUntil: now + longestDrain,
+		l.alarm = &alarm{needsTrial: true, patience: max(slowPage, 2*p.patience()), drainsUntil: now + longestDrain,
 			arrivedIn: now - p.began, unanswered: p.all.requests - p.all.responses}
 	}
 	p.began, w.requests, w.sampledAt = 0, 0, now

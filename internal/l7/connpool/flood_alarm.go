@@ -26,20 +26,27 @@ const (
 	convincing   = 40 // requests; fewer can return quickly by chance
 )
 
+// isBacklog reports whether a response has waited behind the flood's first requests. a may be nil.
+func (a *alarm) isBacklog(latency, now time.Duration) bool {
+	return a != nil && now < a.drainsUntil && latency >= a.patience
+}
+
 // BeginTrial reports whether a page may pass the limit to test a flood. Only the first one does.
 func (l *Limit) BeginTrial() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isDue := l.alarm.needsTrial
+	if l.alarm == nil || !l.alarm.needsTrial {
+		return false
+	}
 	l.alarm.needsTrial = false
-	return isDue
+	return true
 }
 
 // EndTrial turns the limit off if the trial's page has met no queue. The probe's pages were then slow for another reason.
 func (l *Limit) EndTrial(latency time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if latency < l.alarm.patience {
+	if l.alarm != nil && latency < l.alarm.patience {
 		l.limited.Store(0)
 	}
 }
@@ -47,7 +54,7 @@ func (l *Limit) EndTrial(latency time.Duration) {
 // noteEarlier counts a slow response to a request from before the alarm. If half of those return in no more time than all took to
 // arrive, the backends keep up, and only wait for a slow service. The caller holds mu.
 func (l *Limit) noteEarlier(latency, now time.Duration) {
-	a := &l.alarm
+	a := l.alarm
 	a.firstReturn = cmp.Or(a.firstReturn, now)
 	a.returned++
 	switch {

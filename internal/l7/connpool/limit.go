@@ -54,8 +54,8 @@ type episode struct {
 	target, lowest time.Duration
 	round          round
 
-	isDraining bool  // the backends are still working on requests from before the limit
-	alarm      alarm // zero unless a flood has begun the episode
+	isDraining bool   // the backends are still working on requests from before the limit
+	alarm      *alarm // nil unless a flood has begun the episode
 	// doubted is the latency at which a gradual rise turned the limit on. Such a rise may not be due to a queue.
 	// It is 0 if there is no such doubt; see resolveDoubt.
 	doubted time.Duration
@@ -253,7 +253,7 @@ func (l *Limit) measure(r Response, now time.Duration) {
 	l.lastResponse = now
 	d := &l.round
 	d.responses++
-	isEarlier, isBacklog := r.Permit.number < d.first, now < l.alarm.drainsUntil && r.Latency >= l.alarm.patience
+	isEarlier, isBacklog := r.Permit.number < d.first, l.alarm.isBacklog(r.Latency, now)
 	switch {
 	case isEarlier && isBacklog:
 		l.noteEarlier(r.Latency, now)
@@ -265,7 +265,10 @@ func (l *Limit) measure(r Response, now time.Duration) {
 		return
 	}
 	if l.isDraining {
-		l.isDraining, l.alarm.drainsUntil = false, 0
+		l.isDraining = false
+		if l.alarm != nil {
+			l.alarm.drainsUntil = 0
+		}
 		l.beginRound(l.window, now)
 		return
 	}
