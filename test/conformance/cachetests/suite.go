@@ -15,7 +15,7 @@ import (
 // The versions of the suite and of the only package that it needs to run.
 const (
 	commit = "b55b8bda3dbb8c927c04e85bd8d496a8caa3e4ba"
-	undici = "undici@7.16.0"
+	undici = "undici@8.14.1"
 )
 
 // install downloads the suite unless the folder has it, and returns its path.
