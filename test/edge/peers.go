@@ -92,8 +92,9 @@ var stacks = []stack{
 
 // compare runs the same events with each stack, and prints a table.
 func compare(ctx context.Context, plan lan.Plan) error {
-	fmt.Println("| lost connections, refused ones, longest time without a response | the active node dies | it drains | " +
-		"all nodes are upgraded |\n|---|---|---|---|")
+	// The table is printed in one piece, because each run prints lines of its own.
+	table := "| lost connections, refused ones, longest time without a response | the active node dies | it drains | " +
+		"all nodes are upgraded |\n|---|---|---|---|\n"
 	var errs []error
 	for i := range stacks {
 		var results []string
@@ -101,8 +102,9 @@ func compare(ctx context.Context, plan lan.Plan) error {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", stacks[i].name, err))
 		}
-		fmt.Printf("| %s | %s |\n", stacks[i].name, strings.Join(results, " | "))
+		table += fmt.Sprintf("| %s | %s |\n", stacks[i].name, strings.Join(results, " | "))
 	}
+	fmt.Print(table)
 	return errors.Join(errs...)
 }
 
