@@ -3,13 +3,13 @@
   detail: 59 clients; nginx and HAProxy are reloaded; one run
   table: 50 upgrades or reloads
   column: reconnects
-  bars: [{ name: Cirque, row: lbd }, { name: nginx, row: nginx }, { name: HAProxy, row: HAProxy }]
+  bars: [{ name: Cirque, row: lbd }, { name: nginx, row: nginx }, { name: HAProxy, row: haproxy }]
 - title: p99 latency when one of six backends is slow
   detail: that backend takes five times as long; one run
   unit: ms
   table: p99 in ms; failed
-  row: one is 5 times slower
-  bars: [{ name: Cirque, column: lbd }, { name: nginx, column: nginx }, { name: HAProxy, column: HAProxy }]
+  row: 6 backends, one is 5 times slower
+  bars: [{ name: Cirque, column: lbd }, { name: nginx, column: "nginx, tuned" }, { name: HAProxy, column: "HAProxy, tuned" }]
 - title: CPU time per HTTP/2 request
   detail: 1 KiB responses on a busy proxy
   unit: µs

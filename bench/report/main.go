@@ -59,6 +59,7 @@ func measure(p page) (failures error) {
 		fmt.Println("$", command)
 		var out bytes.Buffer
 		c := exec.Command("bash", "-c", command)
+		c.Env = append(os.Environ(), "MAKEFLAGS=", "ARGS=") // or a command without ARGS would get those of the report
 		c.Stdout, c.Stderr = io.MultiWriter(os.Stdout, &out), os.Stderr
 		exit := c.Run() // a suite also fails if it misses a target, and that result belongs on the page
 		if err := p.update(at, parsePage(out.String())); err != nil {

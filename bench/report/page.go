@@ -74,23 +74,40 @@ func (p page) update(at int, output page) error {
 			continue
 		}
 		headings := p[i].table[0]
-		k := slices.IndexFunc(output, func(b block) bool { return len(b.table) > 1 && b.table[0][0] == headings[0] })
-		if k < 0 {
+		printed := output.joinTables(headings[0])
+		if len(printed) < 2 {
 			return fmt.Errorf("it has printed no rows below %q", headings[0])
 		}
-		fresh := make([][]string, len(output[k].table))
+		fresh := make([][]string, len(printed))
 		for _, heading := range headings {
-			column := slices.Index(output[k].table[0], heading)
+			column := slices.Index(printed[0], heading)
 			if column < 0 {
 				return fmt.Errorf("its table %q has no column %q", headings[0], heading)
 			}
-			for row, cells := range output[k].table {
+			for row, cells := range printed {
+				if column >= len(cells) {
+					return fmt.Errorf("its row %q has no cell for %q", cells[0], heading)
+				}
 				fresh[row] = append(fresh[row], cells[column])
 			}
 		}
 		p[i].table = fresh
 	}
 	return nil
+}
+
+// joinTables returns the headings and all rows of the tables with this first heading. A loop over proxies prints one for each.
+func (p page) joinTables(heading string) (joined [][]string) {
+	for _, b := range p {
+		switch {
+		case b.table == nil || b.table[0][0] != heading:
+		case joined == nil:
+			joined = slices.Clone(b.table)
+		default:
+			joined = append(joined, b.table[1:]...)
+		}
+	}
+	return joined
 }
 
 func (p page) setMachine(description string) {

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -24,10 +26,38 @@ func TestATableGetsTheRowsOfItsCommandAndKeepsItsColumns(t *testing.T) {
 	}
 }
 
+func TestALoopOverProxiesFillsOneTable(t *testing.T) {
+	const headings = "| µs | lbd | nginx |\n|---|---|---|\n"
+	p := parsePage(example)
+	err := p.update(3, parsePage(headings+"| a | 1 | 2 |\nnoise\n"+headings+"| b | 3 | 4 |\n"))
+	if want := strings.Replace(example, "| old | 9 | |", "| a | 1 | 2 |\n| b | 3 | 4 |", 1); err != nil || p.String() != want {
+		t.Errorf("got %v and:\n%s\nwant:\n%s", err, p, want)
+	}
+}
+
+// A table without a command would keep the figures of an older build.
+func TestEachTableOfFiguresHasACommand(t *testing.T) {
+	text, err := os.ReadFile("../../" + pageFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, sections, _ := strings.Cut(string(text), "\n## Wins and losses\n")
+	for _, section := range strings.Split(sections, "\n#")[1:] {
+		p, first := parsePage(section), len(section)
+		for at := range p.commands() {
+			first = min(first, at)
+		}
+		if table := slices.IndexFunc(p, func(b block) bool { return b.table != nil }); table < first {
+			t.Errorf("#%s needs a command and then a table", p[0].line)
+		}
+	}
+}
+
 func TestAnIncompleteOutputLeavesItsTableAlone(t *testing.T) {
 	for output, want := range map[string]string{
-		"| µs | lbd | nginx |\n|---|---|---|\n":  `no rows below "µs"`,
-		"| µs | lbd |\n|---|---|\n| new | 2 |\n": `no column "nginx"`,
+		"| µs | lbd | nginx |\n|---|---|---|\n":              `no rows below "µs"`,
+		"| µs | lbd |\n|---|---|\n| new | 2 |\n":             `no column "nginx"`,
+		"| µs | lbd | nginx |\n|---|---|---|\n| new | 2 |\n": `no cell for "nginx"`,
 	} {
 		p := parsePage(example)
 		if err := p.update(3, parsePage(output)); err == nil || !strings.Contains(err.Error(), want) || p.String() != example {
