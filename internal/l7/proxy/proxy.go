@@ -120,6 +120,7 @@ func New(o Options) (*Proxy, error) {
 // Run runs the event loops until ctx ends or one of them fails. It changes no setting of the runtime.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
+	defer p.server.Close()
 	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run,
 		func(ctx context.Context) { engine.RunPreemption(ctx, p.engine) }, p.watchLoops,
 		p.filters.Run)

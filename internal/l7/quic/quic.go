@@ -235,7 +235,7 @@ func (s *Socket) Refuse() { s.refusing.Store(true) }
 // LocalAddr returns the address of the socket.
 func (s *Socket) LocalAddr() netip.AddrPort { return addrPort(s.packets.LocalAddr()) }
 
-// Close closes the socket in the background. The owner must close all connections first.
+// Close closes the socket in the background. Connections that the owner has not closed end without notice to their clients.
 func (s *Socket) Close() {
 	s.closing.Do(func() {
 		go func() {

@@ -107,11 +107,15 @@ func (a *listenerH3) Expired(*loop.Timer) {
 		a.thread.Loop.Set(&a.closing, a.thread.H3.Timeouts.GoawayDelay, a)
 		return
 	}
+	a.close()
+	a.thread.Server.clientGone()
+}
+
+func (a *listenerH3) close() {
 	a.socket.Close()
 	delete(a.thread.H3.Listeners, a.fd)
 	a.thread.Server.socketsH3.Add(-1)
 	unix.Close(a.fd)
-	a.thread.Server.clientGone()
 }
 
 var errListenerGone = errors.New("the listener no longer exists")

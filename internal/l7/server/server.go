@@ -110,6 +110,16 @@ func New(en *engine.Engine) *Server {
 	return p
 }
 
+// Close closes the HTTP/3 sockets with their connections, whose goroutines would otherwise outlive the loops. Call it
+// after the loops have ended.
+func (srv *Server) Close() {
+	for _, t := range srv.Threads {
+		for _, a := range t.H3.Listeners {
+			a.close()
+		}
+	}
+}
+
 // SetTimeouts replaces the timeouts. Call it while there are no clients.
 func (srv *Server) SetTimeouts(t ClientTimeouts) {
 	srv.Timeouts = t
