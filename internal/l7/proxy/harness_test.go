@@ -97,7 +97,13 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 			t.Error(err)
 		}
 	}()
-	t.Cleanup(func() { cancel(); <-l.ended })
+	t.Cleanup(func() {
+		cancel()
+		<-l.ended
+		// Package testing keeps the cleanups of parallel tests, and so their labs. Thousands of proxies would exceed the
+		// memory limit of those that still run.
+		l.proxy = nil
+	})
 	if clock != nil {
 		clock.add(l)
 	}
