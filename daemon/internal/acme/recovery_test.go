@@ -34,6 +34,8 @@ func (r *rack) intercept(respond func(http.ResponseWriter, *http.Request) bool) 
 	proxy.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if !respond(w, q) {
+			// Otherwise the response closes the request's body. The transport may still read that, and then cuts the response.
+			_ = http.NewResponseController(w).EnableFullDuplex() // cannot fail with HTTP/1
 			proxy.ServeHTTP(w, q)
 		}
 	}))
