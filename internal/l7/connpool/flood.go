@@ -1,7 +1,7 @@
 package connpool
 
 import (
-	"math"
+	"cmp"
 	"math/bits"
 	"slices"
 	"time"
@@ -27,12 +27,9 @@ type Request struct {
 
 // floodWatch holds what is usual for a pool, and the probe in progress.
 type floodWatch struct {
-	pages pageTimes
-
-	rate      float64 // requests per second before the probe, averaged over rateSpan
-	weight    float64 // grows to 1, so that the first samples count fully
-	sampledAt time.Duration
-	requests  int // since sampledAt
+	pages    recent[time.Duration] // the latency of pages
+	rates    recent[float64]       // requests per second
+	requests int                   // since the last of those samples
 
 	probe probe
 }
@@ -40,12 +37,16 @@ type floodWatch struct {
 // probe counts the traffic from a request for a page until the pages since then have proved to be in time.
 type probe struct {
 	began   time.Duration // 0 if no probe is in progress
-	usual   time.Duration // pageTimes.usual at that time
+	usual   time.Duration // the 75th percentile of the earlier pages, which the limit compares with its target; or 0
+	rate    float64       // the median of the earlier rates
 	surged  time.Duration // when the requests had doubled, or 0
 	clients uint64        // one bit for each client's hash
 	pages   tally         // its responses are only those in time
 	all     tally
 	byClass [classes]tally
+
+	unanswered int           // of the probe's own requests
+	arrivals   time.Duration // the sum of their arrival times, measured from began
 }
 
 type tally struct{ requests, responses int }
@@ -53,7 +54,6 @@ type tally struct{ requests, responses int }
 func (t tally) keepsUp() bool { return 2*t.responses > t.requests }
 
 const (
-	rateSpan = 20 * time.Second
 	// longestProbe keeps a long calm from diluting a flood, in case a probe's page has failed and no other one has followed.
 	longestProbe = 10 * time.Second
 	floodClients = 8
@@ -67,7 +67,7 @@ func (l *Limit) WatchRequest(r Request, now, maxWait time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.floods == nil {
-		l.floods = &floodWatch{sampledAt: now}
+		l.floods = &floodWatch{rates: recent[float64]{sampledAt: now}}
 	}
 	w, p := l.floods, &l.floods.probe
 	w.add(r, now)
@@ -76,13 +76,13 @@ func (l *Limit) WatchRequest(r Request, now, maxWait time.Duration) bool {
 	}
 	if target := targetFor(p.usual * 3 / 2); p.usual > 0 && target <= maxWait/2 {
 		served := float64(p.all.responses) / (now - p.began).Seconds()
-		l.begin(max(served, min(w.rate, 2*served), 1), target, target, now)
+		l.begin(max(served, min(p.rate, 2*served), 1), target, target, now)
 		l.limited.Store(p.queueing())
 		l.evidence = nil
 		l.alarm = &alarm{needsTrial: true, patience: max(slowPage, 2*p.patience()), drainsUntil: now + longestDrain,
-			arrivedIn: now - p.began, unanswered: p.all.requests - p.all.responses}
+			arrivedIn: p.arrivedIn(now), unanswered: p.all.requests - p.all.responses}
 	}
-	p.began, w.requests, w.sampledAt = 0, 0, now
+	p.began, w.requests, w.rates.sampledAt = 0, 0, now
 	return true
 }
 
@@ -97,11 +97,18 @@ func (l *Limit) WatchResponse(c Class, isPage bool, latency, now time.Duration) 
 	p := &w.probe
 	p.all.responses++
 	p.byClass[c].responses++
+	arrival := now - latency - p.began
+	if arrival >= 0 {
+		p.unanswered--
+		p.arrivals -= arrival
+	}
 	if !isPage {
 		return
 	}
-	w.pages.add(latency, now)
-	if latency < p.patience() && now-latency >= p.began {
+	if now-w.pages.sampledAt >= 2*groupTime {
+		w.pages.add(max(latency, time.Microsecond), now)
+	}
+	if latency < p.patience() && arrival >= 0 {
 		p.pages.responses++
 	}
 }
@@ -113,16 +120,18 @@ func (w *floodWatch) add(r Request, now time.Duration) {
 	}
 	if p.began == 0 && r.IsPage {
 		w.sampleRate(now)
-		*p = probe{began: now, usual: w.pages.usual}
+		*p = probe{began: now, usual: w.pages.quantile(0.75), rate: w.rates.quantile(0.5)}
 	}
 	w.requests++
 	p.all.requests++
 	p.byClass[r.Class].requests++
+	p.unanswered++
+	p.arrivals += now - p.began
 	p.clients |= 1 << (r.Client % 64)
 	if r.IsPage {
 		p.pages.requests++
 	}
-	usual := w.rate * max(now-p.began, p.patience()).Seconds()
+	usual := p.rate * max(now-p.began, p.patience()).Seconds()
 	if float64(p.all.requests) <= 2*usual+8 { // the margin is for chance at a low rate
 		p.surged = 0
 	} else if p.surged == 0 {
@@ -132,11 +141,9 @@ func (w *floodWatch) add(r Request, now time.Duration) {
 
 func (w *floodWatch) sampleRate(now time.Duration) {
 	// The first requests of a process come together, so a rate from them alone would hide any flood.
-	if elapsed := (now - w.sampledAt).Seconds(); elapsed >= slowPage.Seconds()/2 {
-		share := -math.Expm1(-elapsed / rateSpan.Seconds())
-		w.weight += (1 - w.weight) * share
-		w.rate += (float64(w.requests)/elapsed - w.rate) * share / w.weight
-		w.sampledAt, w.requests = now, 0
+	if elapsed := now - w.rates.sampledAt; elapsed >= slowPage/2 {
+		w.rates.add(float64(w.requests)/elapsed.Seconds(), now)
+		w.requests = 0
 	}
 }
 
@@ -157,6 +164,13 @@ func (p *probe) patience() time.Duration {
 	return max(minTarget, 2*p.usual)
 }
 
+// arrivedIn returns the time in which the unanswered requests have arrived: twice their mean age. The age of the probe would not
+// do, because it may have begun long before the flood.
+func (p *probe) arrivedIn(now time.Duration) time.Duration {
+	span := now - p.began
+	return min(span, max(p.patience()/2, 2*(span-p.arrivals/time.Duration(max(1, p.unanswered)))))
+}
+
 // arePagesOverdue reports whether under 40 % of the pages have arrived in time. Once the patience has passed, a healthy pool
 // has sent about half of them or more, and a flooded one only the cheapest.
 func (p *probe) arePagesOverdue() bool { return 5*p.pages.responses < 2*p.pages.requests }
@@ -171,23 +185,21 @@ func (p *probe) queueing() (mask uint32) {
 	return mask
 }
 
-// pageTimes samples the latency of pages. A pool may serve few of them, so unlike history.usual, the estimate must be right
-// after a few samples.
-type pageTimes struct {
-	samples   [32]time.Duration
+// recent keeps the last samples. Unlike an average, a quantile of them is right after a few samples, and ignores a short burst.
+type recent[T cmp.Ordered] struct {
+	samples   [32]T
 	count     int
 	sampledAt time.Duration
-	usual     time.Duration // the 75th percentile, which the limit compares with its target; 0 without samples
 }
 
-func (t *pageTimes) add(latency, now time.Duration) {
-	if now-t.sampledAt < 2*groupTime {
-		return
-	}
-	t.samples[t.count%len(t.samples)], t.sampledAt = max(latency, time.Microsecond), now
-	t.count++
-	all := t.samples
-	sorted := all[:min(t.count, len(all))]
-	slices.Sort(sorted)
-	t.usual = sorted[len(sorted)*3/4]
+func (r *recent[T]) add(sample T, now time.Duration) {
+	r.samples[r.count%len(r.samples)], r.sampledAt = sample, now
+	r.count++
+}
+
+// quantile returns zero if there are no samples.
+func (r *recent[T]) quantile(q float64) T {
+	all, n := r.samples, min(r.count, len(r.samples))
+	slices.Sort(all[:n])
+	return all[int(q*float64(n))]
 }

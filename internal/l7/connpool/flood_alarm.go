@@ -26,9 +26,9 @@ const (
 	convincing   = 40 // requests; fewer can return quickly by chance
 )
 
-// isBacklog reports whether a response has waited behind the flood's first requests. a may be nil.
-func (a *alarm) isBacklog(latency, now time.Duration) bool {
-	return a != nil && now < a.drainsUntil && latency >= a.patience
+// isBacklog reports whether a response has waited behind the flood's first requests.
+func (e *episode) isBacklog(latency, now time.Duration) bool {
+	return e.isDraining && e.alarm != nil && now < e.alarm.drainsUntil && latency >= e.alarm.patience
 }
 
 // BeginTrial reports whether a page may pass the limit to test a flood. Only the first one does.
@@ -61,7 +61,7 @@ func (l *Limit) noteEarlier(latency, now time.Duration) {
 	case a.returned != a.unanswered/2 || now-a.firstReturn > a.arrivedIn:
 	case a.unanswered >= convincing:
 		l.limited.Store(0)
-		l.floods.pages = pageTimes{} // the latency becomes the usual one, or the next pages would raise the alarm again
+		l.floods.pages = recent[time.Duration]{} // the latency becomes the usual one, or the next pages would raise the alarm again
 		l.floods.pages.add(latency, now)
 	default: // the limit stays on, but it assumes that capacity, and lets its rounds raise the target
 		l.capacity = max(l.capacity, float64(a.unanswered)/a.arrivedIn.Seconds())

@@ -253,7 +253,7 @@ func (l *Limit) measure(r Response, now time.Duration) {
 	l.lastResponse = now
 	d := &l.round
 	d.responses++
-	isEarlier, isBacklog := r.Permit.number < d.first, l.alarm.isBacklog(r.Latency, now)
+	isEarlier, isBacklog := r.Permit.number < d.first, l.isBacklog(r.Latency, now)
 	switch {
 	case isEarlier && isBacklog:
 		l.noteEarlier(r.Latency, now)
@@ -266,9 +266,6 @@ func (l *Limit) measure(r Response, now time.Duration) {
 	}
 	if l.isDraining {
 		l.isDraining = false
-		if l.alarm != nil {
-			l.alarm.drainsUntil = 0
-		}
 		l.beginRound(l.window, now)
 		return
 	}

@@ -32,6 +32,7 @@ const (
 	tool         agent = "tools"
 	git          agent = "tools with their own route"
 	poller       agent = "long polls"
+	prefetcher   agent = "cheap requests"
 	withoutPass  agent = "scrapers without cookies"
 	withOnePass  agent = "scrapers that share one cookie"
 	withScripts  agent = "scrapers that run scripts"
@@ -45,6 +46,7 @@ type flood struct {
 	strangers agent
 	perSecond float64 // the requests of the strangers
 	cheap     float64 // the share of their pages that need almost no work
+	burst     float64 // requests that need almost no work, in one second, 10 s before the incident
 
 	*simulation
 	random            *rand.Rand
@@ -59,6 +61,9 @@ func (f *flood) start(s *simulation) {
 	f.onePass = f.newPass(24 * time.Hour)
 	for _, a := range visitorKinds {
 		s.repeat(f.random, 0.3*s.capacity()/float64(len(visitorKinds)), s.end, func() { f.visit(a) })
+	}
+	if at := s.from - 10*time.Second; f.burst > 0 {
+		s.after(at, func() { s.repeat(f.random, f.burst, at+time.Second, func() { f.visit(prefetcher) }) })
 	}
 	if f.perSecond > 0 {
 		s.after(s.from, func() { s.repeat(f.random, f.perSecond/2, s.until, f.sendStranger) })
@@ -95,8 +100,10 @@ func (f *flood) visit(a agent) {
 		r.target = "/git/1"
 	case poller:
 		r.kind = longPoll
+	case prefetcher:
+		r.work /= 1000
 	}
-	if !slices.Contains([]agent{tool, git, poller, posingAsTool}, a) {
+	if !slices.Contains([]agent{tool, git, poller, prefetcher, posingAsTool}, a) {
 		r.header.Add("Accept", "text/html")
 	}
 	reload, at := *r, len(f.visits[a])
@@ -166,6 +173,17 @@ func TestAFloodIsNoticedAroundAnUpgradeAndBesideCheapPages(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestAnEarlierBurstOfCheapRequestsDoesNotHideAFlood(t *testing.T) {
+	for seed := range *surgeRuns {
+		f := flood{strangers: withoutPass, perSecond: 600, burst: 5000}
+		f.run(t, incident{until: 5 * time.Second}, seed)
+		forwarded := slices.DeleteFunc(f.visits[withoutPass], func(r *simulatedRequest) bool { return r.server == nil })
+		if len(forwarded) > 200 { // over 3 s of work for the pool
+			t.Errorf("seed %d: %d requests of the flood have reached the backends", seed, len(forwarded))
+		}
 	}
 }
 
