@@ -31,6 +31,11 @@ func (e *episode) isBacklog(latency, now time.Duration) bool {
 	return e.isDraining && e.alarm != nil && now < e.alarm.drainsUntil && latency >= e.alarm.patience
 }
 
+// isConfirmed reports whether the flood's first requests take longer to return than they took to arrive. a may be nil.
+func (a *alarm) isConfirmed(now time.Duration) bool {
+	return a != nil && a.firstReturn != 0 && now-a.firstReturn > a.arrivedIn
+}
+
 // BeginTrial reports whether a page may pass the limit to test a flood. Only the first one does.
 func (l *Limit) BeginTrial() bool {
 	l.mu.Lock()
@@ -58,7 +63,7 @@ func (l *Limit) noteEarlier(latency, now time.Duration) {
 	a.firstReturn = cmp.Or(a.firstReturn, now)
 	a.returned++
 	switch {
-	case a.returned != a.unanswered/2 || now-a.firstReturn > a.arrivedIn:
+	case a.returned != a.unanswered/2 || a.isConfirmed(now):
 	case a.unanswered >= convincing:
 		l.limited.Store(0)
 		l.floods.pages = recent[time.Duration]{} // the latency becomes the usual one, or the next pages would raise the alarm again

@@ -44,8 +44,8 @@ func (l *Limit) Inherit(now time.Duration, at time.Time) {
 }
 
 // save does nothing until the limit has proved itself, because an heir could not test it. The caller holds mu.
-func (l *Limit) save(at time.Time) {
-	if l.saved == nil || !l.IsOn() || l.isDraining {
+func (l *Limit) save(now time.Duration, at time.Time) {
+	if l.saved == nil || !l.IsOn() || l.isDraining && !l.alarm.isConfirmed(now) {
 		return
 	}
 	doublings := min(bits.Len64(uint64(l.target/minTarget))-1, 0xf)

@@ -145,7 +145,7 @@ func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	defer l.mu.Unlock()
 	if l.AppliesTo(r.Class) {
 		l.measure(r, now)
-		l.save(r.Time)
+		l.save(now, r.Time)
 	} else {
 		l.watch(r, now, maxWait)
 	}

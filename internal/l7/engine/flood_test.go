@@ -161,6 +161,7 @@ func TestAFloodIsNoticedAroundAnUpgradeAndBesideCheapPages(t *testing.T) {
 		upgradesAt time.Duration
 	}{
 		"new workers just before it": {flood{strangers: withoutPass, perSecond: 300}, time.Nanosecond},
+		"new workers at its start":   {flood{strangers: posingAsTool, perSecond: 600}, 2 * time.Second},
 		"new workers in its middle":  {flood{strangers: posingAsTool, perSecond: 600}, 15 * time.Second},
 		"cheap pages":                {flood{strangers: withScripts, perSecond: 600, cheap: 0.3}, 0},
 	} {
@@ -205,6 +206,7 @@ func TestAServiceThatSlowsDownAfterAnUpgradeOrInACrowdFailsNobody(t *testing.T) 
 	}{
 		"an upgrade": {flood{}, -3 * time.Second},
 		"a crowd":    {flood{strangers: firstTime, perSecond: 250}, 0},
+		"both":       {flood{strangers: firstTime, perSecond: 250}, 5 * time.Second},
 	} {
 		for seed := range *surgeRuns {
 			f := c.flood
