@@ -1,6 +1,9 @@
 package stats
 
-import "strings"
+import (
+	"math"
+	"strings"
+)
 
 // Outcome says what a client got from one attempt: a request, a WebSocket, a TCP connection or a TLS handshake.
 // telemetry.Record.Outcome decides it.
@@ -50,10 +53,10 @@ const (
 	MaxHostAttempts = 3 * MaxSeries
 )
 
-// Attempts counts a worker's attempts at one place. An entry has either Served, Lost and Clients, or a Cause with
-// FirstLosses and Displacing.
+// Attempts counts a worker's attempts at one place. An entry has either Served, Lost, Clients and Callers, or a Cause
+// with FirstLosses and Displacing.
 //
-// The last three counts tell visitors from crawlers and scanners, which make many attempts from few networks.
+// Clients, FirstLosses and Displacing tell visitors from crawlers and scanners, which make many attempts from few networks.
 type Attempts struct {
 	// ID distinguishes the entry from those of other workers, and from an earlier one that was removed for being idle.
 	ID uint64 `json:"id"`
@@ -67,7 +70,26 @@ type Attempts struct {
 	// Displacing counts the lost attempts of clients that have been served. Each served attempt gives its client a
 	// credit, up to MaxCredit, and each of these losses takes one.
 	Displacing uint64 `json:"displacing,omitempty"`
-	Cause      Cause  `json:"cause,omitzero"` // without Route and Backend; every loss that is no error counts as Rejected
+	// Callers covers the served and the lost attempts. Clients cannot replace it, because each listener and each worker
+	// counts the same client again.
+	Callers Callers `json:"callers,omitempty"`
+	Cause   Cause   `json:"cause,omitzero"` // without Route and Backend; every loss that is no error counts as Rejected
+}
+
+// Callers says whether attempts came from one client or from several. It is 0 for none, SeveralCallers, or a hash of the only
+// client's network that is too short to identify it.
+type Callers uint16
+
+// SeveralCallers stands for more than one client.
+const SeveralCallers Callers = math.MaxUint16
+
+// Add includes more callers.
+func (c *Callers) Add(more Callers) {
+	if *c == 0 {
+		*c = more
+	} else if more != 0 && more != *c {
+		*c = SeveralCallers
+	}
 }
 
 // MaxCredit is the most that a client which is no longer served can add to Attempts.Displacing.

@@ -42,6 +42,8 @@ type placeHistory struct {
 	Causes []weightedCause // of the recent first and displacing losses
 	Routes []string        // for a host, the routes that have served it
 	Outage *ongoingOutage
+	// Callers covers all attempts since the place was created.
+	Callers stats.Callers `json:",omitempty"`
 	// HasGaps means that Steps omits an outage. Its length then no longer shows when the place had its first attempt.
 	HasGaps bool `json:",omitempty"`
 }
@@ -77,7 +79,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 	if o := p.Outage; o != nil {
 		o.Steps = push(o.Steps, step, longestWindow)
 		o.updateExtent()
-		o.MayBeInvented = o.MayBeInvented && o.hitsOneClient()
+		o.MayBeInvented = o.MayBeInvented && p.Callers != stats.SeveralCallers
 		if n := o.recovery(); n > 0 {
 			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
 			p.HasGaps = true
@@ -189,6 +191,7 @@ func (p *placeHistory) add(a *stats.Attempts) {
 	for i, n := range [...]uint64{nServed: a.Served, nLost: a.Lost, nClients: a.Clients, nFirstLosses: a.FirstLosses, nDisplacing: a.Displacing} {
 		p.Now[i] = uint32(min(uint64(p.Now[i])+min(n, math.MaxUint32), math.MaxUint32))
 	}
+	p.Callers.Add(a.Callers)
 	cause := a.Cause
 	cause.Route = a.Route
 	if n := a.FirstLosses + a.Displacing; n > 0 {

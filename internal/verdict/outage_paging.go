@@ -40,19 +40,7 @@ func (o *ongoingOutage) pages() bool {
 // caller looks the same, so the outage is still reported, and pages if a route names the host.
 func (h *History) mayBeInvented(p *placeHistory) bool {
 	at := p.Place
-	return at.Host != "" && at.Kind != stats.ConnectionAttempts && !h.namedHosts[at.Host] && p.Outage.hitsOneClient()
-}
-
-const (
-	oneClientRate   = 1.5                   // a client counts once in a step, and the rest is a margin for uneven steps
-	oneClientLosses = 2*stats.MaxCredit + 1 // its credits at a route and at the host, and its first loss
-)
-
-// hitsOneClient reports whether a single client explains both the usual service and the visitors' losses. The few visitors
-// of a quiet site also count as one in a step, but together they soon lose more. Each served attempt earns another credit.
-func (o *ongoingOutage) hitsOneClient() bool {
-	t := sumOf(o.Steps)
-	return o.Usual[nClients] <= oneClientRate && t[nFirstLosses]+t[nDisplacing] <= oneClientLosses+t[nServed]
+	return at.Host != "" && at.Kind != stats.ConnectionAttempts && !h.namedHosts[at.Host] && p.Callers != stats.SeveralCallers
 }
 
 // minFollowedShare is the share of the redirects for which a host must serve a request. A loop loses about 20 for each visit.

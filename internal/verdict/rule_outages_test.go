@@ -534,6 +534,36 @@ func TestTheOnlyClientOfAHostPagesOnlyIfARouteNamesTheHost(t *testing.T) {
 	}
 }
 
+// Each listener counts a client again, and so does each worker.
+func TestAClientOnSeveralListenersIsOneClient(t *testing.T) {
+	others := served("shop", 30).forHost("a.example")
+	for name, c := range map[string]struct{ secondNetwork, pages int }{"one client": {visitors, 0}, "two clients": {visitors + 1, 1}} {
+		s := simulate(t, 1, 1)
+		for _, status := range []int{200, 404, 404} {
+			f := answered("shop", 2, status)
+			s.run(90*time.Second, others, others.plain(), f.from(visitors, 1), f.plain().from(c.secondNetwork, 1))
+			s.upgrade()
+		}
+		s.want(`^host shop.example has had an outage`)
+		if got := s.pages(); len(got) != c.pages {
+			t.Errorf("with %s, the pages are %q", name, got)
+		}
+	}
+}
+
+func TestTheOutageOfAHostWithOneClientPagesOnceItHitsAnother(t *testing.T) {
+	s, others := simulate(t, 1, 1), served("shop", 30).forHost("a.example")
+	s.run(90*time.Second, others, served("shop", 3).from(visitors, 1))
+	s.run(time.Minute, others, answered("shop", 3, 404).from(visitors, 1))
+	if got := s.pages(); len(got) > 0 {
+		t.Errorf("with one client, the pages are %q", got)
+	}
+	s.run(10*time.Second, others, answered("shop", 3, 404))
+	if got := s.pages(); len(got) != 1 {
+		t.Errorf("with more clients, the pages are %q", got)
+	}
+}
+
 func TestAQuietHostWithSeveralVisitorsPagesAlthoughNoRouteNamesIt(t *testing.T) {
 	s, others := simulate(t, 1, 1), served("shop", 10).forHost("a.example")
 	s.run(20*time.Minute, others, served("shop", 0.25))

@@ -99,6 +99,7 @@ type attemptRow struct {
 type attemptCounts struct {
 	outcomes                         [len(stats.OutcomeNames)]uint64
 	clients, firstLosses, displacing uint64
+	callers                          stats.Callers
 }
 
 const (
@@ -183,6 +184,9 @@ func (w *Attempts) Count(t *Tally, at stats.Place, client netip.Addr, o *Record,
 	row.outcomes[outcome]++
 	o.hasGivenUp = o.Stall >= o.patience(row.usualWait)
 	network := networkOf(client)
+	if outcome != stats.Ignored {
+		row.callers.Add(callerOf(network))
+	}
 	switch outcome {
 	case stats.Served:
 		row.usualWait = max(o.Latency, row.usualWait-row.usualWait/16, 1)
@@ -294,6 +298,7 @@ func (w *Attempts) add(row *attemptRow, now time.Time) {
 	t.Clients += row.clients
 	t.FirstLosses += row.firstLosses
 	t.Displacing += row.displacing
+	t.Callers.Add(row.callers)
 	t.grewAt = now
 }
 
@@ -324,6 +329,11 @@ func hostSeed(at stats.Place) uint64 {
 func networkOf(client netip.Addr) uint64 {
 	b := clientaddr.Network(client, 24, 48).Addr().As16()
 	return binary.BigEndian.Uint64(b[:]) ^ binary.BigEndian.Uint64(b[8:])
+}
+
+// callerOf uses no seed, because all workers must agree on the result, also after an upgrade.
+func callerOf(network uint64) stats.Callers {
+	return min(max(stats.Callers(creditKey(0, network)>>48), 1), stats.SeveralCallers-1)
 }
 
 // creditKey identifies a client at a place. The network 0 stands for the place itself.
