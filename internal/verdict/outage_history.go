@@ -235,20 +235,18 @@ func (p *placeHistory) blame(more weightedCause) {
 // advancePlaces ends the current step at all places. Steps that the supervisor has missed are left out, because zeros in
 // their place would hide outages for the next quarter of an hour.
 func (h *History) advancePlaces(now time.Time) {
-	var begun []*placeHistory
 	for _, all := range []map[string]*placeHistory{h.Places, h.Hosts} {
 		for key, p := range all {
 			if n := p.advance(now, h.Age); n > 0 {
 				p.Outage.Change = h.changeBetween(n/2, n+1)
 				p.Outage.MayBeInvented = h.mayBeInvented(p)
-				begun = append(begun, p)
 			}
 			if p.isIdle() {
 				delete(all, key)
 			}
 		}
 	}
-	h.markFollowed(begun)
+	h.markFollowed()
 	// The first step with traffic is incomplete, so the age leaves it out.
 	if h.Age > 0 || len(h.Places) > 0 {
 		h.Age = min(h.Age+1, keptSteps)

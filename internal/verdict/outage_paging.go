@@ -46,29 +46,36 @@ func (h *History) mayBeInvented(p *placeHistory) bool {
 // minFollowedShare is the share of the redirects for which a host must serve a request. A loop loses about 20 for each visit.
 const minFollowedShare = 1.0 / 2
 
-// markFollowed finds the redirects to HTTPS that work, among the causes of new outages. A host's counts cover all listeners
-// and routes, so they show whether its visitors arrive. If the redirect later becomes a loop, the host has its own outage.
-func (h *History) markFollowed(begun []*placeHistory) {
+// markFollowed finds the redirects to HTTPS that work, among the causes of outages. A host's counts cover all listeners and
+// routes, so they show whether its visitors arrive, at once or after a repair. The mark stays, because only bots may be left
+// at night. If the redirect later becomes a loop, the host has its own outage.
+func (h *History) markFollowed() {
 	var hostsOf map[string][]*placeHistory
-	for _, p := range begun {
-		o := p.Outage
-		if o.Cause.Cause.Reason != stats.ToHTTPS || p.Place.Host != "" {
-			continue
-		}
-		if hostsOf == nil {
-			hostsOf = h.hostsByRoute()
-		}
-		var served, lost float64
-		for _, host := range hostsOf[o.Cause.Cause.Route] {
-			if host.Outage != nil {
-				lost += sumOf(last(host.Outage.Steps, len(o.Steps)))[nLost]
+	for _, p := range h.Places {
+		for o := p.Outage; o != nil; o = o.worse() {
+			if o.Cause.Cause.Reason != stats.ToHTTPS || o.IsFollowed {
 				continue
 			}
-			t := sumOf(last(host.Steps, len(o.Steps)))
-			served, lost = served+t[nServed], lost+t[nLost]
+			if hostsOf == nil {
+				hostsOf = h.hostsByRoute()
+			}
+			o.IsFollowed = servesRedirected(hostsOf[o.Cause.Cause.Route], min(len(o.Steps), stepsPerMinute))
 		}
-		o.IsFollowed = served > 0 && served >= minFollowedShare*lost
 	}
+}
+
+// servesRedirected reports whether hosts have served enough requests for their redirects in the last n steps.
+func servesRedirected(hosts []*placeHistory, n int) bool {
+	var served, lost float64
+	for _, host := range hosts {
+		if host.Outage != nil {
+			lost += sumOf(last(host.Outage.Steps, n))[nLost]
+			continue
+		}
+		t := sumOf(last(host.Steps, n))
+		served, lost = served+t[nServed], lost+t[nLost]
+	}
+	return served > 0 && served >= minFollowedShare*lost
 }
 
 // isOnPurpose reports whether a cause is a backend's 3xx or 4xx, for example for a customer who has spent a quota. Any other

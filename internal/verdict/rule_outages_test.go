@@ -221,6 +221,48 @@ func TestARedirectToHTTPSThatVisitorsFollowWakesNobodyUntilItLoops(t *testing.T)
 	}
 }
 
+func TestARedirectToHTTPSStopsPagingOnceVisitorsArrive(t *testing.T) {
+	for name, broken := range map[string][]flow{
+		"a loop":           {toHTTPS("old", 4), answered("shop", 40, 301).with(stats.RedirectLoop)},
+		"a closed port":    {toHTTPS("old", 4)},
+		"errors":           {toHTTPS("old", 4), answered("shop", 4, 500)},
+		"a CDN that loops": {toHTTPS("old", 40), served("shop", 0.1)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range testenv.Amount[uint64](10, 2) {
+				s := simulate(t, seed, 1)
+				s.run(2*time.Minute, served("old", 4).plain())
+				for range 5 {
+					s.run(time.Minute, broken...)
+					if got := s.pages(); len(got) == 0 {
+						t.Fatalf("seed %d: the fault wakes nobody", seed)
+					}
+				}
+				s.run(6*time.Minute, toHTTPS("old", 4), served("shop", 4))
+				if got := s.pages(); len(got) > 0 {
+					t.Fatalf("seed %d: after the repair, the pages are %q", seed, got)
+				}
+				s.want(`^route old has had an outage .*were then served with HTTPS`)
+			}
+		})
+	}
+}
+
+func TestSitesOfOneListenerBeginToRedirectToHTTPSInTurn(t *testing.T) {
+	for seed := range testenv.Amount[uint64](10, 2) {
+		s := simulate(t, seed, 1)
+		api := served("api", 4).forHost("a.example")
+		s.run(2*time.Minute, served("shop", 6).plain(), api.plain())
+		s.run(3*time.Minute, toHTTPS("shop", 6), served("shop", 6), api.plain())
+		for range 3 * stepsPerMinute {
+			s.run(Step, toHTTPS("shop", 6), served("shop", 6), toHTTPS("api", 4).forHost("a.example"), api)
+			if got := s.pages(); len(got) > 0 {
+				t.Fatalf("seed %d: the pages are %q", seed, got)
+			}
+		}
+	}
+}
+
 func TestTheStatusSaysWhetherVisitorsFollowARedirectToHTTPS(t *testing.T) {
 	for rate, want := range map[float64]string{4: "were then served with HTTPS", 0: "did not see their clients served with HTTPS"} {
 		s := simulate(t, 1, 1)
