@@ -189,6 +189,10 @@ func (o *Outage) describe() string {
 	if o.IsWorse {
 		when = "later"
 	}
+	if o.Served+o.Lost == 0 && o.Place.Host != "" { // attempts may still arrive: a new worker counts only hosts that it has served
+		return text + fmt.Sprintf("no %s were served in the last %s, instead of %.0f; %s, the lost ones mostly %s",
+			o.Place.Kind, o.Period, o.Usual, when, o.fate())
+	}
 	if o.Served+o.Lost == 0 {
 		return text + fmt.Sprintf("there were no %s in the last %s; %s, the lost ones mostly %s", o.Place.Kind, o.Period, when, o.fate())
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -604,6 +605,17 @@ func TestTheOutageOfAHostWithOneClientPagesOnceItHitsAnother(t *testing.T) {
 	if got := s.pages(); len(got) != 1 {
 		t.Errorf("with more clients, the pages are %q", got)
 	}
+}
+
+// New workers count a host only after they have served it.
+func TestTheStatusDoesNotClaimThatAnUncountedHostHasNoRequests(t *testing.T) {
+	s, others := simulate(t, 1, 1), served("shop", 30).forHost("a.example")
+	s.run(90*time.Second, others, served("shop", 3))
+	s.run(time.Minute, others, answered("shop", 3, 404))
+	s.nodes[0].attempts, s.nodes[0].tally = telemetry.Attempts{}, telemetry.Tally{}
+	s.upgrade()
+	s.run(2*time.Minute, others, answered("shop", 3, 404))
+	s.want(`^host shop.example has had an outage for .*: no requests were served in the last 1m0s, instead of 1`)
 }
 
 func TestAQuietHostWithSeveralVisitorsPagesAlthoughNoRouteNamesIt(t *testing.T) {
