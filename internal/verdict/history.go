@@ -268,6 +268,8 @@ func (h *History) Report(node string, inService map[terms.BackendID]bool, pools 
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes), Outages: h.outages(),
 		Routes: make(map[string]Route, len(h.Routes)), Caches: map[string]Cache{}, Edits: map[string]Edit{},
 		Short: windowOf(h.last, h.recent[0], inService), Long: windowOf(h.last, h.marks[0], inService)}
+	h.renameLatencies(&r.Short)
+	h.renameLatencies(&r.Long)
 	hasSeries := make(map[string]bool, len(h.last.stats.Routes.Series))
 	for i := range h.last.stats.Routes.Series {
 		hasSeries[h.last.stats.Routes.Series[i].Name] = true

@@ -189,6 +189,17 @@ func (h *History) renameCounts(renamed map[string]string) {
 	})
 }
 
+// renameLatencies moves the latencies that a window has under old labels to the new ones.
+func (h *History) renameLatencies(w *Window) {
+	for old, r := range h.retired {
+		if l, exists := w.Latency[old]; exists && r.heir != "" {
+			heir := w.Latency[r.heir]
+			w.Latency[r.heir] = Latency{heir.Now.Add(l.Now), heir.Usual.Add(l.Usual)}
+			delete(w.Latency, old)
+		}
+	}
+}
+
 // markGone marks the labels that a configuration lacks. Their counts stay, because they show if an edit has cost requests.
 func (h *History) markGone(c *config.Config) {
 	for _, route := range h.Routes {

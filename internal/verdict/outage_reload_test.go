@@ -100,6 +100,18 @@ func TestARenamedRouteHasItsProblemsOnlyUnderItsNewName(t *testing.T) {
 	}
 }
 
+func TestARenamedRouteIsSlowOnlyUnderItsNewName(t *testing.T) {
+	s := simulate(t, 1, 1)
+	s.run(2*time.Minute, served("old", 8))
+	s.run(20*time.Second, served("old", 8).taking(3))
+	s.want(`^route old is slow`)
+	s.nodes[0].history.Configured(withRoutes(t, "{ name: old, pool: app }"), withRoutes(t, "{ name: shop, pool: app }"))
+	for range 3 {
+		s.want(`^route shop is slow`)
+		s.run(Step, served("shop", 8).taking(3))
+	}
+}
+
 func TestOnlyARouteThatIsStillCountedGetsANoteForItsSilence(t *testing.T) {
 	const old, renamed = "{ name: old, pool: app }", "{ name: shop, pool: app }"
 	const redirect = ", redirect: { host: a.example } }"
