@@ -262,3 +262,20 @@ func TestAProblemHasOneStartAndOneEnd(t *testing.T) {
 		t.Errorf("got %+v", events)
 	}
 }
+
+func TestAChangeIsBlamedOnlyForErrorsThatFollowIt(t *testing.T) {
+	for name, background := range map[string]float64{"no earlier errors": 0, "rare earlier errors": 0.1} {
+		t.Run(name, func(t *testing.T) {
+			s := simulate(t, 1, 1)
+			healthy, broken := []flow{served("shop", 8), answered("shop", background, 500)}, answered("shop", 8, 500)
+			s.run(10*time.Minute, healthy...)
+			s.change("the deploy", nil)
+			s.run(30*time.Second, broken)
+			s.change("the attempt to repair it", nil)
+			for range 60 {
+				s.run(10*time.Second, broken)
+				s.want(`^route shop has errors: [^;]*; this began after the deploy`)
+			}
+		})
+	}
+}

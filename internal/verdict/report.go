@@ -45,6 +45,8 @@ type Route struct {
 	Pool       string `json:"pool,omitempty"`      // the pool that the route sends requests to
 	// IsUncounted means that the route's requests may now count under another name, so a lack of them proves nothing.
 	IsUncounted bool `json:"uncounted,omitempty"`
+	// ErrorAge is the number of steps since the route's errors were last rare, or 0. Older bands are too wide to show that.
+	ErrorAge int `json:"error_age,omitempty"`
 }
 
 // Failure counts the requests that have failed for one cause.
@@ -162,6 +164,7 @@ func addAll(reports []*Report) *Report {
 		merge(&total.Routes, r.Routes, func(sum *Route, more Route) {
 			sum.Pool = cmp.Or(sum.Pool, more.Pool)
 			sum.IsUncounted = sum.IsUncounted || more.IsUncounted
+			sum.ErrorAge = min(cmp.Or(sum.ErrorAge, more.ErrorAge), cmp.Or(more.ErrorAge, sum.ErrorAge))
 			sum.Requests.add(&more.Requests)
 			sum.Served.add(&more.Served)
 			sum.Displacing.add(&more.Displacing)

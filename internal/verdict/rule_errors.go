@@ -17,6 +17,7 @@ const (
 	minFailures    = 5    // failures needed to report a problem, so that isolated errors are ignored
 	minFailedShare = 0.05 // of the requests
 	fewFailures    = 3    // this many failures suffice if they are a large share of the requests
+	rareFactor     = 4    // earlier errors were rare if the present ones are this many times as frequent
 )
 
 // A tally counts the requests in a period, and how many of them failed.
@@ -179,8 +180,11 @@ func mainCause(all []Failure, n int) (main stats.Cause, count float64) {
 // changeBeforeErrors returns the text of the configuration change that probably caused the errors, or "". A change is
 // blamed if errors were rare before it and rose right after it.
 func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
-	const earlierBands = 6
+	const earlierBands, marginSteps = 6, 2 // the steps of different nodes are not aligned
 	for _, c := range r.Changes {
+		if route.ErrorAge > c.Step+marginSteps {
+			continue
+		}
 		band := bandOf(c.Step)
 		first := failed.oldest(band + 1)
 		after := r.tally(failed, &route.Requests, band+1)
@@ -189,7 +193,7 @@ func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 		// first. So blame an old change only if the route once worked: it must have served requests in that band or
 		// earlier.
 		isOrdered := band <= minuteBands || route.Served.sum(band, bands) > 0
-		if isOrdered && after.isHigh() && before.share() < after.share()/4 && r.follows(first, band, &route.Served) {
+		if isOrdered && after.isHigh() && before.share() < after.share()/rareFactor && r.follows(first, band, &route.Served) {
 			return c.Text
 		}
 	}
