@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/cirque-lb/lb/daemon/internal/traffic"
+	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
@@ -25,8 +26,9 @@ func (d *daemon) runTimeline(ctx context.Context) *traffic.Timeline {
 	d.work.Go(func() {
 		select {
 		case <-d.node.Serving():
-			d.work.Go(func() { r.RecordChanges(ctx, d.node) })
-			generation, edits := d.editAtStart()
+			replaced := d.state.Replaced()
+			d.work.Go(func() { r.RecordChanges(ctx, d.node, replaced) })
+			generation, edits := d.editAtStart(replaced)
 			r.Run(ctx, generation, edits)
 		case <-ctx.Done():
 		}
@@ -36,9 +38,8 @@ func (d *daemon) runTimeline(ctx context.Context) *traffic.Timeline {
 
 // editAtStart describes the configuration change, if any, that took effect when this supervisor started. Such a change
 // comes from a reload that needs new processes.
-func (d *daemon) editAtStart() (generation string, edits map[string]verdict.Edit) {
+func (d *daemon) editAtStart(before *config.Config) (generation string, edits map[string]verdict.Edit) {
 	generation = d.node.Snapshot().Generation.String()
-	before := d.state.Replaced()
 	if before == nil {
 		return "", nil
 	}

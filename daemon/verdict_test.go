@@ -121,6 +121,26 @@ func TestStatusAndEventsNameTheEditAfterWhichARouteLostItsRequests(t *testing.T)
 	})
 }
 
+func TestARouteKeepsItsProblemIfNewProcessesApplyItsRename(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t)
+	s.serveWith("", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+	s.start()
+	s.until("the route has errors", func() bool {
+		s.request("a", "")
+		return s.hasProblem("route shop has errors")
+	})
+	s.replaceInFile("name: shop", "name: store")
+	s.replaceInFile("\nlog:", "\ncache: { memory: 32MiB }\nlog:") // this needs new processes
+	if _, err := admin.Dial(s.socket()).Reload(t.Context(), api.ChangeOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	s.until("the earlier errors have the new name", func() bool {
+		return s.hasProblem("route store has errors") && !s.hasProblem("route shop")
+	})
+}
+
 func TestStatusNamesAFullQueue(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()

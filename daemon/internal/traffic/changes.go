@@ -12,10 +12,16 @@ import (
 )
 
 // RecordChanges passes each change of the configuration to the timeline, until the context ends. The node must be serving.
-func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
+// replaced is the previous supervisor's configuration if this one has started with another, and otherwise nil.
+func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node, replaced *config.Config) {
 	before := n.Snapshot().Config
-	r.configured(nil, before)
 	events, more := n.Events(0)
+	select {
+	case <-ctx.Done():
+		return
+	case <-r.begun: // Run records edits under the old labels, so it must precede a rename
+	}
+	r.configured(replaced, before)
 	for after := uint64(0); ; {
 		if len(events) > 0 {
 			after = events[len(events)-1].Seq

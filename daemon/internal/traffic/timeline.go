@@ -72,6 +72,7 @@ type Reading struct {
 type Timeline struct {
 	options TimelineOptions
 	stepped chan stats.Stats
+	begun   chan struct{} // closed when Run has begun the history
 	// ClusterProblems is what was last found in the combined traffic of all nodes.
 	ClusterProblems atomic.Pointer[[]api.Problem]
 
@@ -86,7 +87,7 @@ type Timeline struct {
 
 // NewTimeline returns a Timeline that starts with the previous supervisor's points.
 func NewTimeline(o TimelineOptions) *Timeline {
-	r := &Timeline{options: o, stepped: make(chan stats.Stats, 1)}
+	r := &Timeline{options: o, stepped: make(chan stats.Stats, 1), begun: make(chan struct{})}
 	var saved []admin.Point
 	if !r.load(o.File, &saved) {
 		saved = nil
@@ -130,6 +131,7 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 		r.history.Changed(r.change, edits)
 	}
 	r.mu.Unlock()
+	close(r.begun)
 	for n, then, busy := 1, totalsOf(first), false; ; n++ {
 		select {
 		case <-ctx.Done():
