@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/internal/stats"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
@@ -218,6 +219,48 @@ func TestARedirectToHTTPSThatVisitorsFollowWakesNobodyUntilItLoops(t *testing.T)
 				}
 			}
 		})
+	}
+}
+
+func TestARedirectToHTTPSStopsPagingOnceVisitorsArrive(t *testing.T) {
+	for name, broken := range map[string][]flow{
+		"a loop":           {toHTTPS("old", 4), answered("shop", 40, 301).with(stats.RedirectLoop)},
+		"a closed port":    {toHTTPS("old", 4)},
+		"errors":           {toHTTPS("old", 4), answered("shop", 4, 500)},
+		"a CDN that loops": {toHTTPS("old", 40), served("shop", 0.1)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range testenv.Amount[uint64](10, 2) {
+				s := simulate(t, seed, 1)
+				s.run(2*time.Minute, served("old", 4).plain())
+				for range 5 {
+					s.run(time.Minute, broken...)
+					if got := s.pages(); len(got) == 0 {
+						t.Fatalf("seed %d: the fault wakes nobody", seed)
+					}
+				}
+				s.run(6*time.Minute, toHTTPS("old", 4), served("shop", 4))
+				if got := s.pages(); len(got) > 0 {
+					t.Fatalf("seed %d: after the repair, the pages are %q", seed, got)
+				}
+				s.want(`^route old has had an outage .*were then served with HTTPS`)
+			}
+		})
+	}
+}
+
+func TestSitesOfOneListenerBeginToRedirectToHTTPSInTurn(t *testing.T) {
+	for seed := range testenv.Amount[uint64](10, 2) {
+		s := simulate(t, seed, 1)
+		api := served("api", 4).forHost("a.example")
+		s.run(2*time.Minute, served("shop", 6).plain(), api.plain())
+		s.run(3*time.Minute, toHTTPS("shop", 6), served("shop", 6), api.plain())
+		for range 3 * stepsPerMinute {
+			s.run(Step, toHTTPS("shop", 6), served("shop", 6), toHTTPS("api", 4).forHost("a.example"), api)
+			if got := s.pages(); len(got) > 0 {
+				t.Fatalf("seed %d: the pages are %q", seed, got)
+			}
+		}
 	}
 }
 
@@ -532,6 +575,47 @@ func TestTheOnlyClientOfAHostPagesOnlyIfARouteNamesTheHost(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Each listener counts a client again, and so does each worker.
+func TestAClientOnSeveralListenersIsOneClient(t *testing.T) {
+	others := served("shop", 30).forHost("a.example")
+	for name, c := range map[string]struct{ secondNetwork, pages int }{"one client": {visitors, 0}, "two clients": {visitors + 1, 1}} {
+		s := simulate(t, 1, 1)
+		for _, status := range []int{200, 404, 404} {
+			f := answered("shop", 2, status)
+			s.run(90*time.Second, others, others.plain(), f.from(visitors, 1), f.plain().from(c.secondNetwork, 1))
+			s.upgrade()
+		}
+		s.want(`^host shop.example has had an outage`)
+		if got := s.pages(); len(got) != c.pages {
+			t.Errorf("with %s, the pages are %q", name, got)
+		}
+	}
+}
+
+func TestTheOutageOfAHostWithOneClientPagesOnceItHitsAnother(t *testing.T) {
+	s, others := simulate(t, 1, 1), served("shop", 30).forHost("a.example")
+	s.run(90*time.Second, others, served("shop", 3).from(visitors, 1))
+	s.run(time.Minute, others, answered("shop", 3, 404).from(visitors, 1))
+	if got := s.pages(); len(got) > 0 {
+		t.Errorf("with one client, the pages are %q", got)
+	}
+	s.run(10*time.Second, others, answered("shop", 3, 404))
+	if got := s.pages(); len(got) != 1 {
+		t.Errorf("with more clients, the pages are %q", got)
+	}
+}
+
+// New workers count a host only after they have served it.
+func TestTheStatusDoesNotClaimThatAnUncountedHostHasNoRequests(t *testing.T) {
+	s, others := simulate(t, 1, 1), served("shop", 30).forHost("a.example")
+	s.run(90*time.Second, others, served("shop", 3))
+	s.run(time.Minute, others, answered("shop", 3, 404))
+	s.nodes[0].attempts, s.nodes[0].tally = telemetry.Attempts{}, telemetry.Tally{}
+	s.upgrade()
+	s.run(2*time.Minute, others, answered("shop", 3, 404))
+	s.want(`^host shop.example has had an outage for .*: no requests were served in the last 1m0s, instead of 1`)
 }
 
 func TestAQuietHostWithSeveralVisitorsPagesAlthoughNoRouteNamesIt(t *testing.T) {
