@@ -22,18 +22,20 @@ type virtualClock struct {
 // atTwoTimes runs a test at some tick, and again so that the 24 bits of the flow table wrap around within its first timeout.
 func atTwoTimes(t *testing.T, test func(t *testing.T, node *virtualClock)) {
 	for name, tick := range map[string]uint64{"before the wrap-around": 1 << 23, "across the wrap-around": 1<<24 - 10} {
-		t.Run(name, func(t *testing.T) {
-			c := &virtualClock{newRig(t, edge1), tick}
-			t.Cleanup(func() {
-				if err := c.startClock(); err != nil { // for the next test with this kernel
-					t.Error(err)
-				}
-			})
-			c.advance(0) // the update of the map stops its timer, which may overwrite this first value
-			c.advance(0)
-			test(t, c)
-		})
+		t.Run(name, func(t *testing.T) { test(t, newVirtualClock(t, tick)) })
 	}
+}
+
+func newVirtualClock(t *testing.T, tick uint64) *virtualClock {
+	c := &virtualClock{newRig(t, edge1), tick}
+	t.Cleanup(func() {
+		if err := c.startClock(); err != nil { // for the next test with this kernel
+			t.Error(err)
+		}
+	})
+	c.advance(0) // the update of the map stops its timer, which may overwrite this first value
+	c.advance(0)
+	return c
 }
 
 // advance moves the clock by FlowTicks. The next hops of backends stay valid.

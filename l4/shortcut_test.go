@@ -18,16 +18,18 @@ import (
 )
 
 // A frame with a VLAN tag never takes the shortcut of bpf/shortcut.h. So a second node with the same
-// tables, which gets each packet with a tag, shows the results of the general code.
+// tables, which gets each packet with a tag, shows the results of the general code. Some records are refreshed
+// only once per tick, so both clocks must tick together.
 func TestTheShortcutHasTheResultsOfTheGeneralCode(t *testing.T) {
 	t.Parallel()
-	short, general := newRig(t, edge1), newRig(t, edge1)
+	short, general := newVirtualClock(t, 1), newVirtualClock(t, 1)
 	random := rand.New(rand.NewPCG(*malformedSeed, 0))
 	targets := []steering.VIP{web4, web6, log4, log6, vip4, vip6, dns}
 	seen, records := map[lb.Reason]int{}, 0
 	for range testenv.Amount(60, 25) {
 		s, paths := randomServices(random, targets[:4]), random.Uint64()
-		for _, r := range []*rig{short, general} {
+		for _, r := range []*virtualClock{short, general} {
+			r.advance(1)
 			r.apply(s).reachAll(func(b *bpf.Backend) { randomPath(paths, b) })
 			r.links(map[uint32]bpf.Link{fabric: {Device: 9, VLAN: [2]byte{0, 7}}})
 		}
