@@ -274,12 +274,12 @@ func (h *History) Report(node string, inService map[terms.BackendID]bool, pools 
 	for i := range h.last.stats.Routes.Series {
 		hasSeries[h.last.stats.Routes.Series[i].Name] = true
 	}
-	errorAges := h.errorAges()
+	errorsOf := h.errorsByRoute()
 	for name, route := range h.Routes {
 		// After a rename of many routes, the old labels fill the workers' table, and the new ones count as stats.Other.
 		isUncounted := route.IsGone || name == stats.Other || hasSeries[stats.Other] && !hasSeries[name]
 		r.Routes[name] = Route{route.Requests.counts(), route.Served.counts(), route.Displacing.counts(), pools[name], isUncounted,
-			errorAges[name]}
+			errorAge(errorsOf[name])}
 		if edit := h.Edits[name]; edit != nil {
 			r.Edits[name] = *edit
 		}
@@ -293,33 +293,31 @@ func (h *History) Report(node string, inService map[terms.BackendID]bool, pools 
 	return r
 }
 
-// errorAges returns Route.ErrorAge for the routes with errors.
-func (h *History) errorAges() map[string]int {
-	byRoute := map[string][]series{}
+// errorsByRoute adds up each route's failures, without the rejections.
+func (h *History) errorsByRoute() map[string]series {
+	all := map[string]series{}
 	for _, f := range h.Failures {
 		if !f.Cause.Rejected {
-			byRoute[f.Cause.Route] = append(byRoute[f.Cause.Route], f.Counts)
+			sum := all[f.Cause.Route]
+			sum.merge(f.Counts)
+			all[f.Cause.Route] = sum
 		}
 	}
-	ages := make(map[string]int, len(byRoute))
-	var errors series
-	for name, causes := range byRoute {
-		errors = append(errors[:0], make(series, stepsPerMinute)...)
-		for _, counts := range causes {
-			errors.merge(counts)
-		}
-		var lastMinute float64
-		for _, n := range errors[:stepsPerMinute] {
-			lastMinute += float64(n)
-		}
-		rare := max(lastMinute/float64(stepsPerMinute), float64(max(errors[0], errors[1]))) / rareFactor
-		// The errors began where their excess over the rare rate, summed back from now, is greatest.
-		var excess, greatest float64
-		for step := 0; step < len(errors) && rare > 0; step++ {
-			if excess += float64(errors[step]) - rare; excess > greatest {
-				greatest, ages[name] = excess, step
-			}
+	return all
+}
+
+// errorAge returns Route.ErrorAge. The errors began where their excess over the rare rate, summed back from now, is greatest.
+func errorAge(failed series) (age int) {
+	if len(failed) == 0 {
+		return 0
+	}
+	c := failed.counts()
+	rare := max(c.last(minuteBands)/minuteBands, c[0], c[1]) / rareFactor
+	var excess, greatest float64
+	for step := 0; step < len(failed) && rare > 0; step++ {
+		if excess += float64(failed[step]) - rare; excess > greatest {
+			greatest, age = excess, step
 		}
 	}
-	return ages
+	return age
 }
