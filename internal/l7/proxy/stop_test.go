@@ -5,10 +5,10 @@ import (
 	"net/http"
 	"runtime"
 	"testing"
-	"time"
 	"weak"
 
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/testing/poll"
 )
 
 func TestAStoppedProxyGivesBackItsUDPPortAndItsMemory(t *testing.T) {
@@ -21,11 +21,8 @@ func TestAStoppedProxyGivesBackItsUDPPortAndItsMemory(t *testing.T) {
 		l.stop()
 		<-l.ended
 	})
-	for deadline := time.Now().Add(patience); stopped.Value() != nil; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("something still refers to the engine")
-		}
-		runtime.GC()
+	if !poll.Sparingly(patience, func() bool { runtime.GC(); return stopped.Value() == nil }) {
+		t.Fatal("something still refers to the engine")
 	}
 	c, err := net.ListenPacket("udp", addr)
 	if err != nil {
