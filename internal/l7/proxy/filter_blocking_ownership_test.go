@@ -265,8 +265,7 @@ func TestTheLoopLeavesTheSessionToABlockingPhase(t *testing.T) {
 					if !at.existsWith(v.name) || number%testenv.Amount(1, 17) != 0 {
 						continue
 					}
-					t.Run(fmt.Sprintf("%v, %s, %s to %s", at, event.name, protocol, v.name), func(t *testing.T) {
-						t.Parallel()
+					runParallel(t, fmt.Sprintf("%v, %s, %s to %s", at, event.name, protocol, v.name), func(t *testing.T) {
 						b, done := block(t, at, protocol, v.source, v.poolKeys)
 						b.survive(done, event.happen)
 					})

@@ -40,10 +40,7 @@ func TestRunLastsFromTheCommitToTheLastRequestOfItsFilter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := l.proxy.Prepare(1, cfg, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := l.prepare(1, cfg)
 		if really {
 			l.proxy.Commit(s)
 		}

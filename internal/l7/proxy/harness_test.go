@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -97,18 +98,32 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 			t.Error(err)
 		}
 	}()
-	t.Cleanup(func() {
-		cancel()
-		<-l.ended
-		// Package testing keeps the cleanups of parallel tests, and so their labs. Thousands of proxies would exceed the
-		// memory limit of those that still run.
-		l.proxy = nil
-	})
+	t.Cleanup(func() { cancel(); <-l.ended })
 	if clock != nil {
 		clock.add(l)
 	}
 	l.addr = l.listenAs("web")
 	return l
+}
+
+// runParallel runs a case of a large table in parallel. Package testing keeps each parallel test with its cleanups, and thus
+// its labs, but it forgets a serial subtest. Thousands of stopped proxies would take gigabytes.
+func runParallel(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		t.Run("lab", test)
+	})
+}
+
+func (l *lab) prepare(generation uint64, cfg *config.Config) *Snapshot {
+	l.t.Helper()
+	// The default limit depends on the host, and would count the memory of all other tests.
+	cfg.Limits.Memory = cmp.Or(cfg.Limits.Memory, 64<<30)
+	s, err := l.proxy.Prepare(generation, cfg, l.files)
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	return s
 }
 
 func (l *lab) configure(document string) {
@@ -117,11 +132,7 @@ func (l *lab) configure(document string) {
 	if err != nil {
 		l.t.Fatalf("%v\n%s", err, document)
 	}
-	s, err := l.proxy.Prepare(1, cfg, l.files)
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	l.proxy.Commit(s)
+	l.proxy.Commit(l.prepare(1, cfg))
 	if l.clock != nil && l.proxy.cache.Memory.Store != nil {
 		l.cacheOpened.Do(l.clock.catchUp) // the cache storage cannot represent a time before its creation
 		l.letTimeFlow()                   // a fetch polls for free memory, and a reader for the progress of other workers

@@ -183,11 +183,7 @@ func TestTheCertificateOfANamedBackendMustHaveThatName(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := l.proxy.Prepare(2,
-			new(discovered.Cache).Merge(c, map[string][]config.Backend{"app": {{Address: o.addr, Name: name}}}), l.files)
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := l.prepare(2, new(discovered.Cache).Merge(c, map[string][]config.Backend{"app": {{Address: o.addr, Name: name}}}))
 		l.proxy.Commit(s)
 		if got := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").line(); !strings.Contains(got, want) {
 			t.Errorf("%s: got %q, want %s", name, got, want)

@@ -190,10 +190,7 @@ func TestAStandbyDoesNotServeWhenTheNameOfTheWriterMoves(t *testing.T) {
 			t.Fatal(err)
 		}
 		cfg.Pool("app").Backends[0].Name = "db.example:1"
-		s, err := l.proxy.Prepare(1, cfg, l.files)
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := l.prepare(1, cfg)
 		l.proxy.Commit(s)
 		if want == "before" {
 			l.proxy.SetState(healthOf(terms.Up, address, standby))

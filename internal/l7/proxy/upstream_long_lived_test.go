@@ -13,10 +13,7 @@ func startLabWithOneConnection(t *testing.T, document string) (*lab, *engine.End
 	l := startLab(t, labOptions{}, document)
 	cfg, _ := config.Parse([]byte(document), config.Options{})
 	cfg.Pools[0].Connections.PerBackend = 1
-	s, err := l.proxy.Prepare(2, cfg, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := l.prepare(2, cfg)
 	l.proxy.Commit(s)
 	return l, s.Pools[0].Members[0].Endpoint
 }
