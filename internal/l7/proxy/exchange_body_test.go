@@ -82,7 +82,7 @@ func (l *labH3) clientsOfAllVersions() map[string]*http.Client {
 		secure := l.tlsConfig()
 		secure.NextProtos = nil
 		tr := &http.Transport{TLSClientConfig: secure, ForceAttemptHTTP2: name == "h2"}
-		l.t.Cleanup(tr.CloseIdleConnections)
+		atEnd(l.t, tr.CloseIdleConnections)
 		clients[name] = &http.Client{Transport: tr, Timeout: patience}
 	}
 	return clients

@@ -72,7 +72,7 @@ func upload(c *peer, fields string) error {
 func (l *lab) uploadH2() (*http.Response, error) {
 	transport := &http.Transport{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}}
 	transport.Protocols.SetUnencryptedHTTP2(true)
-	l.t.Cleanup(transport.CloseIdleConnections)
+	atEnd(l.t, transport.CloseIdleConnections)
 	r, w := io.Pipe()
 	sent := make(chan error, 1)
 	go func() { _, err := w.Write(make([]byte, longUpload)); w.Close(); sent <- err }()

@@ -236,7 +236,7 @@ func (phase pausePhase) start(t *testing.T, client, protocol string, edit func(s
 		c.Transport = &http.Transport{TLSClientConfig: &tls.Config{RootCAs: l.authority.Pool(), ServerName: "a.example"},
 			ForceAttemptHTTP2: client == "h2", HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}}
 	}
-	t.Cleanup(p.resume)
+	atEnd(t, p.resume)
 	req, _ := http.NewRequestWithContext(t.Context(), "GET", "https://"+p.addr, nil)
 	if phase.uploads {
 		r, w := io.Pipe()
@@ -312,7 +312,7 @@ func startUnreadRelay(t *testing.T, isTunnel, uploads bool) (*pause, string) {
 		document = routed("timeout: { tunnel: 3m }", p.backend)
 	}
 	p.lab = startLab(t, labOptions{}, document)
-	t.Cleanup(p.resume)
+	atEnd(t, p.resume)
 	c := p.dial()
 	if isTunnel {
 		c.send(upgradeToEcho).head()
@@ -396,7 +396,7 @@ func TestAnHTTP2BackendMayLeaveItsSocketUnread(t *testing.T) {
 		<-p.resumed
 	}, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 30}).addr
 	p.lab = startLab(t, labOptions{}, listening("timeout: { idle: 3m }", poolH2("http2", p.backend)))
-	t.Cleanup(p.resume)
+	atEnd(t, p.resume)
 	go p.write(p.dial().send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000000\r\n\r\n"))
 	p.await(func() bool { return probesWindowOf(p.backend) }) // the kernel closes the window in real time
 	p.ends(pauseLimit, lb.UpstreamTimeout, "3m0s (timeout.idle)")

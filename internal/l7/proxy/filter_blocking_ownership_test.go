@@ -127,7 +127,7 @@ func (b *blockedRequest) startBackend(t *testing.T, atOnce, source string) {
 		w.Header().Set("X-Sum", "7")
 	})
 	b.backend, b.proceed, b.hangUp = s.Listener.Addr().String(), sync.OnceFunc(func() { close(proceeds) }), s.CloseClientConnections
-	t.Cleanup(func() { b.proceed(); b.hangUp() }) // before the server closes, which waits for its handlers
+	atEnd(t, func() { b.proceed(); b.hangUp() }) // before the server closes, which waits for its handlers
 }
 
 // send starts a request, and returns a channel that is closed once the client is done with it.
@@ -203,7 +203,7 @@ pools: { app: { %s, connections: { requests: 1 }, check: { tcp: true, down: clos
 	ctx, cancel := context.WithCancel(t.Context())
 	body, upload := io.Pipe()
 	b.upload, b.leave = upload, func() { cancel(); body.Close() }
-	t.Cleanup(b.leave)
+	atEnd(t, b.leave)
 	if at.phase != "RequestBody" {
 		upload.Close()
 		return b, b.send(ctx, clients[protocol], "/page", nil)
@@ -265,7 +265,8 @@ func TestTheLoopLeavesTheSessionToABlockingPhase(t *testing.T) {
 					if !at.existsWith(v.name) || number%testenv.Amount(1, 17) != 0 {
 						continue
 					}
-					runParallel(t, fmt.Sprintf("%v, %s, %s to %s", at, event.name, protocol, v.name), func(t *testing.T) {
+					t.Run(fmt.Sprintf("%v, %s, %s to %s", at, event.name, protocol, v.name), func(t *testing.T) {
+						t.Parallel()
 						b, done := block(t, at, protocol, v.source, v.poolKeys)
 						b.survive(done, event.happen)
 					})

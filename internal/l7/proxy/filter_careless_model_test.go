@@ -188,7 +188,7 @@ func (s *carelessSite) client(enable func(*http.Protocols, bool)) *http.Client {
 	tr := &http.Transport{TLSClientConfig: s.lab.tlsConfig(), Protocols: new(http.Protocols), MaxConnsPerHost: 2}
 	tr.TLSClientConfig.NextProtos = nil
 	enable(tr.Protocols, true)
-	s.t.Cleanup(tr.CloseIdleConnections)
+	atEnd(s.t, tr.CloseIdleConnections)
 	return &http.Client{Transport: tr, Timeout: patience}
 }
 

@@ -18,7 +18,7 @@ import (
 // h2c returns a cleartext HTTP/2 client.
 func (l *lab) h2c() *http.Client {
 	tr := &http.Transport{Protocols: clearH2()}
-	l.t.Cleanup(tr.CloseIdleConnections)
+	atEnd(l.t, tr.CloseIdleConnections)
 	return &http.Client{Transport: tr, Timeout: patience}
 }
 

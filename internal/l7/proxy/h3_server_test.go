@@ -75,7 +75,7 @@ func (l *labH3) client() *http.Client {
 		config.HandshakeIdleTimeout = patience
 		return quicgo.DialAddr(ctx, l.udp, tlsConfig, config)
 	}}
-	l.t.Cleanup(func() { tr.Close() })
+	atEnd(l.t, func() { tr.Close() })
 	return &http.Client{Transport: tr, Timeout: patience}
 }
 

@@ -120,7 +120,7 @@ func startEngineWith(t testing.TB, bodies map[string]l7.Filter, used []string) *
 			t.Error(err)
 		}
 	})
-	t.Cleanup(func() { cancel(); running.Wait() })
+	atEnd(t, func() { cancel(); running.Wait() })
 	return e
 }
 

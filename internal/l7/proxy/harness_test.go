@@ -98,7 +98,7 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 			t.Error(err)
 		}
 	}()
-	t.Cleanup(func() { cancel(); <-l.ended })
+	atEnd(t, func() { cancel(); <-l.ended })
 	if clock != nil {
 		clock.add(l)
 	}
@@ -106,12 +106,12 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 	return l
 }
 
-// runParallel runs a case of a large table in parallel. Package testing keeps each parallel test with its cleanups, and thus
-// its labs, but it forgets a serial subtest. Thousands of stopped proxies would take gigabytes.
-func runParallel(t *testing.T, name string, test func(*testing.T)) {
-	t.Run(name, func(t *testing.T) {
-		t.Parallel()
-		t.Run("lab", test)
+// atEnd is t.Cleanup for a function that refers to a lab. Package testing keeps the cleanups of parallel tests until the
+// process exits, and thousands of stopped proxies would take gigabytes.
+func atEnd(t testing.TB, cleanup func()) {
+	t.Cleanup(func() {
+		cleanup()
+		cleanup = nil
 	})
 }
 

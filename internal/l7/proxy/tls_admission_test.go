@@ -71,7 +71,8 @@ func TestOneRuleAdmitsAClientCertificate(t *testing.T) {
 				if moment != "handshake" && moment != "open" && protocol != "tunnel" && !testenv.Thorough() {
 					continue
 				}
-				runParallel(t, change.name+"/"+protocol+"/"+moment, func(t *testing.T) {
+				t.Run(change.name+"/"+protocol+"/"+moment, func(t *testing.T) {
+					t.Parallel()
 					l := startAdmissionLab(t, protocol, files{"ca.pem": ca.PEM(), "ca.crl": ca.Revoke(), "other.pem": stranger.PEM()})
 					if !change.anonymous {
 						l.certificate = me.TLS()
