@@ -25,6 +25,7 @@ type cluster struct {
 	nodes  []*node
 	now    time.Time
 	shares shares
+	dir    string
 }
 
 type node struct {
@@ -37,11 +38,11 @@ type node struct {
 }
 
 func newCluster(t *testing.T, size int, most shares) *cluster {
-	c, dir, byName := &cluster{now: time.Unix(1e9, 0), shares: most}, t.TempDir(), map[string]*node{}
+	c, byName := &cluster{now: time.Unix(1e9, 0), shares: most, dir: testenv.MemoryDir(t)}, map[string]*node{}
 	network := &gossiptest.Network{Manual: true, Alive: func(a, b string) bool { return byName[a].side == byName[b].side }}
 	for i := range size {
 		name := fmt.Sprint("edge-", i)
-		n := &node{Member: network.Member(name), cluster: c, name: name, dir: datadir.Dir{Path: filepath.Join(dir, name)}}
+		n := &node{Member: network.Member(name), cluster: c, name: name, dir: datadir.Dir{Path: filepath.Join(c.dir, name)}}
 		byName[name], c.nodes = n, append(c.nodes, n)
 		n.start()
 	}
@@ -105,6 +106,7 @@ func (n *node) networks() (all []netip.Prefix) {
 func simulate(t *testing.T, seed uint64, plant func(*node)) error {
 	r := rand.New(rand.NewPCG(seed, 0))
 	c := newCluster(t, 4, defaultShares)
+	defer os.RemoveAll(c.dir) // the files of all seeds would not fit
 	last := map[entry]bool{} // true: no command has replaced it
 	run := func(n *node, command func()) {
 		before := maps.Clone(n.table)

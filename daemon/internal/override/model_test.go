@@ -13,6 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // The model keeps every command, with the commands that its node had received. The controllers
@@ -205,10 +206,7 @@ func (m *model) check(t *rapid.T) {
 }
 
 func TestNodesAgreeWithTheModelThroughPartitionsAndRestarts(t *testing.T) {
-	base := "/dev/shm" // a run saves thousands of files
-	if _, err := os.Stat(base); err != nil {
-		base = t.TempDir()
-	}
+	base := testenv.MemoryDir(t)
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "override")
 		if err != nil {

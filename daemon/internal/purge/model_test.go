@@ -16,6 +16,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 // node is a real Purger whose gossip advances only when the test says so.
@@ -72,18 +73,8 @@ func settle(all []*node, rounds int) {
 	}
 }
 
-// quickDir returns a directory in memory if there is one, because a run saves thousands of files.
-func quickDir(t *testing.T) string {
-	dir, err := os.MkdirTemp("/dev/shm", "purge")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	return dir
-}
-
 func TestAPurgeThatOneDiskHasReachesAllNodes(t *testing.T) {
-	base, runs := quickDir(t), 0
+	base, runs := testenv.MemoryDir(t), 0
 	rapid.Check(t, func(t *rapid.T) {
 		runs++
 		all, purges := startNodes(filepath.Join(base, fmt.Sprint(runs)), "a", "b", "c"), 0
@@ -137,7 +128,7 @@ func TestAPurgeThatOneDiskHasReachesAllNodes(t *testing.T) {
 }
 
 func TestTheHistoryIsBoundedAndANodeThatMissedItRemovesAllResponses(t *testing.T) {
-	all := startNodes(quickDir(t), "a", "b")
+	all := startNodes(testenv.MemoryDir(t), "a", "b")
 	a, b := all[0], all[1]
 	for i := range maxLogs + 20 {
 		l := purgeLog{ID: fmt.Sprint("log-", i), Time: int64(i)}

@@ -60,6 +60,17 @@ func NeedThorough(t testing.TB, instead string) {
 	}
 }
 
+// MemoryDir is t.TempDir for a simulation that saves thousands of files. On a disk, their syncs would take minutes, and
+// delay the other tests. A container has only 64 MiB there.
+func MemoryDir(t testing.TB) string {
+	dir, err := os.MkdirTemp("/dev/shm", "lbd")
+	if err != nil {
+		return t.TempDir()
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
+}
+
 // NeedPrograms skips the test unless all these programs are in PATH.
 func NeedPrograms(t testing.TB, names ...string) {
 	t.Helper()
