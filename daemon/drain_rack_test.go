@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -171,14 +172,36 @@ type echoed struct {
 	r    *bufio.Reader
 }
 
+// onTimeout calls expire after 10 s in which this process has run, unless stop is called first. A ticker drops the ticks
+// that it misses, so a busy host that stalls the test does not look like a lost connection.
+func onTimeout(expire func()) (stop func()) {
+	stopped, tick := make(chan struct{}), time.Tick(100*time.Millisecond)
+	go func() {
+		for range 100 {
+			select {
+			case <-stopped:
+				return
+			case <-tick:
+			}
+		}
+		expire()
+	}()
+	return func() { close(stopped) }
+}
+
 func (r *vipRack) dial() (*echoed, error) {
-	var c net.Conn
-	err := r.hub.in(func() (err error) { c, err = net.DialTimeout("tcp", rackVIP, 10*time.Second); return err })
-	if err != nil {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	stop := onTimeout(cancel)
+	c, err := r.hub.dial(ctx, "tcp", rackVIP)
+	stop()
+	if errors.Is(err, context.Canceled) {
+		return nil, fmt.Errorf("no SYN-ACK in the 10 s before %s", time.Now().Format(time.StampMilli))
+	} else if err != nil {
 		return nil, err
 	}
 	e := &echoed{c, "", bufio.NewReader(c)}
-	c.SetDeadline(time.Now().Add(10 * time.Second))
+	defer onTimeout(e.expire)()
 	line, err := e.r.ReadString('\n')
 	if err != nil {
 		c.Close()
@@ -188,8 +211,10 @@ func (r *vipRack) dial() (*echoed, error) {
 	return e, nil
 }
 
+func (e *echoed) expire() { e.SetDeadline(time.Now()) }
+
 func (e *echoed) ask() error {
-	e.SetDeadline(time.Now().Add(10 * time.Second))
+	defer onTimeout(e.expire)()
 	if _, err := io.WriteString(e, "x"); err != nil {
 		return err
 	}
