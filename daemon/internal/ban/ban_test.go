@@ -107,7 +107,7 @@ func simulate(t *testing.T, seed uint64, plant func(*node)) error {
 	r := rand.New(rand.NewPCG(seed, 0))
 	c := newCluster(t, 4, defaultShares)
 	defer os.RemoveAll(c.dir) // the files of all seeds would not fit
-	last := map[entry]bool{} // true: no command has replaced it
+	last := map[entry]bool{}  // true: no command has replaced it
 	run := func(n *node, command func()) {
 		before := maps.Clone(n.table)
 		command()
