@@ -283,6 +283,9 @@ func (r *vipRack) newcomers() *newcomers {
 					return
 				case <-tick.C:
 				}
+				n.mu.Lock()
+				by := n.by
+				n.mu.Unlock()
 				c, err := r.dial()
 				if err == nil {
 					err = c.ask()
@@ -292,7 +295,7 @@ func (r *vipRack) newcomers() *newcomers {
 				if err != nil {
 					n.failed = append(n.failed, err.Error())
 				} else {
-					n.by[c.node]++
+					by[c.node]++
 				}
 				n.mu.Unlock()
 			}
@@ -305,7 +308,7 @@ func (r *vipRack) newcomers() *newcomers {
 func (n *newcomers) take(more int) map[string]int {
 	n.rack.t.Helper()
 	n.mu.Lock()
-	clear(n.by)
+	n.by = map[string]int{} // a newcomer that has already begun counts in the old map
 	n.mu.Unlock()
 	var by map[string]int
 	n.rack.until(fmt.Sprintf("%d newcomers", more), func() string {
