@@ -63,7 +63,7 @@ func (x *Exchange) applySettings(set sessionSettings, c *phaseCall) {
 	s.SetTimeout(set.timeout)
 	s.Delay(set.delay)
 	if set.hash != 0 {
-		x.ownHash = set.hash
+		x.setHash(set.hash)
 	}
 	for _, f := range set.logFields {
 		s.LogField(f.Name, f.Value)

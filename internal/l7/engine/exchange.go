@@ -114,6 +114,9 @@ type Upstream interface {
 // All of this runs on one event loop. Body slices passed to the methods are valid only during the call. After Release
 // the exchange is reused for another request, so a caller must not touch it after a method that may finish it. To find
 // out whether that happened, compare Serial before and after the call.
+//
+// The struct leaves the CPU's cache while the backend works, so each of its cache lines costs every request time. State
+// that few requests need belongs in a part; see exchange_parts.go.
 type Exchange struct {
 	Session l7.Session
 	// Route is the compiled form of Session.Route.
@@ -134,13 +137,7 @@ type Exchange struct {
 	activeIndex int    // position of this exchange in Thread.Active
 	arrival     uint64 // numbers the thread's requests in the order of their arrival
 	// View holds the configuration that the request began with. Its backends may be out of date; see backendsOf.
-	View  *View
-	chain *Chain // the listener's and the route's filters
-	// skipped has a bit for each filter that was left out of chain because its condition did not match; see
-	// Chain.without.
-	skipped    uint64
-	trace      *requestTrace // nil if tracing is off
-	kind       Kind
+	View       *View
 	Downstream Downstream
 	// Upstream is the backend side of the current attempt, or nil between attempts.
 	Upstream Upstream
@@ -148,23 +145,26 @@ type Exchange struct {
 	Pacer *Pacer
 	// Owner identifies the client's connection, so that backend connections can be reserved for it. It is nil if the
 	// downstream does not support that.
-	Owner      *ConnectionOwner
-	QueueEntry QueueEntry // in use while the attempt waits for a full backend
-	admission  admissionState
-	visit      visit
-	writeQueue *writeQueue // nil unless the request is a write that a restart has delayed
+	Owner     *ConnectionOwner
+	admission admissionState
+
+	parts
 
 	Timeout config.RouteTimeout // the route's and the listener's timeouts, combined
 	Timer   loop.Timer          `recycle:"keep"`
-	wait    waitKind            // what the exchange is waiting for while Timer is armed
 	// extraWait is a grace period after timeout.attempt. If that timeout expires and the request cannot be retried, the
 	// current attempt may run this much longer.
 	extraWait time.Duration
 	// Deadline is the loop time at which timeout.total or the client's own deadline expires, or 0 if there is none.
 	Deadline time.Duration
+	wait     waitKind // what the exchange is waiting for while Timer is armed
 
 	// The request.
 
+	kind            Kind
+	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
+	clientIsNear    bool // the client's round-trip time is short; see minTunedRTT
+	isDecrypted     bool // see route.ReportsHTTPS
 	// Authority is the parsed request host. The downstream may set it before Begin.
 	Authority h1.Authority
 	// Bind is the bind address of the listener that the client connected to. If a reload moves the listener to an
@@ -174,78 +174,60 @@ type Exchange struct {
 	// Parsed holds the raw request head, into which the request's strings point. It is set only if the HTTP/1 parser
 	// has validated the head.
 	Parsed          []byte
-	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
 	length          lengthCheck
 	body            requestBody
 	UpstreamRequest l7.Request // the head that is sent to the backend
 	forwardedText   []byte     // storage for the Forwarded and X-Forwarded-For values in UpstreamRequest
-	clientIsNear    bool       // the client's round-trip time is short; see minTunedRTT
-	// windows tracks enlarged HTTP/2 flow-control windows. It is nil until a body arrives from a client or a backend
-	// with a long round-trip time.
-	windows *windows
 
-	// The attempts.
-	history          attemptHistory
-	load             attemptLoad   // how the current attempt counts in its backend's load
-	ownHash          uint64        // the hash set by Session.SetHashKey, or 0
-	dispatchedAt     time.Duration // loop time at which the pool was selected
-	pickedByBalancer bool          // the balancer, not a filter, selected the backend
-	pickedByFilter   bool          // a Pick phase selected it, and can select another one for a retry
-	early            earlyPick
-	PendingMirror    *MirrorCopy // the copy being collected for a mirror pool, or nil
+	// The filters and stages.
 
-	// Internal requests and stages.
-	internal    InternalClient // the Downstream, if the proxy itself made the request; otherwise nil
-	causedBy    netip.Addr     // the client whose request caused this internal request
-	affinity    uint64
-	Responder   Responder // nil until a stage sets it
-	attachments []Attachment
-	folder      folderState
-	handler     *handlerCall // nil unless a program's handler takes the place of the pool
-
-	// The response.
-	response    responseProgress
-	timesPhases bool // this request is in the sample whose phases are timed
+	chain *Chain // the listener's and the route's filters
+	// skipped has a bit for each filter that was left out of chain because its condition did not match; see
+	// Chain.without.
+	skipped uint64
 	// turnaround is the index in the filter chain at which the request stopped, for example because that filter
 	// responded itself. Only the filters before this index run their response phases.
 	turnaround int
 	// step records where to continue after a stage or a wait has interrupted the filters. It is the interrupting
 	// filter's position in the current phase's filter list.
-	step             int
-	currentFilter    int    // index of the filter whose Request or Response phase runs
-	skipRequestBody  uint64 // bit i is set if filter i does not want the request body
-	skipResponseBody uint64 // bit i is set if filter i does not want the response body
-	enteredFilters   int    // filters before this index run their Log phase
-	interimSent      bool   // a 1xx response was sent to the client
-	responseComplete bool   // the backend sent its last byte, or the response is generated
-	headOnly         bool   // the backend's response has no body
-	hasLength        bool   // the backend has announced the length of its body; filters may have changed it since
+	step           int
+	currentFilter  int       // index of the filter whose Request or Response phase runs
+	enteredFilters int       // filters before this index run their Log phase
+	Responder      Responder // nil until a stage sets it
+	attachments    []Attachment
+
+	// The attempts.
+	history          attemptHistory
+	load             attemptLoad   // how the current attempt counts in its backend's load
+	dispatchedAt     time.Duration // loop time at which the pool was selected
+	pickedByBalancer bool          // the balancer, not a filter, selected the backend
+	pickedByFilter   bool          // a Pick phase selected it, and can select another one for a retry
+	connectionReused bool          // the attempt's connection had served a request before
+	folder           folderState
+
+	// The response.
+	response         responseProgress
+	timesPhases      bool // this request is in the sample whose phases are timed
+	interimSent      bool // a 1xx response was sent to the client
+	responseComplete bool // the backend sent its last byte, or the response is generated
+	headOnly         bool // the backend's response has no body
+	hasLength        bool // the backend has announced the length of its body; filters may have changed it since
 	responsePaused   bool
 	flushDue         bool // see flushLater
 	readsAhead       bool // the pool buffers the response; see mayReadAhead
-	backlog          backlog
-	throttle         *throttle      // nil unless a filter limits the bandwidth
-	responseH1       *responseState // storage for a response from an HTTP/1 backend
-	responseH2       l7.Response    // storage for a response from an HTTP/2 backend
-	unsentBody       []byte         // the rest of a generated body while the response is paused
-	generated        bool           // the proxy or a filter made the response
-	rejectedByServer bool           // Reject or RejectSilently was called
-	GeneratedError   bool           // the proxy generated the response from an error
-	private          bool           // see Session.KeepPrivate
-	challenged       bool           // the response is a 401 that only asks for credentials
-	atSharedLimit    bool           // the last limit that delayed or rejected the request is shared with other clients
-
-	boundary   *boundary       // nil until a phase of a program's filter runs
-	overdue    *overdueRequest // nil unless a Blocking phase has timed out
-	suspension *suspension     // the wait during which events are deferred, or nil
-	queued     *suspension     // the wait with Wait.ReadsBody, or nil
-	delay      time.Duration   // the delay requested by Session.Delay, until BeginDelay starts it
+	overflowReported bool // the response did not fit into its backlog
+	generated        bool // the proxy or a filter made the response
+	rejectedByServer bool // Reject or RejectSilently was called
+	GeneratedError   bool // the proxy generated the response from an error
+	private          bool // see Session.KeepPrivate
+	challenged       bool // the response is a 401 that only asks for credentials
+	atSharedLimit    bool // the last limit that delayed or rejected the request is shared with other clients
+	Finished         bool
 
 	// For the log line.
 	client    netip.Addr // the client address before any filter ran
 	Failure   *l7.Error
 	namedHost route.Host
-	ownFields telemetry.OwnFields
 	status    int             // the response status, or 0 if no response was sent
 	BytesIn   int64           // request body bytes received
 	bytesOut  int64           // response body bytes sent
@@ -253,16 +235,13 @@ type Exchange struct {
 	StartedAt time.Duration
 	// uploadedAt is when the latest piece of the request body arrived. It is no longer updated once the response head
 	// has arrived. Latencies are measured from this time.
-	uploadedAt       time.Duration
-	attemptedAt      time.Duration // start of the last attempt, after its time in a queue
-	requestSentAt    time.Duration // when the last attempt sent the head
-	respondedAt      time.Duration // when the response's head arrived
-	progressAt       time.Duration // when the client last sent or read a part of a body
-	bodyAwaitedAt    time.Duration // when the wait for the next piece of the response's body began
-	stall            time.Duration // see telemetry.Record.Stall
-	Finished         bool
-	connectionReused bool // the attempt's connection had served a request before
-	isDecrypted      bool // see route.ReportsHTTPS
+	uploadedAt    time.Duration
+	attemptedAt   time.Duration // start of the last attempt, after its time in a queue
+	requestSentAt time.Duration // when the last attempt sent the head
+	respondedAt   time.Duration // when the response's head arrived
+	progressAt    time.Duration // when the client last sent or read a part of a body
+	bodyAwaitedAt time.Duration // when the wait for the next piece of the response's body began
+	stall         time.Duration // see telemetry.Record.Stall
 }
 
 // The Downstream calls the following methods. They are listed in the order in which the events occur.
@@ -421,7 +400,7 @@ func (x *Exchange) ClientFailed(e *l7.Error) {
 func (x *Exchange) ClientWritable() {
 	switch {
 	case x.Finished || x.suspension != nil:
-	case x.backlog.spool != nil:
+	case x.backlog != nil:
 		x.backlog.spool.Yield()
 	default:
 		x.resumeResponseBody()
@@ -437,7 +416,7 @@ func (x *Exchange) resumeResponseBody() {
 		x.Upstream.ResumeBody()
 		x.RestartTimer()
 	} else if x.unsentBody != nil {
-		x.sendInPieces(x.unsentBody)
+		x.sendInPieces(*x.unsentBody)
 	}
 }
 
@@ -623,7 +602,7 @@ func (x *Exchange) Finish(e *l7.Error) {
 		x.Responder.Unanswered()
 	}
 	x.abortAttempt()
-	x.backlog.drop()
+	x.dropBacklog()
 	x.logPhases(0)
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"math/rand/v2"
-	"time"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
@@ -256,32 +255,14 @@ func (x *Exchange) connectReserved(b *Backend) bool {
 // enqueue waits until b, or another backend that can serve the request, has room. The total wait over all attempts is
 // limited by connections.wait.
 func (x *Exchange) enqueue(b *Backend) {
-	left := x.admission.waitLeft(b.Pool)
+	left := x.queueing.waitLeft(b.Pool)
 	if left <= 0 {
 		x.Thread.Tally.Event(stats.MetricQueuedRequests, "pool", b.Pool.Name, "outcome", "full")
 		x.attemptFailed(ErrorFull())
 		return
 	}
-	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree)
+	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), x.newQueueEntry(), b, x.load.isFree)
 	x.Suspend(queueWait(left))
-}
-
-// queueWait describes the wait of a request whose QueueEntry is in a queue.
-func queueWait(limit time.Duration) Wait {
-	reject := func(x *Exchange) { x.failAttempt(errorOverloaded(x.QueueEntry.pool)) }
-	return Wait{For: "queue", ReadsBody: true, Limit: limit, Expired: reject, Ended: (*Exchange).leaveQueue}
-}
-
-func (x *Exchange) leaveQueue(outcome string) {
-	e := &x.QueueEntry
-	waited := e.Leave(outcome)
-	x.admission.queueTime += waited
-	if outcome == outcomeGone && waited >= longQueueTime && !x.admission.forRestart {
-		x.admission.abandonedAfter = waited
-	}
-	if e.backend == nil && !x.admission.forRestart && e.pool.Config.Connections.DefaultWait {
-		x.admission.delayedFor += waited
-	}
 }
 
 // TryBackend implements waiter.
@@ -341,7 +322,7 @@ func (x *Exchange) sendRequest() {
 			return
 		}
 	}
-	if (x.pickedByFilter || x.early.backend != nil) && x.Backend.isUnlisted() && x.Backend.Socket == "" {
+	if (x.pickedByFilter || x.PickedBackend() != nil) && x.Backend.isUnlisted() && x.Backend.Socket == "" {
 		x.addHop()
 	}
 	if x.handler != nil && !x.admitHandler() {
@@ -478,10 +459,8 @@ const RoomForFields = 32
 // newResponseH1 returns fresh storage for a response from an HTTP/1 backend, and recycles the previous attempt's
 // storage.
 func (x *Exchange) newResponseH1() *responseState {
-	if x.responseH1 != nil {
-		x.Thread.responseStates.Put(x.responseH1)
-	}
-	x.responseH1 = x.Thread.responseStates.Get()
+	x.Thread.spare.responsesH1.Drop(&x.responseH1)
+	x.responseH1 = x.Thread.spare.responsesH1.Get()
 	if cap(x.responseH1.parser.Fields) < RoomForFields {
 		x.responseH1.parser.Fields = make([]l7.Field, 0, RoomForFields)
 	}

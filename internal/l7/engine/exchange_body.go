@@ -118,7 +118,7 @@ func (x *Exchange) heldPrefix(f *Filter) ([]byte, bool) {
 // request that waits for a restart fails. One that waits for a full backend is only paused, because such waits are
 // routine and mostly short.
 func (x *Exchange) limitUnsentBody() {
-	if x.QueueEntry.awaitsRestart() && !x.body.reserve(&x.Thread.Engine.Memory, x.client) {
+	if x.queueing.awaitsRestart() && !x.body.reserve(&x.Thread.Engine.Memory, x.client) {
 		x.preempt(lb.MemoryLimit)
 	} else if !x.mayBufferMore() {
 		x.pauseRequestBody()
@@ -127,7 +127,7 @@ func (x *Exchange) limitUnsentBody() {
 
 // mayBufferMore reports whether to read more of a body that cannot be sent yet.
 func (x *Exchange) mayBufferMore() bool {
-	if len(x.body.data) < HighWater || x.QueueEntry.awaitsRestart() || x.body.state == bodyHeld || x.body.state == bodyCollecting {
+	if len(x.body.data) < HighWater || x.queueing.awaitsRestart() || x.body.state == bodyHeld || x.body.state == bodyCollecting {
 		return true
 	}
 	hidesFIN := x.queued != nil && x.Session.Request.Version < l7.HTTP20

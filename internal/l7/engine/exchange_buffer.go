@@ -25,10 +25,9 @@ const bytesAtOnce = 2 * loop.MaxIO
 // backlog is the part of a response that its client has had no room for, or that a throttle holds back. It exists only
 // while the client is behind.
 type backlog struct {
-	spool    *spool.Body
-	failure  *l7.Error // not nil if the backend broke off after these bytes
-	ended    bool      // no more bytes will be added
-	reported bool      // an overflow has been counted
+	spool   *spool.Body
+	failure *l7.Error // not nil if the backend broke off after these bytes
+	ended   bool      // no more bytes will be added
 }
 
 // buffers reports whether p buffers a request. A gRPC client may need a response before it sends more. A client can
@@ -52,7 +51,7 @@ func (u *spoolUser) Continue() {
 	if x.body.spool != nil && x.suspension == nil {
 		x.continueUpload()
 	}
-	if x.Serial == serial && x.backlog.spool != nil && x.suspension == nil {
+	if x.Serial == serial && x.backlog != nil && x.suspension == nil {
 		x.sendBacklog()
 	}
 }
@@ -62,7 +61,7 @@ func (u *spoolUser) Lost(err error) {
 	x.reportOverflow(err)
 	e := &l7.Error{Status: 502, Reason: lb.BufferError, Sent: true, Err: err}
 	x.abortAttempt()
-	x.backlog.drop()
+	x.dropBacklog()
 	if !x.suspension.deferEvent(deferredEvent{kind: eventBodyLost, err: e}) {
 		x.Fail(e)
 	}
@@ -191,7 +190,7 @@ func (x *Exchange) endBacklog(failure *l7.Error) {
 
 // sendBacklog sends as much as the client has room for, and pauses the backend while the spool is full.
 func (x *Exchange) sendBacklog() {
-	b, l := &x.backlog, x.Thread.Loop
+	b, l := x.backlog, x.Thread.Loop
 	for sent := 0; b.spool.Unread() > 0 && x.Downstream.Buffered() <= HighWater; {
 		if sent >= bytesAtOnce {
 			b.spool.Yield()
@@ -224,28 +223,42 @@ func (x *Exchange) sendBacklog() {
 	case isEmpty && failure != nil && clientHasRoom:
 		x.abort(failure)
 	case isEmpty && failure == nil && b.ended:
-		x.backlog.drop()
+		x.dropBacklog()
 		x.forwardResponseBody(nil, true)
 	case x.Upstream == nil:
 	case !isEmpty && !x.readsAhead:
 		x.pauseResponseBody()
 	case b.spool.IsFull():
-		if why := b.spool.Refusal(); why != nil && !b.reported {
-			b.reported = true
+		if why := b.spool.Refusal(); why != nil && !x.overflowReported {
+			x.overflowReported = true
 			x.reportOverflow(why)
 		}
 		x.pauseResponseBody()
 	default:
 		if isEmpty && clientHasRoom {
-			x.backlog.drop()
+			x.dropBacklog()
 		}
 		x.resumeResponseBody()
 	}
 }
 
-func (b *backlog) drop() {
-	b.spool.Close()
-	b.spool, b.ended = nil, false
+func (x *Exchange) beginBacklog() { x.backlog = &backlog{spool: x.newSpool(false)} }
+
+func (x *Exchange) dropBacklog() {
+	if x.backlog != nil {
+		x.backlog.spool.Close()
+		x.backlog = nil
+	}
+}
+
+// holdsTheRest reports whether the backend is done, and only the client has yet to read.
+func (b *backlog) holdsTheRest() bool { return b != nil && b.ended }
+
+func (b *backlog) memory() int {
+	if b == nil {
+		return 0
+	}
+	return b.spool.Memory()
 }
 
 // ResponseRoom returns how many bytes of the response are worth reading at once.
@@ -253,14 +266,16 @@ func (x *Exchange) ResponseRoom() int {
 	if x.throttle != nil && !x.readsAhead {
 		return max(LargeRead, min(x.throttle.piece, x.Downstream.Room()))
 	}
-	if x.backlog.spool != nil {
+	if x.backlog != nil {
 		return spool.MaxMemory / 2
 	}
 	return x.Downstream.Room()
 }
 
 // isBuffering reports whether the exchange holds a body for its client while no backend takes part.
-func (x *Exchange) isBuffering() bool { return x.body.state == bodyCollecting || x.backlog.ended }
+func (x *Exchange) isBuffering() bool {
+	return x.body.state == bodyCollecting || x.backlog.holdsTheRest()
+}
 
 // overflowLogEvery limits the log lines about bodies that did not fit.
 const overflowLogEvery = time.Minute

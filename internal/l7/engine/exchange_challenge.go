@@ -30,6 +30,24 @@ type visit struct {
 	isAnswered  bool   // the response is the page
 }
 
+// shownPass returns the client's pass, which may be invalid.
+func (v *visit) shownPass() challenge.Pass {
+	if v == nil {
+		return challenge.Pass{}
+	}
+	return v.pass
+}
+
+// isExempt reports whether the client may wait for the pool instead of getting the page.
+func (v *visit) isExempt() bool { return v != nil && (v.pass.IsValid() || v.followsLink) }
+
+func (v *visit) gotPage() bool { return v != nil && v.isAnswered }
+
+// Reset clears the visit for reuse.
+func (v *visit) Reset() { *v = visit{} }
+
+func (x *Exchange) beginVisit() *visit { return x.Thread.spare.visits.Fill(&x.visit) }
+
 // challengedPools names the pools that have lanes. It is nil if the configuration has no challenge.
 type challengedPools map[string]bool
 
@@ -64,14 +82,15 @@ func (en *Engine) inheritChallenges(s *Snapshot) {
 }
 
 func (x *Exchange) takePass(req *l7.Request) {
-	x.visit.pass = x.View.signer.Take(&req.Header, x.Session.Start)
-	req.Target, x.visit.followsLink = challenge.CutLink(req.Target)
-	_, x.visit.query, _ = strings.Cut(req.Target, "?")
+	v := x.beginVisit()
+	v.pass = x.View.signer.Take(&req.Header, x.Session.Start)
+	req.Target, v.followsLink = challenge.CutLink(req.Target)
+	_, v.query, _ = strings.Cut(req.Target, "?")
 }
 
 // IsChallenged reports whether the request would get the page in place of a response from its pool, which it must have.
 func (x *Exchange) IsChallenged() bool {
-	return x.mayBeChallenged() && !x.visit.pass.IsValid() && !x.visit.followsLink && x.challenges()
+	return x.mayBeChallenged() && !x.visit.isExempt() && x.challenges()
 }
 
 func (x *Exchange) mayBeChallenged() bool {
@@ -88,35 +107,40 @@ var errorChallenged = l7.Error{Status: 503, Reason: lb.Challenged}
 func (x *Exchange) sendChallenge(p *Pool) bool {
 	now := x.Thread.Loop.Time()
 	if !x.IsChallenged() {
-		if x.visit.pass.IsValid() && x.mayBeChallenged() {
-			p.challenge.NotePass(x.visit.pass, now)
+		if x.visit.shownPass().IsValid() && x.mayBeChallenged() {
+			p.challenge.NotePass(x.visit.shownPass(), now)
 		}
 		return false
 	}
 	p.challenge.NoteChallenge(now)
-	x.visit.isAnswered, x.Failure = true, new(errorChallenged)
-	x.Respond(x.chain.challenge.Page.Response(x.View.signer, x.visit.query, now))
+	v := x.beginVisit()
+	v.isAnswered, x.Failure = true, new(errorChallenged)
+	x.Respond(x.chain.challenge.Page.Response(x.View.signer, v.query, now))
 	return true
 }
 
 // givePass lets a visitor have a pass before a flood. A response that others may get too cannot have it.
 func (x *Exchange) givePass(res *l7.Response) {
-	now := x.Thread.Loop.Time()
+	pass, now := x.visit.shownPass(), x.Thread.Loop.Time()
 	isFetched := x.Backend != nil || x.handler != nil || x.Responder != nil && x.Responder.Source() != nil
-	if x.generated || !isFetched || !x.visit.pass.IsDue(now) || !x.mayBeChallenged() {
+	if x.generated || !isFetched || !pass.IsDue(now) || !x.mayBeChallenged() {
 		return
 	}
-	if !x.visit.pass.IsValid() {
+	if !pass.IsValid() {
 		x.Pool().challenge.NoteServed(now)
 	}
-	if (x.visit.pass.IsValid() || !x.challenges()) && httpmsg.IsPage(x.Session.Request, res) && !httpmsg.IsShareable(res.Header) {
+	if (pass.IsValid() || !x.challenges()) && httpmsg.IsPage(x.Session.Request, res) && !httpmsg.IsShareable(res.Header) {
 		res.Header.Add("Set-Cookie", string(x.View.signer.AppendCookie(nil, now)))
 		x.private = true
 	}
 }
 
 // UsePass gives a request from another node the pass of that node's client.
-func (x *Exchange) UsePass(p challenge.Pass) { x.visit.pass = p }
+func (x *Exchange) UsePass(p challenge.Pass) {
+	if p != x.visit.shownPass() {
+		x.beginVisit().pass = p
+	}
+}
 
 func (x *Exchange) watchForFlood(p *Pool) {
 	if !x.View.challenged[p.Name] || p.limit.IsOn() {
@@ -130,7 +154,7 @@ func (x *Exchange) watchForFlood(p *Pool) {
 
 // laneAt returns the request's lane in p's queues, and reports whether its pass is within the budget.
 func (x *Exchange) laneAt(p *Pool) (_ connpool.Lane, isWithin bool) {
-	pass, now := x.visit.pass, x.Thread.Loop.Time()
+	pass, now := x.visit.shownPass(), x.Thread.Loop.Time()
 	switch {
 	case !pass.IsValid() && x.Route != nil:
 		return connpool.LaneOf(connpool.NoPass, x.Route.index), true
@@ -146,7 +170,7 @@ func (x *Exchange) laneAt(p *Pool) (_ connpool.Lane, isWithin bool) {
 // In a flood, some scraper is always about to time out, and must not abort the visitors that the queue has served before it.
 func (x *Exchange) hasTurnOfPass() bool {
 	p := x.Backend.Pool
-	return x.visit.pass.IsValid() && x.admission.rank != connpool.Last && x.View.challenged[p.Name] &&
+	return x.visit.shownPass().IsValid() && x.admission.rank != connpool.Last && x.View.challenged[p.Name] &&
 		x.Thread.Loop.Now()-x.attemptedAt < p.Config.Connections.Wait
 }
 
@@ -159,7 +183,7 @@ const (
 )
 
 func (x *Exchange) spendRequest(p *Pool, now time.Time) bool {
-	return x.Thread.Engine.Limits.Take(p.key^x.visit.pass.ID, now, passInterval, (passBurst-1)*passInterval) == 0
+	return x.Thread.Engine.Limits.Take(p.key^x.visit.shownPass().ID, now, passInterval, (passBurst-1)*passInterval) == 0
 }
 
 func (x *Exchange) spendNetwork(p *Pool, now time.Time) bool {
@@ -167,8 +191,8 @@ func (x *Exchange) spendNetwork(p *Pool, now time.Time) bool {
 	if !client.IsValid() {
 		return true
 	}
-	visit := p.visitKey(clientaddr.Network(client, 24, 48).Addr()) ^ x.visit.pass.ID
-	if !table.HasVisited(visit, now.Unix()) && table.Take(^p.key^x.visit.pass.ID, now, networkInterval, (networkBurst-1)*networkInterval) > 0 {
+	visit := p.visitKey(clientaddr.Network(client, 24, 48).Addr()) ^ x.visit.shownPass().ID
+	if !table.HasVisited(visit, now.Unix()) && table.Take(^p.key^x.visit.shownPass().ID, now, networkInterval, (networkBurst-1)*networkInterval) > 0 {
 		return false
 	}
 	table.NoteVisit(visit, now.Unix())

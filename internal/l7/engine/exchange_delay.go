@@ -21,11 +21,11 @@ var (
 // BeginDelay runs after a Request phase or a stage, and reports whether that step called Session.Delay. If so, the
 // exchange waits and then continues with the next filter. If the delay is refused, the request fails instead.
 func (x *Exchange) BeginDelay() bool {
-	d := x.delay
+	d := x.chosen().delay
 	if d == 0 {
 		return false
 	}
-	x.delay = 0
+	x.choose().delay = 0
 	switch {
 	case x.Thread.Loop.Now()+d >= x.Deadline:
 		x.rejectDelay(d, errLongDelay)
@@ -50,4 +50,8 @@ func (x *Exchange) endDelay() {
 	x.Continue()
 }
 
-func (x *filterView) Delay(d time.Duration) { x.delay = d }
+func (x *filterView) Delay(d time.Duration) {
+	if e := (*Exchange)(x); d != e.chosen().delay {
+		e.choose().delay = d
+	}
+}

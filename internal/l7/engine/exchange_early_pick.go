@@ -15,16 +15,17 @@ type earlyPick struct {
 }
 
 // PickedBackend returns the backend that a filter before the cache has chosen, or nil. It stays valid after the request.
-func (x *Exchange) PickedBackend() *l7.Backend { return x.early.backend }
+func (x *Exchange) PickedBackend() *l7.Backend { return x.chosen().early.backend }
 
 // picksBefore reports whether a Pick phase before filter i has yet to run.
 func (x *Exchange) picksBefore(i int) bool {
-	return x.early.ran < len(x.chain.pick) && x.chain.pick[x.early.ran] < i && x.early.backend == nil
+	early := x.chosen().early
+	return early.ran < len(x.chain.pick) && x.chain.pick[early.ran] < i && early.backend == nil
 }
 
 // pickEarly runs the next Pick phase, and then continues the Request phases at step k.
 func (x *Exchange) pickEarly(k int) {
-	i := x.chain.pick[x.early.ran]
+	i := x.chain.pick[x.chosen().early.ran]
 	f := &x.chain.Filters[i]
 	if x.ChoosePool() == nil {
 		x.afterRequestPhase(x.currentFilter, nil, &l7.Error{Status: 503, Reason: lb.NoHealthyBackend})
@@ -42,13 +43,13 @@ func (x *Exchange) pickEarly(k int) {
 
 func (x *Exchange) afterEarlyPick(k int, c *phaseCall) {
 	x.Session.Attempt = 0
-	x.early.ran++
+	x.choose().early.ran++
 	if c.err != nil {
 		x.afterRequestPhase(x.currentFilter, nil, x.chain.filterError(c.index, c.err))
 		return
 	}
 	if c.backend != nil {
-		x.early.backend = new(*c.backend)
+		x.choose().early.backend = new(*c.backend)
 	}
 	x.requestPhases(k)
 }
@@ -58,10 +59,10 @@ func (x *Exchange) pick() {
 	switch {
 	case x.Session.Attempt > 1 && x.kind != KindFetch:
 		x.pickPhases(0)
-	case x.early.backend != nil:
+	case x.PickedBackend() != nil:
 		x.pickedByFilter = x.kind != KindFetch
-		x.followPick(x.early.backend)
+		x.followPick(x.PickedBackend())
 	default:
-		x.pickPhases(x.early.ran)
+		x.pickPhases(x.chosen().early.ran)
 	}
 }

@@ -23,9 +23,9 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 		x.Thread.Tally.Failed(x.Route.configured(), cause)
 	}
 	switch hasLeft := o.Reason == lb.ClientAbort; {
-	case hasLeft && x.admission.abandonedAfter > 0:
+	case hasLeft && x.queueing.abandonedAfter() > 0:
 		cause.Reason = lb.Overload
-		o.Err = fmt.Errorf("the client gave up after %v in the pool's queue", x.admission.abandonedAfter.Round(time.Millisecond))
+		o.Err = fmt.Errorf("the client gave up after %v in the pool's queue", x.queueing.abandonedAfter().Round(time.Millisecond))
 	case hasLeft && failed:
 		o.Err = fmt.Errorf("the client gave up after lbd had waited %v for the backend", o.Stall.Round(time.Millisecond))
 	case failed:

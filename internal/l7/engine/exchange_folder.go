@@ -39,15 +39,14 @@ type Download interface {
 	Start(*l7.Request)
 }
 
-// folderState is the part of an Exchange that concerns folders.
+// folderState holds the flags of an Exchange that concern folders.
 type folderState struct {
-	responds  bool   // the upstream is a Download, or the response came from one
-	missed    bool   // the folder has passed the request to the pool
-	failed    bool   // see MarkFolderError
-	guarded   bool   // see Internal.IsGuarded
-	encoded   bool   // see SkipCompression
-	asWritten bool   // see GuardsOf
-	target    string // the request's own target, while RunGuards has replaced it
+	responds  bool // the upstream is a Download, or the response came from one
+	missed    bool // the folder has passed the request to the pool
+	failed    bool // see MarkFolderError
+	guarded   bool // see Internal.IsGuarded
+	encoded   bool // see SkipCompression
+	asWritten bool // see GuardsOf
 }
 
 var (
@@ -73,8 +72,8 @@ func (e withheldError) Error() string {
 
 // tryFolder reports whether the route's folder has taken the request.
 func (x *Exchange) tryFolder() bool {
-	if x.folder.target != "" {
-		x.Session.Request.Target, x.folder.target = x.folder.target, ""
+	if x.ownTarget != nil {
+		x.Session.Request.Target, x.ownTarget = *x.ownTarget, nil
 	}
 	if x.folder.missed || !x.mayGetFiles() {
 		return false
@@ -125,7 +124,7 @@ func (x *Exchange) HasMissedFolder() bool { return x.folder.missed }
 // ShareOwner returns the client whose shares the request uses. For a fetch, that is the client that caused it.
 func (x *Exchange) ShareOwner() fairshare.Client {
 	if x.kind == KindFetch {
-		return fairshare.Client{Network: fairshare.Network(x.causedBy)}
+		return fairshare.Client{Network: fairshare.Network(x.internal.client())}
 	}
 	return stock.Of(&x.Session).ShareOwner()
 }
@@ -318,7 +317,7 @@ func (x *Exchange) RunGuards(guards []Filter, path string) bool {
 	}
 	x.leaveFolder()
 	req, next := x.Session.Request, len(x.chain.request)
-	x.folder.target = req.Target
+	x.ownTarget = new(req.Target)
 	req.Target = path + req.Target[len(urlpath.Raw(req.Target)):]
 	_, _ = x.selectRoute(x.Thread.ListenerOf(x.View.Snapshot, req.Listener)) // GuardsOf has reported any error
 	if e := x.needsHTTPS(); e != nil {

@@ -68,7 +68,7 @@ type Parent struct {
 
 // AsParent returns the request's configuration, trace span and client, for use by an internal request.
 func (x *Exchange) AsParent() Parent {
-	return Parent{x.View, x.poolsFrom, x.trace.context(), x.Session.Client(), x.visit.pass}
+	return Parent{x.View, x.poolsFrom, x.trace.context(), x.Session.Client(), x.visit.shownPass()}
 }
 
 // Pass returns the pass of the client that caused the request.
@@ -85,6 +85,27 @@ type InternalClient interface {
 	HasClient() bool
 }
 
+// origin is the part of an Exchange that says for whom the proxy has made the request.
+type origin struct {
+	InternalClient            // the Downstream
+	causedBy       netip.Addr // the client whose request caused this one
+	affinity       uint64     // see Internal.Affinity
+	hasFallback    bool       // see Internal.HasFallback
+}
+
+// client returns the client whose request caused this one. The result may be invalid.
+func (o *origin) client() netip.Addr {
+	if o == nil {
+		return netip.Addr{}
+	}
+	return o.causedBy
+}
+
+func (o *origin) mayFallBack() bool { return o != nil && o.hasFallback }
+
+// Reset clears the origin for reuse.
+func (o *origin) Reset() { *o = origin{} }
+
 // Start begins a request that the proxy itself makes. All internal requests start here. The request can fail at once,
 // so d may receive all its calls, including Done, before Start returns.
 func (t *Thread) Start(d InternalClient, r *Internal) {
@@ -96,9 +117,13 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 		x.Timeout = *r.timeout
 	}
 	x.SetPool(r.Pool)
-	x.kind, x.internal, x.Deadline, x.causedBy = r.Kind, d, r.Deadline, r.Parent.client
-	x.Parsed, x.affinity, x.PendingMirror, x.visit.pass = r.Parsed, r.Affinity, r.Mirror, r.Parent.pass
-	x.admission.hasFallback, x.early.backend, x.folder.guarded = r.HasFallback, r.Picked, r.IsGuarded
+	*t.spare.origins.Fill(&x.internal) = origin{InternalClient: d, causedBy: r.Parent.client, affinity: r.Affinity, hasFallback: r.HasFallback}
+	x.kind, x.Deadline, x.Parsed, x.PendingMirror = r.Kind, r.Deadline, r.Parsed, r.Mirror
+	x.folder.guarded = r.IsGuarded
+	x.UsePass(r.Parent.pass)
+	if r.Picked != nil {
+		x.choose().early.backend = r.Picked
+	}
 	if r.Kind == KindFetch {
 		x.poolsFrom = cmp.Or(r.Parent.poolsFrom, x.View)
 	}
@@ -123,11 +148,11 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 
 // preferredBackend returns the backend that Internal.Affinity names, or nil if the balancer selects one.
 func (x *Exchange) preferredBackend() *Backend {
-	if x.affinity == 0 || !x.history.keepsAffinity() {
+	if x.internal == nil || x.internal.affinity == 0 || !x.history.keepsAffinity() {
 		return nil
 	}
 	return x.pickMatching(func(b *Backend) bool {
-		return balance.Hash(b.Address) == x.affinity && !b.Endpoint.Reachability.IsAvoided()
+		return balance.Hash(b.Address) == x.internal.affinity && !b.Endpoint.Reachability.IsAvoided()
 	})
 }
 

@@ -97,7 +97,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	// so in that case the permit is left to expire.
 	if e != errAbandoned {
 		x.admission.releasePermit(x.Thread.Loop)
-	} else if x.admission.queueTime >= longQueueTime && !x.load.hasHead {
+	} else if x.queueing.waited() >= longQueueTime && !x.load.hasHead {
 		b.Pool.noteLoss(b, now)
 	}
 	x.load.endWait(false)
@@ -126,7 +126,7 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.response.isTunnel()) {
 		return
 	}
-	o := balance.Outcome{Result: result, Latency: -1, Queued: x.admission.queueTime, Ahead: int(a.ahead) - 1, Trial: a.isTrial}
+	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueing.waited(), Ahead: int(a.ahead) - 1, Trial: a.isTrial}
 	o.Behind = int(max(0, x.Backend.Load.Active.Load()-x.Backend.Endpoint.LongLived.Load()-1))
 	switch {
 	case a.sentAt == 0, x.admission.bypassesQueue(x.Backend.Pool):

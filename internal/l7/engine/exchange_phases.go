@@ -159,7 +159,7 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	case res != nil:
 		x.turnaround = i
 		x.Respond(res)
-	case x.delay > 0 && x.chain.Filters[i].Subrequest == nil:
+	case x.chosen().delay > 0 && x.chain.Filters[i].Subrequest == nil:
 		x.step, x.turnaround = slices.Index(x.chain.request, i), i
 		x.BeginDelay()
 	default:
@@ -221,7 +221,7 @@ func (x *Exchange) presentMember(b *l7.Backend) *Backend {
 // the filter saw it, so the Pick phases run once more before the request fails.
 func (x *Exchange) pickAgain(why error) {
 	x.setBackend(nil)
-	if isPartOfKey := x.kind == KindFetch && x.early.backend != nil; isPartOfKey || x.history.pickedAgain {
+	if isPartOfKey := x.kind == KindFetch && x.PickedBackend() != nil; isPartOfKey || x.history.pickedAgain {
 		x.failPick(why)
 		return
 	}
@@ -270,7 +270,7 @@ func (x *Exchange) responsePhases(k int) {
 			x.markRestricted()
 		}
 		if x.folder.encoded && f.Compression != nil && !x.generated {
-			x.skipResponseBody |= 1 << i
+			x.choose().skipResponseBody |= 1 << i
 			continue
 		}
 		if f.Response == nil {
@@ -303,7 +303,7 @@ func (x *Exchange) markRestricted() {
 func (x *Exchange) requestBodyPhases(k int, p []byte, end bool, trailers l7.Header) {
 	for ; k < len(x.chain.requestBody); k++ {
 		i := x.chain.requestBody[k]
-		if i >= x.turnaround || x.skipRequestBody>>i&1 != 0 {
+		if i >= x.turnaround || x.chosen().skipRequestBody>>i&1 != 0 {
 			continue
 		}
 		c := phaseCall{phase: phaseRequestBody, index: i, piece: p, end: end, trailers: trailers}
@@ -320,7 +320,7 @@ func (x *Exchange) requestBodyPhases(k int, p []byte, end bool, trailers l7.Head
 func (x *Exchange) responseBodyPhases(k int, p []byte, end bool) {
 	for ; k < len(x.chain.responseBody); k++ {
 		i := x.chain.responseBody[k]
-		if i >= x.turnaround || x.skipResponseBody>>i&1 != 0 {
+		if i >= x.turnaround || x.chosen().skipResponseBody>>i&1 != 0 {
 			continue
 		}
 		c := phaseCall{phase: phaseResponseBody, index: i, piece: p, end: end}
@@ -337,12 +337,12 @@ func (x *Exchange) responseBodyPhases(k int, p []byte, end bool) {
 
 // FiltersResponseBody reports whether a filter may change the response's body.
 func (x *Exchange) FiltersResponseBody() bool {
-	return x.runsAny(x.chain.responseBody, x.skipResponseBody)
+	return x.runsAny(x.chain.responseBody, x.chosen().skipResponseBody)
 }
 
 // filtersRequestBody reports whether a filter may change the request's body.
 func (x *Exchange) filtersRequestBody() bool {
-	return x.runsAny(x.chain.requestBody, x.skipRequestBody)
+	return x.runsAny(x.chain.requestBody, x.chosen().skipRequestBody)
 }
 
 // runsAny reports whether the request passes through any of the given filters. `except` is a bit mask of filters to

@@ -53,7 +53,7 @@ func (x *Exchange) sendResponseHead() {
 	if !x.generated {
 		x.setSessionCookie(res)
 	}
-	if x.visit.isAnswered {
+	if x.visit.gotPage() {
 		challenge.Protect(&res.Header)
 	} else if x.chain.challenge != nil {
 		x.givePass(res)
@@ -160,7 +160,7 @@ func (x *Exchange) sendInPieces(body []byte) {
 		}
 		body = body[piece:]
 		if x.Downstream.Buffered() > HighWater {
-			x.unsentBody, x.responsePaused, x.progressAt = body, true, x.Thread.Loop.Now()
+			x.unsentBody, x.responsePaused, x.progressAt = new(body), true, x.Thread.Loop.Now()
 			return
 		}
 	}
@@ -168,7 +168,7 @@ func (x *Exchange) sendInPieces(body []byte) {
 }
 
 // HasUnsentBody reports whether the rest of a generated or buffered response waits for the client to read.
-func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil || x.backlog.ended }
+func (x *Exchange) HasUnsentBody() bool { return x.unsentBody != nil || x.backlog.holdsTheRest() }
 
 // sendResponseTrailers ends the body with trailers. Filters can change them in the last
 // ResponseBody phase.
@@ -182,10 +182,10 @@ func (x *Exchange) sendResponseTrailers(h l7.Header) {
 
 // forwardResponseBody sends a filtered piece of the body to the client.
 func (x *Exchange) forwardResponseBody(p []byte, end bool) {
-	if x.throttle != nil && x.backlog.spool == nil && !x.throttle.admits(len(p)) {
-		x.backlog.spool = x.newSpool(false)
+	if x.throttle != nil && x.backlog == nil && !x.throttle.admits(len(p)) {
+		x.beginBacklog()
 	}
-	if x.backlog.spool != nil {
+	if x.backlog != nil {
 		x.addToBacklog(p, end)
 		return
 	}
@@ -210,7 +210,7 @@ func (x *Exchange) applyBackpressure() {
 	switch {
 	case x.Upstream == nil || x.Downstream.Buffered() <= HighWater:
 	case x.readsAhead:
-		x.backlog.spool = x.newSpool(false)
+		x.beginBacklog()
 	default:
 		x.pauseResponseBody()
 	}

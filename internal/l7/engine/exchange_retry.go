@@ -103,7 +103,7 @@ func (x *Exchange) attemptFailed(e *l7.Error) {
 	}
 	x.history.failed(e)
 	switch {
-	case x.backlog.spool != nil && e.Source == l7.FromUpstream:
+	case x.backlog != nil && e.Source == l7.FromUpstream:
 		x.endBacklog(e)
 	case x.response.hasBegun():
 		x.abort(e)

@@ -95,7 +95,9 @@ func (x *filterView) Count(filter, event string) {
 	x.Thread.Tally.FilterEvent(filter, event)
 }
 
-func (x *filterView) LogField(name, text string) bool { return x.ownFields.Set(name, text) }
+func (x *filterView) LogField(name, text string) bool {
+	return (*Exchange)(x).choose().logFields.Set(name, text)
+}
 
 func (x *filterView) TLS() *tls.ConnectionState {
 	if d, ok := x.Downstream.(interface{ TLS() *tls.ConnectionState }); ok {
@@ -120,7 +122,7 @@ func (x *filterView) SetTimeout(d time.Duration) {
 	}
 }
 
-func (x *filterView) SetHashKey(key string) { x.ownHash = balance.Hash(key) }
+func (x *filterView) SetHashKey(key string) { (*Exchange)(x).setHash(balance.Hash(key)) }
 
 func (x *filterView) Backends(pool *l7.Pool, yield func(*l7.Backend, int) bool) {
 	(*Exchange)(x).knownPools().eachUsable(pool, x.history.tried, yield)
@@ -138,8 +140,8 @@ func (x *filterView) Mirror(pool *l7.Pool) {
 // because the choice is stored in a uint64. Later filters receive every body.
 func (x *filterView) SkipBody() {
 	if x.Session.Response == nil {
-		x.skipRequestBody |= 1 << x.currentFilter
+		(*Exchange)(x).choose().skipRequestBody |= 1 << x.currentFilter
 	} else {
-		x.skipResponseBody |= 1 << x.currentFilter
+		(*Exchange)(x).choose().skipResponseBody |= 1 << x.currentFilter
 	}
 }

@@ -250,7 +250,7 @@ func (x *Exchange) replayEvents(serial uint64, events []deferredEvent) {
 	if x.Serial != serial || x.Finished || x.suspension != nil {
 		return
 	}
-	if x.backlog.spool != nil || x.responsePaused && x.Downstream.Buffered() <= HighWater {
+	if x.backlog != nil || x.responsePaused && x.Downstream.Buffered() <= HighWater {
 		x.ClientWritable()
 	}
 	if x.body.spool != nil {

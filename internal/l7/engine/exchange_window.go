@@ -76,7 +76,7 @@ func (x *Exchange) sizeResponseWindow(c *clientH2, s *h2.Stream) {
 
 func (x *Exchange) needWindows() *windows {
 	if x.windows == nil {
-		x.windows = &windows{network: fairshare.Network(cmp.Or(x.causedBy, x.Session.Client()))}
+		x.windows = &windows{network: fairshare.Network(cmp.Or(x.internal.client(), x.Session.Client()))}
 	}
 	return x.windows
 }

@@ -26,7 +26,7 @@ func (x *Exchange) describeBody(res *l7.Response, end bool) {
 
 // onlyCompresses reports whether no filter changes the response's body other than by a content coding.
 func (x *Exchange) onlyCompresses() bool {
-	ignored := x.skipResponseBody
+	ignored := x.chosen().skipResponseBody
 	for _, i := range x.chain.responseBody {
 		if x.chain.Filters[i].Compression != nil {
 			ignored |= 1 << i

@@ -351,7 +351,7 @@ func (r *RequestH2) writeConnect(req *l7.Request) {
 // openTunnel converts the backend's 2xx into a 101.
 func (r *RequestH2) openTunnel() {
 	r.tunnel = httpmsg.TunnelOpen
-	res := &r.exchange.responseH2
+	res := &r.exchange.storageH2().response
 	res.Status, res.Length, res.Upgrade = 101, -1, "websocket"
 	if r.webSocketKey != "" {
 		res.Header.Set("Sec-WebSocket-Accept", httpmsg.WebSocketAccept(r.webSocketKey))
@@ -371,7 +371,7 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		r.rejectResponse(errors.New("response headers exceed the limit"))
 		return
 	}
-	res := &r.exchange.responseH2
+	res := &r.exchange.storageH2().response
 	header := res.Header[:0]
 	for _, f := range h.Fields {
 		if f.Name != "content-length" {
@@ -433,11 +433,12 @@ func (c *clientH2) Trailers(s *h2.Stream, fields []h2.Field) {
 	if r.exchange == nil {
 		return
 	}
-	h := make(l7.Header, len(fields))
-	for i, f := range fields {
-		h[i] = l7.Field(f)
+	kept := r.exchange.storageH2()
+	kept.trailers = kept.trailers[:0]
+	for _, f := range fields {
+		kept.trailers = append(kept.trailers, l7.Field(f))
 	}
-	r.finishResponse(func(x *Exchange) { x.UpstreamTrailers(h) })
+	r.finishResponse(func(x *Exchange) { x.UpstreamTrailers(kept.trailers) })
 }
 
 // StreamWritable implements h2.Handler.

@@ -93,14 +93,14 @@ func (c *handlerCall) SendHead(req *l7.Request, end bool) {
 	c.Stream.Deliver(t.Scratch, false)
 
 	in := x.Session.Request
-	client, port := cmp.Or(x.causedBy, x.Session.Client()).Unmap(), uint16(0)
+	client, port := cmp.Or(x.internal.client(), x.Session.Client()).Unmap(), uint16(0)
 	if client == in.Client.Addr().Unmap() {
 		port = in.Client.Port()
 	}
 	c.Client, c.Local, c.Version = netip.AddrPortFrom(client, port), in.Local, in.Version
 	c.TLS, c.Route, c.Pools = x.Session.TLS(), x.Route.Name, c
 	c.caller = caller{
-		parent: Parent{view: x.View, trace: x.trace.context(), client: client}, route: x.Route, timeout: x.Timeout, ownHash: x.ownHash,
+		parent: Parent{view: x.View, trace: x.trace.context(), client: client}, route: x.Route, timeout: x.Timeout, ownHash: x.chosen().hash,
 		listener: in.Listener, scheme: strings.Clone(x.Session.Scheme()), unverified: x.unverifiedFields(),
 	}
 	x.Timeout.Attempt = 0 // it is for the handler's requests to pools

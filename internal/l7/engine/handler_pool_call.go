@@ -62,7 +62,7 @@ func (c *caller) remember(b *Backend) {
 // callerOf returns nil unless the client is a handler's request to a pool.
 func callerOf(client picker) *caller {
 	if x, ok := client.(*Exchange); ok && x.kind == KindPoolCall {
-		return &x.internal.(*poolCall).from.caller
+		return &x.internal.InternalClient.(*poolCall).from.caller
 	}
 	return nil
 }
@@ -136,7 +136,8 @@ func (c *caller) repeatsClient(h l7.Header, name string) bool {
 
 func (p *poolCall) Started(x *Exchange) {
 	p.exchange = x
-	x.body.ended, x.client, x.ownHash = p.hasSentAll, x.causedBy, p.from.caller.ownHash
+	x.body.ended, x.client = p.hasSentAll, x.internal.client()
+	x.setHash(p.from.caller.ownHash)
 	p.from.caller.waiting++
 	p.report(x)
 	// The client's timer was set before anyone knew that its request goes to a gRPC pool.

@@ -47,7 +47,7 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 		return handover.Busy, nil
 	case x.folder.responds, x.Responder != nil && (!x.response.hasBegun() || x.Upstream == Upstream(x.Responder)):
 		return handover.Cache, nil
-	case x.body.state == bodyCollecting, x.body.spool.Unread() > 0, x.backlog.spool != nil:
+	case x.body.state == bodyCollecting, x.body.spool.Unread() > 0, x.backlog != nil:
 		return handover.Buffer, nil
 	case x.Upstream == nil || !x.requestHeadSent || x.Session.Response != nil && !x.response.hasBegun():
 		return handover.Busy, nil
@@ -152,7 +152,7 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 	out.Attempt, out.Times = x.exportAttempt(), x.exportTimes()
 	out.Timeout = handover.Timeout{Request: t.Request, Attempt: t.Attempt, Idle: t.Idle, Tunnel: t.Tunnel, Total: t.Total,
 		DefaultRequest: t.DefaultRequest, DefaultIdle: t.DefaultIdle}
-	out.BytesIn, out.BytesOut, out.LogFields = x.BytesIn, x.bytesOut, handover.FieldsOf(x.ownFields)
+	out.BytesIn, out.BytesOut, out.LogFields = x.BytesIn, x.bytesOut, handover.FieldsOf(x.chosen().logFields)
 	out.Private = x.private || stock.Of(s).IsRestricted
 	out.InFlight = x.exportInFlight()
 	if res := s.Response; res != nil {
@@ -173,7 +173,7 @@ func (x *Exchange) Export() (handover.Exchange, Place) {
 func (x *Exchange) StateBytes() int {
 	req := x.Session.Request
 	n := handover.ExchangeBytes + len(req.Method) + len(req.Host) + len(req.Target) + len(req.Upgrade) + len(x.body.data) +
-		handover.FieldBytes(req.Header) + handover.FieldBytes(x.body.trailers) + handover.FieldBytes(x.ownFields)
+		handover.FieldBytes(req.Header) + handover.FieldBytes(x.body.trailers) + handover.FieldBytes(x.chosen().logFields)
 	if res := x.Session.Response; res != nil {
 		n += handover.FieldBytes(res.Header)
 	}
@@ -206,7 +206,7 @@ func (x *Exchange) continuingFilters() (names []string) {
 
 func (x *Exchange) exportAttempt() handover.Attempt {
 	a := handover.Attempt{Number: x.Session.Attempt, Unprocessed: x.history.unprocessed, MaybeProcessed: x.history.maybeProcessed,
-		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.ownHash}
+		ByBalancer: x.pickedByBalancer, Reused: x.connectionReused, HashKey: x.chosen().hash}
 	if !x.response.hasBegun() && x.body.state != bodyDropped && x.body.spool == nil && !x.filtersRequestBody() {
 		a.CanReplay, a.Body, a.Trailers = true, slices.Clone(x.body.data), handover.FieldsOf(x.body.trailers)
 	}
@@ -250,7 +250,8 @@ func (x *Exchange) Leave(continuing []string) {
 	x.chain = new(NewChain(ending))
 	// Copy the request, because it points into the downstream's buffers, which a Blocking Log phase may outlive.
 	x.Session.Request, x.Parsed = httpmsg.CloneRequest(x.Session.Request), nil
-	x.Downstream, x.internal, x.Owner, x.Pacer, x.trace, x.dispatchedAt = Discard{}, Discard{}, nil, nil, nil, 0
+	x.Downstream, x.Owner, x.Pacer, x.trace, x.dispatchedAt = Discard{}, nil, nil, nil, 0
+	x.Thread.spare.origins.Fill(&x.internal).InternalClient = Discard{}
 	x.Backend.BeginTransit()
 	x.load.isObserved = true // the receiving process reports the outcome
 	x.DetachUpstream()

@@ -114,7 +114,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.bytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
 	x.counted = telemetry.Bytes{In: s.BytesIn, Out: s.BytesOut} // Leave has counted them in the sender
 	x.body.ended, x.body.max, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim
-	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
+	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed = a.Number, a.Unprocessed, a.MaybeProcessed
+	x.setHash(a.HashKey)
 	x.history.retries = max(0, a.Number-1)
 	x.requestHeadSent, x.pickedByBalancer, x.connectionReused = true, a.ByBalancer, a.Reused
 	x.body.trailers = a.Trailers.Header()
@@ -123,7 +124,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 		x.body.drop(t.Loop)
 	}
 	for _, f := range s.LogFields[:min(len(s.LogFields), telemetry.MaxOwnFields)].Header() {
-		x.ownFields.Set(f.Name, f.Value)
+		x.choose().logFields.Set(f.Name, f.Value)
 	}
 	if res := s.Response; res != nil {
 		x.Session.Response = &l7.Response{Status: res.Status, Version: res.Version, Header: res.Header.Header(), Length: res.Length}

@@ -217,7 +217,7 @@ func TestARequestThatTheLimitHoldsAvoidsAPoolThatAReloadRemoves(t *testing.T) {
 
 func TestTheLimitHoldsAFetchNoLongerThanWaitIfAStaleResponseCanReplaceIt(t *testing.T) {
 	p := &Pool{Config: &config.Pool{Connections: config.PoolLimits{Wait: 10 * time.Second, DefaultWait: true}}}
-	x := &Exchange{admission: admissionState{hasFallback: true}}
+	x := &Exchange{internal: &origin{hasFallback: true}}
 	if got := x.longestDelay(p); got != 10*time.Second {
 		t.Errorf("the fetch may wait for %v", got)
 	}

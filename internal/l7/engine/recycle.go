@@ -31,7 +31,7 @@ import (
 //	StreamH2, RequestH2   the stream of the codec                         link, cleared by unlink
 //	RequestH2             the requests that wait for a connection         serial number
 //
-// requestState, responseState, requestTrace, buffers and compressors have one owner, which drops them with the object.
+// requestState, the parts of an exchange, buffers and compressors have one owner, which drops them with the object.
 
 // NewExchange returns an exchange for the next request of d.
 func (t *Thread) NewExchange(d Downstream) *Exchange {
@@ -47,12 +47,10 @@ func (t *Thread) recycle(x *Exchange) {
 	if t.Spoils() {
 		x.spoil()
 	}
-	if x.responseH1 != nil {
-		t.responseStates.Put(x.responseH1)
-	}
 	for _, a := range x.attachments {
 		a.Release()
 	}
+	t.spare.takeBack(&x.parts)
 	t.Loop.Disarm(&x.Timer)
 	if t.exchanges.IsFull() { // x will not be reused, so unlink its timer from the wheel
 		t.Loop.Stop(&x.Timer)
@@ -75,8 +73,6 @@ func (x *Exchange) Reset() {
 	if cap(text) > maxKeptForwarded || cap(x.Parsed) > MaxKeptHead {
 		header, text = nil, nil
 	}
-	clear(x.responseH2.Header) // drop the strings, so that the garbage collector can free their memory
-	fields := x.responseH2.Header[:0]
 	clear(x.attachments)
 	clear(tried[:cap(tried)])
 	t, attachments := x.Thread, x.attachments[:0]
@@ -88,18 +84,21 @@ func (x *Exchange) Reset() {
 	}
 	// Keep the timer, because it may still be linked into the timer wheel even though it is disarmed.
 	x.Serial, x.Timer = serial+1, timer
-	x.Session, x.UpstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.history.tried = session, header, fields, text, tried
+	x.Session, x.UpstreamRequest.Header, x.forwardedText, x.history.tried = session, header, text, tried
 }
 
 // spoil overwrites the memory that x lent to filters and to the proxy, so that tests find code that still uses this
 // memory.
 func (x *Exchange) spoil() {
 	httpmsg.SpoilFields(x.UpstreamRequest.Header)
-	httpmsg.SpoilFields(x.responseH2.Header)
 	poison.Fill(x.forwardedText[:cap(x.forwardedText)])
 	if x.responseH1 != nil {
 		httpmsg.SpoilFields(x.responseH1.response.Header)
 		poison.Fill(x.responseH1.head)
+	}
+	if x.responseH2 != nil {
+		httpmsg.SpoilFields(x.responseH2.response.Header)
+		httpmsg.SpoilFields(x.responseH2.trailers)
 	}
 	if x.Session.Request != nil {
 		httpmsg.SpoilFields(x.Session.Request.Header)

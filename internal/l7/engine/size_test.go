@@ -31,6 +31,14 @@ func TestARequestReadsFewCacheLinesOfABackend(t *testing.T) {
 	}
 }
 
+// Every request clears the whole struct, and reads most of it again after the backend's pause.
+func TestAnExchangeIsSmall(t *testing.T) {
+	const sizeClass, header = 1536, 8 // of Go's allocator
+	if size := unsafe.Sizeof(Exchange{}); size > sizeClass-header {
+		t.Errorf("an Exchange has %d bytes, want at most %d; move what few requests need into its parts", size, sizeClass-header)
+	}
+}
+
 // A worker has this state for each of thousands of pools, most of which may never get a request.
 func TestAnUnusedPoolIsSmall(t *testing.T) {
 	if size := unsafe.Sizeof(poolState{}) + 2*unsafe.Sizeof(load{}); size > 2200 {

@@ -33,7 +33,7 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 	switch {
 	case c.State == clientTunnel:
 		return to, limit
-	case x.FiltersResponseBody(), x.backlog.spool != nil, x.throttle != nil:
+	case x.FiltersResponseBody(), x.backlog != nil, x.throttle != nil:
 		return nil, 0
 	}
 	return to, min(limit, c.res.body.Skippable())

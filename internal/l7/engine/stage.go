@@ -97,8 +97,8 @@ func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 // EditUpstreamRequest runs the Upstream phases of the filters in x.chain.Filters[:before]. Those phases must not be
 // Blocking.
 func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
-	if s := &x.Session; x.early.backend != nil && s.Attempt == 0 {
-		s.Backend, s.Attempt = x.early.backend, 1
+	if s := &x.Session; x.PickedBackend() != nil && s.Attempt == 0 {
+		s.Backend, s.Attempt = x.PickedBackend(), 1
 		defer func() { s.Backend, s.Attempt = nil, 0 }()
 	}
 	for _, i := range x.chain.upstream {

@@ -13,7 +13,7 @@ import (
 
 // record counts a request and writes its log line. record is called once per request, when the request ends.
 func (t *Thread) record(x *Exchange) {
-	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror && !x.visit.isAnswered {
+	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror && !x.visit.gotPage() {
 		t.recordCanary(x)
 	}
 	if x.internal != nil { // an internal request is not logged, only the request that caused it
@@ -186,7 +186,7 @@ func (x *Exchange) fillLogFields(o *telemetry.Record) {
 	}
 	o.Start, o.Method, o.Host, o.Target, o.Version = s.Start, req.Method, req.Host, req.Target, req.Version
 	o.RequestID = req.Header.Get("x-request-id")
-	o.Fields, o.Session, o.Redact, o.Own = x.View.Config.Log.Templates, s, x.View.Redact, x.ownFields
+	o.Fields, o.Session, o.Redact, o.Own = x.View.Config.Log.Templates, s, x.View.Redact, x.chosen().logFields
 	if x.trace != nil {
 		o.Trace = &x.trace.TraceContext
 	}

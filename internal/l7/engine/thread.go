@@ -34,7 +34,7 @@ type Thread struct {
 	Scratch        []byte // buffer in which heads are encoded
 	exchanges      freelist.List[Exchange, *Exchange]
 	suspensions    freelist.List[suspension, *suspension]
-	responseStates freelist.List[responseState, *responseState]
+	spare          spareParts
 	H2             threadH2
 	SparesH2       h2.Spares
 	queuePositions freelist.List[connpool.QueueEntry, *connpool.QueueEntry]

@@ -36,19 +36,15 @@ type admission struct {
 
 // admissionState is one request's state in its pool's admission control.
 type admissionState struct {
-	pool           *poolState // the pool that issued the permit, or nil
-	permit         overload.Permit
-	queueTime      time.Duration // the total of its waits in queues
-	delayedFor     time.Duration // the part of queueTime that connections.wait did not limit; see waitLeft
-	abandonedAfter time.Duration // the long wait in a queue during which the client has left, or 0
-	class          overload.Class
-	rank           connpool.Rank
-	lane           connpool.Lane
-	isRanked       bool
-	hasLanes       bool // the pool is behind a challenge
-	isTestPage     bool // this attempt tests a flood; see overload.Limit.AdmitTestPage
-	forRestart     bool // the request waits for an outage to end, not for the limit
-	hasFallback    bool // see Internal.HasFallback
+	pool       *poolState // the pool that issued the permit, or nil
+	permit     overload.Permit
+	class      overload.Class
+	rank       connpool.Rank
+	lane       connpool.Lane
+	isRanked   bool
+	hasLanes   bool // the pool is behind a challenge
+	isTestPage bool // this attempt tests a flood; see overload.Limit.AdmitTestPage
+	forRestart bool // the request waits for an outage to end, not for the limit
 }
 
 // hasAdaptiveLimit reports whether p uses an adaptive concurrency limit. Configuring an explicit limit turns the
@@ -94,7 +90,7 @@ func (x *Exchange) admit(p *Pool) bool {
 	if a.hasLanes {
 		p.challenge.NoteOverload(x.Thread.Loop.Time())
 	}
-	if left := x.longestDelay(p) - x.admission.queueTime; left > 0 {
+	if left := x.longestDelay(p) - x.queueing.waited(); left > 0 {
 		x.awaitAdmission(p, left, forRoom)
 	} else {
 		x.Fail(errorOverloaded(p))
@@ -106,16 +102,10 @@ func (x *Exchange) admit(p *Pool) bool {
 // wait, so by default it rejects no request that it would still let wait inside a backend. A cache's fetch is an exception
 // if a stale response can take its place.
 func (x *Exchange) longestDelay(p *Pool) time.Duration {
-	if c := &p.Config.Connections; !c.DefaultWait || x.admission.hasFallback {
+	if c := &p.Config.Connections; !c.DefaultWait || x.internal.mayFallBack() {
 		return c.Wait
 	}
 	return x.longestResponseWait()
-}
-
-// waitLeft returns what the request has left of p's connections.wait. By default, the adaptive limit may hold a request for
-// much longer than that. Such a delay does not count, or the request could no longer wait for a backend to restart.
-func (a *admissionState) waitLeft(p *Pool) time.Duration {
-	return p.Config.Connections.Wait - (a.queueTime - a.delayedFor)
 }
 
 // bypassesQueue reports whether the request may skip the queue of an overloaded pool. It may if its class is exempt
@@ -236,7 +226,7 @@ func (x *Exchange) noteUnanswered() {
 // result may be invalid.
 func (x *Exchange) visitor() netip.Addr {
 	if x.internal != nil {
-		return fairshare.Network(x.causedBy)
+		return fairshare.Network(x.internal.client())
 	}
 	return fairshare.Network(x.client)
 }
@@ -295,8 +285,9 @@ func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, cause waitCaus
 		p.byRank[a.rank].Add(1)
 	}
 	ticket.Backend = room
-	x.QueueEntry = QueueEntry{Queue: &p.waiting, waiter: x, pool: p, thread: t, position: t.queuePositions.Get()}
-	p.waiting.Add(x.QueueEntry.position, ticket)
+	entry := x.newQueueEntry()
+	*entry = QueueEntry{Queue: &p.waiting, waiter: x, pool: p, thread: t, position: t.queuePositions.Get()}
+	p.waiting.Add(entry.position, ticket)
 	t.admissions.watch(t, p.poolState)
 	p.waiting.WakeNext(t.Loop)
 	w := queueWait(longest)
@@ -333,7 +324,7 @@ type admissionWaiter Exchange
 
 func (w *admissionWaiter) TryConnect() bool {
 	x := (*Exchange)(w)
-	p := x.QueueEntry.pool
+	p := x.queueing.entry.pool
 	switch t := x.Thread; {
 	case !x.admission.forRestart:
 		if !x.admission.acquirePermit(x.Thread.Loop, p) {

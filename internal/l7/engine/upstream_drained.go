@@ -79,7 +79,7 @@ func (t *Thread) endOverridden(v *View) {
 
 // endingOfAttempt returns what is due for x because of the backend that it uses or waits for.
 func (v *View) endingOfAttempt(x *Exchange) Ending {
-	if x.Backend == nil || x.Upstream == nil && x.QueueEntry.Queue == nil || x.QueueEntry.isInPoolQueue() {
+	if x.Backend == nil || x.Upstream == nil && !x.IsInQueue() || x.queueing.isInPoolQueue() {
 		return Ending{}
 	}
 	return v.endingAt(x.Backend)

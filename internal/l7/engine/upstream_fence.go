@@ -75,7 +75,7 @@ func (t *Thread) closeFenced(fenced map[terms.BackendID]lb.Reason) {
 		}
 		x := t.Active[i]
 		switch reason := fenced[x.Backend.ID()]; {
-		case x.QueueEntry.Queue != nil:
+		case x.IsInQueue():
 			x.Reselect()
 		case x.Upstream == nil:
 		case x.wait == waitConnection:

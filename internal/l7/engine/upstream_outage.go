@@ -130,7 +130,7 @@ func (x *Exchange) surviveOutage() bool {
 		// Wait on the original pool, because any pool in its chain of fallbacks may be the one that recovers.
 		p, left = first, max(left, x.outageLeft(first))
 	}
-	if left < loop.Tick || x.admission.hasFallback || x.kind == KindMirror {
+	if left < loop.Tick || x.internal.mayFallBack() || x.kind == KindMirror {
 		return false
 	}
 	p.outage.noteTry(t.Loop.Clock())
@@ -160,5 +160,5 @@ func (x *Exchange) outageLeft(p *Pool) time.Duration {
 	if current := v.replacement(p); current == nil || v.PoolViews[current.Index].isWithheld {
 		return 0
 	}
-	return min(p.outage.begin(x.Thread.Loop.Time(), p.Config.Connections.Wait), x.admission.waitLeft(p))
+	return min(p.outage.begin(x.Thread.Loop.Time(), p.Config.Connections.Wait), x.queueing.waitLeft(p))
 }

@@ -222,8 +222,8 @@ func (x *Exchange) NeedsAnother() bool { return x.history.blamesBackend }
 // HashKey hashes the part of the request that the pool's settings name, or by default the client's address. It returns
 // false if the request lacks that part.
 func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
-	if x.ownHash != 0 {
-		return x.ownHash, true
+	if hash := x.chosen().hash; hash != 0 {
+		return hash, true
 	}
 	if c == nil || c.Client {
 		return balance.HashAddress(x.Session.Client()), true

@@ -51,7 +51,8 @@ func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
 func TestAWaiterForTheAdaptiveLimitPreemptsNobody(t *testing.T) {
 	p, thread := &Pool{Config: new(config.Pool), poolState: new(poolState)}, &Thread{Loop: new(loop.Loop)}
 	position := &connpool.QueueEntry{Ticket: connpool.Ticket{Backend: poolRoom{cause: forRoom}}}
-	thread.Active = []*Exchange{{QueueEntry: QueueEntry{Queue: &p.waiting, pool: p, thread: thread, position: position}}}
+	entry := QueueEntry{Queue: &p.waiting, pool: p, thread: thread, position: position}
+	thread.Active = []*Exchange{{queueing: &queueing{entry: entry}}}
 	if got := starvedWaiters(thread, 0); len(got) > 0 {
 		t.Errorf("%d waiters may preempt", len(got))
 	}

@@ -167,7 +167,7 @@ func (x *Exchange) SourceOfRest(h l7.Header) (Parent, *Pool, l7.Header) {
 // chosen its pool, or if new requests of the route may still go there. After a backend has seen the request, it also
 // stays for as long as the pool has a backend to retry it at.
 func (x *Exchange) movedPool(now *View) *Pool {
-	if now == x.View || x.routedTo == nil || x.early.backend != nil || x.kind != KindClient {
+	if now == x.View || x.routedTo == nil || x.PickedBackend() != nil || x.kind != KindClient {
 		return nil
 	}
 	if cmp.Or(x.history.fellBackFrom, x.Pool()).Name != x.routedTo.Name {
@@ -228,7 +228,7 @@ func (x *Exchange) routeIn(v *View) *Route {
 
 // trialExchange returns an exchange that only serves to find out how v routes a request. It works on a copy of req.
 func (v *View) trialExchange(req *l7.Request) *Exchange {
-	x := &Exchange{View: v}
+	x := &Exchange{View: v, choices: new(choices)} // it has no thread to take parts from
 	x.Session.Request = httpmsg.CloneRequest(req)
 	stock.Attach(&x.Session, (*filterView)(x), v.trusted)
 	return x

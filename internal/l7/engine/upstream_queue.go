@@ -387,8 +387,8 @@ func (t *Thread) eachQueued(f func(*QueueEntry)) {
 		serials[i] = x.Serial
 	}
 	for i, x := range slices.Clone(t.Active) {
-		if x.Serial == serials[i] && x.QueueEntry.Queue != nil {
-			f(&x.QueueEntry)
+		if x.Serial == serials[i] && x.IsInQueue() {
+			f(&x.queueing.entry)
 		}
 	}
 	for d := range t.Dials {

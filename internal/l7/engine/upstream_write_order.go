@@ -53,7 +53,7 @@ func (x *Exchange) awaitEarlierWrites() bool {
 		return false
 	}
 	x.admission.returnPermit(x.Thread.Loop)
-	x.hold(p, max(0, x.admission.waitLeft(p)+turnGrace), forEarlierWrite)
+	x.hold(p, max(0, x.queueing.waitLeft(p)+turnGrace), forEarlierWrite)
 	return true
 }
 
@@ -131,7 +131,7 @@ func (q *writeQueue) noteSent() {
 func (q *writeQueue) advance() {
 	for l := q.thread.Loop; len(q.writes) > 0; {
 		switch x := q.writes[0]; {
-		case x.QueueEntry.Queue != nil && x.QueueEntry.cause() == forEarlierWrite:
+		case x.IsInQueue() && x.queueing.entry.cause() == forEarlierWrite:
 			x.queued.resume(OutcomeServed, (*Exchange).attempt)
 		case !x.requestHeadSent:
 			return

@@ -162,7 +162,7 @@ func (x *Exchange) estimateMemory() int64 {
 	if x.body.wasHeld() {
 		n = RequestBytes + cap(x.body.data) + x.bytesInTransit()
 	}
-	n += x.body.spool.Memory() + x.backlog.spool.Memory() + x.boundary.memory()
+	n += x.body.spool.Memory() + x.backlog.memory() + x.boundary.memory()
 	if x.handler != nil {
 		n += handlerBytes
 	}
@@ -188,8 +188,8 @@ func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
 		if client := x.usageClient(); client.Network.IsValid() && x.servesOneClient() {
 			bytes[client] += x.estimateMemory()
-		} else if x.kind == KindFetch && x.boundary != nil && x.causedBy.IsValid() {
-			client.Network = fairshare.Network(x.causedBy)
+		} else if x.kind == KindFetch && x.boundary != nil && x.internal.client().IsValid() {
+			client.Network = fairshare.Network(x.internal.client())
 			bytes[client] += int64(x.boundary.memory())
 		}
 	}
@@ -300,7 +300,7 @@ func (t *Thread) eachPermitHolder(full func(*Endpoint) bool, stalledAfter time.D
 func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	h, serial := PermitHolder{Network: x.usageNetwork(), Since: x.attemptedAt, Loss: LossOfWork}, x.Serial
 	if x.kind == KindFetch {
-		h.Network = fairshare.Network(x.causedBy)
+		h.Network = fairshare.Network(x.internal.client())
 	}
 	h.Stalled = x.ClientStalled()
 	switch {
@@ -325,7 +325,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 func (p *QueueEntry) waited() time.Duration {
 	waited := p.thread.Loop.Now() - p.position.Since
 	if x, ok := p.waiter.(*Exchange); ok {
-		waited += x.admission.queueTime
+		waited += x.queueing.waited()
 	}
 	return waited
 }

@@ -69,6 +69,22 @@ func (f *List[T, P]) Put(o *T) {
 	}
 }
 
+// Fill returns *p. If that is nil, it first sets it to an object from Get.
+func (f *List[T, P]) Fill(p **T) *T {
+	if *p == nil {
+		*p = f.Get()
+	}
+	return *p
+}
+
+// Drop passes *p to Put unless it is nil, and sets it to nil.
+func (f *List[T, P]) Drop(p **T) {
+	if *p != nil {
+		f.Put(*p)
+		*p = nil
+	}
+}
+
 // leftover finds a field that Reset should have cleared, and returns its path, such as ".parser.Target".
 func leftover(v reflect.Value) (path string, found bool) {
 	switch {

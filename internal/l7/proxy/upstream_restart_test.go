@@ -47,7 +47,7 @@ func awaitQueued(l *lab, want int) {
 		queued := 0
 		runOnLoop(l, func() {
 			for _, x := range l.proxy.engine.Threads[0].Active {
-				if x.QueueEntry.Queue != nil {
+				if x.IsInQueue() {
 					queued++
 				}
 			}
