@@ -15,7 +15,7 @@ type Conn struct {
 	now     Now
 	err     *ConnError
 
-	streams  map[uint32]*Stream
+	streams  streamSet
 	finished []*Stream // streams that have ended in both directions, and await the call to Handler.Closed
 	retired  []*Stream // removed streams that have yet to be returned to the pool
 	nextID   uint32    // the next stream ID; clients only
@@ -114,7 +114,6 @@ func newConn(config *Config, h Handler) *Conn {
 	c := &Conn{
 		config:         config.withDefaults(),
 		handler:        h,
-		streams:        map[uint32]*Stream{},
 		nextID:         1,
 		peerProcessed:  -1,
 		peerHeaderList: math.MaxUint32,
@@ -159,7 +158,7 @@ func (c *Conn) Available() int {
 	if c.err != nil || c.transportFailed || c.goawayReceived || c.draining || !c.config.Client || c.nextID > maxWindow {
 		return 0
 	}
-	return max(0, int(min(c.peerStreams, 1<<20))-len(c.streams))
+	return max(0, int(min(c.peerStreams, 1<<20))-c.streams.len)
 }
 
 // Opened returns how many streams Open has opened so far.
@@ -183,14 +182,14 @@ func (c *Conn) SettingsReceived() bool { return c.settingsReceived }
 func (c *Conn) Partial() bool { return !c.settingsReceived || c.partialFrame != nil || c.block.id != 0 }
 
 // Streams returns the number of open streams.
-func (c *Conn) Streams() int { return len(c.streams) }
+func (c *Conn) Streams() int { return c.streams.len }
 
 // Stream returns the open stream with an ID, or nil.
-func (c *Conn) Stream(id uint32) *Stream { return c.streams[id] }
+func (c *Conn) Stream(id uint32) *Stream { return c.streams.get(id) }
 
 // Each calls f for every open stream. f may reset the stream.
 func (c *Conn) Each(f func(*Stream)) {
-	for _, s := range c.streams {
+	for s := range c.streams.all() {
 		f(s)
 	}
 }
@@ -225,7 +224,7 @@ func (c *Conn) HoldEnds(on bool) {
 	if on || c.err != nil || c.transportFailed {
 		return
 	}
-	for _, s := range c.streams {
+	for s := range c.streams.all() {
 		c.addSender(s)
 	}
 	c.pump()
@@ -272,7 +271,7 @@ func (c *Conn) Done() bool {
 	if c.transportFailed {
 		return true
 	}
-	if c.pending() > 0 || len(c.streams) > 0 {
+	if c.pending() > 0 || c.streams.len > 0 {
 		return c.err != nil && c.pending() == 0
 	}
 	if c.config.Client {
@@ -305,7 +304,7 @@ func (c *Conn) fail(code ErrCode, reason string) {
 }
 
 func (c *Conn) dropAll(err error) {
-	for _, s := range c.streams {
+	for s := range c.streams.all() {
 		c.drop(s, err)
 	}
 }

@@ -11,7 +11,7 @@ func (c *Conn) onReset(f frame, p []byte) {
 		c.fail(ProtocolError, "RST_STREAM on an idle stream")
 		return
 	}
-	s := c.streams[f.id]
+	s := c.streams.get(f.id)
 	if s == nil {
 		c.countEmptyFrame()
 		return
@@ -52,7 +52,7 @@ func (c *Conn) onWindow(f frame, p []byte) {
 		c.fail(ProtocolError, "WINDOW_UPDATE on an idle stream")
 		return
 	}
-	s := c.streams[f.id]
+	s := c.streams.get(f.id)
 	switch {
 	case s == nil:
 	case n == 0:
@@ -108,9 +108,9 @@ func (c *Conn) onPriority(f frame, p []byte) {
 	case f.id == 0:
 		c.fail(ProtocolError, "PRIORITY on stream 0")
 	case len(p) != 5:
-		c.streamError(f.id, c.streams[f.id], FrameSizeError, "PRIORITY is not 5 bytes")
+		c.streamError(f.id, c.streams.get(f.id), FrameSizeError, "PRIORITY is not 5 bytes")
 	case binary.BigEndian.Uint32(p)&maxWindow == f.id:
-		c.streamError(f.id, c.streams[f.id], ProtocolError, "stream depends on itself")
+		c.streamError(f.id, c.streams.get(f.id), ProtocolError, "stream depends on itself")
 	}
 }
 
@@ -136,8 +136,8 @@ func (c *Conn) onGoaway(f frame, p []byte) {
 	}
 	code := ErrCode(binary.BigEndian.Uint32(p[4:]))
 	c.goawayCode, c.hasGoawayCode = code, true
-	for id, s := range c.streams {
-		if id > last {
+	for s := range c.streams.all() {
+		if s.id > last {
 			c.drop(s, &StreamError{
 				Code: RefusedStream, Remote: true, Unprocessed: true, Goaway: code == NoError,
 				ConnectionFault: code != NoError, Reason: "GOAWAY " + code.String(),

@@ -54,7 +54,7 @@ func (c *Conn) onData(f frame, b []byte) int {
 
 // dataStream returns the stream of a DATA frame, or nil if the payload must be dropped.
 func (c *Conn) dataStream(f frame, left int) *Stream {
-	s := c.streams[f.id]
+	s := c.streams.get(f.id)
 	switch {
 	case s == nil:
 		if !c.mayIgnore(f.id) {

@@ -24,7 +24,10 @@ type encoder struct {
 	resized bool // the next section must begin with a size update
 	cleared bool // that update must first set the size to 0
 
-	seen [32]uint32 // hashes of fields that were sent as literals
+	seen [32]uint16 // the upper halves of the hashes of fields that were sent as literals
+	// recent guesses where a name's field is in the ring, so that a repeated field needs no hash and no search. Names share
+	// its elements, and entries move, so a guess may be wrong.
+	recent [32]uint8
 }
 
 type entry struct {
@@ -76,6 +79,10 @@ var seed = maphash.MakeSeed()
 
 // field encodes one field, with its name in lower case.
 func (e *encoder) field(b []byte, name, value string) []byte {
+	guess := &e.recent[slot(name)%uint(len(e.recent))]
+	if i := e.indexAt(int(*guess), name, value); i > 0 {
+		return appendInt(b, 0x80, 7, uint64(i))
+	}
 	k := lookup(name)
 	if k == nil {
 		k = &knownField{name: lower(name)}
@@ -94,11 +101,12 @@ func (e *encoder) field(b []byte, name, value string) []byte {
 		h = uint32(maphash.String(seed, k.name))
 	}
 	h = h*31 + uint32(maphash.String(seed, value))
-	if i := e.find(h, k.name, value); i > 0 {
+	if i, at := e.find(h, k.name, value); i > 0 {
+		*guess = uint8(at) // the ring has at most tableSize/entryOverhead entries
 		return appendInt(b, 0x80, 7, uint64(i))
 	}
-	if seen := &e.seen[h%32]; *seen != h {
-		*seen = h
+	if seen := &e.seen[h%32]; *seen != uint16(h>>16) {
+		*seen = uint16(h >> 16)
 		return e.literal(b, 0x00, 4, k, value, false)
 	}
 	b = e.literal(b, 0x40, 6, k, value, true)
@@ -140,20 +148,35 @@ func appendInt(b []byte, pattern byte, bits uint, v uint64) []byte {
 	return append(b, byte(v))
 }
 
-// find returns the index of a field in the dynamic table, or 0.
-func (e *encoder) find(h uint32, name, value string) int {
-	mask := len(e.hashes) - 1
+// find returns the index of a field in the dynamic table and its position in the ring. The index is 0 if it is not there.
+func (e *encoder) find(h uint32, name, value string) (index, at int) {
 	for i := e.count - 1; i >= 0; i-- {
-		at := (e.first + i) & mask
+		at = (e.first + i) & (len(e.hashes) - 1)
 		if e.hashes[at] != h {
 			continue
 		}
-		x := &e.entries[at]
-		if string(x.data[:x.name]) == name && string(x.data[x.name:]) == value {
-			return staticLen + e.count - i
+		if index = e.indexAt(at, name, value); index > 0 {
+			return index, at
 		}
 	}
-	return 0
+	return 0, 0
+}
+
+// indexAt returns the index of a field in the dynamic table if it is at this position in the ring, and otherwise 0. It
+// compares the names first, so a secret, which never enters the table, is compared with no value.
+func (e *encoder) indexAt(at int, name, value string) int {
+	rank := (at - e.first) & (len(e.entries) - 1) // 0 for the oldest entry
+	if e.count == 0 || rank >= e.count {
+		return 0
+	}
+	x := &e.entries[at]
+	if x.name != len(name) || len(x.data) != len(name)+len(value) {
+		return 0
+	}
+	if stored := x.data[:x.name]; string(stored) != name && !equalFold(stored, name) || string(x.data[x.name:]) != value {
+		return 0
+	}
+	return staticLen + e.count - rank
 }
 
 // insert adds a field to the dynamic table, as the peer's decoder does.

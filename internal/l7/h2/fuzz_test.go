@@ -168,7 +168,7 @@ func checkRejection(t *testing.T, in []byte) {
 	if !errors.As(rejection, &stream) {
 		t.Fatalf("the server accepts %x, where x/net reports: %v", prefix[len(Preface):], rejection)
 	}
-	if c.streams[stream.StreamID] != nil {
+	if c.streams.get(stream.StreamID) != nil {
 		t.Fatalf("stream %d is still open after %x, where x/net reports: %v", stream.StreamID, prefix[len(Preface):], rejection)
 	}
 }

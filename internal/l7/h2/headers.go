@@ -21,7 +21,7 @@ func (c *Conn) onHeaders(f frame, p []byte) {
 	b := &c.block
 	b.reset()
 	b.end = f.flags&flagEndStream != 0
-	b.stream = c.streams[f.id]
+	b.stream = c.streams.get(f.id)
 	if !c.startBlock(f.id) {
 		return
 	}
@@ -50,7 +50,7 @@ func (c *Conn) startBlock(id uint32) bool {
 		case c.mayIgnore(id):
 			b.kind = blockDiscard
 			c.countEmptyFrame()
-		case len(c.streams) >= int(c.config.Streams):
+		case c.streams.len >= int(c.config.Streams):
 			b.kind = blockRefuse
 		}
 	case c.config.Client || c.mayIgnore(id): // a response to a request that was cancelled

@@ -122,7 +122,7 @@ func lookup(name string) *knownField {
 }
 
 // equalFold reports whether s equals a lower-case ASCII name without regard to case.
-func equalFold(lower, s string) bool {
+func equalFold[T string | []byte](lower T, s string) bool {
 	if len(lower) != len(s) {
 		return false
 	}

@@ -450,7 +450,7 @@ func TestLateResponsesAreAllowed(t *testing.T) {
 	p.request(get()...)
 	p.run()
 	for i := range 3 * (p.client.config.Streams + spareResetStreams) {
-		s := p.client.streams[1]
+		s := p.client.streams.get(1)
 		if i > 0 {
 			s = p.request(get()...)
 		}

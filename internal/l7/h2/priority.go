@@ -169,7 +169,7 @@ func (c *Conn) onPriorityUpdate(f frame, p []byte) {
 	}
 	id := binary.BigEndian.Uint32(p) & maxWindow
 	signal, valid := ParsePriority(string(p[4:]))
-	switch s := c.streams[id]; {
+	switch s := c.streams.get(id); {
 	case id&1 == 0:
 		c.fail(ProtocolError, "PRIORITY_UPDATE for an even stream")
 	case !valid:
@@ -207,13 +207,13 @@ func (c *Conn) SetPriority(s *Stream, p Priority) {
 // condition excludes event streams, which last long but delay no other streams.
 func (c *Conn) ExpirePriorities(before Now) {
 	c.hasExpired = false
-	for _, s := range c.streams {
+	for s := range c.streams.all() {
 		if s.openedAt < before && s.queue.size > ShortOutput {
 			s.priority, c.hasExpired = Priority{}, true
 		}
 	}
 	if c.hasExpired {
-		for _, s := range c.streams {
+		for s := range c.streams.all() {
 			s.priority = s.priority.BesideExpired()
 		}
 	}

@@ -91,7 +91,7 @@ func (c *Conn) setWindow(v uint32) {
 	}
 	delta := int64(v) - int64(c.peerWindow)
 	c.peerWindow = v
-	for _, s := range c.streams {
+	for s := range c.streams.all() {
 		s.sendWindow += delta
 		if s.sendWindow > maxWindow {
 			c.fail(FlowControlError, "INITIAL_WINDOW_SIZE makes a window overflow")

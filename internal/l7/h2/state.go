@@ -180,7 +180,7 @@ func (c *Conn) Size() int {
 	if c.partialFrame != nil {
 		n += len(c.partialFrame.b)
 	}
-	for _, s := range c.streams {
+	for s := range c.streams.all() {
 		n += streamStateSize + s.queue.size
 		for _, f := range s.trailers {
 			n += fieldStateSize + len(f.Name) + len(f.Value)

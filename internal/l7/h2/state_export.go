@@ -58,17 +58,17 @@ func (c *Conn) Export(now Now) *State {
 // exportStreams exports and removes all streams. They are not returned to the pool, so that a late call on an exported
 // stream cannot affect another connection's stream.
 func (c *Conn) exportStreams(now Now) []StreamState {
-	all := slices.Grow([]StreamState(nil), len(c.streams))
+	all := slices.Grow([]StreamState(nil), c.streams.len)
 	for c.senders != nil {
 		s := c.senders
 		c.removeSender(s)
 		if c.sendable(s) {
-			delete(c.streams, s.id)
+			c.streams.remove(s)
 			all = append(all, s.export(now))
 		}
 	}
 	senders := len(all)
-	for _, s := range c.streams {
+	for s := range c.streams.all() {
 		all = append(all, s.export(now))
 	}
 	slices.SortFunc(all[senders:], func(a, b StreamState) int { return cmp.Compare(a.ID, b.ID) })

@@ -28,7 +28,7 @@ func Import(s *State, h Handler, now Now) *Conn {
 	for _, u := range s.EarlyPriorities {
 		c.putEarlyPriority(u.ID, u.Priority.priority())
 	}
-	c.data = data{stream: c.streams[s.Data.Stream], left: s.Data.Content, pad: s.Data.Padding, end: s.Data.End}
+	c.data = data{stream: c.streams.get(s.Data.Stream), left: s.Data.Content, pad: s.Data.Padding, end: s.Data.End}
 	c.partialFrame, c.output = bufferWith(s.Frame), bufferWith(s.Output)
 	c.encoder.restore(s.Encoder)
 	_ = s.Decoder.restore(c.decoder) // cannot fail: Check has already decoded this table

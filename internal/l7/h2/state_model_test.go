@@ -232,7 +232,7 @@ func (p *movingParty) act() {
 	case 0:
 		p.move()
 	case 1:
-		if ids := slices.Sorted(maps.Keys(p.c.streams)); len(ids) > 0 {
+		if ids := idsOf(&p.c.streams); len(ids) > 0 {
 			s := p.c.Stream(ids[p.w.pick(0, 1, 2, 3)%len(ids)])
 			s.Tunnel()
 			if s.Paused() {

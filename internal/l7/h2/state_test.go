@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"reflect"
 	"runtime"
 	"slices"
@@ -36,7 +35,7 @@ var fieldDecisions = map[reflect.Type]struct{ equal, converted, dropped string }
 	reflect.TypeFor[Budget](): {equal: "tokens", converted: "spanStart opened resets cancelsPaidAt refilledAt"},
 	reflect.TypeFor[data]():   {equal: "left pad", converted: "stream end"},
 	reflect.TypeFor[encoder](): {
-		equal: "shared resized cleared", converted: "max started", dropped: "entries hashes first count size seen",
+		equal: "shared resized cleared", converted: "max started", dropped: "entries hashes first count size seen recent",
 	},
 }
 
@@ -71,8 +70,8 @@ func movingFields(c *Conn, now Now) string {
 	for id := uint32(1); id < 2*mostCalls; id += 2 {
 		fmt.Fprint(&b, c.mayIgnore(id), " ")
 	}
-	for _, id := range slices.Sorted(maps.Keys(c.streams)) {
-		s := c.streams[id]
+	for _, id := range idsOf(&c.streams) {
+		s := c.streams.get(id)
 		flags := s.flags &^ sending
 		if s.has(sendEnd) {
 			flags &^= endQueued | hasTrailers

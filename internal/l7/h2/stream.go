@@ -74,7 +74,7 @@ func (s *Stream) SmallWindow() bool { return s.sendWindow < smallFrame }
 // Room returns how many more bytes can be sent on s now, leaving a fair share for other streams. An owner that uses
 // AppendWrite sets transportRoom to the number of bytes that its transport can take now. Other owners pass 0.
 func (c *Conn) Room(s *Stream, transportRoom int) int {
-	free := int64(max(outTarget, transportRoom/max(1, len(c.streams))) - c.pending() - s.queue.size)
+	free := int64(max(outTarget, transportRoom/max(1, c.streams.len)) - c.pending() - s.queue.size)
 	return int(max(0, min(free, s.sendWindow, c.sendWindow)))
 }
 
@@ -101,7 +101,7 @@ func (c *Conn) add(id uint32) *Stream {
 	s.length = -1
 	s.sendWindow = int64(c.peerWindow)
 	s.recvWindow, s.recvTarget = defaultWindow, defaultWindow
-	c.streams[id] = s
+	c.streams.add(s)
 	return s
 }
 
@@ -137,7 +137,7 @@ func (c *Conn) reap() {
 func (c *Conn) remove(s *Stream) {
 	s.flags |= removed
 	c.removeSender(s)
-	delete(c.streams, s.id)
+	c.streams.remove(s)
 	if c.data.stream == s {
 		c.data.stream = nil
 	}
