@@ -56,9 +56,8 @@ func (l *Loop) control(op, fd int, events, index, generation uint32) error {
 // which is slower.
 func rawRead(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_RECVFROM, fd, p) }
 
-// rawWrite writes to a descriptor with write(2). send(2) would be faster, but works only on sockets, and
-// BenchmarkEngine writes to a file.
-func rawWrite(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_WRITE, fd, p) }
+// rawWrite writes to a socket. It uses send(2), for the same reason.
+func rawWrite(fd int, p []byte) (int, syscall.Errno) { return raw(unix.SYS_SENDTO, fd, p) }
 
 // rawWriteMore is like rawWrite, but makes the socket hold back a last incomplete segment until the next write or
 // rawShutdown.

@@ -431,7 +431,7 @@ func (l *Loop) Post(f func()) {
 // signal makes epoll report an event.
 func (l *Loop) signal() {
 	one := [8]byte{1}
-	_, _ = rawWrite(l.wake, one[:]) // fails only if the counter is full, which also wakes the loop
+	_, _ = raw(unix.SYS_WRITE, l.wake, one[:]) // fails only if the counter is full, which also wakes the loop
 }
 
 // waker adapts a Loop to the target interface, to handle wake-ups from the loop's eventfd.

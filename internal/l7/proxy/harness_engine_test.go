@@ -3,7 +3,6 @@ package proxy
 import (
 	"context"
 	"fmt"
-	"os"
 	"runtime"
 	"sync"
 	"testing"
@@ -19,7 +18,7 @@ import (
 )
 
 // BenchmarkEngine measures the CPU time of a request in the proxy, without the network.
-// Writes go to /dev/null and nothing is read, so the time includes two cheap system
+// Writes are dropped and nothing is read, so the time includes two cheap system
 // calls.
 func BenchmarkEngine(b *testing.B) {
 	for _, filters := range []int{0, 1, 10} {
@@ -130,19 +129,15 @@ func (e *engineBench) connect(t testing.TB, b *engine.Backend) {
 	door := &server.ListenerInfo{Server: th.Server, Listener: "web", Scheme: "http", OpenCount: th.Server.OpenCounter("web")}
 	limits := &b.Pool.Config.Connections
 	for range engineConnections {
-		fd, then := nowhere(t)
-		th.ServeH1(fd, &server.Client{ListenerInfo: door})
-		then()
+		th.ServeH1(nowhere(t), &server.Client{ListenerInfo: door})
 		s := (*th.Clients.At(th.Clients.Length - 1)).(*server.ServerH1)
 		e.servers = append(e.servers, s)
 		up := &engine.ClientH1{
 			Thread: th.Thread, Endpoint: b.Endpoint, Limits: limits, MaxAge: time.Hour, State: engine.ClientIdle, OpenedAt: th.Loop.Now(),
 		}
-		fd, then = nowhere(t)
-		if err := up.Conn.Init(th.Loop, fd, up); err != nil {
+		if err := up.Conn.Init(th.Loop, nowhere(t), up); err != nil {
 			t.Fatal(err)
 		}
-		then()
 		up.Transport = &up.Conn
 		b.Endpoint.Open.Add(1)
 		b.Endpoint.AddIdle(up, limits)
@@ -150,24 +145,18 @@ func (e *engineBench) connect(t testing.TB, b *engine.Backend) {
 	}
 }
 
-// nowhere returns a socket for epoll, and a function that then replaces it by /dev/null,
-// which epoll does not accept.
-func nowhere(t testing.TB) (fd int, then func()) {
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+// nowhere returns a socket whose peer drops all that it gets.
+func nowhere(t testing.TB) int {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return pair[0], func() {
-		null, err := unix.Open(os.DevNull, unix.O_WRONLY|unix.O_CLOEXEC, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := unix.Dup3(null, pair[0], unix.O_CLOEXEC); err != nil {
-			t.Fatal(err)
-		}
-		unix.Close(null)
-		unix.Close(pair[1])
+	t.Cleanup(func() { unix.Close(pair[1]) })
+	drop := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
+	if err := unix.SetsockoptSockFprog(pair[1], unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &drop); err != nil {
+		t.Fatal(err)
 	}
+	return pair[0]
 }
 
 // run sends at least n requests and returns their CPU time.
