@@ -111,6 +111,10 @@ func Deadline(req *l7.Request, began time.Duration) time.Duration {
 	return began + max(d, 1)
 }
 
+var timeoutUnits = [256]time.Duration{
+	'H': time.Hour, 'M': time.Minute, 'S': time.Second, 'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
+}
+
 // parseGRPCTimeout parses up to 8 digits and a unit (gRPC's PROTOCOL-HTTP2.md).
 func parseGRPCTimeout(v string) (time.Duration, bool) {
 	if len(v) < 2 || len(v) > 9 {
@@ -121,8 +125,7 @@ func parseGRPCTimeout(v string) (time.Duration, bool) {
 		return 0, false
 	}
 	const most = 365 * 24 * time.Hour // 8 digits of hours would overflow
-	unit := map[byte]time.Duration{'H': time.Hour, 'M': time.Minute, 'S': time.Second,
-		'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond}[v[len(v)-1]]
+	unit := timeoutUnits[v[len(v)-1]]
 	if unit == 0 {
 		return 0, false
 	}

@@ -173,8 +173,10 @@ func (f *FailedRequests) AppendTo(all []stats.FailedRequest) []stats.FailedReque
 
 // withoutParameters cuts a target before its query, and before parameters such as ;jsessionid=.
 func withoutParameters(target string) string {
-	if end := strings.IndexAny(target, "?;#"); end >= 0 {
-		return target[:end]
+	for i := range len(target) { // strings.IndexAny would build its set for each request
+		if c := target[i]; c == '?' || c == ';' || c == '#' {
+			return target[:i]
+		}
 	}
 	return target
 }
