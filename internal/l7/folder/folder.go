@@ -3,6 +3,7 @@
 //
 //	names.go      lists the names under which the file may exist; scripts.go and static.go leave some to the pool
 //	download.go   finds a busy file in memory (memory.go), or asks the disk; then checks the guards of its name
+//	misses.go     asks the kernel's cache of names on the loop whether the file is missing
 //	disk.go       runs the calls that may wait for a disk on goroutines, with separate bounds for each folder
 //	lookup.go     opens the file there, and hashes or compresses it once; root.go keeps links inside the folder
 //	copies.go     opens the compressed copies beside the file, and skips those that browsers cannot decode

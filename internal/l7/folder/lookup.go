@@ -286,9 +286,10 @@ func (l *lookup) readWhole() ([]byte, error) {
 // readsWithoutWaiting reports whether the loop can rely on RWF_NOWAIT. A network file system may still ask its server.
 func readsWithoutWaiting(s *source) bool {
 	var fs unix.Statfs_t
-	if unix.Fstatfs(int(s.Fd()), &fs) != nil {
-		return false
-	}
+	return unix.Fstatfs(int(s.Fd()), &fs) == nil && isOnLocalDisk(&fs)
+}
+
+func isOnLocalDisk(fs *unix.Statfs_t) bool {
 	switch fs.Type {
 	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC:
 		return true
