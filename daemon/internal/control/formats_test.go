@@ -55,6 +55,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	}
 	golden.Check(t, append(formats,
 		golden.JSON[Message]("message.json"),
+		operation[StatsRequest, StatsReply](OpStats+"-delta"),
 		golden.Stable("protocol.json", map[string]any{
 			"oldest version": OldestProtocol, "operations": operations,
 			"frame":       golden.Must(encode(Message{ID: 1, Op: OpDescriptor}, FDBinary, 0)),

@@ -69,6 +69,8 @@ func checkReply(reply any) error {
 		r.SanitizeGroups()
 	case *stats.Stats:
 		correctStats(r)
+	case *StatsReply:
+		return r.complete()
 	case *[]stats.FailedRequest:
 		*r = (*r)[:min(len(*r), stats.MaxFailedRequests)]
 		for i := range *r {

@@ -78,8 +78,9 @@ type worker struct {
 	stateVersion   uint64 // version of the last state that the worker received
 	ticketKeysHour int64  // the hour for which the worker has session ticket keys
 	stats          stats.Stats
-	finalStats     bool      // stats came from the worker's final message
-	freshUntil     time.Time // until then, runPing need not pull the stats
+	baseline       *control.StatsReply // the report to which the worker's deltas refer
+	finalStats     bool                // stats came from the worker's final message
+	freshUntil     time.Time           // until then, runPing need not pull the stats
 	detail         string
 	signer         string // see api.Worker
 }

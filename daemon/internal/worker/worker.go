@@ -146,6 +146,7 @@ type process struct {
 
 	state state.State // the last state from a supervisor; guarded by executing
 
+	reporter  control.Reporter
 	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
 
 	mu            sync.Mutex    // guards the fields below
