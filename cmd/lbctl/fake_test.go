@@ -116,6 +116,12 @@ func (n *fakeNode) Status(context.Context) (admin.Status, error) {
 	return s, nil
 }
 
+func (n *fakeNode) Drains(ctx context.Context) (d admin.Drains, err error) {
+	s, _ := n.Status(ctx)
+	text, _ := json.Marshal(s)
+	return d, json.Unmarshal(text, &d)
+}
+
 // tick moves drains on: each question finds less in progress.
 func (n *fakeNode) tick() {
 	if n.drains > 0 {

@@ -46,7 +46,7 @@ reports why that is not possible.`,
 			return o, name, c.client().DrainListener(ctx, o, a)
 		},
 		progress: func(ctx context.Context, name string) (string, bool, error) {
-			s, err := c.client().Status(ctx)
+			s, err := c.client().Drains(ctx)
 			node, cuts = s.Node, stats.Cuts{}
 			open, isClosed := 0, true
 			for _, l := range s.Listeners {

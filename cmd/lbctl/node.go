@@ -108,7 +108,7 @@ aborted, --wait exits with code 8.`,
 			return o, o.Name, c.client().On(name, nil).DrainNode(ctx, o, a)
 		},
 		progress: func(ctx context.Context, name string) (string, bool, error) {
-			s, err := c.client().On(name, nil).Status(ctx)
+			s, err := c.client().On(name, nil).Drains(ctx)
 			cuts = s.DrainCuts
 			return openConnections(s.Connections), s.State == "empty", err
 		},
@@ -178,7 +178,7 @@ func (c *ctl) awaitExit(cmd *cobra.Command, name string, limit time.Duration) er
 	return c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()
-		s, err := c.client().Status(ctx)
+		s, err := c.client().Drains(ctx)
 		if gone := (*admin.Unreachable)(nil); errors.As(err, &gone) {
 			return "", true, nil
 		}

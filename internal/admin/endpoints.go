@@ -66,6 +66,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", statusPath, everyUser, "Status of the node: listeners, routes, backends, nodes and problems",
 			nil, nil, Status{}, read(a.ownStatus)},
 		{"GET", "/v1/listeners", everyUser, "Listeners", nil, nil, []Listener{}, part(c, func(s Status) []Listener { return s.Listeners })},
+		{"GET", drainsPath, everyUser, "Progress of the drains of the node and its listeners", nil, nil, Drains{}, read(c.Drains)},
 		{"GET", "/v1/routes", everyUser, "Routes, in the order in which they are matched", nil,
 			nil, []Route{}, part(c, func(s Status) []Route { return s.Routes })},
 		{"GET", "/v1/canaries", everyUser, "Canaries of routes that use promote", nil, nil, []api.Canary{},

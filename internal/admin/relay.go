@@ -49,7 +49,7 @@ var (
 // relayedAlone lists the paths that can be relayed to one node, but not to the whole cluster. A node accepts relayed
 // requests only for these paths and for those in the sums table (sum.go). This limits what someone can do with just the
 // cluster key. For example, they cannot trigger an upgrade.
-var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain"}
+var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain", drainsPath}
 
 // A Cluster carries requests to other nodes, as cluster.Cluster does.
 type Cluster interface {
@@ -167,7 +167,7 @@ func (a *endpointServer) route(c *call) error {
 	node := query.Get(anyNode.name)
 	self, others := a.nodes()
 	if self == "" && node != "" && node != AllNodes {
-		s, err := a.control.Status(c.r.Context())
+		s, err := a.control.Drains(c.r.Context())
 		self = s.Node
 		if err != nil {
 			return err

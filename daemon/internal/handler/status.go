@@ -1,6 +1,7 @@
 package handler
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -100,6 +101,19 @@ func listenersOf(s *node.Snapshot, samples []stats.Sample) []admin.Listener {
 		}
 	}
 	return all
+}
+
+// Drains asks the workers for nothing but their connections.
+func (c adminHandler) Drains(context.Context) (admin.Drains, error) {
+	s, loads := c.parts.Node.Snapshot(), c.parts.Node.Loads(stats.BusyLoads)
+	d := admin.Drains{
+		Node: s.Name, State: stateOf(s), Connections: loads.Connections, DrainCuts: s.Cuts[state.NodeDrain], Listeners: []admin.ListenerDrain{},
+	}
+	for _, l := range listenersOf(s, loads.Samples) {
+		d.Listeners = append(d.Listeners,
+			admin.ListenerDrain{Name: l.Name, Bind: l.Bind, Connections: l.Connections, Drain: l.Drain, DrainCuts: l.DrainCuts})
+	}
+	return d, nil
 }
 
 func count(live []bool) int {
