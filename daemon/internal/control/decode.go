@@ -55,11 +55,12 @@ func (s *elementSizes) add(t reflect.Type, depth int) (indirect int) {
 	case reflect.Struct:
 		for f := range t.Fields() {
 			// JSON treats the fields of an embedded struct as members of the outer object, unless a tag gives the
-			// struct a name. Allow for both cases.
+			// struct a name.
 			if f.Anonymous {
-				s.add(f.Type, depth)
+				indirect += s.add(f.Type, depth)
 			}
-			if f.Anonymous || f.IsExported() {
+			isInlined := f.Anonymous && f.Type.Kind() == reflect.Struct && f.Tag == ""
+			if !isInlined && (f.Anonymous || f.IsExported()) {
 				indirect += s.add(f.Type, depth+1)
 			}
 		}

@@ -28,7 +28,7 @@ func reportOf(requests []uint64) (s stats.Stats) {
 			timing.WholeSample(stats.MetricRequestDuration, "pool", name), stats.Sample{Name: "lbd_twin"})
 		s.Backends = append(s.Backends, stats.BackendLoad{ID: terms.BackendID{Pool: name, Address: "a:80"}, Requests: n, Latency: timing})
 		s.Attempts = append(s.Attempts, stats.Attempts{ID: uint64(i), Kind: stats.RequestAttempts, Route: name, Served: n})
-		s.Routes.Series = append(s.Routes.Series, stats.Series{Name: name, Buckets: []uint64{0, n}})
+		s.Routes.Series = append(s.Routes.Series, stats.Series{Name: name, Buckets: append(make([]uint64, 40), n)})
 		s.Hosts.Series = append(s.Hosts.Series, stats.Series{Name: name + ".example", Errors: n})
 		s.Routes.Total += n
 	}
@@ -109,6 +109,14 @@ func TestProcessesWithoutDeltasExchangeWholeReports(t *testing.T) {
 	_, got := AskForStats(&StatsReply{Number: 1})
 	if err := (Message{Body: golden.Must(json.Marshal(want))}).Into(got); err != nil || got.Number != 0 || !cmp.Equal(got.Stats, want) {
 		t.Errorf("an old worker's report is read as %+v, %v", got, err)
+	}
+}
+
+func TestTheReportOfTheLargestNodeIsWithinTheBoundsOfAMessage(t *testing.T) {
+	q, into := AskForStats(nil)
+	body := golden.Must(json.Marshal(new(Reporter).Reply(q, reportOf(slices.Repeat([]uint64{1}, stats.MaxSeries)))))
+	if err := (Message{Body: body}).Into(into); err != nil || len(into.Backends) != stats.MaxSeries {
+		t.Errorf("got %d backends, %v", len(into.Backends), err)
 	}
 }
 
