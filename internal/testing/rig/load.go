@@ -23,8 +23,10 @@ var (
 
 // Wrk keeps connections busy and returns the number of responses. A failed request is an error.
 func (g Generator) Wrk(ctx context.Context, connections int, url string, length time.Duration, more ...string) (int, error) {
-	args := append([]string{"-t1", "-c" + strconv.Itoa(connections), "-d" + seconds(length) + "s"}, more...)
-	out, err := g.Run(ctx, "wrk", append(args, url)...)
+	// wrk takes only whole seconds, but also prints its result after SIGINT.
+	args := append([]string{"--foreground", "--preserve-status", "--signal=INT", fmt.Sprint(length.Seconds()),
+		"wrk", "-t1", "-c" + strconv.Itoa(connections), "-d24h"}, more...)
+	out, err := g.Run(ctx, "timeout", append(args, url)...)
 	if err != nil {
 		return 0, err
 	}
@@ -36,7 +38,10 @@ func (g Generator) Wrk(ctx context.Context, connections int, url string, length 
 
 // H2load is like Wrk, with 16 connections of 10 streams.
 func (g Generator) H2load(ctx context.Context, url string, length time.Duration, more ...string) (int, error) {
-	args := append([]string{"-t1", "-c16", "-m10", "-D", seconds(length)}, more...)
+	// h2load never ends if its time is up during a handshake.
+	ctx, cancel := context.WithTimeout(ctx, length+10*time.Second)
+	defer cancel()
+	args := append([]string{"-t1", "-c16", "-m10", "-D", fmt.Sprint(length.Milliseconds(), "ms")}, more...)
 	out, err := g.Run(ctx, "h2load", append(args, url)...)
 	if err != nil {
 		return 0, err
@@ -47,8 +52,6 @@ func (g Generator) H2load(ctx context.Context, url string, length time.Duration,
 	}
 	return Count(h2loadCount, out)
 }
-
-func seconds(d time.Duration) string { return strconv.Itoa(max(1, int(d.Seconds()))) }
 
 // Run runs a program to its end and returns its output.
 func (g Generator) Run(ctx context.Context, name string, args ...string) ([]byte, error) {
