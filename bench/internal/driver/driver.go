@@ -37,6 +37,9 @@ func Main(run func() error) {
 // AgainstTarget is the highest ratio of a cost to that of Builds.Against, unless a row has its own.
 const AgainstTarget = 1.03
 
+// NoisyAgainstTarget replaces AgainstTarget in rows whose rounds cannot resolve less.
+const NoisyAgainstTarget = 1.05
+
 // Builds are the binaries to measure. They only run side by side, so their formats may differ.
 type Builds struct {
 	LBD     string
