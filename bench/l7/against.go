@@ -2,30 +2,31 @@ package main
 
 import "context"
 
-// against returns the rows that compare lbd with an older binary, or none. Unused features must cost nothing.
-func against(older string) []row {
-	if older == "" {
+// against returns the rows that load lbd and an older binary at the same time, or none. They resolve smaller differences than
+// the rows beside the peers, which also have that binary. Unused features must cost nothing.
+func against(binary string) []row {
+	if binary == "" {
 		return nil
 	}
 	const name, now = "lbd, older", "lbd, no filter"
 	return []row{{name: "against an older build, without features", load: wrk, on: onPlain, path: "/", together: true,
 		start: func(b *bench, _ context.Context, p plan) error {
-			if err := b.add(b.startPlainLBD(name, older, toOrigin("", ""))); err != nil {
+			if err := b.add(b.startPlainLBD(name, binary, toOrigin("", ""))); err != nil {
 				return err
 			}
 			return b.add(b.startPlainLBD(now, p.lbd, toOrigin("", "")))
 		},
 		who: []string{name, now}, subject: now, targets: []target{{total, name, 1.01, 0}}},
-		againstWithCache(older), againstOverTLS(older, "a request of 1 KiB", wrk, "/", 1.0),
-		againstOverTLS(older, "a handshake", handshakes(classic), "", 1.05)}
+		againstWithCache(binary), againstOverTLS(binary, "a request of 1 KiB", wrk, "/", 1.0),
+		againstOverTLS(binary, "a handshake", handshakes(classic), "", 1.05)}
 }
 
-func againstWithCache(older string) row {
+func againstWithCache(binary string) row {
 	const before, now = "lbd, older, hits", "lbd, hits"
 	return row{name: "against an older build, cache hits", load: wrk, on: onPlain, path: "/cacheable/1KiB", together: true,
 		start: func(b *bench, _ context.Context, p plan) error {
 			config := toOrigin("filters: [ cache: {} ], ", "")
-			if err := b.add(b.startPlainLBD(before, older, config)); err != nil {
+			if err := b.add(b.startPlainLBD(before, binary, config)); err != nil {
 				return err
 			}
 			return b.add(b.startPlainLBD(now, p.lbd, config))
@@ -33,7 +34,7 @@ func againstWithCache(older string) row {
 		who: []string{before, now}, subject: now, targets: []target{{total, before, 1.02, 0}}}
 }
 
-func againstOverTLS(older, name string, l load, path string, most float64) row {
+func againstOverTLS(binary, name string, l load, path string, most float64) row {
 	const before, now = "lbd, older, TLS", "lbd, TLS"
 	return row{name: "against an older build, TLS: " + name, load: l, on: onTLS, path: path, together: true,
 		start: func(b *bench, _ context.Context, p plan) error {
@@ -44,7 +45,7 @@ listeners: { tls: { bind: "127.0.0.1:{https}", protocol: https, tls: { certifica
 routes: [ { pool: app } ]
 pools: { app: { backends: ["127.0.0.1:{origin}"] } }
 `
-			if err := b.add(b.startOneLBD(served(before, onTLS), older, config)); err != nil {
+			if err := b.add(b.startOneLBD(served(before, onTLS), binary, config)); err != nil {
 				return err
 			}
 			return b.add(b.startOneLBD(served(now, onTLS), p.lbd, config))

@@ -49,6 +49,7 @@ func discovered(pools int) row {
 // measureChanges alternates between rounds without and with changes. CPU time is measured without
 // requests, whose cost varies by more than that of the changes.
 func (b *bench) measureChanges(ctx context.Context, p plan, at *proxy, r *registry) ([]verdict, error) {
+	p.length = max(p.length, leastTailTime)
 	if err := b.awaitProbes(); err != nil {
 		return nil, err
 	}

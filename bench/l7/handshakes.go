@@ -8,8 +8,6 @@ import (
 	"io"
 	"log"
 	"net/http"
-	"os"
-	"regexp"
 	"strings"
 	"time"
 
@@ -29,27 +27,17 @@ const (
 // newConnections returns the row for one kind of handshake. The limit is a multiple of the better peer's CPU time.
 func newConnections(on, kind string, limit float64) row {
 	key := map[string]string{onTLS: "ECDSA P-256", onRSA: "RSA 2048"}[on]
-	return row{name: "new TLS connections, " + key + ", " + kind, load: handshakes(kind), on: on, who: peers,
+	return row{name: "new TLS connections, " + key + ", " + kind, load: handshakes(kind), on: on, who: withOlder,
 		targets: []target{{total, best, limit, 0}}}
 }
 
 // shakers is the number of concurrent handshakes.
 const shakers = 16
 
-var shakeCount = regexp.MustCompile(`^(\d+) handshakes`)
-
 // handshakes makes connections with one request each, in a separate process.
 func handshakes(kind string) load {
 	return func(ctx context.Context, _ *bench, url string, length time.Duration) (int, error) {
-		self, err := os.Executable()
-		if err != nil {
-			return 0, err
-		}
-		out, err := generator.Run(ctx, self, "-shake", strings.TrimPrefix(url, "https://"), "-length", length.String(), kind)
-		if err != nil {
-			return 0, err
-		}
-		return rig.Count(shakeCount, out)
+		return ownClient(ctx, "-shake", strings.TrimPrefix(url, "https://"), kind, length)
 	}
 }
 
@@ -79,7 +67,7 @@ func shakeHands(addr, kind string, length time.Duration) {
 	if err != nil {
 		log.Fatalf("after %d handshakes: %v", made, err)
 	}
-	fmt.Printf("%d handshakes\n", made)
+	fmt.Println(made)
 }
 
 func requestOnce(c *tls.Conn) error {

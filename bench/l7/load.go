@@ -2,7 +2,8 @@ package main
 
 import (
 	"context"
-	"path/filepath"
+	"os"
+	"regexp"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -36,8 +37,25 @@ func h2load(ctx context.Context, _ *bench, url string, length time.Duration) (in
 	return generator.H2load(ctx, url, length)
 }
 
-// unary does the same with gRPC calls. The proxies do not parse the messages.
-func unary(ctx context.Context, b *bench, url string, length time.Duration) (int, error) {
-	return generator.H2load(ctx, url, length, "-d", filepath.Join(b.dir, "message"),
-		"-H", "content-type: application/grpc", "-H", "te: trailers")
+// The cipher matters for h2o, which takes the client's first one. The group keeps the handshakes short.
+const h2loadCipher, h2loadGroup = "--tls13-ciphers=TLS_AES_128_GCM_SHA256", "--groups=X25519"
+
+// h1OverTLS keeps 64 connections busy with HTTP/1. Unlike wrk, h2load can select the cipher.
+func h1OverTLS(ctx context.Context, _ *bench, url string, length time.Duration) (int, error) {
+	return generator.H2load(ctx, url, length, "--h1", "-c64", "-m1", h2loadCipher, h2loadGroup)
+}
+
+var printedCount = regexp.MustCompile(`^(\d+)\n`)
+
+// ownClient runs this program on the core of the load, as the client that a flag and its kind select. That prints its count.
+func ownClient(ctx context.Context, flag, addr, kind string, length time.Duration) (int, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return 0, err
+	}
+	out, err := generator.Run(ctx, self, flag, addr, "-length", length.String(), kind)
+	if err != nil {
+		return 0, err
+	}
+	return rig.Count(printedCount, out)
 }

@@ -1,25 +1,23 @@
-// Command l7 measures the CPU time and the system calls per request of lbd, nginx, HAProxy, and
+// Command l7 measures the CPU time, the peak rate and the system calls per request of lbd, nginx, HAProxy, h2o, and
 // a relay in C that forwards bytes without parsing them. It also measures the cost of filters
 // and of the access log, the latency at half load, and what a small site pays. nginx and HAProxy
-// come from Debian unstable. Where cargo is installed, the rows with HTTP/1 to the origin and
-// responses of 1 KiB also have Pingora; its first build takes several minutes.
+// come from Debian unstable. With -pingora, the rows with HTTP/1 to the origin and responses of 1 KiB also have Pingora.
 //
 // All do the same work in the same run: the proxy is pinned to one core, load generator and
-// origin to another, logs are off, connections are kept, and TLS is 1.3 with AES-128-GCM
-// for all. Rounds alternate between the proxies, and medians count. The last lines
+// origin to another, logs are off unless a row names them, connections are kept, and TLS is 1.3 with AES-128-GCM
+// for all. Short rounds alternate between the proxies, and a ratio is the median of the ratios within rounds. The last lines
 // have every target with its measurement. With -strict, a missed target is an error. Start at
 // rows, then measure.
 package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"os/signal"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/cirque-lb/lb/bench/internal/driver"
@@ -32,7 +30,10 @@ type row struct {
 	on      string // port of the proxy
 	path    string // path of the requests
 	who     []string
-	counted bool // also count system calls
+	counted bool // also count system calls, in a further round
+	// served is set in rows that measure only the middle of each load, without the setup of its connections. It returns the
+	// requests that the origin has served so far. These rows also have a peak rate.
+	served func(*bench) (int, error)
 	// together loads all proxies at the same time. Changes in the speed of the host then affect them
 	// equally, which ratios near 1 need.
 	together bool
@@ -68,35 +69,39 @@ const (
 	onGRPC  = "grpc"
 )
 
-// logging is the name of the lbd with an access log.
-const logging = "lbd, log on"
+const (
+	logging = "lbd, log on" // has an access log
+	older   = "older lbd"   // the build that -against names
+)
 
+// A row leaves out the proxies that do not run, or lack its port.
 var (
-	peers       = []string{"lbd", "nginx", "haproxy"}
-	withPingora = []string{"lbd", "nginx", "haproxy", "pingora"}
-	all         = []string{"relay", "lbd", "nginx", "haproxy", "pingora"}
+	peers     = []string{"lbd", "nginx", "haproxy"}
+	everybody = []string{"lbd", older, "nginx", "haproxy", "h2o", "pingora", "relay"}
+	withOlder = everybody[:4]
 )
 
 var rows = []row{
-	{name: "HTTP/1 -> HTTP/1, 1 KiB, 64 connections", load: wrk, on: onPlain, path: "/", who: all, counted: true,
-		start:   (*bench).addPingora,
-		targets: []target{{total, best, 1.0, 0}, {user, "nginx", 0.7, 0}, {user, "", 0, 2.0}, {calls, "relay", 1, 0.1}}},
-	{name: "HTTP/2 (16 x 10) -> HTTP/1, 1 KiB", load: h2load, on: onH2, path: "/", who: withPingora, counted: true,
-		start:   (*bench).addPingora,
-		targets: []target{{total, "haproxy", 1.0, 0}, {total, "nginx", 0.5, 0}, {user, "", 0, 3.0}}},
-	{name: "HTTP/2 (16 x 10) -> HTTP/2, 1 KiB", load: h2load, on: onH2H2, path: "/", who: peers, counted: true,
-		targets: []target{{total, best, 1.0, 0}}},
-	{name: "gRPC unary (16 x 10)", load: unary, on: onGRPC, path: "/unary", who: peers, counted: true,
-		targets: []target{{total, best, 1.0, 0}}},
-	{name: "HTTPS, HTTP/1 keep-alive, 1 KiB", load: wrk, on: onTLS, path: "/", who: withPingora,
-		start:   (*bench).addPingora,
-		targets: []target{{total, "nginx", 1.0, 0}}},
-	{name: "HTTPS, HTTP/1 keep-alive, 1 MiB", load: wrkFew, on: onTLS, path: "/1MiB", who: peers,
-		targets: []target{{total, "nginx", 1.0, 0}}},
+	{name: "HTTP/1 -> HTTP/1, 1 KiB, 64 connections", load: wrk, on: onPlain, path: "/", who: everybody,
+		served: (*bench).httpServed, counted: true, targets: []target{{total, best, 1.0, 0}, {calls, "relay", 1, 0.1}}},
+	{name: "HTTPS, HTTP/1 keep-alive, 1 KiB", load: h1OverTLS, on: onTLS, path: "/", who: everybody,
+		served: (*bench).httpServed, targets: []target{{total, best, 1.0, 0}}},
+	{name: "HTTP/2 (16 x 10) -> HTTP/1, 1 KiB", load: h2load, on: onH2, path: "/", who: everybody,
+		served: (*bench).httpServed, counted: true, targets: []target{{total, best, 0.62, 0}, {total, "h2o", 1.05, 0}}},
+	{name: "HTTP/2 (16 x 10) -> HTTP/2, 1 KiB", load: h2load, on: onH2H2, path: "/", who: everybody,
+		served: (*bench).httpServed, counted: true, targets: []target{{total, best, 0.62, 0}}},
+	{name: "gRPC (16 x 10), a unary call", load: rpcs(unary), on: onGRPC, who: everybody,
+		served: (*bench).rpcServed, counted: true, targets: []target{{total, best, 0.58, 0}}},
+	{name: "gRPC (16 x 10), a message of a stream and its reply", load: rpcs(streaming), on: onGRPC, who: everybody,
+		served: (*bench).rpcServed, counted: true, targets: []target{{total, best, 0.5, 0}}},
+	{name: "a browser's page (16 x 10), 14 kB, TLS, log", load: pages, on: onTLS, who: everybody[:5],
+		served: (*bench).httpServed, start: (*bench).startWithLogs, targets: []target{{total, best, 0.8, 0}}},
+	{name: "HTTPS, HTTP/1 keep-alive, 1 MiB", load: wrkFew, on: onTLS, path: "/1MiB", who: withOlder,
+		served: (*bench).httpServed, targets: []target{{total, "nginx", 1.0, 0}}},
 	newConnections(onTLS, classic, 1.0), newConnections(onTLS, hybrid, 1.0),
 	newConnections(onTLS, classicResumed, 1.0), newConnections(onTLS, hybridResumed, 1.0),
 	newConnections(onRSA, classic, 1.15), newConnections(onRSA, hybrid, 1.15),
-	{name: "1 MiB bodies, plain", load: wrkFew, on: onPlain, path: "/1MiB", who: peers,
+	{name: "1 MiB bodies, plain", load: wrkFew, on: onPlain, path: "/1MiB", who: withOlder,
 		targets: []target{{total, "haproxy", 1.0, 0}}},
 	{name: "access log on", load: wrk, on: onPlain, path: "/", who: []string{"lbd", logging},
 		subject: logging, targets: []target{{total, "lbd", 1.05, 0}}},
@@ -118,17 +123,19 @@ var rows = []row{
 }
 
 // longest is the timeout of a run.
-const longest = time.Hour
+const longest = 2 * time.Hour
 
 var (
 	builds  = driver.BuildFlags()
 	only    = driver.OnlyFlag()
-	rounds  = driver.RoundFlags(5, 3*time.Second)
+	rounds  = driver.RoundFlags(21, 500*time.Millisecond)
 	quick   = flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
 	objects = flag.Int("objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
+	pingora = flag.Bool("pingora", false, "also measure Pingora; its first build takes several minutes")
 	profile = flag.String("profile", "",
 		"instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
 	shake = flag.String("shake", "", "internal: only make the handshakes in the argument, with this address")
+	rpc   = flag.String("rpc", "", "internal: only play the gRPC role in the first argument, with this address")
 )
 
 func main() { driver.Main(run) }
@@ -138,6 +145,9 @@ func run() error {
 	if *shake != "" {
 		shakeHands(*shake, flag.Arg(0), p.length)
 		return nil
+	}
+	if *rpc != "" {
+		return playRole(flag.Arg(0), *rpc, p.length)
 	}
 	if *quick {
 		p.rounds, p.length, p.objects = 3, time.Second, min(p.objects, 100_000)
@@ -154,7 +164,7 @@ func run() error {
 }
 
 func measureAll(ctx context.Context, p plan) error {
-	b, err := setUp(ctx, p.lbd)
+	b, err := setUp(ctx, p)
 	defer b.close()
 	if err != nil {
 		return err
@@ -170,7 +180,8 @@ func measureAll(ctx context.Context, p plan) error {
 		}
 		verdicts = append(verdicts, v...)
 	}
-	printBesidePeers(b.beside)
+	printTable(b.beside, "µs of CPU per request: median (spread)", slices.Concat(columnTitles, ratioTitles))
+	printTable(b.peaks, "thousands of requests a second (use of the core)", columnTitles)
 	return conclude(verdicts)
 }
 
@@ -185,6 +196,7 @@ func (b *bench) measureRow(ctx context.Context, r row, p plan) ([]verdict, error
 	}
 	if r.start != nil {
 		defer b.end(len(b.started))
+		defer func(shared map[string]*proxy) { b.proxies = shared }(maps.Clone(b.proxies))
 		if err := r.start(b, ctx, p); err != nil {
 			return nil, err
 		}
@@ -197,92 +209,14 @@ func (b *bench) measureRow(ctx context.Context, r row, p plan) ([]verdict, error
 	if err != nil {
 		return nil, err
 	}
-	if slices.Equal(r.who, peers) || slices.Equal(r.who, withPingora) || slices.Equal(r.who, all) {
+	if r.served != nil {
+		b.peaks = append(b.peaks, peakRates(r.name, results))
+	}
+	if slices.Contains(r.who, "haproxy") {
 		b.beside = append(b.beside, besidePeers(r.name, results))
 	} else if slices.Contains(r.who, cacheHAProxy) {
 		caches := map[string][]cost{"lbd": results[cacheLBD], "nginx": results[cacheNginx], "haproxy": results[cacheHAProxy]}
 		b.beside = append(b.beside, besidePeers(r.name, caches))
 	}
 	return report(r, results), nil
-}
-
-// warmUp is long enough for the TLS handshakes of all connections on a busy machine.
-const warmUp = 3 * time.Second
-
-// cost is the cost per request in one round.
-type cost struct {
-	total, user time.Duration
-	calls       float64 // 0: not counted
-}
-
-// measure runs all rounds and returns the costs by proxy.
-func (b *bench) measure(ctx context.Context, r row, p plan) (map[string][]cost, error) {
-	results := map[string][]cost{}
-	return results, driver.Alternate(p.rounds, r.who, func(i int) error {
-		name := r.who[i]
-		at := b.proxies[name]
-		if at == nil || at.ports[r.on] == 0 {
-			return nil
-		}
-		url := at.url(r.on) + r.path
-		if results[name] == nil {
-			if _, err := r.load(ctx, b, url, warmUp); err != nil {
-				return err
-			}
-		}
-		c, err := b.once(ctx, r, at, url, p.length)
-		results[name] = append(results[name], c)
-		return err
-	})
-}
-
-// measureTogether is measure for a row whose proxies share each round. It scales each round to the
-// median of the first proxy, so that the result is the median of the ratios within rounds.
-func (b *bench) measureTogether(ctx context.Context, r row, p plan) (map[string][]cost, error) {
-	results := map[string][]cost{}
-	for round := range 1 + p.rounds {
-		costs, errs := make([]cost, len(r.who)), make([]error, len(r.who))
-		var loads sync.WaitGroup
-		for i, name := range r.who {
-			at := b.proxies[name]
-			loads.Go(func() { costs[i], errs[i] = b.once(ctx, r, at, at.url(r.on)+r.path, p.length) })
-		}
-		loads.Wait()
-		if err := errors.Join(errs...); err != nil {
-			return nil, err
-		}
-		if round == 0 { // warms up
-			continue
-		}
-		for i, name := range r.who {
-			results[name] = append(results[name], costs[i])
-		}
-	}
-	reference := slices.Clone(results[r.who[0]])
-	usual := typical(reference).total
-	for _, costs := range results {
-		for round, c := range costs {
-			costs[round].total, costs[round].user = c.total*usual/reference[round].total, c.user*usual/reference[round].total
-		}
-	}
-	return results, nil
-}
-
-func (b *bench) once(ctx context.Context, r row, at *proxy, url string, length time.Duration) (cost, error) {
-	var counter *counter
-	if r.counted {
-		counter = b.count(ctx, at.pid)
-	}
-	before := cpuOf(at.pid)
-	n, err := r.load(ctx, b, url, length)
-	after := cpuOf(at.pid)
-	counted := counter.stop()
-	if err != nil {
-		return cost{}, err
-	}
-	return cost{
-		total: (after.Total - before.Total) / time.Duration(n),
-		user:  (after.User - before.User) / time.Duration(n),
-		calls: counted / float64(n),
-	}, nil
 }

@@ -12,10 +12,10 @@ import (
 )
 
 // Every proxy has the settings that its documentation recommends for speed, with one worker of
-// one thread, keep-alive on both sides, and without a log.
+// one thread, keep-alive on both sides, and without a log unless bench.logs is set.
 
 // fill replaces the placeholders {http} {h2} {https} {https-rsa} {h2-h2} {grpc}, {origin}
-// {origin-h2} {origin-any} and {dir} of a configuration.
+// {origin-h2} {origin-any} {origin-grpc} and {dir} of a configuration.
 func (b *bench) fill(p *proxy, config string) string {
 	pairs := []string{"{dir}", b.dir}
 	for on, port := range p.ports {
@@ -25,46 +25,41 @@ func (b *bench) fill(p *proxy, config string) string {
 		pairs = append(pairs, "{origin}", fmt.Sprint(origin.ports[onPlain]), "{origin-h2}", fmt.Sprint(origin.ports[onH2]),
 			"{origin-any}", fmt.Sprint(origin.ports[onAny]))
 	}
+	if origin := b.proxies[rpcOrigin]; origin != nil {
+		pairs = append(pairs, "{origin-grpc}", fmt.Sprint(origin.ports[onGRPC]))
+	}
 	return strings.NewReplacer(pairs...).Replace(config)
 }
 
 // onAny is the origin's port at every address of 127/8.
 const onAny = "any"
 
-// startOrigin starts nginx as an origin. For gRPC calls it forwards to itself, because it then
-// reads the whole call before it responds, as gRPC servers do.
+// startOrigin starts nginx as an origin.
 func (b *bench) startOrigin() (*proxy, error) {
 	p := served("origin", onPlain, onH2, onAny)
 	for name, size := range map[string]int{"64B": 64, "1KiB": 1 << 10, "64KiB": 64 << 10, "1MiB": 1 << 20, "10MiB": 10 << 20} {
 		b.file(name, strings.Repeat("x", size))
 	}
-	message := "\x00\x00\x00\x00\x20" + strings.Repeat("m", 32)
-	b.file("message", message)
+	b.file("page", strings.Repeat("x", pageBytes))
 	conf := b.file("origin.conf", b.fill(p, fmt.Sprintf(`
 daemon off; worker_processes 1; worker_rlimit_nofile 20000; pid {dir}/origin.pid; error_log /dev/null;
 events { worker_connections 16384; }
 http {
   access_log off; keepalive_requests 1000000000; keepalive_timeout 600s; sendfile on; open_file_cache max=8;
-  upstream self { server 127.0.0.1:{http}; keepalive 256; keepalive_requests 1000000000; }
   server {
     listen 127.0.0.1:{http} backlog=4096; listen {any} backlog=4096; listen 127.0.0.1:{h2} http2 backlog=4096; root {dir};
     location = / { return 200 "%[1]s"; }
     location /service- { return 200 "%[1]s"; }
-    location = /unary {
-      add_trailer grpc-status 0;
-      proxy_pass http://self/message; proxy_method GET; proxy_pass_request_body off; proxy_http_version 1.1;
-      proxy_set_header Connection ""; proxy_set_header Content-Length "";
-    }
-    location = /message { default_type application/grpc; }
+    %[2]s
     location = /status { stub_status; }
     location /cacheable/ { alias {dir}/; add_header Cache-Control "max-age=3600"; }
     location / { }
   }
-}`, strings.Repeat("x", 1024))))
+}`, strings.Repeat("x", 1024), pageLocation)))
 	return b.start(p, loadCore, rig.NginxCommand(b.dir, conf).Args...)
 }
 
-func (b *bench) startRelay(ctx context.Context, _ string) (*proxy, error) {
+func (b *bench) startRelay(ctx context.Context) (*proxy, error) {
 	p := served("relay", onPlain)
 	binary := filepath.Join(b.dir, "relay")
 	if out, err := exec.CommandContext(ctx, "cc", "-O2", "-o", binary, "bench/l7/relay/relay.c").CombinedOutput(); err != nil {
@@ -73,12 +68,23 @@ func (b *bench) startRelay(ctx context.Context, _ string) (*proxy, error) {
 	return b.start(p, proxyCore, binary, fmt.Sprint(p.ports[onPlain]), fmt.Sprint(b.proxies["origin"].ports[onPlain]))
 }
 
-func (b *bench) startLBD(_ context.Context, lbd string) (*proxy, error) {
-	p := served("lbd", onPlain, onTLS, onRSA, onH2H2, onGRPC)
+// withLog returns the first text if the proxies that start now write an access log, and otherwise the second.
+func (b *bench) withLog(on, off string) string {
+	if b.logs {
+		return on
+	}
+	return off
+}
+
+// logFile returns the path of a proxy's access log.
+func logFile(p *proxy) string { return fmt.Sprintf("{dir}/access-%d.log", p.ports[onPlain]) }
+
+func (b *bench) startLBD(name, lbd string) (*proxy, error) {
+	p := served(name, onPlain, onTLS, onRSA, onH2H2, onGRPC)
 	p.ports[onH2] = p.ports[onPlain] // prior knowledge shares the port
 	return b.startOneLBD(p, lbd, `
 workers: { processes: 1, threads: 1 }
-log: { access: off }
+log: { access: "`+b.withLog(logFile(p), "off")+`" }
 listeners:
   web: { bind: "127.0.0.1:{http}" }
   tls: { bind: "127.0.0.1:{https}", protocol: https, tls: { certificates: [{ cert: ecdsa.pem, key: ecdsa.key }] } }
@@ -92,35 +98,45 @@ routes:
 pools:
   app: { backends: ["127.0.0.1:{origin}"] }
   two: { protocol: http2, backends: ["127.0.0.1:{origin-h2}"] }
-  rpc: { protocol: grpc, backends: ["127.0.0.1:{origin-h2}"] }
+  rpc: { protocol: grpc, backends: ["127.0.0.1:{origin-grpc}"] }
 `)
 }
 
 func (b *bench) startOneLBD(p *proxy, lbd, config string) (*proxy, error) {
-	name := strings.NewReplacer(" ", "-", ",", "").Replace(p.name)
+	name := strings.NewReplacer(" ", "-", ",", "").Replace(p.name) + b.withLog("-logs", "")
 	conf := b.file(name+".yaml", b.fill(p, "node: { name: bench, data_dir: {dir}/"+name+"-data, run_dir: {dir}/"+name+"-run }\n"+
 		"fastpath: { mode: off }\nadmin: { http: \"\" }\n"+config))
 	return b.start(p, proxyCore, lbd, "run", "-c", conf)
 }
 
-func (b *bench) startNginx(context.Context, string) (*proxy, error) {
-	p := served("nginx", onPlain, onH2, onTLS, onRSA, onGRPC)
+func (b *bench) startNginx() (*proxy, error) {
+	p := served("nginx", onPlain, onH2, onTLS, onRSA, onH2H2, onGRPC)
 	return b.startOneNginx(p, `
   ssl_protocols TLSv1.2 TLSv1.3; ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256;
-  upstream rpc { server 127.0.0.1:{origin-h2}; keepalive 256; keepalive_requests 1000000000; }
+  upstream two { server 127.0.0.1:{origin-h2}; keepalive 256; keepalive_requests 1000000000; }
+  upstream rpc { server 127.0.0.1:{origin-grpc}; keepalive 256; keepalive_requests 1000000000; }
   proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header X-Forwarded-Proto $scheme;
   grpc_set_header X-Forwarded-For $proxy_add_x_forwarded_for; grpc_set_header X-Forwarded-Proto $scheme;
   proxy_buffers 8 32k; proxy_buffer_size 16k; proxy_max_temp_file_size 0;
   server {
-    listen 127.0.0.1:{http} backlog=4096; listen 127.0.0.1:{h2} http2 backlog=4096;
+    listen 127.0.0.1:{http} backlog=4096;
     location / { proxy_pass http://app; }
   }
   server {
-    listen 127.0.0.1:{grpc} http2 backlog=4096;
+    listen 127.0.0.1:{h2} backlog=4096; http2 on;
+    location / { proxy_pass http://app; }
+  }
+  server {
+    listen 127.0.0.1:{h2-h2} backlog=4096; http2 on;
+    location / { proxy_pass http://two; proxy_http_version 2; }
+  }
+  server {
+    listen 127.0.0.1:{grpc} backlog=4096; http2 on; client_max_body_size 0;
     location / { grpc_pass grpc://rpc; }
   }
   server {
-    listen 127.0.0.1:{https} ssl backlog=4096; ssl_certificate {dir}/ecdsa.pem; ssl_certificate_key {dir}/ecdsa.key;
+    listen 127.0.0.1:{https} ssl backlog=4096; http2 on; http2_chunk_size 16k;
+    ssl_certificate {dir}/ecdsa.pem; ssl_certificate_key {dir}/ecdsa.key;
     location / { proxy_pass http://app; }
   }
   server {
@@ -129,10 +145,10 @@ func (b *bench) startNginx(context.Context, string) (*proxy, error) {
   }`)
 }
 
-func (b *bench) startHAProxy(context.Context, string) (*proxy, error) {
+func (b *bench) startHAProxy() (*proxy, error) {
 	p := served("haproxy", onPlain, onH2, onTLS, onRSA, onH2H2, onGRPC)
 	return b.startOneHAProxy(p, `
-  option forwardfor
+  option forwardfor`+b.withLog("\n  log stdout format raw local0\n  option httplog", "")+`
 frontend web
   bind 127.0.0.1:{http}
   bind 127.0.0.1:{h2} proto h2
@@ -142,16 +158,35 @@ frontend web
   default_backend app
 frontend two
   bind 127.0.0.1:{h2-h2} proto h2
-  bind 127.0.0.1:{grpc} proto h2
   http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
   default_backend two
+frontend rpc
+  bind 127.0.0.1:{grpc} proto h2
+  http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
+  default_backend rpc
 backend two
-  server origin 127.0.0.1:{origin-h2} proto h2`)
+  server origin 127.0.0.1:{origin-h2} proto h2
+backend rpc
+  server origin 127.0.0.1:{origin-grpc} proto h2`)
 }
 
-// addPingora builds and starts the program in pingora/, unless cargo is missing. Only the rows that measure it call this,
-// because the first build takes minutes. Later ones reuse the user's cache directory.
-func (b *bench) addPingora(ctx context.Context, _ plan) error {
+// startH2O starts the h2o of this host, because Debian unstable has none. It speaks only HTTP/1 to backends.
+func (b *bench) startH2O() (*proxy, error) {
+	p := served("h2o", onPlain, onTLS)
+	p.ports[onH2] = p.ports[onPlain] // prior knowledge shares the port
+	conf := b.file("h2o.conf", b.fill(p, b.withLog("access-log: "+logFile(p), "")+`
+num-threads: 1
+max-connections: 4096
+listen: { host: 127.0.0.1, port: {http} }
+listen: { host: 127.0.0.1, port: {https}, ssl: { certificate-file: ecdsa.pem, key-file: ecdsa.key, ocsp-update-interval: 0 } }
+proxy.timeout.keepalive: 60000
+hosts: { default: { paths: { /: { proxy.reverse.url: "http://127.0.0.1:{origin}/" } } } }
+`))
+	return b.start(p, proxyCore, "h2o", "-c", conf)
+}
+
+// addPingora builds and starts the program in pingora/. Later builds reuse the user's cache directory.
+func (b *bench) addPingora(ctx context.Context) error {
 	p := served("pingora", onPlain, onTLS)
 	p.ports[onH2] = p.ports[onPlain] // prior knowledge shares the port
 	cache, err := os.UserCacheDir()
@@ -162,7 +197,7 @@ func (b *bench) addPingora(ctx context.Context, _ plan) error {
 	build := exec.CommandContext(ctx, "cargo", "build", "--release", "--target-dir", target)
 	build.Dir, build.Stderr = "bench/l7/pingora", os.Stderr
 	if err := build.Run(); err != nil {
-		return b.add(p, fmt.Errorf("build %s, which needs cargo, cmake, make and perl: %w", build.Dir, err))
+		return fmt.Errorf("build %s, which needs cargo, cmake, make and perl: %w", build.Dir, err)
 	}
 	args := strings.Fields(b.fill(p, "127.0.0.1:{origin} 127.0.0.1:{http} 127.0.0.1:{https} ecdsa.pem ecdsa.key"))
 	return b.add(b.start(p, proxyCore, append([]string{filepath.Join(target, "release", "pingora-peer")}, args...)...))
@@ -182,7 +217,7 @@ func toOrigin(route, pool string) string {
 }
 
 // startLogging starts an lbd that writes an access log.
-func (b *bench) startLogging(_ context.Context, lbd string) (*proxy, error) {
+func (b *bench) startLogging(lbd string) (*proxy, error) {
 	return b.startOneLBD(served(logging, onPlain), lbd, plainLBDConfig+"\nlog: { access: {dir}/access.log }\n"+toOrigin("", ""))
 }
 
@@ -193,7 +228,7 @@ func (b *bench) startOneNginx(p *proxy, config string) (*proxy, error) {
 daemon off; worker_processes 1; pid {dir}/`+name+`.pid; error_log /dev/null;
 events { worker_connections 4096; }
 http {
-  access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
+  access_log `+b.withLog(logFile(p)+" combined buffer=64k", "off")+`; keepalive_requests 1000000000; keepalive_timeout 600s;
   upstream app { server 127.0.0.1:{origin}; keepalive 256; keepalive_requests 1000000000; }
   proxy_http_version 1.1; proxy_set_header Connection "";
 `+config+"}"))

@@ -15,15 +15,13 @@ type quantity string
 
 const (
 	total quantity = "total CPU"
-	user  quantity = "user CPU"
 	calls quantity = "system calls"
 )
 
 // best means the better one of nginx and HAProxy.
 const best = "the better peer"
 
-// target is a limit: a multiple of another proxy's result plus a constant, in microseconds or
-// calls. Without another proxy, the constant alone.
+// target is a limit: a multiple of another proxy's result plus, for system calls, a constant.
 type target struct {
 	what  quantity
 	of    string
@@ -65,48 +63,47 @@ func report(r row, results map[string][]cost) []verdict {
 			fmt.Printf("  the relay's spread is %.0f %%: this machine is noisy now, trust the ratios only so far\n", spread*100)
 		}
 	}
-	return judge(r, results, own)
+	return judge(r, results, subject)
 }
 
-func judge(r row, results map[string][]cost, own cost) (verdicts []verdict) {
+func judge(r row, results map[string][]cost, subject string) (verdicts []verdict) {
 	if len(r.targets) == 0 {
-		return []verdict{{row: r.name, what: string(total), measured: ratio(own, results, total, "nginx")}}
+		return []verdict{{row: r.name, what: string(total), measured: ratio(results, subject, "nginx")}}
 	}
-	for _, t := range r.targets {
+	targets := r.targets
+	if len(results[older]) > 0 {
+		targets = append(slices.Clone(targets), target{total, older, driver.NoisyAgainstTarget, 0})
+	}
+	for _, t := range targets {
 		v := verdict{row: r.name, what: string(t.what)}
-		v.measured, v.target, v.held = t.judge(own, results)
+		v.measured, v.target, v.held = t.judge(results, subject)
 		verdicts = append(verdicts, v)
 	}
 	return verdicts
 }
 
-func ratio(own cost, results map[string][]cost, q quantity, of string) string {
+func ratio(results map[string][]cost, subject, of string) string {
 	if len(results[of]) == 0 {
 		return "no " + of
 	}
-	return fmt.Sprintf("%.2f x %s", own.get(q)/typical(results[of]).get(q), of)
+	return driver.RatioInterval(totals(results[subject]), totals(results[of])) + " x " + of
 }
 
-func (t target) judge(own cost, results map[string][]cost) (measured, wanted string, held bool) {
-	have := own.get(t.what)
-	if t.of == "" {
-		return fmt.Sprintf("%.2f us", have), fmt.Sprintf("<= %.1f us", t.plus), have <= t.plus
-	}
+func (t target) judge(results map[string][]cost, subject string) (measured, wanted string, held bool) {
 	of := t.of
 	if of == best {
 		of = better(results)
 	}
-	if len(results[of]) == 0 {
-		return "no " + of, fmt.Sprintf("<= %.2f x %s", t.times, of), false
+	if t.what == total || len(results[of]) == 0 {
+		times := driver.Ratio(totals(results[subject]), totals(results[of]))
+		return ratio(results, subject, of), fmt.Sprintf("<= %.2f x %s", t.times, t.of), times > 0 && times <= t.times
 	}
-	peer := typical(results[of]).get(t.what)
-	if t.what == calls {
-		if have == 0 || peer == 0 {
-			return "not counted: needs root and perf", fmt.Sprintf("<= %s's + %.1f", of, t.plus), false
-		}
-		return fmt.Sprintf("%.2f, %s's %.2f", have, of, peer), fmt.Sprintf("<= %s's + %.1f", of, t.plus), have <= peer*t.times+t.plus
+	have, peer := typical(results[subject]).calls, typical(results[of]).calls
+	wanted = fmt.Sprintf("<= %s's + %.1f", of, t.plus)
+	if have == 0 || peer == 0 {
+		return "not counted: needs root and perf", wanted, false
 	}
-	return fmt.Sprintf("%.2f x %s", have/peer, of), fmt.Sprintf("<= %.2f x %s", t.times, t.of), have <= peer*t.times+t.plus
+	return fmt.Sprintf("%.2f, %s's %.2f", have, of, peer), wanted, have <= peer*t.times+t.plus
 }
 
 // better returns the peer with the lower cost.
@@ -118,37 +115,57 @@ func better(results map[string][]cost) string {
 	return name
 }
 
-func (c cost) get(q quantity) float64 {
-	switch q {
-	case total:
-		return us(c.total)
-	case user:
-		return us(c.user)
+// totals returns the µs of CPU time of each round.
+func totals(costs []cost) (all []float64) {
+	for _, c := range costs {
+		all = append(all, us(c.total))
 	}
-	return c.calls
+	return all
 }
 
-// besidePeers returns the cells that compare the CPU times of lbd and its peers. A peer that did not run has an empty cell.
+// The columns of the tables that compare lbd with its peers. A peer that did not run has an empty cell.
+var (
+	columns      = []string{"lbd", "nginx", "haproxy", "h2o", "pingora"}
+	columnTitles = []string{"lbd", "nginx", "HAProxy", "h2o", "Pingora"}
+	ratioTitles  = []string{"lbd / better of nginx and HAProxy", "lbd / h2o"}
+)
+
+// besidePeers returns the cells that compare the CPU times.
 func besidePeers(name string, results map[string][]cost) []string {
-	totals := make([][]float64, len(withPingora))
-	for i, proxy := range withPingora {
-		for _, c := range results[proxy] {
-			totals[i] = append(totals[i], us(c.total))
-		}
+	var all [][]float64
+	for _, proxy := range columns {
+		all = append(all, totals(results[proxy]))
 	}
-	toBetter := us(typical(results["lbd"]).total) / us(typical(results[better(results)]).total)
-	return slices.Concat([]string{name}, driver.Compare(totals...), []string{fmt.Sprintf("%.2f", toBetter)})
+	to := func(peer string) string { return driver.RatioInterval(totals(results["lbd"]), totals(results[peer])) }
+	return slices.Concat([]string{name}, driver.Compare(all...), []string{to(better(results)), to("h2o")})
 }
 
-func printBesidePeers(rows [][]string) {
+// peakRates returns the cells that compare the rates. A proxy that does not fill its core has waited for the load or the origin.
+func peakRates(name string, results map[string][]cost) []string {
+	cells := []string{name}
+	for _, proxy := range columns {
+		var busy []float64
+		for _, c := range results[proxy] {
+			busy = append(busy, 100*c.rate*c.total.Seconds())
+		}
+		cell := ""
+		if len(busy) > 0 {
+			cell = fmt.Sprintf("%.1f (%.0f %%)", typical(results[proxy]).rate/1000, rig.Median(busy))
+		}
+		cells = append(cells, cell)
+	}
+	return cells
+}
+
+// printTable prints rows, if there are any. It fills short ones with empty cells.
+func printTable(rows [][]string, heading string, titles []string) {
 	if len(rows) == 0 {
 		return
 	}
 	fmt.Println()
-	table := driver.NewTable("µs of CPU per request: median (spread)",
-		"lbd", "nginx", "HAProxy", "Pingora", "lbd / better of nginx and HAProxy")
+	table := driver.NewTable(append([]string{heading}, titles...)...)
 	for _, cells := range rows {
-		table.Row(true, cells...)
+		table.Row(true, append(cells, make([]string, 1+len(titles)-len(cells))...)...)
 	}
 }
 
@@ -174,10 +191,10 @@ func byTotal(a, b cost) int { return cmp.Compare(a.total, b.total) }
 
 // typical returns the median of each field.
 func typical(costs []cost) cost {
-	var totals, users []time.Duration
-	var calls []float64
+	var times, users []time.Duration
+	var calls, rates []float64
 	for _, c := range costs {
-		totals, users, calls = append(totals, c.total), append(users, c.user), append(calls, c.calls)
+		times, users, calls, rates = append(times, c.total), append(users, c.user), append(calls, c.calls), append(rates, c.rate)
 	}
-	return cost{rig.Median(totals), rig.Median(users), rig.Median(calls)}
+	return cost{rig.Median(times), rig.Median(users), rig.Median(calls), rig.Median(rates)}
 }

@@ -22,7 +22,9 @@ type bench struct {
 	dir     string
 	proxies map[string]*proxy
 	started []*rig.Daemon
-	beside  [][]string // the rows of the table that printBesidePeers prints
+	logs    bool       // the proxies that start now write an access log
+	beside  [][]string // the rows of the table with CPU times
+	peaks   [][]string // the rows of the table with rates
 	asked   int        // number of status requests to the origin
 }
 
@@ -52,11 +54,36 @@ func served(name string, on ...string) *proxy {
 
 // setUp starts the origin and every proxy that is installed. The caller closes
 // the bench, also after an error.
-func setUp(ctx context.Context, lbd string) (*bench, error) {
-	return setUpWith(ctx, lbd, (*bench).startRelay, (*bench).startNginx, (*bench).startHAProxy, (*bench).startLogging)
+func setUp(ctx context.Context, p plan) (*bench, error) {
+	b, err := setUpOrigins()
+	if err != nil {
+		return b, err
+	}
+	err = errors.Join(b.startCompared(p), b.add(b.startRelay(ctx)), b.add(b.startLogging(p.lbd)))
+	if err == nil && *pingora {
+		err = b.addPingora(ctx)
+	}
+	return b, err
 }
 
-func setUpWith(ctx context.Context, lbd string, others ...func(*bench, context.Context, string) (*proxy, error)) (*bench, error) {
+// startCompared starts the builds of lbd, and the peers that have an access log.
+func (b *bench) startCompared(p plan) error {
+	err := errors.Join(b.add(b.startLBD("lbd", p.lbd)), b.add(b.startNginx()), b.add(b.startHAProxy()), b.add(b.startH2O()))
+	if err == nil && p.older != "" {
+		err = b.add(b.startLBD(older, p.older))
+	}
+	return err
+}
+
+// startWithLogs is the start of a row in which those proxies write their logs.
+func (b *bench) startWithLogs(_ context.Context, p plan) error {
+	b.logs = true
+	defer func() { b.logs = false }()
+	return b.startCompared(p)
+}
+
+// setUpOrigins is setUp without proxies.
+func setUpOrigins() (*bench, error) {
 	dir, err := os.MkdirTemp("", "lbd-bench-")
 	if err != nil {
 		return &bench{}, err
@@ -73,12 +100,7 @@ func setUpWith(ctx context.Context, lbd string, others ...func(*bench, context.C
 		return b, fmt.Errorf("origin (nginx, of the package nginx-light): %w", err)
 	}
 	b.proxies[origin.name] = origin
-	for _, start := range append(others, (*bench).startLBD) {
-		if err := b.add(start(b, ctx, lbd)); err != nil {
-			return b, err
-		}
-	}
-	return b, nil
+	return b, b.add(b.startRPCOrigin())
 }
 
 // add adds a started proxy to the comparison. It omits a proxy that is not installed.
@@ -113,10 +135,14 @@ func (b *bench) close() {
 
 // lookPath finds a program in PATH or in /usr/sbin.
 func lookPath(name string) (string, error) {
-	if path, err := exec.LookPath(name); err == nil {
+	path, err := exec.LookPath(name)
+	if err == nil {
 		return filepath.Abs(path)
 	}
-	return exec.LookPath("/usr/sbin/" + name)
+	if path, inSbin := exec.LookPath("/usr/sbin/" + name); inSbin == nil {
+		return path, nil
+	}
+	return "", err
 }
 
 func (b *bench) file(name, content string) string {
@@ -128,7 +154,10 @@ func (b *bench) file(name, content string) string {
 }
 
 // cpuOf returns the CPU time of a process and its descendants.
-func cpuOf(root int) rig.Usage { return rig.UsageOf(rig.Family(root)) }
+func cpuOf(root int) rig.Usage {
+	pids := rig.Family(root)
+	return rig.Usage{Total: rig.CPUOf(pids), User: rig.UsageOf(pids).User}
+}
 
 // start runs a program on the given core until close, and waits for the ports of p.
 func (b *bench) start(p *proxy, core int, command ...string) (*proxy, error) {

@@ -67,7 +67,7 @@ func smallSite(ctx context.Context, b *bench, p plan) ([]verdict, error) {
 	results := map[string][]cost{}
 	measure := func(i int) error {
 		before := running[i].CPU()
-		n, err := generator.H2load(ctx, "https://"+running[i].Addr+"/", p.length, "-c1", "-m1", "--rps", "100")
+		n, err := generator.H2load(ctx, "https://"+running[i].Addr+"/", max(p.length, time.Second), "-c1", "-m1", "--rps", "100")
 		results[peers[i]] = append(results[peers[i]], cost{total: (running[i].CPU() - before) / time.Duration(max(1, n))})
 		return err
 	}
@@ -84,8 +84,8 @@ func smallSite(ctx context.Context, b *bench, p plan) ([]verdict, error) {
 	for _, r := range running {
 		memory = append(memory, fmt.Sprintf("%.0f", float64(r.ProportionalMemory())/(1<<20)))
 	}
-	b.beside = append(b.beside, besidePeers(smallSiteName, results), append(memory, "", ""))
-	return []verdict{{what: string(total), measured: ratio(typical(results["lbd"]), results, total, "nginx")}}, nil
+	b.beside = append(b.beside, besidePeers(smallSiteName, results), memory)
+	return []verdict{{what: string(total), measured: ratio(results, "lbd", "nginx")}}, nil
 }
 
 const smallSiteName = "a small site: 100 requests a second, TLS, log"

@@ -19,9 +19,13 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
+// leastTailTime is the shortest round that has enough requests for a 99th percentile.
+const leastTailTime = time.Second
+
 // latency measures the latency that a proxy adds to the 99th percentile at half of its capacity.
 // All proxies get half of the lower capacity of lbd and nginx.
 func latency(ctx context.Context, b *bench, p plan) ([]verdict, error) {
+	p.length = max(p.length, leastTailTime)
 	most := 0.0
 	names := []string{"lbd", "nginx", "haproxy"}
 	for _, name := range names[:2] {
@@ -100,6 +104,12 @@ func (b *bench) accepted() (int, error) {
 	return n, err
 }
 
+// httpServed returns the number of requests at the origin.
+func (b *bench) httpServed() (int, error) {
+	_, n, err := b.originCounts()
+	return n, err
+}
+
 // originCounts returns the numbers of connections and requests at the origin, without its own.
 func (b *bench) originCounts() (connections, requests int, err error) {
 	b.asked++
@@ -126,7 +136,7 @@ func (b *bench) originCounts() (connections, requests int, err error) {
 func takeProfile(ctx context.Context, p plan, to string) error {
 	var loads []row
 	for _, r := range rows { // short messages: handshakes and long bodies mostly run other packages
-		if r.special == nil && r.start == nil && (r.path == "/" || r.path == "/unary") && !slices.Contains(r.who, logging) {
+		if r.served != nil && r.start == nil && r.path != "/1MiB" {
 			loads = append(loads, r)
 		}
 	}
@@ -139,8 +149,11 @@ func takeProfile(ctx context.Context, p plan, to string) error {
 	if err != nil {
 		return err
 	}
-	b, err := setUpWith(ctx, p.lbd)
+	b, err := setUpOrigins()
 	defer b.close()
+	if err == nil {
+		err = b.add(b.startLBD("lbd", p.lbd))
+	}
 	if err != nil {
 		return err
 	}
@@ -154,7 +167,7 @@ func takeProfile(ctx context.Context, p plan, to string) error {
 		done <- err
 	}()
 	for i, r := range loads {
-		n, err := r.load(ctx, b, at.url(r.on)+r.path, weight(i)*p.length)
+		n, err := r.load(ctx, b, r.url(at), weight(i)*p.length)
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.name, err)
 		}
