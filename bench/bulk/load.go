@@ -19,6 +19,9 @@ import (
 // clients is the number of connections.
 const clients = 8
 
+// smallBytes is the size of the body in the row with new connections.
+const smallBytes = 1 << 10
+
 var body = make([]byte, 1<<20)
 
 // browser has the header fields of a request of Chrome.
@@ -53,7 +56,7 @@ func (r row) connect(p *proxy) (*load, error) {
 	if r.listener == onTLS {
 		l.url = "https://" + p.addrs[r.listener]
 	}
-	if r.small > 0 {
+	if r.once {
 		return l, nil
 	}
 	var protocols http.Protocols
@@ -81,30 +84,22 @@ func (l *load) round() error {
 
 // send returns the number of requests of one round. Go's client and server are too slow to keep a proxy busy with small ones.
 func (l *load) send() (int64, error) {
-	if l.small == 0 {
+	if !l.once {
 		return rig.RepeatFor(clients, rounds.Length, l.request)
 	}
 	var fields []string
 	for name := range browser {
 		fields = append(fields, "-H", name+": "+browser.Get(name))
 	}
-	path := "/assets/"
-	switch {
-	case l.once && l.proxy.name == "relay": // it cannot remove the field on the way to the origin
-		path = "/once/"
-	case l.once:
-		fields = append(fields, "-H", "Connection: close")
+	path := "/once/small" // the relay cannot remove a field on the way to the origin
+	if l.proxy.name != "relay" {
+		path, fields = "/assets/small", append(fields, "-H", "Connection: close")
 	}
-	g, url := rig.Generator{Core: 1}, l.url+path+strconv.Itoa(l.small)
-	if l.http2 {
-		n, err := g.H2load(context.Background(), url, time.Second, fields...)
-		return int64(n), err
-	}
-	n, err := g.Wrk(context.Background(), 64, url, time.Second, fields...)
+	n, err := rig.Generator{Core: 1}.Wrk(context.Background(), 64, l.url+path, rounds.Length, fields...)
 	return int64(n), err
 }
 
-// startSmallOrigin starts nginx with the files of the small rows.
+// startSmallOrigin starts nginx with the small body.
 func startSmallOrigin() (*rig.Running, error) {
 	origin := rig.Nginx("4096", `
   keepalive_requests 1000000000; sendfile on; tcp_nopush on; open_file_cache max=8; default_type text/html; expires 1h;
@@ -117,11 +112,9 @@ func startSmallOrigin() (*rig.Running, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range rows {
-		if err := os.WriteFile(filepath.Join(running.Dir, strconv.Itoa(r.small)), body[:r.small], 0o644); err != nil {
-			running.Stop()
-			return nil, err
-		}
+	if err := os.WriteFile(filepath.Join(running.Dir, "small"), body[:smallBytes], 0o644); err != nil {
+		running.Stop()
+		return nil, err
 	}
 	return running, nil
 }

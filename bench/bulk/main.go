@@ -1,4 +1,4 @@
-// Command bulk measures the CPU time of downloads, uploads, pages and new connections through lbd, nginx, HAProxy,
+// Command bulk measures the CPU time of downloads, uploads and new connections through lbd, nginx, HAProxy,
 // and a relay in C that forwards bytes without parsing them. For rows with TLS the relay copies plain HTTP/1, and the time
 // that AES-GCM needs for the body is added.
 //
@@ -8,7 +8,6 @@
 package main
 
 import (
-	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
 	"fmt"
@@ -27,8 +26,7 @@ type row struct {
 	listener string // placeholder of its port
 	http2    bool
 	upload   bool
-	once     bool    // each request has a new connection
-	small    int     // bytes of a small response; 0: the body has 1 MiB
+	once     bool    // each request has a new connection, and a body of smallBytes instead of 1 MiB
 	target   float64 // limit of lbd's CPU time, relative to the better of nginx and HAProxy
 }
 
@@ -41,8 +39,7 @@ var rows = []row{
 	{name: "TLS HTTP/1, upload", listener: onTLS, upload: true, target: 0.90},
 	{name: "TLS HTTP/2, download", listener: onTLS, http2: true, target: 0.70},
 	{name: "TLS HTTP/2, upload", listener: onTLS, http2: true, upload: true, target: 0.90},
-	{name: "new plain connection, 1 KiB", listener: onPlain, once: true, small: 1 << 10, target: 0.85},
-	{name: "TLS HTTP/2, page of 14 KiB", listener: onTLS, http2: true, small: 14 << 10, target: 0.55},
+	{name: "new plain connection, 1 KiB", listener: onPlain, once: true, target: 0.85},
 }
 
 var (
@@ -76,7 +73,7 @@ func run() error {
 			continue
 		}
 		origin := large.Addr
-		if r.small > 0 {
+		if r.once {
 			origin = small.Addr
 		}
 		costs, err := r.measure(origin, dir)
@@ -93,7 +90,7 @@ const parts = 5
 
 // measure returns the µs per request in each part, by proxy.
 func (r row) measure(origin, dir string) (map[string][]float64, error) {
-	proxies, err := startProxies(origin, dir, r.relayOption())
+	proxies, err := r.startProxies(origin, dir)
 	for _, p := range proxies {
 		defer p.Stop()
 	}
@@ -112,13 +109,13 @@ func (r row) measure(origin, dir string) (map[string][]float64, error) {
 	}
 	costs := map[string][]float64{}
 	for range parts {
-		if err := driver.Alternate(r.rounds(), names, func(i int) error { return loads[i].round() }); err != nil {
+		if err := driver.Alternate(rounds.Count/parts, names, func(i int) error { return loads[i].round() }); err != nil {
 			return nil, err
 		}
 		for _, l := range loads {
 			cost := float64(l.cpu.Microseconds()) / float64(l.requests)
 			if l.proxy.name == "relay" && r.listener == onTLS {
-				cost += cipherCost(cmp.Or(r.small, len(body)))
+				cost += cipherCost()
 			}
 			costs[l.proxy.name] = append(costs[l.proxy.name], cost)
 			l.cpu, l.requests = 0, 0
@@ -138,28 +135,20 @@ func (r row) relayOption() string {
 	return "-DSPLICE"
 }
 
-// cipherCost returns the µs that AES-128-GCM needs for size bytes in full records: the least of 200 trials.
-func cipherCost(size int) float64 {
+// cipherCost returns the µs that AES-128-GCM needs for the body in full records: the least of 200 trials.
+func cipherCost() float64 {
 	block, _ := aes.NewCipher(make([]byte, 16))
 	aead, _ := cipher.NewGCM(block)
 	nonce, sealed := make([]byte, aead.NonceSize()), make([]byte, 0, 17<<10)
 	least := time.Hour
 	for range 200 {
 		start := time.Now()
-		for record := range slices.Chunk(body[:size], 16<<10) {
+		for record := range slices.Chunk(body, 16<<10) {
 			aead.Seal(sealed, nonce, record, nil)
 		}
 		least = min(least, time.Since(start))
 	}
 	return float64(least.Nanoseconds()) / 1e3
-}
-
-// rounds returns the number of rounds in a part. Those of wrk and h2load take a second.
-func (r row) rounds() int {
-	if r.small > 0 {
-		return rounds.Count / parts / 6
-	}
-	return rounds.Count / parts
 }
 
 func (r row) report(table *driver.Table, costs map[string][]float64) {

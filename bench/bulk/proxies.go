@@ -23,17 +23,21 @@ type proxy struct {
 }
 
 // startProxies starts the programs of all columns. The caller stops them, also after an error.
-func startProxies(origin, dir, relayOption string) (started []*proxy, err error) {
+func (r row) startProxies(origin, dir string) (started []*proxy, err error) {
 	nginx, err := rig.RecentNginx(nginxConfig)
 	if err != nil {
 		return nil, err
 	}
-	haproxy, err := rig.RecentHAProxy(haproxyConfig)
+	buffers := haproxyLargeBuffers
+	if r.once {
+		buffers = ""
+	}
+	haproxy, err := rig.RecentHAProxy("global" + buffers + haproxyConfig)
 	if err != nil {
 		return nil, err
 	}
 	relay := filepath.Join(dir, "relay")
-	if out, err := exec.Command("cc", "-O2", relayOption, "-o", relay, "bench/l7/relay/relay.c").CombinedOutput(); err != nil {
+	if out, err := exec.Command("cc", "-O2", r.relayOption(), "-o", relay, "bench/l7/relay/relay.c").CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("compile bench/l7/relay/relay.c: %w\n%s", err, out)
 	}
 	_, originPort, _ := strings.Cut(origin, ":")
@@ -92,9 +96,14 @@ http {
 }
 `
 
-// haproxyConfig splices, with pipes as large as that of lbd.
+// haproxyLargeBuffers let HAProxy move long bodies with few system calls.
+const haproxyLargeBuffers = `
+  tune.bufsize 65536
+  tune.h2.fe.initial-window-size 1048576
+  tune.h2.fe.rxbuf 2m`
+
+// haproxyConfig continues the global section. It splices, with pipes as large as that of lbd.
 const haproxyConfig = `
-global
   nbthread 1
   maxconn 1000
   tune.pipesize 262144
