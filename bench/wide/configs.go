@@ -52,6 +52,9 @@ type nginxGaps struct {
 	streamServer, streamDirective string
 }
 
+// nginxForwarding sets the header fields that the other proxies send by default.
+const nginxForwarding = "proxy_set_header Host $host; proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;"
+
 func (r row) nginxProxy(backends []string) (rig.Proxy, error) {
 	g, workers := r.nginx, "1"
 	if r.client == resting {
@@ -78,7 +81,7 @@ events { worker_connections 8192; }
   server {
     listen 127.0.0.1:{port} `+g.listen+`; `+g.server+`
     location / {
-      proxy_set_header Host $host; proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;
+      `+nginxForwarding+`
       `+g.location+cmp.Or(g.action, "proxy_pass http://app;")+`
     }
   }
@@ -90,7 +93,7 @@ type haproxyGaps struct {
 	top, bind         string
 	frontend, backend string
 	server            string   // options of each server; {i} is its number
-	list              []string // the lines of {site}/list
+	list              []string // the lines of {site}/list, which lbd may read too
 }
 
 func (r row) haproxyProxy(backends []string) (rig.Proxy, error) {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
@@ -133,8 +134,9 @@ func (l *load) request(n int64) string {
 			"{ip}", fmt.Sprintf("10.%d.%d.%d", client>>16, client>>8&255, client&255))
 		target, fields = r.Replace(target), r.Replace(fields)
 	}
-	return method + " " + target + " HTTP/1.1\r\nHost: " + cmp.Or(l.host(), siteName) + "\r\n" + browserFields +
-		"User-Agent: " + cmp.Or(l.userAgent, browserName) + "\r\nReferer: " + cmp.Or(l.referer, "https://shop.example/shop/search?q=winter+boots&page=2") +
+	return method + " " + target + " HTTP/1.1\r\nHost: " + cmp.Or(l.host(), siteName) + "\r\n" + driver.BrowserFields +
+		"User-Agent: " + cmp.Or(l.userAgent, driver.BrowserName) +
+		"\r\nReferer: " + cmp.Or(l.referer, "https://shop.example/shop/search?q=winter+boots&page=2") +
 		"\r\nAccept-Encoding: " + cmp.Or(l.encodings, "gzip, deflate, br, zstd") + "\r\nCookie: " + cmp.Or(l.cookies, browserCookies) + "\r\n" + fields + "\r\n"
 }
 
@@ -146,15 +148,7 @@ func (l *load) host() string {
 	return ""
 }
 
-const (
-	siteName      = "shop.example"
-	browserName   = "Mozilla/5.0 (Windows NT 10.0; Win64; x64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 Safari/537.36"
-	browserFields = `sec-ch-ua: "Chromium";v="140", "Not=A?Brand";v="24", "Google Chrome";v="140"` + "\r\n" +
-		"sec-ch-ua-mobile: ?0\r\nsec-ch-ua-platform: \"Windows\"\r\nUpgrade-Insecure-Requests: 1\r\n" +
-		"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,image/apng,*/*;q=0.8\r\n" +
-		"Sec-Fetch-Site: same-origin\r\nSec-Fetch-Mode: navigate\r\nSec-Fetch-User: ?1\r\nSec-Fetch-Dest: document\r\n" +
-		"Accept-Language: en-GB,en;q=0.9,de;q=0.8\r\n"
-)
+const siteName = "shop.example"
 
 // browserCookies are 15 cookies with 1.5 kB.
 var browserCookies = strings.Join(generate(15, func() string { return word(4, 9) + "=" + word(90, 90) }), "; ")

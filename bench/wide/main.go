@@ -24,9 +24,6 @@ var (
 	profile = flag.String("profile", "", "also write a CPU profile of lbd's worker to this `file`; select one row with -only")
 )
 
-// olderTarget is the highest ratio to the build that -against names.
-const olderTarget = 1.05
-
 func main() { driver.Main(run) }
 
 func run() error {
@@ -58,6 +55,9 @@ func (r row) measure(site *site) (map[string]*subject, error) {
 	origin, err := startOrigin(site, r)
 	defer origin.close()
 	if err != nil {
+		return nil, err
+	}
+	if err := site.write("list", each("%s\n", r.haproxy.list)); err != nil {
 		return nil, err
 	}
 	subjects, names := map[string]*subject{}, r.subjects()
@@ -98,12 +98,12 @@ func (r row) report(table *driver.Table, subjects map[string]*subject) {
 			cells[i] += "; " + s.note
 		}
 	}
-	toPeer, toOlder := ratio(costs(lbd), costs(r.reference(subjects))), ratio(costs(lbd), costs(older))
+	toPeer, toOlder := driver.Ratio(costs(lbd), costs(r.reference(subjects))), driver.Ratio(costs(lbd), costs(older))
 	shown := driver.Cell("%.2f", toPeer)
 	if subjects[plainLBD] != nil {
 		shown += " of lbd without it"
 	}
-	table.Row((r.target == 0 || toPeer <= r.target) && toOlder <= olderTarget,
+	table.Row((r.target == 0 || toPeer <= r.target) && toOlder <= driver.NoisyAgainstTarget,
 		slices.Concat([]string{r.name}, cells, []string{shown, driver.Cell("%.2f", r.target), driver.Cell("%.2f", toOlder)})...)
 }
 
@@ -120,16 +120,4 @@ func (r row) reference(subjects map[string]*subject) (best string) {
 		}
 	}
 	return best
-}
-
-// ratio returns the median of the ratios within rounds, or 0 without a reference.
-func ratio(costs, reference []float64) float64 {
-	var ratios []float64
-	for i, cost := range reference {
-		ratios = append(ratios, costs[i]/cost)
-	}
-	if ratios == nil {
-		return 0
-	}
-	return rig.Median(ratios)
 }

@@ -27,8 +27,8 @@ type row struct {
 }
 
 func rows() []row {
-	return slices.Concat(protocolRows(), streamRows(), compressionRows(), guardRows(), tokenRows(), expressionRows(), changeRows(),
-		errorRows(), poolRows(), cacheRows(), observingRows())
+	return slices.Concat(protocolRows(), streamRows(), compressionRows(), guardRows(), variantRows(), listRows(), tokenRows(),
+		expressionRows(), changeRows(), errorRows(), poolRows(), cacheRows(), observingRows())
 }
 
 // The gaps of a peer that does not have a row's feature.

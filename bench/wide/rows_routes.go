@@ -41,6 +41,9 @@ func changeRows() []row {
 			haproxy: haproxyGaps{frontend: "http-request redirect scheme https code 308"}},
 		{name: "respond", load: load{any: true}, lbd: lbdGaps{action: "respond: { body: ok }"}, nginx: nginxGaps{action: "return 200 ok;"},
 			haproxy: haproxyGaps{frontend: "http-request return status 200 content-type text/plain string ok"}},
+		{name: "a directory beside a pool, which responds", haproxy: notInHAProxy, load: load{target: "/shop/items/{n1000}"},
+			lbd:   lbdGaps{action: `files: "{site}/www", pool: app`},
+			nginx: nginxGaps{action: "root {site}/www; try_files $uri @app;", server: "location @app { " + nginxForwarding + " proxy_pass http://app; }"}},
 		{name: "mirror", sideRequests: true, haproxy: notInHAProxy, lbd: lbdGaps{filters: "mirror: { pool: other }"},
 			nginx: nginxGaps{location: "mirror /copy;", server: "location = /copy { proxy_pass http://other; }"}},
 	}
@@ -56,7 +59,7 @@ func errorRows() []row {
   http-request return status 503 content-type text/html lf-string '<script>document.cookie="pass=%[var(txn.pass)]"</script>'`}},
 		{name: "404 without a route", load: load{status: notFound}, lbd: lbdGaps{match: "host: other.example"},
 			nginx: nginxGaps{action: "return 404;"}, haproxy: haproxyGaps{frontend: "http-request return status 404"}},
-		{name: "404 from a folder", load: load{target: "/wp-admin/{n}.php", status: notFound}, haproxy: notInHAProxy,
+		{name: "404 from a directory", target: 1.4, load: load{target: "/wp-admin/{n}.php", status: notFound}, haproxy: notInHAProxy,
 			lbd: lbdGaps{action: `files: "{site}/www"`}, nginx: nginxGaps{action: "root {site}/www; log_not_found off;"}},
 		limited(row{name: "429", load: load{fields: oneClient, status: []int{http.StatusTooManyRequests}},
 			before: []load{{fields: oneClient, status: []int{http.StatusOK, http.StatusTooManyRequests}}}}, 1, 1),

@@ -67,7 +67,6 @@ func start(name string, r row, site *site, origin *origin) (_ *subject, err erro
 		program, err = r.nginxProxy(origin.backends)
 	case haproxy:
 		program, err = r.haproxyProxy(origin.backends)
-		err = errors.Join(err, site.write("list", each("%s\n", r.haproxy.list)))
 	}
 	if err != nil {
 		return nil, err
