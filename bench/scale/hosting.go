@@ -11,17 +11,20 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/cirque-lb/lb/bench/internal/driver"
 	"github.com/cirque-lb/lb/internal/testing/certtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
 )
 
-// hosting is a node with many sites and no traffic. Each site has a host name, a P-256 certificate, and a pool of two
-// backends that are checked over HTTP every 2 s. One nginx is behind all their addresses.
+// hosting is a node with many sites. Each site has a host name, a P-256 certificate, and a pool of two
+// backends that are checked over HTTP. One nginx is behind all their addresses.
 type hosting struct {
-	sites  int
-	dir    string // has the certificates
-	origin string // the backends' port
+	sites    int
+	dir      string // has the certificates
+	origin   string // the backends' port
+	interval string // of the checks
 }
 
 const (
@@ -38,34 +41,49 @@ type hostingCosts struct {
 	afterRequests, afterReload []float64 // only the first round measures them, because that takes longer than the rest
 }
 
-// runHosting compares lbd with HAProxy, and with an older lbd if against names one.
-func runHosting(binary, against string, sites, rounds int) (*driver.Table, error) {
+// withHosting starts the origin and writes the files for a comparison.
+func withHosting(sites int, interval string, compare func(hosting) (*driver.Table, error)) (*driver.Table, error) {
 	dir, err := os.MkdirTemp("", "scale-hosting-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
 	nginx := rig.NginxAt("nginx", hostingOrigin)
-	origin, err := nginx.Start("")
+	origin, err := nginx.Start("", "{files}", dir)
 	if err != nil {
 		return nil, err
 	}
 	defer origin.Stop()
 	_, port, _ := net.SplitHostPort(origin.Addr)
-	h := hosting{sites, dir, port}
-	haproxy, err := rig.RecentHAProxy(h.haproxy(), "-db")
-	if err := errors.Join(err, h.writeFiles()); err != nil {
+	h := hosting{sites, dir, port, interval}
+	if err := h.writeFiles(); err != nil {
 		return nil, err
 	}
+	return compare(h)
+}
+
+// programs returns lbd, HAProxy with these flags, and an older lbd if against names one.
+func (h hosting) programs(binary, against string, flags ...string) ([]string, []rig.Proxy, error) {
+	haproxy, err := rig.RecentHAProxy(h.haproxy(), append(flags, "-db")...)
+	haproxy.Log = filepath.Join(h.dir, "haproxy.log")
 	names, programs := []string{"lbd", "HAProxy"}, []rig.Proxy{rig.LBDAt(binary, h.lbd()), haproxy}
 	if against != "" {
 		names, programs = append(names, "older lbd"), append(programs, rig.LBDAt(against, h.lbd()))
+	}
+	return names, programs, err
+}
+
+// compareAtRest compares the costs of the programs without traffic.
+func (h hosting) compareAtRest(binary, against string, rounds int) (*driver.Table, error) {
+	names, programs, err := h.programs(binary, against)
+	if err != nil {
+		return nil, err
 	}
 	var costs [3]hostingCosts
 	if err := driver.Alternate(rounds, names, func(i int) error { return h.measure(programs[i], &costs[i]) }); err != nil {
 		return nil, err
 	}
-	return hostingTable(sites, costs[0], costs[1], costs[2]), nil
+	return hostingTable(h.sites, costs[0], costs[1], costs[2]), nil
 }
 
 func hostingTable(sites int, own, haproxy, older hostingCosts) *driver.Table {
@@ -81,7 +99,7 @@ func hostingTable(sites int, own, haproxy, older hostingCosts) *driver.Table {
 	row("% of a core at rest", own.rest, haproxy.rest, older.rest, haproxy.rest, 1.2)
 	row("MiB at rest", own.memory, haproxy.memory, older.memory, haproxy.memory, 1.2)
 	row("ms of CPU for the start", own.start, haproxy.start, older.start, haproxy.start, 1.8)
-	row("MiB after requests to each site", own.afterRequests, nil, older.afterRequests, older.afterRequests, 1)
+	row("MiB after requests to each site", own.afterRequests, haproxy.afterRequests, older.afterRequests, haproxy.afterRequests, 2.8)
 	row(fmt.Sprintf("MiB after %d reloads", hostingReloads), own.afterReload, nil, older.afterReload, older.afterReload, 1)
 	return table
 }
@@ -102,22 +120,33 @@ func (h hosting) measure(p rig.Proxy, c *hostingCosts) error {
 	time.Sleep(restTime)
 	c.rest = append(c.rest, 100*(r.CPU()-before).Seconds()/time.Since(began).Seconds())
 	c.memory = append(c.memory, mebibytes(r))
-	if p.Name != "lbd" || c.afterRequests != nil {
+	if c.afterRequests != nil {
 		return nil
 	}
-	return h.measureUse(r, c)
-}
-
-// measureUse measures the memory of lbd at rest after each site has served requests, and again after the reloads.
-func (h hosting) measureUse(r *rig.Running, c *hostingCosts) error {
-	const connections = 2 // for each site; the kernel selects their workers
-	for i := range connections * h.sites {
-		if err := awaitSite(r, i/connections); err != nil {
-			return err
-		}
+	if err := h.visit(r); err != nil {
+		return err
 	}
 	time.Sleep(releaseTime)
 	c.afterRequests = []float64{mebibytes(r)}
+	if p.Name != "lbd" {
+		return nil
+	}
+	return h.measureReloads(r, c)
+}
+
+// visit sends requests to each site.
+func (h hosting) visit(r *rig.Running) error {
+	const connections = 2 // for each site; the kernel selects their workers
+	var visitors errgroup.Group
+	visitors.SetLimit(4)
+	for i := range connections * h.sites {
+		visitors.Go(func() error { return awaitSite(r, i/connections) })
+	}
+	return visitors.Wait()
+}
+
+// measureReloads measures the memory of lbd at rest after the reloads.
+func (h hosting) measureReloads(r *rig.Running, c *hostingCosts) error {
 	for site := h.sites; site < h.sites+hostingReloads; site++ {
 		text, err := os.ReadFile(r.File)
 		if err != nil {
@@ -143,8 +172,12 @@ func siteName(site int) string { return fmt.Sprintf("h%d.example", site) }
 
 // awaitSite returns when a request for a site, on a new connection, reaches the origin.
 func awaitSite(r *rig.Running, site int) error {
-	secure := &tls.Config{ServerName: siteName(site), InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{tls.X25519}}
-	return awaitResponse(&http.Transport{TLSClientConfig: secure}, "https", r.Addr, siteName(site))
+	return awaitResponse(transportTo(site), "https", r.Addr, siteName(site))
+}
+
+func transportTo(site int) *http.Transport {
+	return &http.Transport{
+		TLSClientConfig: &tls.Config{ServerName: siteName(site), InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{tls.X25519}}}
 }
 
 func (h hosting) certificate(site int) string { return filepath.Join(h.dir, siteName(site)+".pem") }
@@ -153,7 +186,7 @@ func (h hosting) backend(site, index int) string {
 	return fmt.Sprintf("127.%d.%d.%d:%s", 1+site/250, site%250, index, h.origin)
 }
 
-// writeFiles writes the certificates, and the two lists that HAProxy reads.
+// writeFiles writes the certificates, the two lists that HAProxy reads, and the download.
 func (h hosting) writeFiles() error {
 	var certificates, hosts []byte
 	for site := range h.sites + hostingReloads {
@@ -166,16 +199,16 @@ func (h hosting) writeFiles() error {
 		}
 	}
 	return errors.Join(os.WriteFile(filepath.Join(h.dir, "certificates"), certificates, 0o600),
-		os.WriteFile(filepath.Join(h.dir, "hosts"), hosts, 0o600))
+		os.WriteFile(filepath.Join(h.dir, "hosts"), hosts, 0o600), os.WriteFile(filepath.Join(h.dir, "download"), make([]byte, 1<<20), 0o600))
 }
 
-// hostingOrigin listens on all addresses, because each backend has its own in 127.0.0.0/8.
+// hostingOrigin listens on all addresses, because each backend has its own in 127.0.0.0/8. A download takes minutes.
 const hostingOrigin = `daemon off; master_process off; pid nginx.pid; error_log /dev/null crit;
 worker_rlimit_nofile 20000; events { worker_connections 19000; }
 http {
   access_log off;
   client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
-  server { listen {port} backlog=4096; return 200; }
+  server { listen {port} backlog=4096; location / { return 200; } location = /download { root {files}; limit_rate 4k; } }
 }`
 
 func (h hosting) lbd() string {
@@ -196,8 +229,8 @@ func (h hosting) withSites(text string, from, to int) string {
 	for site := from; site < to; site++ {
 		fmt.Fprintf(&certificates, "        - { cert: %[1]s, key: %[1]s }\n", h.certificate(site))
 		fmt.Fprintf(&routes, "  - { match: { host: %s }, pool: p%d }\n", siteName(site), site)
-		fmt.Fprintf(&pools, "  p%d: { check: { http: /healthz, interval: 2s }, backends: [%q, %q] }\n",
-			site, h.backend(site, 1), h.backend(site, 2))
+		fmt.Fprintf(&pools, "  p%d: { check: { http: /healthz, interval: %s }, backends: [%q, %q] }\n",
+			site, h.interval, h.backend(site, 1), h.backend(site, 2))
 	}
 	return strings.NewReplacer("routes:\n", certificates.String()+"routes:\n", "pools:\n", routes.String()+"pools:\n").Replace(text) +
 		pools.String()
@@ -208,19 +241,21 @@ func (h hosting) haproxy() string {
   nbthread 2
   maxconn 2000
   no strict-limits
+  stats socket %[1]s/admin.sock level admin
+  stats timeout 5m
 defaults
   mode http
   timeout connect 5s
   timeout client 60s
   timeout server 60s
   option httpchk GET /healthz
+  default-server check inter %[2]s
 frontend web
   bind 127.0.0.1:{port} ssl crt-list %[1]s/certificates
   use_backend %%[req.hdr(host),map(%[1]s/hosts)]
-`, h.dir)
+`, h.dir, h.interval)
 	for site := range h.sites {
-		text = fmt.Appendf(text, "backend p%d\n  server a %s check inter 2s\n  server b %s check inter 2s\n",
-			site, h.backend(site, 1), h.backend(site, 2))
+		text = fmt.Appendf(text, "backend p%d\n  server a %s\n  server b %s\n", site, h.backend(site, 1), h.backend(site, 2))
 	}
 	return string(text)
 }

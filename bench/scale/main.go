@@ -3,11 +3,13 @@
 // names one. CPU time and counts of the kernel depend little on the load of the host.
 //
 // With -strict, a missed target is an error. Start at runChanges; subjects.go has the programs, and beside.go the
-// configurations with many pools or certificates. hosting.go compares a node with many sites at rest with HAProxy.
+// configurations with many pools or certificates. hosting.go compares a node with many sites at rest with HAProxy,
+// and commands.go the commands that manage its backends.
 package main
 
 import (
 	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"net/http"
@@ -26,25 +28,34 @@ func main() {
 	builds := driver.BuildFlags()
 	routes := flag.Int("routes", 10_000, "host routes; the largest configuration has ten times as many")
 	sites := flag.Int("sites", 2000, "sites of the node that is compared with HAProxy")
-	rounds := flag.Int("rounds", 0, "repetitions; by default 3 of each change, and 5 of the comparison with HAProxy")
-	beside := flag.Bool("beside", false, "measure only the changes beside pools and certificates")
-	hosting := flag.Bool("hosting", false, "run only the comparison with HAProxy")
-	changes := flag.Bool("changes", false, "omit the comparison with HAProxy")
+	rounds := flag.Int("rounds", 0, "repetitions; by default 3 of each change, 5 of the node at rest, and 9 of each command")
+	beside := flag.Bool("beside", false, "measure only the changes beside pools, certificates and lists")
+	changes := flag.Bool("changes", false, "measure only the changes, and omit the comparisons with HAProxy")
+	atRest := flag.Bool("hosting", false, "compare only the node at rest with HAProxy")
+	commands := flag.Bool("commands", false, "compare only the commands with HAProxy")
 	driver.Main(func() error {
+		all := !*beside && !*changes && !*atRest && !*commands
 		var tables []*driver.Table
-		if !*hosting {
-			table, err := runChanges(builds.LBD, builds.Against, *routes, cmp.Or(*rounds, 3), *beside)
-			if err != nil {
-				return err
-			}
-			tables = append(tables, table)
+		var failures error
+		add := func(table *driver.Table, err error) {
+			tables, failures = append(tables, table), errors.Join(failures, err)
+			fmt.Println()
 		}
-		if !*beside && !*changes {
-			table, err := runHosting(builds.LBD, builds.Against, *sites, cmp.Or(*rounds, 5))
-			if err != nil {
-				return err
-			}
-			tables = append(tables, table)
+		if all || *beside || *changes {
+			add(runChanges(builds.LBD, builds.Against, *routes, cmp.Or(*rounds, 3), *beside))
+		}
+		if all || *atRest {
+			add(withHosting(*sites, "2s", func(h hosting) (*driver.Table, error) {
+				return h.compareAtRest(builds.LBD, builds.Against, cmp.Or(*rounds, 5))
+			}))
+		}
+		if all || *commands { // frequent checks would hide the time of a command
+			add(withHosting(*sites, "1h", func(h hosting) (*driver.Table, error) {
+				return h.compareCommands(builds.LBD, builds.Against, cmp.Or(*rounds, 9))
+			}))
+		}
+		if failures != nil {
+			return failures
 		}
 		return driver.Verdict(tables...)
 	})
