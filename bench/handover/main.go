@@ -61,8 +61,7 @@ func measureCPU(o options) error {
 		fmt.Println("CPU time is not measured without -against")
 		return nil
 	}
-	c := exec.Command("go", "run", "./bench/l7", "-lbd", o.LBD, "-against", o.Against, "-only", "older build, TLS", "-rounds", "9",
-		"-length", "3s")
+	c := exec.Command("go", "run", "./bench/l7", "-lbd", o.LBD, "-against", o.Against, "-only", "older build, TLS", "-rounds", "9")
 	c.Args = append(c.Args, fmt.Sprintf("-strict=%t", *driver.Strict))
 	if o.short {
 		c.Args = append(c.Args, "-quick")

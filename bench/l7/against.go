@@ -17,7 +17,7 @@ func against(binary string) []row {
 			return b.add(b.startPlainLBD(now, p.lbd, toOrigin("", "")))
 		},
 		who: []string{name, now}, subject: now, targets: []target{{total, name, 1.01, 0}}},
-		againstWithCache(binary), againstOverTLS(binary, "a request of 1 KiB", wrk, "/", 1.0),
+		againstWithCache(binary), againstOverTLS(binary, "a request of 1 KiB", h1OverTLS(64), "/", 1.0),
 		againstOverTLS(binary, "a handshake", handshakes(classic), "", 1.05)}
 }
 

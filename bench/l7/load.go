@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"regexp"
+	"strconv"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -40,9 +41,11 @@ func h2load(ctx context.Context, _ *bench, url string, length time.Duration) (in
 // The cipher matters for h2o, which takes the client's first one. The group keeps the handshakes short.
 const h2loadCipher, h2loadGroup = "--tls13-ciphers=TLS_AES_128_GCM_SHA256", "--groups=X25519"
 
-// h1OverTLS keeps 64 connections busy with HTTP/1. Unlike wrk, h2load can select the cipher.
-func h1OverTLS(ctx context.Context, _ *bench, url string, length time.Duration) (int, error) {
-	return generator.H2load(ctx, url, length, "--h1", "-c64", "-m1", h2loadCipher, h2loadGroup)
+// h1OverTLS keeps connections busy with HTTP/1. Unlike wrk, h2load can select the cipher and the group.
+func h1OverTLS(connections int) load {
+	return func(ctx context.Context, _ *bench, url string, length time.Duration) (int, error) {
+		return generator.H2load(ctx, url, length, "--h1", "-c"+strconv.Itoa(connections), "-m1", h2loadCipher, h2loadGroup)
+	}
 }
 
 var printedCount = regexp.MustCompile(`^(\d+)\n`)

@@ -84,7 +84,7 @@ var (
 var rows = []row{
 	{name: "HTTP/1 -> HTTP/1, 1 KiB, 64 connections", load: wrk, on: onPlain, path: "/", who: everybody,
 		served: (*bench).httpServed, counted: true, targets: []target{{total, best, 1.0, 0}, {calls, "relay", 1, 0.1}}},
-	{name: "HTTPS, HTTP/1 keep-alive, 1 KiB", load: h1OverTLS, on: onTLS, path: "/", who: everybody,
+	{name: "HTTPS, HTTP/1 keep-alive, 1 KiB", load: h1OverTLS(64), on: onTLS, path: "/", who: everybody,
 		served: (*bench).httpServed, targets: []target{{total, best, 1.0, 0}}},
 	{name: "HTTP/2 (16 x 10) -> HTTP/1, 1 KiB", load: h2load, on: onH2, path: "/", who: everybody,
 		served: (*bench).httpServed, counted: true, targets: []target{{total, best, 0.62, 0}, {total, "h2o", 1.05, 0}}},
@@ -96,7 +96,7 @@ var rows = []row{
 		served: (*bench).rpcServed, counted: true, targets: []target{{total, best, 0.5, 0}}},
 	{name: "a browser's page (16 x 10), 14 kB, TLS, log", load: pages, on: onTLS, who: everybody[:5],
 		served: (*bench).httpServed, start: (*bench).startWithLogs, targets: []target{{total, best, 0.8, 0}}},
-	{name: "HTTPS, HTTP/1 keep-alive, 1 MiB", load: wrkFew, on: onTLS, path: "/1MiB", who: withOlder,
+	{name: "HTTPS, HTTP/1 keep-alive, 1 MiB", load: h1OverTLS(8), on: onTLS, path: "/1MiB", who: withOlder,
 		served: (*bench).httpServed, targets: []target{{total, "nginx", 1.0, 0}}},
 	newConnections(onTLS, classic, 1.0), newConnections(onTLS, hybrid, 1.0),
 	newConnections(onTLS, classicResumed, 1.0), newConnections(onTLS, hybridResumed, 1.0),

@@ -55,6 +55,9 @@ func (b *bench) measure(ctx context.Context, r row, p plan) (map[string][]cost, 
 
 func (r row) url(at *proxy) string { return at.url(r.on) + r.path }
 
+// leastSharedTime keeps the setup of connections a small part of a round that proxies share.
+const leastSharedTime = 3 * time.Second
+
 // measureTogether is measure for a row whose proxies share each round. It scales each round to the
 // median of the first proxy, so that the result is the median of the ratios within rounds.
 func (b *bench) measureTogether(ctx context.Context, r row, p plan) (map[string][]cost, error) {
@@ -64,7 +67,7 @@ func (b *bench) measureTogether(ctx context.Context, r row, p plan) (map[string]
 		var loads sync.WaitGroup
 		for i, name := range r.who {
 			at := b.proxies[name]
-			loads.Go(func() { costs[i], errs[i] = b.once(ctx, r, at, p.length) })
+			loads.Go(func() { costs[i], errs[i] = b.once(ctx, r, at, max(p.length, leastSharedTime)) })
 		}
 		loads.Wait()
 		if err := errors.Join(errs...); err != nil {
