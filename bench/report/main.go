@@ -52,6 +52,7 @@ func measure() (failures error) {
 	if err := errors.Join(err, unread); err != nil {
 		return err
 	}
+	machine, otherMachine := p.machines(machine, only)
 	for _, command := range p.commands() {
 		if !only(command) {
 			continue
@@ -60,6 +61,7 @@ func measure() (failures error) {
 		if err != nil {
 			return errors.Join(failures, err)
 		}
+		r.otherMachine = otherMachine
 		for _, file := range []string{pageFile, detailsFile} {
 			if err := save(file, machine, command, r); err != nil {
 				failures = errors.Join(failures, fmt.Errorf("%s: %s: %w", file, command, err))

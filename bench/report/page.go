@@ -165,11 +165,29 @@ func (p page) record(command string, r result) (page, error) {
 	return p, nil
 }
 
+const machineLabel = "**Machine:** "
+
+func isMachine(b block) bool { return strings.HasPrefix(b.line, machineLabel) }
+
 func (p page) setMachine(description string) {
-	const label = "**Machine:** "
-	if i := slices.IndexFunc(p, func(b block) bool { return strings.HasPrefix(b.line, label) }); i >= 0 {
-		p[i].line = label + description
+	if i := slices.IndexFunc(p, isMachine); i >= 0 {
+		p[i].line = machineLabel + description
 	}
+}
+
+// machines returns the machine that the page names after a run on this one, and the one that the run's notes name, or "".
+// The page keeps its machine as long as some tables come from there.
+func (p page) machines(this string, selected func(command string) bool) (ofPage, ofNotes string) {
+	i := slices.IndexFunc(p, isMachine)
+	if i < 0 || p[i].line == machineLabel+this {
+		return this, ""
+	}
+	for _, command := range p.commands() {
+		if !selected(command) {
+			return strings.TrimPrefix(p[i].line, machineLabel), this
+		}
+	}
+	return this, ""
 }
 
 // cell returns a cell of a table that begins with the heading `table`. `row` is the beginning of the row's first cell.

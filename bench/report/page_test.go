@@ -87,3 +87,17 @@ func TestAnIncompleteOutputLeavesItsTableAlone(t *testing.T) {
 		}
 	}
 }
+
+func TestThePageKeepsItsMachineWhileSomeTablesComeFromThere(t *testing.T) {
+	p := parsePage("**Machine:** old.\n```sh\none\n```\n```sh\ntwo\n```\n")
+	for _, c := range []struct{ this, only, ofPage, ofNotes string }{
+		{"new.", "", "new.", ""},
+		{"new.", "one", "old.", "new."},
+		{"old.", "one", "old.", ""},
+	} {
+		ofPage, ofNotes := p.machines(c.this, func(command string) bool { return strings.Contains(command, c.only) })
+		if ofPage != c.ofPage || ofNotes != c.ofNotes {
+			t.Errorf("%+v: the page names %q, and the notes %q", c, ofPage, ofNotes)
+		}
+	}
+}

@@ -23,9 +23,10 @@ const (
 
 // result describes one run of a command.
 type result struct {
-	output      string
-	exit        error  // a suite that fails may still have printed its tables
-	disturbance string // empty if there was none
+	output       string
+	exit         error  // a suite that fails may still have printed its tables
+	disturbance  string // empty if there was none
+	otherMachine string // empty if the run was on the machine that the page names
 }
 
 // undisturbed repeats a run until nothing has disturbed it. After the last try, it returns a disturbed one.
@@ -78,6 +79,9 @@ func (r result) missed() string {
 
 // notes returns what a reader of the run's figures must know.
 func (r result) notes() (all []string) {
+	if r.otherMachine != "" {
+		all = append(all, "**Another machine:** "+r.otherMachine)
+	}
 	if r.disturbance != "" {
 		all = append(all, "**Disturbed run:** "+r.disturbance+".")
 	}
