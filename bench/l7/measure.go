@@ -106,7 +106,7 @@ func (b *bench) once(ctx context.Context, r row, at *proxy, length time.Duration
 // A load runs for this long before and after the part that inTheMiddle measures.
 const (
 	plainLead = 80 * time.Millisecond
-	tlsLead   = 200 * time.Millisecond // for up to 64 handshakes
+	tlsLead   = 300 * time.Millisecond // for up to 64 handshakes
 	trail     = 20 * time.Millisecond
 )
 
