@@ -713,8 +713,9 @@ type AdminSettings struct {
 	// Unix socket with read-only access for every user of the host, or `off`. It does not show
 	// the configuration file. Default: off.
 	ReadOnlySocket string `key:"read_only_socket"`
-	// Group whose members may read the state, drain backends and override their weights. If the group exists, lbd opens
-	// a separate socket for its members, such as lbd-deploy.sock, in the directory of the admin socket.
+	// Group whose members may read the state, drain backends, override their weights, and register backends in pools
+	// with `register`. If the group exists, lbd opens a separate socket for its members, such as lbd-deploy.sock, in the
+	// directory of the admin socket.
 	// Default: lbd-deploy.
 	DeployGroup string `key:"deploy_group"`
 	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. The
@@ -921,6 +922,9 @@ type Pool struct {
 	Backends []Backend `key:"backends"`
 	// Source of additional backends: DNS, a file, an HTTP server or a registry.
 	Discover *Discovery `key:"discover"`
+	// Networks and ports from which scripts may register backends. `lbctl backend add`, `set` and `remove` then change a
+	// list outside the configuration, which no deploy undoes. They also work through the deploy socket. Default: none.
+	Register *Register `key:"register"`
 	// Pool that gets the requests and connections while this one has no healthy backend. Default: none.
 	Fallback string `key:"fallback"`
 	// Send the client's address in a PROXY header on each connection. `v1` is the text format, and `v2` the binary one.
@@ -1643,6 +1647,17 @@ type Discovery struct {
 	Cert string `key:"cert"`
 	// PEM file with the private key of the client certificate.
 	Key string `key:"key"`
+}
+
+// Register says which backends scripts may register in a pool.
+type Register struct {
+	// Networks of the backends, such as `10.0.1.0/24`. Loopback and link-local addresses need a network of their own,
+	// such as `127.0.0.0/8`.
+	// Required.
+	Networks []string `key:"networks"`
+	// Ports of the backends, such as `8080` or `9000-9099`.
+	// Required.
+	Ports []string `key:"ports"`
 }
 
 // Replacement has the settings of RequestEdits.Replace.

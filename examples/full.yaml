@@ -497,6 +497,12 @@ pools: # Groups of backends, by name
     proxy_protocol: v2 # Send the client's address in a PROXY header on each connection: v1 or v2
     backends: ["10.0.1.9:8080"]
 
+  # Backends that scripts register.
+  scripted:
+    register:
+      networks: [10.0.1.0/24]
+      ports: [8080, 9000-9099]
+
   # Backends from DNS, with one port for all addresses.
   addresses:
     discover: # Source of additional backends: DNS, a file, an HTTP server or a registry

@@ -64,17 +64,31 @@ func backendTable(all []admin.Backend) *table {
 			"CONNECTIONS", "SINCE", "LAST CHECK", "SOURCE"},
 	}
 	for _, b := range all {
-		from := "configuration"
-		if b.Discovered {
-			from = "discovery"
-		}
 		id := b.ID
 		if b.Name != "" {
 			id += " (" + b.Name + ")"
 		}
-		t.add(b.ID, id, backendState(b), weight(b), b.Active, b.Requests, b.Failures, b.Connections, age(b.Since), b.Check, from)
+		if b.Registered {
+			id += " (registered)"
+		}
+		t.add(b.ID, id, backendState(b), weight(b), b.Active, b.Requests, b.Failures, b.Connections, age(b.Since), b.Check, sourceOf(b))
 	}
 	return t
+}
+
+// sourceOf says where a backend comes from.
+func sourceOf(b admin.Backend) string {
+	switch {
+	case b.Unused != "":
+		return "registered by " + b.RegisteredBy + ", but " + b.Unused
+	case b.Registered:
+		return "registered by " + b.RegisteredBy
+	case b.Discovered:
+		return "discovery"
+	case b.RegisteredBy != "":
+		return "configuration; also registered by " + b.RegisteredBy
+	}
+	return "configuration"
 }
 
 // backendState describes the state of a backend. If only some workers have ejected the backend, the text says how many.
@@ -104,7 +118,10 @@ func weight(b admin.Backend) string {
 
 // whereEditsGo ends the help of the commands that change the list of backends.
 const whereEditsGo = `On a single node, lbd edits the configuration file that has the pool, and applies it.
-In a cluster, run lbctl config adopt once; the command then changes all nodes.`
+In a cluster, run lbctl config adopt once; the command then changes all nodes.
+
+If the pool has the key "register", lbd instead changes its list of registered backends,
+which no deploy undoes. That also works through the deploy socket.`
 
 func (c *ctl) backendAdd() *cobra.Command {
 	var e api.BackendEdit
@@ -112,7 +129,7 @@ func (c *ctl) backendAdd() *cobra.Command {
 	var w int
 	var backup bool
 	cmd := &cobra.Command{
-		Use: "add POOL/ADDRESS", Short: "Add a backend to the configuration", Args: cobra.ExactArgs(1),
+		Use: "add POOL/ADDRESS", Short: "Add a backend to a pool", Args: cobra.ExactArgs(1),
 		ValidArgsFunction: c.completePoolPrefix,
 		Long: `Add a backend to the end of its pool. If the pool has a check, the backend gets
 requests once it has passed.
@@ -203,9 +220,9 @@ func (c *ctl) backendRemove() *cobra.Command {
 	var wait bool
 	var limit time.Duration
 	cmd := &cobra.Command{
-		Use: "remove POOL/ADDRESS", Short: "Remove a backend from the configuration", Args: cobra.ExactArgs(1),
+		Use: "remove POOL/ADDRESS", Short: "Remove a backend from its pool", Args: cobra.ExactArgs(1),
 		ValidArgsFunction: c.completeBackend,
-		Long: `Remove a backend from the configuration. It gets nothing new, and "lbctl backend list"
+		Long: `Remove a backend from its pool. It gets nothing new, and "lbctl backend list"
 shows it as removed until its requests have ended.
 
 With --wait, the backend is drained first, so you can stop it as soon as the command

@@ -36,8 +36,8 @@ func (c *ctl) backup() *cobra.Command {
 	cmd := &cobra.Command{Use: "backup FILE", Short: "Write the state of the cluster to an encrypted file", Args: cobra.ExactArgs(1),
 		Long: `Write the state of the cluster to a file that is encrypted with a passphrase. The backup
 holds the listeners, routes, pools and services with their certificates, keys, lists and
-pages; the backend overrides that apply to all nodes; this node's listener drains; and
-the certificates and accounts that lbd obtained by ACME.
+pages; the registered backends; the backend overrides that apply to all nodes; this
+node's listener drains; and the certificates and accounts that lbd obtained by ACME.
 
 The file is in age(1) format. It does not include the node's configuration file, the
 files that the node's own settings refer to, or the cluster key.`,

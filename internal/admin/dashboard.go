@@ -105,6 +105,7 @@ func (a *endpointServer) ownState(ctx context.Context) (DashboardState, error) {
 	if err != nil {
 		return DashboardState{}, err
 	}
+	backends = slices.DeleteFunc(backends, func(b Backend) bool { return b.Unused != "" })
 	traffic, err := a.control.Traffic(ctx)
 	if err != nil {
 		return DashboardState{}, err

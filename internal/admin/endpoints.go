@@ -136,7 +136,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/config/rollback", modifies, "Restore the text of an earlier generation, and keep the current files",
 			[]param{dryRun, force, confirm, requestID, editReason}, RollbackRequest{}, api.ChangeResult{},
 			change(c.Rollback, func(RollbackRequest) string { return "config" })},
-		{"POST", "/v1/backends", modifies, "Add, change or remove a backend in the shared configuration, or in a single node's file",
+		{"POST", "/v1/backends", modifies, "Add, change or remove a backend: a registered one, or one in the configuration",
 			[]param{dryRun, force, confirm, requestID, editReason}, api.BackendEdit{}, api.ChangeResult{},
 			change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
 

@@ -186,7 +186,8 @@ type Backend struct {
 	Address string `json:"address"`
 	// Primary marks the one backend that gets all of the pool's traffic, for as long as it passes its health check.
 	Primary bool `json:"primary,omitempty"`
-	// up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled | removed (but not yet empty)
+	// up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled | removed (but not yet empty) |
+	// unused (registered, but not admitted)
 	State      string `json:"state"`
 	Health     string `json:"health"`
 	Weight     int    `json:"weight"`     // current weight
@@ -212,6 +213,12 @@ type Backend struct {
 	// Recheck is set while the backend has to pass its check again: "refused" after a refused connection, and "unchecked"
 	// when it enters service. Its state is then unknown instead of up.
 	Recheck string `json:"recheck,omitempty"`
+
+	// Registered is set if a command has added the backend to a pool with `register`. RegisteredBy names the user and the node
+	// of its last change, and is also set if the configuration lists a registered address.
+	Registered   bool   `json:"registered,omitempty"`
+	RegisteredBy string `json:"registered_by,omitempty"`
+	Unused       string `json:"unused,omitempty"` // why the configuration does not admit the registered backend
 
 	// CheckFix is advice for the operator. It is set if the check seems to fail because of its own settings.
 	CheckFix string `json:"check_fix,omitempty"`

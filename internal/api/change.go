@@ -27,6 +27,8 @@ type Draft struct {
 	// Files is keyed by the file names used in Text. A file that is omitted keeps its current content in the shared
 	// configuration.
 	Files map[string]File `json:"files,omitempty"`
+	// Registered is set only for a backup.
+	Registered []Registration `json:"-"`
 }
 
 // File is the content of a file that a configuration names. For a directory, the content is its listing; see package
@@ -169,12 +171,22 @@ type HistoryEntry struct {
 	Error      string           `json:"error,omitempty"` // why the entry cannot be read
 }
 
-// BackendEdit is a change to one backend in the shared configuration.
+// BackendEdit is a change to one backend in the configuration, or among the registered backends.
 type BackendEdit struct {
 	Action string          `json:"action"` // add | set | remove
 	ID     terms.BackendID `json:"id"`
 	Weight *int            `json:"weight,omitempty"`
 	Backup *bool           `json:"backup,omitempty"`
+	// RegisteredOnly makes the command fail rather than edit the configuration. The deploy socket sets it.
+	RegisteredOnly bool `json:"-"`
+}
+
+// Registration is a backend that a command has added to a pool with the key `register`.
+type Registration struct {
+	ID     terms.BackendID `json:"id"`
+	Weight int             `json:"weight"`
+	Backup bool            `json:"backup,omitempty"`
+	By     string          `json:"by"` // the user and the node of the last change
 }
 
 // BackendOverride changes the operator override of a backend. A nil field leaves its part

@@ -77,6 +77,8 @@ func scalarKind(t reflect.Type) string {
 		return "factor"
 	case reflect.TypeFor[Statuses]():
 		return "status codes"
+	case reflect.TypeFor[PortRange]():
+		return "port or range of ports"
 	case reflect.TypeFor[netip.Addr]():
 		return "IP address"
 	case reflect.TypeFor[netip.AddrPort]():

@@ -149,6 +149,8 @@ func scalarSchema(t reflect.Type, f field) object {
 		return object{"type": "string", "pattern": `^\+?[0-9]+(\.[0-9]+)?%$`}
 	case reflect.TypeFor[Factor]():
 		return object{"type": "string", "pattern": `^[0-9]+(\.[0-9]+)?x$`}
+	case reflect.TypeFor[PortRange]():
+		return object{"type": []string{"string", "integer"}, "pattern": `^[0-9]+(-[0-9]+)?$`}
 	case reflect.TypeFor[Statuses]():
 		return object{
 			"type":    []string{"string", "integer"},

@@ -64,6 +64,9 @@ type Pool struct {
 	Backends []*Backend `yaml:"backends" range:"0..10000"`
 	// Source of additional backends: DNS, a file, an HTTP server or a registry.
 	Discover *Discovery `yaml:"discover"`
+	// Networks and ports from which scripts may register backends. `lbctl backend add`, `set` and `remove` then change a
+	// list outside the configuration, which no deploy undoes. They also work through the deploy socket. Default: none.
+	Register *Register `yaml:"register" json:",omitzero"`
 	// Pool that gets the requests and connections while this one has no healthy backend. Default: none.
 	Fallback string `yaml:"fallback"`
 	// Send the client's address in a PROXY header on each connection. `v1` is the text format, and `v2` the binary one.
@@ -326,8 +329,10 @@ type Backend struct {
 	// IP address at which this backend is checked. Default: the pool's `check.address`.
 	CheckAddress netip.Addr `yaml:"check_address" json:",omitzero"`
 
-	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
+	Found bool   `yaml:"-" json:"-"`          // discovered or registered, not listed
 	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address
+	// Registered is set if a command has added the backend; see Pool.Register.
+	Registered bool `yaml:"-" json:",omitzero"`
 	// IPv6 is the second address of a dual-stack host name or pod. It is tried if Address refuses the connection.
 	IPv6 netip.Addr `yaml:"-" json:",omitzero"`
 }

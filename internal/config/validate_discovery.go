@@ -11,11 +11,11 @@ import (
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
-// missingBackends requires that each pool lists backends, discovers them, or leaves the choice of backend to a filter.
+// missingBackends requires that each pool lists, discovers or registers backends, or leaves the choice of backend to a filter.
 func (v *validator) missingBackends() {
 	picking := sync.OnceValue(v.config.PickingPools)
 	for _, p := range v.config.Pools {
-		if p.Backends == nil && p.Discover == nil && !v.has(&p.Backends) && !picking()[p.Name] {
+		if p.Backends == nil && p.ListsAllBackends() && !v.has(&p.Backends) && !picking()[p.Name] {
 			// If the pool was reused from an earlier parse, ask for a full parse, because the error needs its position.
 			v.needsAll = v.needsAll || v.isShared(p)
 			v.errorf(p, CodeMissing, "", "backends is missing")

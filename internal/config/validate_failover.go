@@ -63,6 +63,7 @@ func (v *validator) singleWriter(p *Pool) {
 	reject(p.Panic > 0, &p.Panic, "leave panic out", "panic sends requests to several backends")
 	reject(p.SlowStart > 0, &p.SlowStart, "leave slow_start out", "slow_start shares the requests between several backends")
 	reject(p.Sticky != nil, &p.Sticky, "leave sticky out", "sticky keeps clients on the previous backend")
+	reject(p.Register != nil, &p.Register, "list the backends, in the order of failover", "registered backends have no order")
 	reject(p.Fallback != "", &p.Fallback, "list its backends here, as backups", "a fallback keeps its connections when this pool recovers")
 }
 
@@ -120,7 +121,7 @@ func (v *validator) noteFailover(p *Pool) {
 	switch {
 	case p.OneAtATime() && p.Check == nil:
 		v.note(&p.Balance, "add a check", "without a check, pool %q keeps using its first backend when that fails", p.Name)
-	case p.Fallback != "" && p.Check == nil && p.Outlier.MaxEjected < 1 && p.Discover == nil && len(p.Backends) > 0:
+	case p.Fallback != "" && p.Check == nil && p.Outlier.MaxEjected < 1 && p.ListsAllBackends() && len(p.Backends) > 0:
 		v.note(&p.Fallback, "add a check",
 			"without a check, pool %q uses its fallback if its backends refuse connections, but not if they hang or send errors", p.Name)
 	case backups > 0 && len(p.Backends) == backups+1 && v.has(&p.Outlier) && p.Outlier.MaxEjected > 0 &&

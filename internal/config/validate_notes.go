@@ -187,7 +187,7 @@ func (v *validator) notePools() {
 	}
 	for _, p := range v.config.Pools {
 		before := len(v.config.Notes())
-		if p.Backends != nil && len(p.Backends) == 0 && p.Discover == nil && p.Fallback == "" && used[p.Name] && !picking[p.Name] {
+		if p.Backends != nil && len(p.Backends) == 0 && p.ListsAllBackends() && p.Fallback == "" && used[p.Name] && !picking[p.Name] {
 			v.note(&p.Backends, "write backends: [ADDRESS]", "pool %q has no backends: its requests get 503", p.Name)
 		}
 		if !used[p.Name] && !anyMayBeUsed {
@@ -198,7 +198,7 @@ func (v *validator) notePools() {
 			v.noteCheck(p)
 		}
 		weighs := func(b *Backend) bool { return b.Weight > 0 }
-		if len(p.Backends) > 0 && p.Discover == nil && !slices.ContainsFunc(p.Backends, weighs) {
+		if len(p.Backends) > 0 && p.ListsAllBackends() && !slices.ContainsFunc(p.Backends, weighs) {
 			v.note(&p.Backends, "", "every backend of pool %q has weight 0: none gets requests", p.Name)
 		}
 		if piece := v.pieces[p]; piece != nil && len(v.config.Notes()) > before {

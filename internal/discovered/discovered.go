@@ -1,6 +1,7 @@
 // Package discovered merges backends found through DNS or a registry into the configuration, so that the proxy and the
 // health checks can treat them like configured backends. Discovered backends change far more often than the
-// configuration, so they are sent to the workers and saved to disk separately. Each receiver does the merge itself:
+// configuration, so they are sent to the workers and saved to disk separately. Registered backends travel with them.
+// Each receiver does the merge itself:
 //
 //	found, err := cache.Decode(message)
 //	effective := cache.Merge(configured, found)
@@ -66,7 +67,7 @@ func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *conf
 		key := mergeKey{p, mayBeDualStack && needsIPv6(c, p),
 			mayBeDualStack && slices.ContainsFunc(c.Services, func(s *config.Service) bool { return s.Pool == p.Name })}
 		list, d := found[p.Name], last[key]
-		if p.Names == nil && (p.Discover == nil || len(list) == 0) {
+		if p.Names == nil && (p.ListsAllBackends() || len(list) == 0) {
 			continue
 		}
 		if d.result == nil || !slices.Equal(d.from, list) {

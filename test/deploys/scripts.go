@@ -16,6 +16,7 @@ type script struct {
 var scripts = []script{
 	{"rolling", (*site).rollingRestart},
 	{"replace", (*site).addAndRemove},
+	{"register", (*site).registerReleases},
 	{"swap", (*site).swapAddresses},
 	{"blue-green", (*site).switchPool},
 	{"weights", (*site).shiftWeights},
@@ -116,6 +117,47 @@ func (s *site) addAndRemove(a *application) {
 			return
 		}
 		s.restart(old, never)
+	}
+}
+
+// registerReleases moves an application to a pool of registered backends, and replaces those while other commits are deployed.
+// It then lists them in the text, as the other scripts expect.
+func (s *site) registerReleases(a *application) {
+	if len(s.nodes) > 1 && !s.isShared { // a cluster needs the store for this
+		s.addAndRemove(a)
+		return
+	}
+	old, green := a.live, s.newPool(a)
+	s.registering = green.name
+	defer func() {
+		s.registering = ""
+		s.change(a, layout{live: a.live})
+	}()
+	if !s.change(a, layout{live: old, idle: green}) {
+		return
+	}
+	for _, b := range s.newRelease() {
+		s.change(a, layout{live: old, idle: a.idle.with(b)}, "backend", "add", green.id(b))
+	}
+	if !s.change(a, layout{live: a.idle}) || !s.retire(a, old) {
+		return
+	}
+	for _, retired := range a.live.backends {
+		b := s.newBackend(s.startTime())
+		s.change(a, layout{live: a.live.with(b)}, "backend", "add", green.id(b))
+		s.deployCommit(a)
+		if !s.change(a, layout{live: a.live.without(retired)}, "backend", "remove", "--wait", green.id(retired)) {
+			return
+		}
+		s.deployCommit(a) // the retired backend still runs, and would notice a request
+	}
+}
+
+// deployCommit deploys a text that knows nothing of the registered backends, and may roll it back.
+func (s *site) deployCommit(a *application) {
+	s.commit++
+	if s.change(a, a.layout) && s.isShared && s.chance(3) {
+		s.ctl(true, "config", "rollback")
 	}
 }
 

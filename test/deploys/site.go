@@ -31,6 +31,9 @@ type site struct {
 	pools    int        // counts the pools, to name them
 	isShared bool
 	drained  *node // gets neither requests nor commands; may be nil
+
+	registering string // the name of the pool whose backends are registered instead of listed, if any
+	commit      int    // appears in the text, so that a deploy changes it
 }
 
 type node struct {
@@ -183,7 +186,7 @@ func (s *site) objects() string {
 	listeners := fmt.Sprintf(`listeners:
   web: { bind: "${WEB}", protocol: https, http3: true, tls: { certificates: [{ cert: %[1]s/site.pem, key: %[1]s/site.key }] } }
 `, s.dir)
-	routes, pools := "routes:\n", fmt.Sprintf("pools:\n  gateway: { backends: [%q] }\n", s.gateway.Addr)
+	routes, pools := fmt.Sprintf("routes: # commit %d\n", s.commit), fmt.Sprintf("pools:\n  gateway: { backends: [%q] }\n", s.gateway.Addr)
 	for _, a := range s.apps {
 		switch {
 		case a.route == "":
@@ -202,9 +205,12 @@ func (s *site) objects() string {
 					addresses = append(addresses, fmt.Sprintf("{ address: %q, %s }", b.address, b.settings))
 				}
 			}
+			backends := "backends: [" + strings.Join(addresses, ", ") + "]"
+			if p.name == s.registering {
+				backends = "register: { networks: 127.0.0.0/8, ports: 1024-65535 }"
+			}
 			if p.name != "" {
-				pools += fmt.Sprintf("  %s: { %s bind: \"${SOURCE}\", check: { http: /health }, backends: [%s] }\n",
-					p.name, a.poolSettings, strings.Join(addresses, ", "))
+				pools += fmt.Sprintf("  %s: { %s bind: \"${SOURCE}\", check: { http: /health }, %s }\n", p.name, a.poolSettings, backends)
 			}
 		}
 	}
@@ -272,7 +278,7 @@ func (s *site) change(a *application, next layout, command ...string) bool {
 
 func (s *site) publish(mustSucceed bool, command []string) bool {
 	editsFile := len(s.nodes) == 1 && command != nil && command[0] == "backend"
-	if s.isShared && command != nil || editsFile && (slices.Contains(command, "--wait") || !s.chance(4)) {
+	if s.isShared && command != nil || editsFile && (s.registering != "" || slices.Contains(command, "--wait") || !s.chance(4)) {
 		return s.ctl(mustSucceed, command...)
 	}
 	if s.isShared {

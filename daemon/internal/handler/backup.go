@@ -24,7 +24,7 @@ type backupPart struct {
 }
 
 // backupParts lists the parts of a backup in the order in which they must be restored. The shared configuration needs
-// the certificates and files, and the overrides need the configured backends.
+// the certificates, files and registered backends, and the overrides need the configured backends.
 //
 // For a backup, `objects` is the shared configuration to save. For a restore, pass an empty Draft, which the parts fill
 // in.
@@ -39,6 +39,11 @@ func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 				objects.Files = all
 				return api.ChangeResult{}, nil
 			})},
+		{"registered", func() any { return optionalPart(objects.Registered) },
+			restorePart(func(_ context.Context, all []api.Registration, _ api.ChangeOptions) (api.ChangeResult, error) {
+				objects.Registered = all
+				return api.ChangeResult{}, nil
+			})},
 		{"config", func() any { return string(objects.Text) },
 			restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
 				objects.Text = []byte(text)
@@ -49,6 +54,14 @@ func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 				return api.ChangeResult{}, c.parts.Node.RestoreOverrides(ctx, o, a)
 			})},
 	}
+}
+
+// optionalPart leaves an empty part out of a backup, because a release that does not know the part would reject it.
+func optionalPart[T any](all []T) any {
+	if len(all) == 0 {
+		return nil
+	}
+	return all
 }
 
 // restorePart builds a backupPart.restore function, which decodes the part's JSON into a State and calls do with it.
@@ -78,7 +91,11 @@ func (c adminHandler) Backup(ctx context.Context) (admin.Backup, error) {
 		Parts: map[string]json.RawMessage{},
 	}
 	for _, p := range c.backupParts(c.parts.Node.Config().BackupObjects()) {
-		text, err := json.Marshal(p.save())
+		state := p.save()
+		if state == nil {
+			continue
+		}
+		text, err := json.Marshal(state)
 		if err != nil {
 			return b, fmt.Errorf("back up the %s: %w", p.name, err)
 		}

@@ -51,6 +51,12 @@ func explainBackend(
 		}
 	}
 	if at < 0 {
+		for _, b := range withUnused(nil, s) {
+			if b.ID == name {
+				out.Backend, out.Verdict, out.Why = b, "gets no requests: "+b.Unused, []string{"registered by " + b.RegisteredBy}
+				return out, nil
+			}
+		}
 		return out, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "there is no backend " + name,
 			Hint: "`lbctl backend list` lists the backends as POOL/ADDRESS"}
 	}
@@ -107,6 +113,9 @@ func reasonsOf(b admin.Backend, p *config.Pool, r api.HealthReport) []string {
 	origin := "configured"
 	if b.Discovered && p.Discover != nil {
 		origin = "discovered by " + p.Discover.String()
+	}
+	if b.Registered {
+		origin = "registered by " + b.RegisteredBy
 	}
 	if b.Name != "" {
 		origin = "configured as " + b.Name

@@ -22,6 +22,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		golden.JSON[admin.Backup]("backup.json"),
 		golden.JSON[[]acme.Record]("backup-certificates.json"),
 		golden.JSON[map[string]api.File]("backup-files.json"),
+		golden.JSON[[]api.Registration]("backup-registered.json"),
 		golden.JSON[node.BackupOverrides]("backup-overrides.json"),
 		golden.Stable("backup-parts.json", map[string]any{"version": admin.BackupVersion, "parts": parts}),
 	)

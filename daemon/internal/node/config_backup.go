@@ -9,6 +9,7 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/canary"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -34,10 +35,11 @@ func (lc *Lifecycle) CheckBackup() error {
 }
 
 // BackupObjects returns the text of the running listeners, routes, pools and services, together with the files that
-// they refer to. The text may come from the configuration file or from the shared configuration.
+// they refer to and the registered backends. The text may come
+// from the configuration file or from the shared configuration.
 func (lc *Lifecycle) BackupObjects() api.Draft {
 	now := lc.current()
-	d := api.Draft{Text: now.objects, Files: now.shareable()}
+	d := api.Draft{Text: now.objects, Files: now.shareable(), Registered: now.registered.Backends}
 	if now.owner == datadir.OwnedFile {
 		d.Text = config.Objects(now.settings)
 	}
@@ -45,12 +47,13 @@ func (lc *Lifecycle) BackupObjects() api.Draft {
 }
 
 // RestoreObjects installs a result of BackupObjects as the shared configuration, even if the configuration file also
-// defines objects.
+// defines objects. It adds the registered backends that are missing, and removes none.
 func (lc *Lifecycle) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
 	d.Name, d.Text = "the backup", config.Migrate(d.Text)
 	done, err := lc.change(ctx,
 		edit{kind: restoreEdit, action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a,
-			next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
+			next:     func(now running) (source, error) { return now.source.withDraft(d), nil },
+			register: func(now running) (registered.List, error) { return now.registered.WithMissing(d.Registered), nil }})
 	if err == nil && !a.DryRun {
 		done.Followed = lc.followAdded(ctx, nil, slices.Values([]*sharedfiles.Set{}))
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/state"
@@ -36,9 +37,14 @@ type edit struct {
 	// the edit would produce. It also receives the number of the last revision that switched all nodes to the shared
 	// configuration (Revision.Adoption).
 	rehearsed func(then running, adoption uint64)
-	// next returns the new text, given the running configuration.
+	// next returns the new text, given the running configuration. It is nil if the edit changes only registered backends.
 	next func(running) (source, error)
+	// register returns the new list of registered backends. It is nil if they stay.
+	register func(running) (registered.List, error)
 }
+
+// keepsText reports whether an edit leaves the text, the files and the generation as they are.
+func (e edit) keepsText() bool { return e.next == nil }
 
 // boot applies the first configuration. If the text has not changed since the previous supervisor ran, boot creates no
 // new generation, because any surviving workers already serve the existing one. Unlike an edit, boot accepts a harmful
@@ -181,7 +187,7 @@ func buildResult(worker string, pid int, took time.Duration, err error) api.Buil
 
 // change executes an edit of the objects. In a cluster the edit goes through the store, which orders concurrent edits.
 func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, error) {
-	if err := lc.origin.checkEditable(); err != nil {
+	if err := lc.origin.checkEditable(); err != nil && !(e.keepsText() && lc.isAlone()) {
 		return api.ChangeResult{}, err
 	}
 	if !lc.isAlone() {
@@ -220,7 +226,7 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 // the configuration, the node saves it, and the workers switch. An error before the switch leaves the running
 // generation unchanged.
 func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, error) {
-	if err := lc.origin.checkEditable(); err != nil && e.kind != reloadEdit && e.kind != poolsEdit {
+	if err := lc.origin.checkEditable(); err != nil && e.kind != reloadEdit && e.kind != poolsEdit && !e.keepsText() {
 		return api.ChangeResult{}, err
 	}
 	if err := lc.host.AwaitServing(ctx); err != nil {
@@ -236,7 +242,8 @@ func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, err
 		return api.ChangeResult{}, err
 	}
 	then, done, err := lc.preview(ctx, now, e)
-	same := then.source.same(now.source) && then.filesDigest == now.filesDigest && maps.Equal(then.variables, now.variables)
+	same := then.source.same(now.source) && then.filesDigest == now.filesDigest && maps.Equal(then.variables, now.variables) &&
+		then.registered.Version == now.registered.Version
 	switch {
 	case err != nil:
 		return done, err
@@ -261,7 +268,9 @@ func (lc *Lifecycle) tryHere(ctx context.Context, e edit) (api.ChangeResult, err
 		return done, nil
 	}
 	then.generation = lc.next(now.generation)
-	if e.kind == followEdit {
+	if e.keepsText() {
+		then.generation = now.generation
+	} else if e.kind == followEdit {
 		then.generation, then.since = now.generation, now.since
 		e.commit = func() error {
 			return lc.dataDir.ReplaceShared(then.generation, then.filesDigest, then.shared.ID(), then.shared.Bytes())
@@ -320,9 +329,11 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 		lc.rejected(e, err)
 		return then, api.ChangeResult{}, err
 	}
-	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun,
-		Changes: append(differences(now, then), fileDifferences(now, then)...),
-		Trial:   now.shownTrial()}
+	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Trial: now.shownTrial()}
+	if !e.keepsText() {
+		done.Changes = append(differences(now, then), fileDifferences(now, then)...)
+	}
+	done.Changes = append(done.Changes, registeredDifferences(now, then)...)
 	if e.kind == reloadEdit || e.kind == diffEdit {
 		done.Upgrade = lc.upgradeKeys(then.listed)
 	}
@@ -389,11 +400,18 @@ func differs(now running, changes []api.Difference) error {
 
 // build parses and validates the configuration that an edit produces, and reads the files that the configuration names.
 func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then running, err error) {
+	if e.keepsText() {
+		return lc.buildRegistered(now, e)
+	}
 	// Error messages must name the generation that this node really serves. Do not take it from the argument `now`,
 	// which may be a newer revision that this node has not applied yet.
 	inUse := lc.current().name()
 	then = running{since: lc.now()}
 	then.source, err = e.next(now)
+	if err != nil {
+		return then, err
+	}
+	then.registered, err = e.registeredAfter(now)
 	if err != nil {
 		return then, err
 	}
@@ -465,8 +483,11 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 				return err
 			}
 		}
+		if then.registered.Version != now.registered.Version {
+			unsaved = lc.saveRegistered(then.registered)
+		}
 		switch {
-		case then.generation == now.generation:
+		case unsaved != nil, then.generation == now.generation:
 		case e.isCommitted(then):
 			// The text is safe in the store or the file, and it may withdraw access, so a full disk must not keep it from this node.
 			postponed = lc.saveOrPostpone(lc.record(then, e), then)
@@ -500,6 +521,9 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		release()
 		lc.use(then)
 		lc.follow(then.listed)
+		for _, event := range registeredEvents(now, then) {
+			lc.host.event(event)
+		}
 		if then.generation == now.generation {
 			return
 		}

@@ -56,27 +56,43 @@ func (lc *Lifecycle) follow(c *config.Config) {
 // response. Without that wait, the pool would start without the source's backends, and might reject the first requests.
 // If no response arrives in time, the pool starts with only the backends that the configuration lists.
 func (lc *Lifecycle) find(ctx context.Context, r *running) {
-	r.config, r.found = r.listed, nil
-	if lc.finder == nil {
-		return
-	}
-	all := sources(r.listed)
-	fresh := slices.DeleteFunc(slices.Clone(all), func(d config.Discovery) bool { return lc.finder.Found(d) != nil })
-	if len(fresh) > 0 {
-		ctx, cancel := context.WithTimeout(ctx, firstAnswer)
-		defer cancel()
-		lc.finder.Await(ctx, fresh)
+	if lc.finder != nil {
+		fresh := slices.DeleteFunc(sources(r.listed), func(d config.Discovery) bool { return lc.finder.Found(d) != nil })
+		if len(fresh) > 0 {
+			ctx, cancel := context.WithTimeout(ctx, firstAnswer)
+			defer cancel()
+			lc.finder.Await(ctx, fresh)
+		}
 	}
 	lc.merge(r)
 }
 
-// merge adds the last good results of the sources to the configuration.
+// merge adds the registered backends and the last good results of the sources to the configuration.
 func (lc *Lifecycle) merge(r *running) {
+	found := lc.lastFound(r.listed)
+	registered, unused := admitted(r.listed, r.registered)
+	for pool, backends := range registered {
+		found[pool] = append(backends, found[pool]...) // the settings of the first entry for an address count
+	}
+	r.config, r.found, r.unused = r.listed, nil, unused
+	if lc.finder != nil || len(found) > 0 {
+		r.config = lc.foundByPool.Merge(r.listed, found)
+	}
+	if len(found) > 0 {
+		r.found = lc.foundByPool.Encode(found)
+	}
+}
+
+// lastFound returns the last good results of the sources, by pool.
+func (lc *Lifecycle) lastFound(c *config.Config) map[string][]config.Backend {
 	found := map[string][]config.Backend{}
+	if lc.finder == nil {
+		return found
+	}
 	// Read the lookup status before the results. In the opposite order, a name that resolved in between would count as
 	// answered, but its addresses would be missing.
 	sources := lc.finder.Sources()
-	for _, p := range r.listed.Pools {
+	for _, p := range c.Pools {
 		backends := withoutGoneNames(p, discovered.Collect(p, lc.finder.Found), sources)
 		for _, name := range unansweredNames(p, sources) {
 			// Add a placeholder for the name, unless an earlier process has saved addresses for it.
@@ -88,10 +104,7 @@ func (lc *Lifecycle) merge(r *running) {
 			found[p.Name] = backends
 		}
 	}
-	r.config, r.found = lc.foundByPool.Merge(r.listed, found), nil
-	if len(found) > 0 {
-		r.found = lc.foundByPool.Encode(found)
-	}
+	return found
 }
 
 // RefreshNames looks up a pool's host names again, after one of the pool's backends has failed. The call does not wait

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -184,9 +185,20 @@ func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOpti
 }
 
 // EditBackend changes one backend in the text of the shared configuration, or in the file of a single node. It preserves
-// the rest of the text.
+// the rest of the text. A registered backend is no part of that text; see config_registered.go.
 func (lc *Lifecycle) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	e := edit{kind: backendEdit, action: fmt.Sprintf("backend %s %s", b.Action, b.ID), ChangeOptions: a}
+	if err := lc.host.AwaitServing(ctx); err != nil {
+		return api.ChangeResult{}, err
+	}
+	now := lc.current()
+	if now.isRegistration(b) {
+		return lc.editRegistered(ctx, b, e)
+	}
+	// A backend that is registered as well would stay in its pool.
+	if _, exists := now.registered.Find(b.ID); exists && b.Action == "remove" {
+		e.register = func(now running) (registered.List, error) { return now.registered.Without(b.ID, lc.author(e)), nil }
+	}
 	if lc.editsOwnFile() {
 		return lc.editFile(ctx, b, e)
 	}
@@ -237,9 +249,10 @@ func editedDocument(now running, doc []byte, b api.BackendEdit) ([]byte, error) 
 		return nil, noBackend(b.ID)
 	case b.Action != "add" && old.Name != "":
 		return nil, fail(Conflict, "repeat the command with "+b.ID.Pool+"/"+old.Name, "backend %s is configured by its name", b.ID)
+	case b.Action != "add" && old.Registered:
+		return nil, fail(Conflict, "repeat the command", "backend %s has just left the configuration, but is still registered", b.ID)
 	case b.Action != "add" && old.Found:
-		return nil, fail(Conflict, "change it at its source, or use `lbctl backend drain` or `lbctl backend set --override-weight`",
-			"backend %s is not configured; it was discovered by %s", b.ID, pool.Discover)
+		return nil, discoveredOnly(pool, b.ID)
 	}
 	then := config.Backend{Address: b.ID.Address, Weight: 1}
 	if old != nil && isListed(old) {
@@ -292,6 +305,11 @@ func backend(p *config.Pool, address string) *config.Backend {
 		}
 	}
 	return nil
+}
+
+func discoveredOnly(p *config.Pool, id terms.BackendID) error {
+	return fail(Conflict, "change it at its source, or use `lbctl backend drain` or `lbctl backend set --override-weight`",
+		"backend %s is not configured; it was discovered by %s", id, p.Discover)
 }
 
 func noBackend(id terms.BackendID) error {

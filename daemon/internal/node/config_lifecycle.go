@@ -57,6 +57,8 @@ type Lifecycle struct {
 	following   following
 	unsaved     atomic.Pointer[datadir.Record] // the running generation, while data_dir lacks it
 
+	unsavedRegistered atomic.Pointer[error] // why data_dir lacks the running list of registered backends, or nil
+
 	filesChanged chan struct{}       // wakes runSaveFiles
 	savedFiles   map[string]api.File // the files saved in data_dir; after boot, owned by runSaveFiles
 
@@ -88,6 +90,7 @@ type host interface {
 	// overridesAfter returns the overrides that would apply to the addresses of a configuration, once it runs.
 	overridesAfter(running) map[terms.BackendID]state.Admin
 	withSafetyCheck(ctx context.Context, limit time.Duration, isDryRun bool, command func(*safetyCheck) error) error
+	endDrain(ctx context.Context, id terms.BackendID, by string) error
 
 	// updateWorkers adds the drains and the health of backends to an update, and sends the update to the workers.
 	updateWorkers(context.Context, Update) error
@@ -113,7 +116,7 @@ func newLifecycle(h host, o Options) *Lifecycle {
 	}
 	lc.running.Store(&running{
 		source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation,
-		listed: lc.booted, config: lc.booted, trial: o.State.trial,
+		listed: lc.booted, config: lc.booted, trial: o.State.trial, registered: o.State.registered,
 	})
 	lc.loadFollowed()
 	if lc.store != nil {
@@ -186,6 +189,9 @@ func (lc *Lifecycle) report(s *Snapshot) {
 	if lc.saveErr != nil {
 		add(api.SubjectDataDir, "cannot store the running configuration: "+lc.saveErr.Error(), datadir.WriteHint)
 	}
+	if err := lc.unsavedRegistered.Load(); err != nil {
+		add(api.SubjectDataDir, "cannot store the registered backends: "+(*err).Error(), datadir.WriteHint)
+	}
 	if err := lc.reversion.err; err != nil {
 		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s",
 			s.Generation, firstLine(api.Public(err))),
@@ -195,5 +201,5 @@ func (lc *Lifecycle) report(s *Snapshot) {
 	s.Problems = slices.Concat(s.Problems, expired, uncertifiedProblems(s.running), sourceProblems(s.Sources, lc.discovery))
 	s.Problems = append(s.Problems, lc.poolsProblems()...)
 	lc.diskCopies.addTo(s)
-	s.Notes = slices.Concat(s.Notes, expiring, sharedFileNotes(s))
+	s.Notes = slices.Concat(s.Notes, expiring, sharedFileNotes(s), unusedNotes(s))
 }

@@ -17,13 +17,14 @@ const (
 	putEdit                             // `lbctl config put`
 	backendEdit                         // a command for a backend of the shared configuration
 	backendFileEdit                     // the same for the file of a single node
+	registerEdit                        // the same for a registered backend
 	adoptEdit                           // `lbctl config adopt`
 	releaseEdit                         // `lbctl config release`
 	rollbackEdit                        // `lbctl config rollback`
 	abandonEdit                         // a rollback of an unconfirmed change
 	restoreEdit                         // `lbctl cluster restore`
 	revertEdit                          // the time to confirm a change has passed
-	revisionEdit                        // a revision that the cluster has committed, or a peer's dry run
+	revisionEdit                        // a revision or a list of backends that the cluster has committed, or a peer's dry run
 	poolsEdit                           // a Go program sets its pools
 	discoveryEdit                       // discovery has found other backends
 	editKinds
@@ -79,6 +80,7 @@ var policy = [editKinds][rules]verdict{
 	putEdit:         {skip, reject, skip, skip, force, force, force, force, skip, skip, skip, skip, skip},
 	backendEdit:     {skip, reject, skip, skip, skip, skip, skip, skip, skip, skip, skip, force, skip},
 	backendFileEdit: {reject, reject, skip, skip, skip, skip, skip, skip, skip, skip, skip, force, skip},
+	registerEdit:    {skip, skip, skip, skip, skip, skip, skip, skip, skip, skip, skip, force, skip},
 	adoptEdit:       {reject, skip, skip, skip, skip, skip, skip, skip, skip, skip, skip, skip, skip},
 	releaseEdit:     {skip, reject, force, skip, force, force, force, force, force, force, force, force, skip},
 	rollbackEdit:    {skip, skip, force, skip, force, force, force, force, force, force, force, force, skip},

@@ -98,6 +98,11 @@ var editDrivers = [editKinds]struct {
 	}},
 	backendEdit:     {"-R---------F-", func(l policyLab) byte { return l.editBackend("adopt") }},
 	backendFileEdit: {"RR---------F-", func(l policyLab) byte { return l.editBackend() }},
+	registerEdit: {"-----------F-", func(l policyLab) byte {
+		pools := `pools: { app: { register: { networks: 10.0.0.0/24, ports: 80 } } }`
+		l.beginWith(policyObjects[:strings.Index(policyObjects, "pools:")]+pools, "edit add app/10.0.0.1:80")
+		return l.runBackendCommand()
+	}},
 	adoptEdit: {"R------------", func(l policyLab) byte {
 		l.beginHarmful()
 		return l.outcomeOf(func(a api.ChangeOptions) (api.ChangeResult, error) { return l.lc().Adopt(l.t.Context(), a) })
@@ -345,10 +350,13 @@ func (l policyLab) changeFiles(forced string, commands ...string) byte {
 }
 
 func (l policyLab) editBackend(commands ...string) byte {
+	return l.begin(commands...).runBackendCommand()
+}
+
+func (l policyLab) runBackendCommand() byte {
 	if l.harm.backend == "" {
 		return accepted
 	}
-	l.begin(commands...)
 	words := strings.Fields(l.harm.backend)
 	b := api.BackendEdit{Action: words[0], ID: backendID(words[1]), Weight: new(2)}
 	return l.outcomeOf(func(a api.ChangeOptions) (api.ChangeResult, error) { return l.lc().EditBackend(l.t.Context(), b, a) })

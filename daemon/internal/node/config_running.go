@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/netlist"
@@ -36,6 +37,9 @@ type running struct {
 	isSaved     bool                         // the contents are those from before this process started
 	since       time.Time
 	trial       *api.Trial // nil unless a confirmation is pending
+
+	registered registered.List      // config and found have those of its backends that listed admits
+	unused     []UnusedRegistration // the others
 }
 
 // name returns the generation that operators see. In a cluster with a store, operators see the revision's generation,

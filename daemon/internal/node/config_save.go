@@ -31,12 +31,15 @@ func (lc *Lifecycle) saveOrPostpone(record datadir.Record, r running) error {
 	return err
 }
 
-// retrySave saves the running generation, if that has failed before.
+// retrySave saves the running generation and the registered backends, if that has failed before.
 func (lc *Lifecycle) retrySave(ctx context.Context) {
-	if lc.unsaved.Load() == nil || lc.changes.acquire(ctx) != nil {
+	if lc.unsaved.Load() == nil && lc.unsavedRegistered.Load() == nil || lc.changes.acquire(ctx) != nil {
 		return
 	}
 	defer lc.changes.release()
+	if lc.unsavedRegistered.Load() != nil && lc.saveRegistered(lc.current().registered) == nil {
+		lc.host.Wake()
+	}
 	if record := lc.unsaved.Load(); record != nil && lc.save(*record, lc.current()) == nil {
 		lc.host.doUnlessStopped(func() { lc.saveErr = nil })
 	}

@@ -25,7 +25,7 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	}
 	var took time.Duration
 	q := sharedconfig.Request{ID: e.Request, By: e.By, Action: e.action, Reason: e.Reason, Command: cmp.Or(e.command, e.action),
-		Adopts: e.kind.adopts(), Updates: e.kind == followEdit, DryRun: e.DryRun}
+		Adopts: e.kind.adopts(), Updates: e.kind == followEdit, Registers: e.keepsText(), DryRun: e.DryRun}
 	if e.Match != "" {
 		q.Outdated = func(head sharedconfig.Entry) bool { return !head.Continues(e.Match) }
 	}
@@ -38,8 +38,8 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 		began := time.Now()
 		// This node may lag behind the store's newest revision, the head. Usually it need not catch up first, because
 		// the edit's result includes the head's changes. But an edit with --confirm may have to be reverted to the
-		// head, so the node must run the head beforehand.
-		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
+		// head, so the node must run the head beforehand. So it must for an edit that has no text of its own.
+		if now := lc.current(); e.Confirm > 0 || e.keepsText() || now.trial != nil || now.owner == datadir.OwnedFile {
 			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may repair the head revision
 		}
 		done, err = lc.attempt(ctx, e, a)
@@ -58,7 +58,7 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
 	}
 	if !e.DryRun && done.Trial == nil {
-		done.Nodes = lc.awaitRevision(ctx, result.Revision, took)
+		done.Nodes = lc.awaitEdit(ctx, e, result, took)
 	} else if askPeers != nil {
 		done.Nodes = askPeers()
 	}
@@ -81,6 +81,11 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 	if now.revision.Compare(a.Head.Revision) > 0 {
 		return api.ChangeResult{}, a.Retry()
 	}
+	if e.keepsText() {
+		if err := lc.checkRegistrar(now, a.Head); err != nil {
+			return api.ChangeResult{}, err
+		}
+	}
 	// Updates of followed files do not make an edit outdated.
 	if now.trial == nil && now.owner == datadir.OwnedShared && a.Head.Continues(e.Match) {
 		e.Match = a.Head.Generation.String()
@@ -92,12 +97,20 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
+	if base.registered.Needs(a.Head.Registered) {
+		base.registered = a.Head.Registered
+		lc.merge(&base)
+	}
 	then, done, err := lc.preview(ctx, base, e)
 	if err != nil {
 		return done, err
 	}
+	if e.keepsText() {
+		return lc.commitRegistered(ctx, e, a, base, then, done)
+	}
+	registers := then.registered.Version != base.registered.Version
 	adoption := e.kind.adopts() && (!a.Head.Exists() || !now.local().Follows(a.Head.Revision))
-	done.Changed = adoption || now.trial != nil || !bytes.Equal(then.objects, a.Head.Text) || then.shared.ID() != a.Head.Files
+	done.Changed = adoption || registers || now.trial != nil || !bytes.Equal(then.objects, a.Head.Text) || then.shared.ID() != a.Head.Files
 	if !done.Changed {
 		return done, nil
 	}
@@ -110,11 +123,21 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 		e.rehearsed(then, a.Next.Adoption)
 		return done, lc.rehearse(ctx, now, then)
 	}
+	if registers {
+		then.registered = a.Register(then.registered)
+	}
 	then.generation, e.commit = lc.next(now.generation), func() error { return a.Lock(ctx, e.Confirm) }
 	if then.trial == nil {
 		a.Files = then.shared
 		then.revision, e.commit = a.Next, func() error { return a.Commit(ctx, then.objects) }
 	}
+	return lc.finishAttempt(ctx, e, a, then, done)
+}
+
+// finishAttempt commits an edit and switches to its result.
+func (lc *Lifecycle) finishAttempt(
+	ctx context.Context, e edit, a *sharedconfig.Attempt, then running, done api.ChangeResult,
+) (api.ChangeResult, error) {
 	finished, err := lc.finish(ctx, then, e, done)
 	if err == nil {
 		return finished, nil
@@ -216,7 +239,7 @@ func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document)
 		return err
 	}
 	unneeded := errors.New("the node has changed in the meantime")
-	_, err = lc.changeHere(ctx, edit{kind: revisionEdit, action: d.Action + " on " + d.Generation.Node,
+	_, err = lc.changeHere(ctx, edit{kind: revisionEdit, action: d.Action + " on " + d.Generation.Node, register: followingList(d.Registered),
 		ChangeOptions: api.ChangeOptions{By: d.By, Reason: d.Reason}, next: func(now running) (source, error) {
 			if !now.local().Needs(d) {
 				return source{}, unneeded
@@ -246,6 +269,16 @@ func (lc *Lifecycle) awaitRevision(ctx context.Context, r state.Revision, took t
 	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
 	defer cancel()
 	return lc.replica.Await(ctx, r)
+}
+
+// awaitEdit is awaitRevision for the result of any edit.
+func (lc *Lifecycle) awaitEdit(ctx context.Context, e edit, result sharedconfig.Result, took time.Duration) []api.NodeResult {
+	if !e.keepsText() {
+		return lc.awaitRevision(ctx, result.Revision, took)
+	}
+	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
+	defer cancel()
+	return lc.replica.AwaitRegistered(ctx, result)
 }
 
 // storeError converts an error from package sharedconfig into an Error with a Kind and a hint.
@@ -302,7 +335,7 @@ func (lc *Lifecycle) openReplica(secrets func() [][]byte) {
 	lc.replica = sharedconfig.New(sharedconfig.Options{
 		Cluster: c.Name, Node: lc.booted.Node.Name, Store: lc.store, Seeds: len(otherSeeds(c)), Log: lc.log,
 		Local: func() sharedconfig.Local { return lc.current().local() },
-		Peers: lc.documentPeers, Apply: lc.applyRevision, Changed: lc.host.Wake, Secrets: secrets,
+		Peers: lc.documentPeers, Apply: lc.applyRevision, Register: lc.applyRegistered, Changed: lc.host.Wake, Secrets: secrets,
 	})
 }
 

@@ -28,6 +28,7 @@ const (
 	NoQuorum                // the cluster's store has no quorum, so it cannot commit the change
 	Unknown                 // the change may or may not take effect
 	Restart                 // lbd is stopping or upgrading, so the client retries; see errStopping
+	Forbidden               // the client's socket does not permit the command
 )
 
 // Error explains why a request failed, and what to do next.

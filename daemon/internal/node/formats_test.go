@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/daemon/internal/plan"
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip/gossiptest"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -19,6 +20,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		gossiptest.Format(vipsTopic),
 		gossiptest.Format(primariesTopic),
 		golden.JSON[plan.Primaries]("data-"+primariesFile),
+		golden.JSON[registered.List]("data-"+registeredFile),
 		golden.JSON[followedFiles]("data-"+followedFile),
 		golden.JSON[[]terms.Event]("data-"+eventsCopy),
 		golden.JSON[savedVIPHistory]("run-vips.json"),

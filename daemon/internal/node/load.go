@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
@@ -34,6 +35,9 @@ type State struct {
 	overrides datadir.Overrides
 	found     map[string][]config.Backend // the last discovery results, by source
 	seed      [16]byte
+
+	registered registered.List
+
 	// reverted is the generation that Load restored because a change was not confirmed in time, or nil.
 	reverted     *Generation
 	reloadedBy   string   // the user whose reload started this process, if any
@@ -144,6 +148,10 @@ func (s *State) openDataDir(dir string) error {
 	}
 	s.found, warnings = s.dir.ReadFound()
 	s.warnings = append(s.warnings, warnings...)
+	if warning := s.dir.Load(registeredFile, &s.registered); warning != "" {
+		s.registered = registered.List{}
+		s.warnings = append(s.warnings, warning+"; the registered backends are lost, unless the cluster's store or a backup has them")
+	}
 	s.overrides, warnings, err = s.dir.ReadOverrides()
 	if err != nil {
 		return err

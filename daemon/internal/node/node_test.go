@@ -168,12 +168,20 @@ func (l *lab) command(name string, args []string, body string) string {
 		}
 		return l.applied(l.node.Config().Rollback(ctx, to, options))
 	case "edit":
-		e := api.BackendEdit{Action: args[0], ID: backendID(args[1])}
+		e := api.BackendEdit{Action: args[0], ID: backendID(args[1]), RegisteredOnly: option(args, "deploy") != ""}
 		if w := option(args, "weight"); w != "" {
 			n, _ := strconv.Atoi(w)
 			e.Weight = &n
 		}
 		return l.applied(l.node.Config().EditBackend(ctx, e, options))
+	case "registered":
+		s := l.node.Snapshot()
+		for _, b := range s.Config.Pools[0].Backends {
+			l.diary.add("%s weight %d registered %v", b.Address, b.Weight, b.Registered)
+		}
+		for _, r := range s.UnusedRegistrations() {
+			l.diary.add("%s is unused: %v", r.ID, r.Why)
+		}
 	case "override":
 		return l.override(args, options)
 	case "drain", "undrain":

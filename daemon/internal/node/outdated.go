@@ -106,6 +106,9 @@ func (n *Node) whyOutdated(peers map[string]ConfigStatus) string {
 		if joins || lags(own.Revision, p.Revision) || lags(own.Revision, p.Newest) {
 			return "other nodes have a newer shared configuration, and it cannot read the store"
 		}
+		if list := own.Registered.Version; !own.Revision.IsZero() && (list.Lags(p.Registered) || list.Lags(p.NewestRegistered)) {
+			return "other nodes have newer registered backends, and it cannot read the store"
+		}
 	}
 	return ""
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/gossip"
@@ -47,6 +48,10 @@ type ConfigStatus struct {
 	Parts   map[string]string `json:"parts,omitempty"`   // digests of what the node read from its disk
 	Version string            `json:"version,omitempty"` // of the node's lbd
 
+	// Registered is set together with Runs. NewestRegistered is like Newest, for the registered backends.
+	Registered       registered.Version `json:"registered,omitzero"`
+	NewestRegistered registered.Version `json:"newest_registered,omitzero"`
+
 	Alive bool `json:"-"`
 }
 
@@ -60,7 +65,7 @@ func (s *sharing) connected() bool { return s.Compared && s.Err == nil }
 
 func (r running) local() sharedconfig.Local {
 	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
-	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
+	l.Independent, l.Registered = r.owner == datadir.OwnedFile && r.fileHasObjects, r.registered
 	if r.isWitness() {
 		// A witness must always keep using its own file. A node switches to the shared configuration only if that was
 		// adopted in a revision above l.Released, so use a number that no revision can exceed.
@@ -102,6 +107,9 @@ func (n *Node) share() {
 		if lags(p.Revision, n.running.revision) {
 			status.Newest = n.running.revision
 		}
+		if !p.Revision.IsZero() && p.Registered.Lags(n.running.registered.Version) {
+			status.NewestRegistered = n.running.registered.Version
+		}
 	}
 	if !s.connected() || n.running.revision.Generation.IsZero() {
 		status = n.running.status(status)
@@ -122,7 +130,7 @@ func (n *Node) share() {
 
 // status returns a copy of s, and fills in the fields that change with each edit.
 func (r running) status(s ConfigStatus) ConfigStatus {
-	s.Runs, s.Revision, s.Objects = r.name(), r.revision, r.objectsDigest
+	s.Runs, s.Revision, s.Objects, s.Registered = r.name(), r.revision, r.objectsDigest, r.registered.Version
 	s.SharedGeneration = cmp.Or(r.revision.Generation, r.revision.Inherited)
 	return s
 }
@@ -174,6 +182,10 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 			api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s cannot be applied on this node, so %s stays in use: %s",
 				d.SharedGeneration, s.Generation, firstLine(d.Text)),
 				Do: "fix the cause on this node, or edit the shared configuration; lbd retries automatically"})
+	}
+	if text := n.sharing.Unregistered; text != "" {
+		all = append(all, api.Problem{Subject: "shared configuration",
+			Text: "has registered backends that this node cannot apply: " + firstLine(text), Do: "check the log; lbd retries automatically"})
 	}
 	for _, p := range s.Peers {
 		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {

@@ -237,7 +237,7 @@ func finder(c *config.Config) func(terms.BackendID) presence {
 			pools[id.Pool] = map[string]presence{}
 			for _, b := range p.Backends {
 				pools[id.Pool][b.Address] = listed
-				if b.Found || b.Name != "" {
+				if b.Found && !b.Registered || b.Name != "" {
 					pools[id.Pool][b.Address] = discovered
 				}
 			}

@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -35,6 +36,7 @@ type Request struct {
 	Command    string // includes all arguments; must be the same when the ID is repeated
 	Adopts     bool   // create the store if there is none
 	Updates    bool   // lbd itself shares changed files, which takes no place in the history; see updates.go
+	Registers  bool   // the edit changes only the registered backends; see registered.go
 	DryRun     bool   // does not commit, so needs neither a store nor a turn in the queue
 	// Outdated is optional. It reports whether the edit is bound to fail on the given head revision, for example
 	// because the caller expects a different generation. Such an edit skips the queue, so that it fails at once.
@@ -51,6 +53,8 @@ type receipt struct {
 type Result struct {
 	Revision  state.Revision // the revision that contains the edit
 	Committed bool           // the request created Revision, in this call or an earlier one
+
+	Registered registered.Version // the list that contains the edit, for Request.Registers
 }
 
 // Attempt is one try of an edit.
@@ -65,6 +69,8 @@ type Attempt struct {
 	ticket  string // the edit's key in the queue, or empty
 	sent    bool   // Commit was called
 	err     error  // the error from Commit or Lock
+
+	registered *registered.List // see Register; nil if the list stays
 }
 
 // Edit changes the shared configuration through the callback `try`. The callback gets the newest revision in
@@ -228,9 +234,9 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 		switch {
 		case a.sent && a.err == nil:
 			e.ticket = "" // the commit has removed the ticket
-			return Result{a.Next, true}, nil
+			return Result{Revision: a.Next, Registered: cmp.Or(a.registered, &v.head.Registered).Version, Committed: true}, nil
 		case a.err == nil:
-			return Result{Revision: v.head.Revision}, err
+			return Result{Revision: v.head.Revision, Registered: v.head.Registered.Version}, err
 		// The edit has not joined the queue yet, so extend its deadline by the time that this attempt took. A queued
 		// edit gets no such extension, or repeated conflicts could keep it going forever.
 		case e.ticket == "":
@@ -290,6 +296,10 @@ func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error
 	if own.Revision.Compare(v.head.Revision) > 0 {
 		e.r.Wake()
 		return "the store does not have the configuration of this node yet", nil
+	}
+	if own.Registered.IsAheadOf(v.head.Registered) {
+		e.r.Wake()
+		return "the store does not have the registered backends of this node yet", nil
 	}
 	if name := e.r.peerAhead(v); name != "" {
 		return "node " + name + " has a newer configuration than the store, and has not reached it; check or stop that node", nil
@@ -353,8 +363,8 @@ func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 			return done, err
 		}
 	}
-	if v.incarnation == e.sentAfter.incarnation && v.headRev != e.sentAfter.headRev {
-		e.unanswered = nil // the store has a newer head, so the unanswered commit can no longer succeed
+	if v.incarnation == e.sentAfter.incarnation && (v.headRev != e.sentAfter.headRev || v.registeredRev != e.sentAfter.registeredRev) {
+		e.unanswered = nil // the store has changed, so the unanswered commit can no longer succeed
 	}
 	switch {
 	case e.failures >= maxFailures && !isRejection(e.rejected):
@@ -371,6 +381,9 @@ func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 
 // committed looks up the receipt of the request.
 func (e *editor) committed(ctx context.Context, v view) (Result, error) {
+	if e.request.Registers {
+		return e.registeredBefore(v)
+	}
 	k, id, group := e.r.keys, e.request.ID, v.head.Generation.Counter/keptEntries
 	_, found, err := e.r.get(ctx, clientv3.OpGet(k.request(group, id)), clientv3.OpGet(k.request(max(group, 1)-1, id)))
 	all := slices.Concat(found...)
@@ -384,7 +397,7 @@ func (e *editor) committed(ctx context.Context, v view) (Result, error) {
 	if r.Command != sum([]byte(e.request.Command)) {
 		return Result{}, fmt.Errorf("%w, which created %s", ErrReused, r.Revision.Generation)
 	}
-	return Result{r.Revision, true}, nil
+	return Result{Revision: r.Revision, Committed: true}, nil
 }
 
 // note records a failed write. Even a rejected write may have taken effect, for example when the store is full, so the
@@ -424,11 +437,14 @@ func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	if a.ticket != "" {
 		more = append(more, clientv3.OpDelete(a.ticket))
 	}
+	if a.registered != nil {
+		more = append(more, k.putRegistered(*a.registered, a.view.receipts))
+	}
 	e := Entry{Revision: a.Next, By: q.By, Action: q.Action, Reason: q.Reason, AfterUpdate: q.Updates || a.Head.AfterUpdate}
 	if q.Updates {
 		e.Edited = cmp.Or(a.Head.Edited, a.Head.Generation)
 	}
-	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{e, text}, a.Files, more...)
+	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{Entry: e, Text: text}, a.Files, more...)
 	return a.err
 }
 

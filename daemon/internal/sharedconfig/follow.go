@@ -38,6 +38,8 @@ type follower struct {
 	retryAt   time.Time
 	delay     time.Duration // the current retry delay
 	creatable time.Time     // when this node became eligible to create the store; zero if it is not eligible
+
+	unregistered string // see State.Unregistered
 }
 
 // Run keeps the node on the newest revision, until ctx ends.
@@ -54,11 +56,12 @@ func (r *Replica) Run(ctx context.Context) {
 			watched, stop = c, cancel
 			if c != nil {
 				watches.Go(func() { r.runWatch(watch, c) })
+				watches.Go(func() { r.runWatchRegistered(watch, c) })
 			}
 		}
 		err := f.compare(ctx)
 		if ctx.Err() == nil {
-			r.setState(State{Compared: true, Err: err, Drift: f.drift})
+			r.setState(State{Compared: true, Err: err, Drift: f.drift, Unregistered: f.unregistered})
 		}
 		select {
 		case <-time.After(f.pause(err)):
@@ -133,6 +136,8 @@ func (f *follower) pause(err error) time.Duration {
 		return compareEvery
 	case err != nil:
 		return retryEvery
+	case f.unregistered != "":
+		return rebuildMost
 	case f.drift != nil:
 		return min(time.Until(f.retryAt), compareEvery)
 	}
@@ -158,11 +163,16 @@ func (f *follower) compare(ctx context.Context) error {
 		f.rejected, f.retryAt = Entry{}, time.Now().Add(compareEvery)
 		return f.report(ctx, v)
 	}
+	// The list goes first, so that no node gets a revision without the registered backends on which it relies.
+	if own.Registered.IsAheadOf(v.head.Registered) {
+		return f.offerRegistered(ctx, v, own.Registered)
+	}
 	if own.Revision.Compare(v.head.Revision) > 0 {
 		return f.offer(ctx, v, own)
 	}
 	f.tendFileKeys(ctx, v)
 	f.apply(ctx, v.head)
+	f.applyRegistered(ctx, v.head.Registered)
 	f.tendLock(ctx, v)
 	if !v.head.Exists() {
 		return nil
@@ -186,12 +196,16 @@ func (f *follower) apply(ctx context.Context, head Document) {
 	}
 	f.drift = nil
 	if err := f.opts.Apply(ctx, head); err != nil {
-		text := api.Public(err)
-		text = strings.TrimSpace(text[:min(len(text), maxDriftBytes)])
-		f.drift, f.rejected = &api.Drift{SharedGeneration: head.Generation, Text: text}, head.Entry
+		f.drift, f.rejected = &api.Drift{SharedGeneration: head.Generation, Text: driftText(err)}, head.Entry
 		f.delay = min(2*f.delay, rebuildMost)
 		f.retryAt = time.Now().Add(max(f.delay, 4*time.Since(began)))
 	}
+}
+
+// driftText shortens an error for a Report.
+func driftText(err error) string {
+	text := api.Public(err)
+	return strings.TrimSpace(text[:min(len(text), maxDriftBytes)])
 }
 
 // tendLock renews this node's lock in the store while a change on this node awaits confirmation, and releases the lock
@@ -224,9 +238,9 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
 		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")
 	}
-	d := Document{Entry{
+	d := Document{Entry: Entry{
 		Revision: own.Revision, By: "lbd", Action: "take over the configuration of " + f.opts.Node, Offered: true,
-	}, own.Text}
+	}, Text: own.Text}
 	if d.Incarnation == 0 {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
 		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // keep the origin from an earlier store, if any

@@ -21,6 +21,8 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		golden.JSON[Report]("node.json"),
 		golden.Stable("keys.json", map[string]string{"lock": k.lock(), "node": k.node("edge-1"), "queue": k.queue()}),
 		golden.Format{Name: "store.json", Write: writeStore, Read: readStore},
+		golden.JSON[registeredValue]("registered.json"),
+		golden.Format{Name: "store-registered.json", Write: writeRegistered, Read: readRegistered},
 	)
 }
 
@@ -39,6 +41,17 @@ func writeStore(t *testing.T) []byte {
 	m := newSite(t, etcdtest.Start(t), 1).nodes[0]
 	m.keyed(1)
 	editOnce(t, m, "pools: {}")
+	return m.dump(t)
+}
+
+func writeRegistered(t *testing.T) []byte {
+	m := newSite(t, etcdtest.Start(t), 1).nodes[0]
+	m.mustAdd("word")
+	golden.Must(m.register("request", "10.0.0.1:80", 3))
+	return m.dump(t)
+}
+
+func (m *member) dump(t *testing.T) []byte {
 	values := map[string][]byte{}
 	for _, kv := range golden.Must(m.client.Get(t.Context(), string(m.keys), clientv3.WithPrefix())).Kvs {
 		if kv.Lease == 0 {
@@ -48,7 +61,8 @@ func writeStore(t *testing.T) []byte {
 	return golden.Must(json.MarshalIndent(values, "", " "))
 }
 
-func readStore(t *testing.T, text []byte) {
+// restored returns a node whose store has the keys of a dump.
+func restored(t *testing.T, text []byte) *member {
 	m := newSite(t, etcdtest.Start(t), 1).nodes[0]
 	m.keyed(1)
 	var values map[string][]byte
@@ -58,6 +72,22 @@ func readStore(t *testing.T, text []byte) {
 	for key, value := range values {
 		golden.Must(m.client.Put(t.Context(), string(m.keys)+key, string(value)))
 	}
+	return m
+}
+
+func readRegistered(t *testing.T, text []byte) {
+	m := restored(t, text)
+	list := golden.Must(m.Head(t.Context())).Registered
+	if len(list.Backends) != 1 || list.Backends[0].ID.String() != "app/10.0.0.1:80" || list.Backends[0].Weight != 3 {
+		t.Errorf("the list is %+v", list)
+	}
+	if again := golden.Must(m.register("request", "10.0.0.1:80", 3)); again.Registered != list.Version {
+		t.Errorf("a repeated request made version %v after %v", again.Registered, list.Version)
+	}
+}
+
+func readStore(t *testing.T, text []byte) {
+	m := restored(t, text)
 	head := golden.Must(m.Head(t.Context()))
 	if history := golden.Must(m.History(t.Context())); string(head.Text) != "pools: {}" || len(history) != 1 || history[0].By != "ann" {
 		t.Errorf("the text is %q, the history %+v", head.Text, history)

@@ -32,6 +32,7 @@ import (
 //	filekey/ID             their key, wrapped by each key of the cluster
 //	log/NUMBER             the Entry of a revision
 //	request/GROUP/ID       the receipt of a request; GROUP is NUMBER / keptEntries
+//	registered             the registeredValue, compressed; every write compares it
 //	lock                   a LockedError, with a lease, while a change waits for confirmation
 //	node/NAME              the Report of a node
 //	queue/LEASE-NUMBER     the ticket of an edit that waits for its turn; one watch covers node/ and queue/
@@ -97,6 +98,9 @@ type view struct {
 	lease            clientv3.LeaseID // the lock's lease
 	queue            []string         // tickets, in the order of arrival
 	report           []byte           // this node's Report, as stored
+
+	registeredRev int64 // like headRev, for head.Registered
+	receipts      []registeredReceipt
 }
 
 // nextOrigin returns the Origin for the next revision: the head's origin, or a new random origin for the first
@@ -116,7 +120,7 @@ func (r *Replica) read(ctx context.Context) (view, error) {
 func (r *Replica) readKeys(ctx context.Context) (v view, err error) {
 	var found [][]*mvccpb.KeyValue
 	v.connection, found, err = r.get(ctx, clientv3.OpGet(r.keys.head()), clientv3.OpGet(r.keys.lock()),
-		clientv3.OpGet(r.keys.node(r.opts.Node)), r.keys.getQueue())
+		clientv3.OpGet(r.keys.node(r.opts.Node)), r.keys.getQueue(), clientv3.OpGet(r.keys.registered()))
 	if err != nil {
 		return v, err
 	}
@@ -130,6 +134,11 @@ func (r *Replica) readKeys(ctx context.Context) (v view, err error) {
 	}
 	if v.lease != 0 {
 		if err := decode(lock[0], &v.lock); err != nil {
+			return v, err
+		}
+	}
+	if list := found[4]; len(list) > 0 {
+		if err := r.addRegistered(&v, list[0]); err != nil {
 			return v, err
 		}
 	}
@@ -147,7 +156,7 @@ func (r *Replica) addText(ctx context.Context, v *view) (err error) {
 	}
 	v.head.Text, err = r.text(ctx, v.client, v.head.Entry)
 	if err == nil {
-		r.newest.Store(&Document{v.head.Entry, v.head.Text})
+		r.newest.Store(&Document{Entry: v.head.Entry, Text: v.head.Text})
 	}
 	return err
 }
@@ -255,12 +264,11 @@ func (r *Replica) text(ctx context.Context, c *clientv3.Client, e Entry) ([]byte
 	if sum(packed) != e.Sum {
 		return nil, fmt.Errorf("read %s: %w", e.Generation, ErrNotKept)
 	}
-	unpacked, err := gzip.NewReader(bytes.NewReader(packed))
+	text, err := unpack(packed)
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", e.Generation, err)
 	}
-	text, err := io.ReadAll(io.LimitReader(unpacked, maxText))
-	return config.Migrate(text), err
+	return config.Migrate(text), nil
 }
 
 func (r *Replica) pieces(ctx context.Context, c *clientv3.Client, e Entry, o ...clientv3.OpOption) (packed []byte, err error) {
@@ -285,6 +293,14 @@ func pack(text []byte) []byte {
 	_, _ = w.Write(text)
 	_ = w.Close()
 	return packed.Bytes()
+}
+
+func unpack(packed []byte) ([]byte, error) {
+	unpacked, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(io.LimitReader(unpacked, maxText))
 }
 
 // errConflict reports that the store has changed since a view was read.
@@ -322,13 +338,14 @@ func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfi
 	return r.swap(ctx, v, slices.Concat(ops, oldFiles, r.keys.dropUpdate(v.head.Entry, d.Entry), more)...)
 }
 
-// swap executes ops in a transaction, provided that the head and the lock have not changed since v.
+// swap executes ops in a transaction, provided that the head, the lock and the registered backends have not changed since v.
 func (r *Replica) swap(ctx context.Context, v view, ops ...clientv3.Op) error {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), requestTime)
 	defer cancel()
 	res, err := v.client.Txn(ctx).If(
 		clientv3.Compare(clientv3.ModRevision(r.keys.head()), "=", v.headRev),
 		clientv3.Compare(clientv3.ModRevision(r.keys.lock()), "=", v.lockRev),
+		clientv3.Compare(clientv3.ModRevision(r.keys.registered()), "=", v.registeredRev),
 	).Then(ops...).Commit()
 	if err == nil && !res.Succeeded {
 		return errConflict

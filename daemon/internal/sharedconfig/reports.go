@@ -9,6 +9,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
 )
@@ -23,6 +24,9 @@ type Report struct {
 	Error       string         `json:"error,omitempty"`   // why the node cannot apply Seen
 	Removed     bool           `json:"removed,omitempty"` // an operator has removed the node from the cluster
 
+	Registered   *registered.Version `json:"registered,omitempty"`   // the list in use; nil in the report of an earlier release
+	Unregistered string              `json:"unregistered,omitempty"` // see State.Unregistered
+
 	written int64 // etcd's ModRevision of the report
 }
 
@@ -33,7 +37,7 @@ func (f *follower) report(ctx context.Context, v view) error {
 	if r.Runs.Unrelated(r.Seen) {
 		r.Runs = state.Revision{}
 	}
-	r.Removed = f.removed.Load()
+	r.Removed, r.Registered, r.Unregistered = f.removed.Load(), &own.Registered.Version, f.unregistered
 	if f.drift != nil {
 		r.Error = f.drift.Text
 	}
@@ -142,10 +146,23 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 // Await waits until every live node has reported a result for the revision, or until ctx ends, and returns the results.
 // This node is left out of the results if it has applied the revision.
 func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.NodeResult {
+	hasOwn := func() bool { return r.opts.Local().Revision.Compare(revision) >= 0 }
+	return r.await(ctx, hasOwn, func(p Peer, report Report) api.NodeResult { return verdict(p, report, revision) })
+}
+
+// await waits until judge finds no node pending. hasOwn reports whether this node has the change, and so needs no report.
+func (r *Replica) await(ctx context.Context, hasOwn func() bool, judge func(Peer, Report) api.NodeResult) []api.NodeResult {
 	var all []api.NodeResult
 	reports := map[string]Report{}
 	complete := func() bool {
-		all = r.verdicts(reports, revision)
+		nodes := r.opts.Peers()
+		if !hasOwn() {
+			nodes = append(nodes, Peer{Name: r.opts.Node, Alive: true})
+		}
+		all = nil
+		for _, p := range nodes {
+			all = append(all, judge(p, reports[p.Name]))
+		}
 		return !slices.ContainsFunc(all, func(v api.NodeResult) bool { return v.State == api.EditPending })
 	}
 	for {
@@ -170,16 +187,6 @@ func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, c
 	s := r.join(c)
 	defer s.leave()
 	return s.awaitReports(ctx, reports, complete)
-}
-
-func (r *Replica) verdicts(reports map[string]Report, revision state.Revision) (all []api.NodeResult) {
-	for _, p := range r.opts.Peers() {
-		all = append(all, verdict(p, reports[p.Name], revision))
-	}
-	if r.opts.Local().Revision.Compare(revision) < 0 {
-		all = append(all, verdict(Peer{Name: r.opts.Node, Alive: true}, reports[r.opts.Node], revision))
-	}
-	return all
 }
 
 // forgetDeparted deletes the reports of nodes that gossip no longer lists, once there are maxDeparted such reports. A

@@ -21,6 +21,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/daemon/internal/sharedfiles"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/state"
@@ -61,6 +62,8 @@ type Entry struct {
 type Document struct {
 	Entry
 	Text []byte
+	// Registered is set for the newest revision. It is the list that the store had at the same moment.
+	Registered registered.List
 }
 
 // Exists reports whether d is a real revision. No revision exists until a node's configuration is first adopted as the
@@ -78,6 +81,7 @@ type Local struct {
 	// number is above Released.
 	Independent bool
 	Released    uint64
+	Registered  registered.List // a node follows the store's list even if it is independent
 }
 
 // Follows reports whether the node should apply r, rather than keep the objects in its own file.
@@ -118,6 +122,8 @@ type Options struct {
 	Changed       func()                                // called after State changes; does not block
 	Secrets       func() [][]byte                       // keys that protect the files; several during a cluster key rotation
 	Log           *slog.Logger
+
+	Register func(context.Context, registered.List) error // like Apply, for the registered backends alone
 }
 
 // State is the result of the last comparison of this node with the store.
@@ -125,6 +131,8 @@ type State struct {
 	Compared bool       // false until the first comparison has ended
 	Err      error      // why the store cannot be read; api.ErrNoStore if there is none
 	Drift    *api.Drift // set if this node cannot apply the newest revision
+
+	Unregistered string // why this node cannot apply the newest registered backends, or ""
 }
 
 // Replica edits and follows the shared configuration for one node.
@@ -140,6 +148,8 @@ type Replica struct {
 	reached   atomic.Pointer[time.Time] // when the last linearizable read succeeded
 	newest    atomic.Pointer[Document]  // caches the last revision read or written, so that its text is fetched once
 	rewrapped atomic.Pointer[time.Time] // when tendFileKeys last succeeded; nil if it is due
+
+	lastRegistered atomic.Pointer[registeredValue] // caches the last list that was read, so that it is decoded once
 
 	mu      sync.Mutex // guards the two below
 	state   State

@@ -47,7 +47,7 @@ type member struct {
 	refuses  atomic.Bool
 	lost     atomic.Bool  // the quorum, according to the status
 	requests atomic.Int64 // to the store
-	// fault, if set, replaces the next transaction that writes the head; send executes that transaction.
+	// fault, if set, replaces the next transaction that commits; send executes that transaction.
 	fault atomic.Pointer[func(send func() error) error]
 
 	mu    sync.Mutex // guards local
@@ -61,7 +61,7 @@ func newSite(t tester, url string, nodes int) *site {
 		m := &member{site: s, stop: func() {}}
 		m.client = dial(t, url, grpc.WithChainUnaryInterceptor(m.intercept))
 		m.Replica = New(Options{Cluster: s.name, Node: fmt.Sprint("n", i+1), Store: m, Local: m.runs, Peers: m.peers, Apply: m.apply,
-			Changed: func() {}, Log: slog.New(slog.DiscardHandler)})
+			Register: m.applyRegistered, Changed: func() {}, Log: slog.New(slog.DiscardHandler)})
 		s.nodes = append(s.nodes, m)
 		t.Cleanup(func() { m.stop() })
 	}
@@ -80,12 +80,17 @@ func dial(t tester, url string, options ...grpc.DialOption) *clientv3.Client {
 func (m *member) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, o ...grpc.CallOption) error {
 	m.requests.Add(1)
-	if txn, ok := req.(*etcdserverpb.TxnRequest); ok && len(txn.Compare) > 0 && len(txn.Success) > 1 {
+	if txn, ok := req.(*etcdserverpb.TxnRequest); ok && len(txn.Compare) > 0 && m.commits(txn) {
 		if fault := m.fault.Swap(nil); fault != nil {
 			return (*fault)(func() error { return invoke(context.Background(), method, req, reply, cc, o...) })
 		}
 	}
 	return invoke(ctx, method, req, reply, cc, o...)
+}
+
+// commits reports whether a transaction writes the head or the registered backends.
+func (m *member) commits(txn *etcdserverpb.TxnRequest) bool {
+	return len(txn.Success) > 1 || string(txn.Success[0].GetRequestPut().GetKey()) == m.keys.registered()
 }
 
 func (m *member) Client() (*clientv3.Client, uint64, error) {
@@ -119,7 +124,7 @@ func (m *member) apply(_ context.Context, d Document) error {
 	}
 	m.set(func(l *Local) {
 		if l.Needs(d) {
-			*l = Local{Revision: d.Revision, Text: d.Text}
+			*l = Local{Revision: d.Revision, Text: d.Text, Registered: l.Registered}
 		}
 	})
 	return nil

@@ -41,7 +41,7 @@ var publicTypes = map[string]string{
 	"string": "string", "bool": "bool", "int": "int", "uint32": "uint32", "float64": "float64", "time.Duration": "time.Duration",
 	"netip.Addr": "string", "netip.AddrPort": "string", "netip.Prefix": "string", "ServiceBind": "string", "terms.FastpathMode": "string",
 	"File": "string", "Source": "string", "PoolRef": "string", "Statuses": "string", "Factor": "float64", "WeightedRef": "int",
-	"Bytes": "setting.Bytes", "Share": "setting.Share", "Values": "Values", "FilterSpec": "Filter",
+	"Bytes": "setting.Bytes", "Share": "setting.Share", "Values": "Values", "FilterSpec": "Filter", "PortRange": "string",
 }
 
 // publicNames has the types and fields whose public name does not follow from the internal one.

@@ -60,7 +60,7 @@ func (d *Document) WithPools(pools map[string]public.Pool) (*Document, error) {
 	maps.Copy(c.Pools, d.source.Pools)
 	maps.Copy(c.Pools, pools)
 	for name, p := range c.Pools {
-		if p.Backends == nil && p.Discover == nil { // a computed list that has become empty, and not a forgotten key
+		if p.Backends == nil && p.Discover == nil && p.Register == nil { // a computed list that has become empty, and not a forgotten key
 			p.Backends = []public.Backend{}
 			c.Pools[name] = p
 		}
