@@ -138,7 +138,7 @@ cache: # Memory and disks for the HTTP cache, which is used by routes with the `
 
 admin: # Admin API, metrics and dashboard
   socket: /run/lbd/lbd.sock # Unix socket of the admin API, for root and the group lbd-admin
-  deploy_group: lbd-deploy # Group whose members may read the state, drain backends and override their weights
+  deploy_group: lbd-deploy # Group whose members may read the state, drain backends, override their weights, and register backends in pools with `register`
   read_only_socket: /run/lbd/lbd-ro.sock # Unix socket with read-only access for every user of the host, or `off`
   http: "127.0.0.1:9900" # Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`
   names: [lb.example] # Further host names under which `http` serves the dashboard
@@ -499,9 +499,9 @@ pools: # Groups of backends, by name
 
   # Backends that scripts register.
   scripted:
-    register:
-      networks: [10.0.1.0/24]
-      ports: [8080, 9000-9099]
+    register: # Networks and ports from which scripts may register backends
+      networks: [10.0.1.0/24] # Networks of the backends, such as `10.0.1.0/24`
+      ports: [8080, 9000-9099] # Ports of the backends, such as `8080` or `9000-9099`
 
   # Backends from DNS, with one port for all addresses.
   addresses:
