@@ -57,6 +57,9 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	if result.Committed {
 		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
 	}
+	if e.keepsText() {
+		done.Generation = lc.current().name() // the node may run its own file
+	}
 	if !e.DryRun && done.Trial == nil {
 		done.Nodes = lc.awaitEdit(ctx, e, result, took)
 	} else if askPeers != nil {
