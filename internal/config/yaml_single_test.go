@@ -56,6 +56,8 @@ var singles = map[string]string{
 	"routes.*.retry.on":                        `{ routes: [{ retry: { on: %s }, respond: {} }] } | connect`,
 	"routes.*.retry.methods":                   `{ routes: [{ retry: { methods: %s }, respond: {} }] } | GET`,
 	"pools.*.backends":                         `{ pools: { a: { backends: %s } } } | 127.0.0.1:9001`,
+	"pools.*.register.networks":                `{ pools: { a: { register: { networks: %s, ports: 80 } } } } | 10.0.0.0/8`,
+	"pools.*.register.ports":                   `{ pools: { a: { register: { networks: 10.0.0.0/8, ports: %s } } } } | 9000-9099`,
 	"pools.*.check.steps":                      `{ pools: { a: { backends: [], check: { tcp: true, steps: %s } } } } | { send: a }`,
 	"pools.*.discover.url":                     `{ pools: { a: { discover: { consul: web, url: %s } } } } | "http://10.0.0.1:8500"`,
 	"pools.*.discover.consul.tag":              `{ pools: { a: { discover: { consul: { service: web, tag: %s } } } } } | prod`,

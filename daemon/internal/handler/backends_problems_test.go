@@ -21,6 +21,13 @@ func TestAnEmptyPoolIsAProblem(t *testing.T) {
 	}
 }
 
+func TestAnEmptyPoolWithTheKeyAdvisesARegistration(t *testing.T) {
+	c := &config.Config{Pools: []*config.Pool{{Name: "a", Register: new(config.Register)}}}
+	if got := backendProblems(c, []admin.Pool{{Name: "a"}}, nil); len(got) != 1 || !strings.Contains(got[0].Do, "lbctl backend add") {
+		t.Errorf("got %+v", got)
+	}
+}
+
 func TestNoProblemAdvisesToDrainAStandby(t *testing.T) {
 	c := &config.Config{Pools: []*config.Pool{{Name: "db", Balance: "first", Check: new(config.Check)}}}
 	got := backendProblems(c, []admin.Pool{{Name: "db", Backends: 3, Usable: 1}}, []admin.Backend{
