@@ -201,7 +201,8 @@ func (s *registrar) send(action string, weight int) {
 	switch e, isAnswer := errors.AsType[*admin.Error](err); {
 	case !isAnswer, e.Code == admin.CodeUnknown:
 		s.unanswered = append(s.unanswered, weight)
-	case !slices.Contains([]string{admin.CodeNoQuorum, admin.CodeBusy, admin.CodeRestart}, e.Code) && !strings.Contains(e.Detail, "register.ports"):
+	case e.Code == admin.CodeNoQuorum, e.Code == admin.CodeBusy, e.Code == admin.CodeRestart:
+	case !strings.Contains(e.Detail, "register.ports"): // otherwise a deploy has narrowed the key
 		t.Errorf("%s %s on %s: %v", action, s.id, h.name, err)
 	}
 }
