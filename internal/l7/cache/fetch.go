@@ -32,7 +32,7 @@ type fetch struct {
 
 	request l7.Request
 	text    []byte // backing memory for the strings in f.request and f.stored
-	// parsed marks the request's header fields as already validated by the HTTP/1 parser. It is f.text, the memory that
+	// parsed marks the request's header fields as already validated by a parser. It is f.text, the memory that
 	// holds those fields, or nil if they still need validating.
 	parsed []byte
 	// requestFields holds the request headers as they leave the cache, before any later filter edits them.
@@ -156,7 +156,7 @@ func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
 	f.copyRequest(r.request, fields)
 	t.recycleFields(fields)
 	if x.CheckedRequest() != nil && !refreshes {
-		f.parsed = f.text // the HTTP/1 parser has already validated these fields
+		f.parsed = f.text // a parser has already validated these fields
 	}
 	f.query.Fields = f.requestFields
 	t.flightOf(r.cache.Store, f.key).attach(f)

@@ -171,8 +171,8 @@ type Exchange struct {
 	// address that no longer matches the connection, Bind keeps the old address. It is nil for a request without a
 	// client connection.
 	Bind *netip.AddrPort
-	// Parsed holds the raw request head, into which the request's strings point. It is set only if the HTTP/1 parser
-	// has validated the head.
+	// Parsed holds bytes that a parser has validated, and into which the request's strings point: the raw head of
+	// HTTP/1, or the joined cookies of HTTP/2. It is nil if there are none.
 	Parsed          []byte
 	length          lengthCheck
 	body            requestBody

@@ -359,7 +359,7 @@ func (x *Exchange) sendRequest() {
 	}
 }
 
-// CheckedRequest returns the raw request head, whose fields the parser has already validated. It returns nil if filters
+// CheckedRequest returns x.Parsed, which also shows that a parser has validated all the fields. It returns nil if filters
 // may have changed the request, in which case the encoder must validate every string.
 func (x *Exchange) CheckedRequest() []byte {
 	if x.chain.changesIn {

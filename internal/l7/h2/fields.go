@@ -1,7 +1,9 @@
 package h2
 
 import (
+	"slices"
 	"strings"
+	"unsafe"
 
 	"golang.org/x/net/http2/hpack"
 )
@@ -18,13 +20,11 @@ type block struct {
 	// strings is used for the sections of a backend that span several frames.
 	strings *stringLimiter
 
-	head        Head
-	seen        pseudo
-	size        int // decoded size so far, as defined for SETTINGS_MAX_HEADER_LIST_SIZE
-	count       int
-	cookieIndex int // 1 + the index of the Cookie field, or 0 if there is none
-	crumbs      []string
-	problem     string // the first reason why the section is malformed, or ""
+	head    Head
+	seen    pseudo
+	size    int // decoded size so far, as defined for SETTINGS_MAX_HEADER_LIST_SIZE
+	count   int
+	problem string // the first reason why the section is malformed, or ""
 }
 
 type blockKind uint8
@@ -73,13 +73,13 @@ const (
 )
 
 func (b *block) reset() {
-	fields, crumbs := b.head.Fields, b.crumbs
+	fields, crumbs := b.head.Fields, b.head.crumbs
 	clear(fields)
 	clear(crumbs)
 	if cap(crumbs) > 128 {
 		crumbs = nil
 	}
-	*b = block{head: Head{Fields: fields[:0], Length: -1}, crumbs: crumbs[:0]}
+	*b = block{head: Head{Fields: fields[:0], Length: -1, crumbs: crumbs[:0]}}
 }
 
 // malformed records why the section is malformed. The first reason is kept.
@@ -101,7 +101,7 @@ func (c *Conn) emit(f hpack.HeaderField) {
 // section can refer to a large table entry thousands of times.
 func (b *block) add(name, value string, config *Config) {
 	b.size += len(name) + len(value) + 32
-	if name != "cookie" || b.cookieIndex == 0 {
+	if name != "cookie" || b.head.cookieIndex == 0 {
 		b.count++
 	}
 	if b.size > int(config.HeaderList) || b.count > config.Fields+4 {
@@ -222,26 +222,46 @@ func (b *block) field(name, value string, response bool) {
 }
 
 // crumb saves the value of one Cookie field. HTTP/2 clients may split their cookies over many such fields (section
-// 8.2.3). The values are joined at the end of the section, because joining them one by one would take quadratic time.
+// 8.2.3). JoinCookies joins the values in the end, because joining them one by one would take quadratic time.
 //
 // crumb reports whether the caller should drop the field. Only the first non-empty one is kept in Head.Fields.
 func (b *block) crumb(v string) bool {
 	if v == "" {
 		return true
 	}
-	b.crumbs = append(b.crumbs, v)
-	if b.cookieIndex > 0 {
+	b.head.crumbs = append(b.head.crumbs, v)
+	if b.head.cookieIndex > 0 {
 		return true
 	}
-	b.cookieIndex = len(b.head.Fields) + 1
+	b.head.cookieIndex = len(b.head.Fields) + 1
 	return false
+}
+
+// JoinCookies completes a request's Cookie field, which until then has only the first of the client's values. It builds the
+// whole value in the memory of buffer, or in a larger one, and returns that. The field is valid until the caller reuses
+// the memory. The result is empty if there was nothing to join.
+func (h *Head) JoinCookies(buffer []byte) []byte {
+	const separator = "; "
+	if len(h.crumbs) < 2 {
+		return buffer[:0]
+	}
+	size := 0
+	for _, crumb := range h.crumbs {
+		size += len(separator) + len(crumb)
+	}
+	joined := append(slices.Grow(buffer[:0], size), h.crumbs[0]...)
+	for _, crumb := range h.crumbs[1:] {
+		joined = append(append(joined, separator...), crumb...)
+	}
+	h.Fields[h.cookieIndex-1].Value = unsafe.String(&joined[0], len(joined))
+	return joined
 }
 
 // complete checks the section as a whole (section 8.3).
 func (b *block) complete(config *Config) {
 	h := &b.head
-	if len(b.crumbs) > 1 && b.problem == "" {
-		h.Fields[b.cookieIndex-1].Value = strings.Join(b.crumbs, "; ")
+	if b.kind == blockTrailers {
+		h.JoinCookies(nil)
 	}
 	switch {
 	case h.TooLarge || b.kind == blockTrailers:

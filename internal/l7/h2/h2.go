@@ -35,13 +35,17 @@ type Head struct {
 	Status int // set only in responses; 1xx heads may precede the final one
 
 	Length   int64   // Content-Length, or -1
-	Fields   []Field // in their original order, without pseudo-header fields; cookie fields are joined
+	Fields   []Field // in their original order, without pseudo-header fields; see JoinCookies
 	TooLarge bool    // a limit was exceeded and Fields is incomplete, so respond with 431
+
+	cookieIndex int      // 1 + the index of the Cookie field, or 0 if there is none
+	crumbs      []string // the values of all Cookie fields
 }
 
 // Handler receives the peer's messages. It may call any Conn method except Receive, Output and Fail.
 type Handler interface {
-	// Head begins a message. For a server, that is a request on a new stream, and for a client it is a response.
+	// Head begins a message. For a server, that is a request on a new stream, and for a client it is a response. A
+	// server calls h.JoinCookies before it reads the fields, as it does in Refused.
 	Head(s *Stream, h *Head, end bool)
 	// Data delivers a part of the body. p is valid during the call. The bytes return to the
 	// receive window at once, or after Resume if the stream is paused.

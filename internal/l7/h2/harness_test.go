@@ -33,6 +33,7 @@ func (r *recorder) note(format string, a ...any) {
 
 func (r *recorder) Head(s *Stream, h *Head, end bool) {
 	r.streams[s.ID()] = s
+	h.JoinCookies(nil)
 	r.note("%d %s%s", s.ID(), headText(h), endText(end))
 	if r.onHead != nil {
 		r.onHead(s, h, end)

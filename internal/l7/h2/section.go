@@ -32,6 +32,9 @@ func (s *Section) Add(name, value string) bool {
 func (s *Section) End(end bool) (*Head, error) {
 	s.block.end = end
 	s.block.complete(s.config)
+	if s.block.kind == blockHead {
+		s.block.head.JoinCookies(nil)
+	}
 	if s.block.problem != "" {
 		return &s.block.head, errors.New(s.block.problem)
 	}

@@ -103,6 +103,26 @@ func TestH2RequestsReachAnHTTP1Backend(t *testing.T) {
 	}
 }
 
+// The client sends each cookie in a field of its own. The rounds outlast the quarantine of the free lists.
+func TestH2RequestsGetOnlyTheirOwnCookies(t *testing.T) {
+	t.Parallel()
+	o := startOrigin(t, echoRequest)
+	l := startLab(t, labOptions{}, pool(o.addr))
+	c := l.h2c()
+	for round := range 4 {
+		for _, sizes := range [][]int{{900, 700, 5}, {1, 1}, {3}, {}, {9000, 1}} {
+			var cookies []string
+			for i, size := range sizes {
+				cookies = append(cookies, fmt.Sprintf("c%d=%s", i, strings.Repeat(fmt.Sprint(round), size)))
+			}
+			want := strings.Join(cookies, "; ")
+			if _, body := l.do(c, "GET", "/", nil, "Cookie", want); field(body, "cookie") != want {
+				t.Fatalf("the backend got %s, want %s", shorten(field(body, "cookie")), shorten(want))
+			}
+		}
+	}
+}
+
 func TestH2StreamsAreConcurrent(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()

@@ -200,7 +200,7 @@ func (l *markLab) sendMarked() {
 	for i, c := range []*http.Client{{Transport: one}, {Transport: two}, l.client()} {
 		for j, route := range slices.Repeat([]string{"", "/h2", "/cache"}, 2) {
 			r, _ := http.NewRequest("GET", fmt.Sprintf("https://alice.example%s/alice?q=alice%d%d", route, i, j), nil)
-			r.Header = http.Header{"Cookie": {"session=alice"}, "X-User": {"alice"}, "X-Request-Id": {"alice"}, "User-Agent": {"alice"}}
+			r.Header = http.Header{"Cookie": {"session=alice; theme=alice"}, "X-User": {"alice"}, "X-Request-Id": {"alice"}, "User-Agent": {"alice"}}
 			if route != "/cache" {
 				r.Method, r.Body, r.Trailer = "ALICE", io.NopCloser(strings.NewReader("alice")), http.Header{"X-Last": {"alice"}}
 			}

@@ -196,6 +196,7 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	st := c.newStream()
 	st.link(s)
 	st.stalledSince = c.thread.Loop.Now()
+	st.cookies = h.JoinCookies(st.cookies)
 	e := st.build(h, l7.HTTP20, c.client)
 	if s.ID() == 1 {
 		c.goawayFirst = c.client.needsGoawayFirst(st.request.Header)
@@ -213,6 +214,9 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		st.request.Length = 0
 	}
 	st.exchange = c.thread.NewExchange(st)
+	if len(st.cookies) > 0 {
+		st.exchange.Parsed = st.cookies
+	}
 	if e != nil {
 		st.recordMalformed(c.thread, e)
 		st.exchange.Reject(&st.request, e)
@@ -296,6 +300,7 @@ func (c *ServerH2) Closed(s *h2.Stream, err error) {
 // Refused implements h2.Handler: the codec has reset the request. The request is logged like any other.
 func (c *ServerH2) Refused(_ uint32, h *h2.Head, err *h2.StreamError) {
 	st := c.newStream()
+	st.cookies = h.JoinCookies(st.cookies)
 	_ = st.build(h, l7.HTTP20, c.client)
 	e := streamError(err)
 	if e.Reason == lb.BadFraming {

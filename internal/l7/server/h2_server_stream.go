@@ -19,6 +19,7 @@ type StreamH2 struct {
 	stream   *h2.Stream       // nil after the stream has closed
 	exchange *engine.Exchange // nil after the exchange has ended
 	streamRequest
+	cookies []byte // the memory of the Cookie field, if the client has sent it in pieces
 
 	lastSent     int64 // stream.Sent() at the last check
 	stalledSince time.Duration
@@ -33,7 +34,11 @@ type StreamH2 struct {
 func (st *StreamH2) Reset() {
 	header := st.request.Header
 	clear(header)
-	*st = StreamH2{streamRequest: streamRequest{request: l7.Request{Header: header[:0]}}}
+	cookies := st.cookies[:0]
+	if cap(cookies) > engine.MaxKeptHead {
+		cookies = nil
+	}
+	*st = StreamH2{streamRequest: streamRequest{request: l7.Request{Header: header[:0]}}, cookies: cookies}
 }
 
 // link makes st the owner of the codec's stream s.
