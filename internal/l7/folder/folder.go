@@ -3,9 +3,9 @@
 //
 //	names.go      lists the names under which the file may exist; scripts.go and static.go leave some to the pool
 //	download.go   finds a busy file in memory (memory.go), or asks the disk; then checks the guards of its name
-//	misses.go     asks the kernel's cache of names on the loop whether the file is missing
 //	disk.go       runs the calls that may wait for a disk on goroutines, with separate bounds for each folder
-//	lookup.go     opens the file there, and hashes or compresses it once; root.go keeps links inside the folder
+//	misses.go     saves that trip if the kernel's cache of names shows that the file is missing
+//	lookup.go     opens the file on a goroutine, and hashes or compresses it once; root.go keeps links inside the folder
 //	copies.go     opens the compressed copies beside the file, and skips those that browsers cannot decode
 //	head.go       evaluates conditions and ranges, by the rules of package httpcache; versions.go recognises hashes in URLs
 //	body.go       sends the bytes, and fails if source.go finds that they have changed; snapshot.go lets it use sendfile

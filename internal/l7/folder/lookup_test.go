@@ -36,6 +36,7 @@ func (w *world) occupy(g *fairshare.Gate) (release func()) {
 func TestOnlyAFileThatKeepsChangingIsLookedUpThreeTimes(t *testing.T) {
 	for err, want := range map[error]struct{ lookups, status int }{errChanged: {3, 503}, errBusy: {1, 503}, fs.ErrPermission: {1, 403}} {
 		simulate(t, plainRoute, func(w *world) {
+			w.write("a", 1, usualTime)
 			c := w.begin("GET /a")
 			w.pass(0)
 			for range want.lookups {

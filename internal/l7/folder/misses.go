@@ -3,6 +3,7 @@ package folder
 import (
 	"hash/maphash"
 	"path"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -43,27 +44,41 @@ func (l *lookup) noteMiss(r root) {
 	}
 }
 
-// isKnownToLack reports whether a lookup would find none of the names. It never waits for a disk.
-func (st *stage) isKnownToLack(names []candidate) bool {
-	m := st.disk.misses.Load()
-	if m == nil || !m.isLocal || m.secrets != st.secrets || time.Since(m.root.at) >= freshFor {
-		return false
+// sortOutMisses moves the lookups that would find none of their names to the front, and returns their number. It never
+// waits for a disk.
+func (d *disk) sortOutMisses(all []*lookup) (n int) {
+	m := d.misses.Load()
+	if m == nil || !m.isLocal || time.Since(m.root.at) >= freshFor || !slices.ContainsFunc(all, m.covers) {
+		return 0
 	}
-	for _, c := range names {
+	dir, err := openCached(unix.AT_FDCWD, d.folder, 0)
+	if err != nil {
+		return 0
+	}
+	defer unix.Close(dir)
+	for i, l := range all {
+		if m.covers(l) && areCachedAsMissing(dir, l.names) {
+			all[n], all[i] = l, all[n]
+			n++
+		}
+	}
+	if n > 0 && !m.root.isCachedAt(d.folder) { // a miss proves nothing if a deploy has replaced the folder meanwhile
+		return 0
+	}
+	return n
+}
+
+// covers reports whether the loop may ask the kernel about l's names.
+func (m *misses) covers(l *lookup) bool {
+	for _, c := range l.names {
 		if slot, hash := m.slot(c.name); slot.Load() != hash {
 			return false
 		}
 	}
-	// The order matters: a miss proves nothing if a deploy has replaced the folder meanwhile.
-	return areCachedAsMissing(st.disk.folder, names) && m.root.isCachedAt(st.disk.folder)
+	return m.secrets == l.secrets
 }
 
-func areCachedAsMissing(folder string, names []candidate) bool {
-	dir, err := openCached(unix.AT_FDCWD, folder, 0)
-	if err != nil {
-		return false
-	}
-	defer unix.Close(dir)
+func areCachedAsMissing(dir int, names []candidate) bool {
 	for _, c := range names {
 		fd, err := openCached(dir, c.name, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS|unix.RESOLVE_NO_XDEV)
 		if err == nil {

@@ -5,6 +5,12 @@ import (
 	"testing"
 )
 
+// getWithoutDisk is like get, but runs only the loop.
+func (w *world) getWithoutDisk(target string) *client {
+	defer w.pass(0)
+	return w.begin("GET " + target)
+}
+
 // missOnTheLoop asks for a missing file until the loop responds without the disk.
 func (w *world) missOnTheLoop(target string) {
 	w.Helper()
@@ -14,7 +20,7 @@ func (w *world) missOnTheLoop(target string) {
 	}
 	const attempts = 10 // a rename or a mount by any process makes the kernel give up a cached lookup
 	for range attempts {
-		if c := w.begin("GET " + target); c.status != 0 {
+		if c := w.getWithoutDisk(target); c.status != 0 {
 			c.expectHead(404, "cache-control: no-store")
 			return
 		}
@@ -62,10 +68,10 @@ func TestTheLoopReportsAMissOnlyWhereALookupHasJustMissed(t *testing.T) {
 		w.write("d/other", 1, usualTime)
 		_, _ = os.Stat(w.dir + "/d/a") // so that the kernel knows
 		w.missOnTheLoop("/a")
-		expect(w, "the status in another directory, before the disk has run", w.begin("GET /d/a").status, 0)
+		expect(w, "the status in another directory, before the disk has run", w.getWithoutDisk("/d/a").status, 0)
 		w.settle()
 		w.pass(freshFor)
-		expect(w, "the status after a pause", w.begin("GET /a").status, 0)
+		expect(w, "the status after a pause", w.getWithoutDisk("/a").status, 0)
 	})
 }
 
@@ -74,5 +80,16 @@ func TestAMissOnTheLoopNeedsAllNamesToBeMissing(t *testing.T) {
 		w.missOnTheLoop("/a")
 		w.write("a.html", 1, usualTime)
 		w.get("/a").expectHead(200)
+	})
+}
+
+func TestMissesAndHitsOfOneTurnGetTheirOwnResponses(t *testing.T) {
+	simulate(t, plainRoute, func(w *world) {
+		content := w.write("here", 1, usualTime)
+		w.missOnTheLoop("/a")
+		hit, miss, gone := w.begin("GET /here"), w.begin("GET /a"), w.begin("GET /a")
+		gone.leave()
+		hit.expectBody(content)
+		miss.expectHead(404)
 	})
 }
