@@ -30,7 +30,8 @@ const (
 type List struct {
 	Version  Version            `json:"version"`
 	Backends []api.Registration `json:"backends,omitempty"` // sorted by pool and address
-	// Removals has the last backends that were removed, each with who did so, for the events of other nodes. Newest first.
+	// Removals has the last backends that were removed, each with who did so, newest first. They are for the events of
+	// other nodes, and for Offer.
 	Removals []api.Registration `json:"removals,omitempty"`
 	// Merged has the lists of other origins whose backends were added to this one, so that none is added twice.
 	Merged []Version `json:"merged,omitempty"`
@@ -81,6 +82,14 @@ func (l List) Find(id terms.BackendID) (_ api.Registration, ok bool) {
 
 func (l List) search(id terms.BackendID) (int, bool) {
 	return slices.BinarySearchFunc(l.Backends, id, func(r api.Registration, id terms.BackendID) int { return compareIDs(r.ID, id) })
+}
+
+// removal returns the last removal of a backend. If that is not known, the result has only the ID.
+func (l List) removal(id terms.BackendID) (_ api.Registration, isKnown bool) {
+	if i := slices.IndexFunc(l.Removals, func(r api.Registration) bool { return r.ID == id }); i >= 0 {
+		return l.Removals[i], true
+	}
+	return api.Registration{ID: id}, false
 }
 
 func compareIDs(a, b terms.BackendID) int {
@@ -160,12 +169,16 @@ func (l List) IsAheadOf(stored List) bool {
 func (l List) Needs(stored List) bool { return l.Version != stored.Version && !l.IsAheadOf(stored) }
 
 // Offer returns what a store should have in place of a list that l is ahead of. A later version replaces an earlier one.
-// Of unrelated lists nobody can tell which is newer, so the result has the backends of both.
+// Of unrelated lists nobody can tell which is newer, so the result has the backends of both, except those that the store's
+// list is known to have retired.
 func (l List) Offer(stored List, incarnation uint64) List {
 	if l.Version.IsStored() && l.Version.Includes(stored.Version) {
 		return l
 	}
-	both := stored.WithMissing(l.Backends)
+	both := stored.WithMissing(slices.DeleteFunc(slices.Clone(l.Backends), func(r api.Registration) bool {
+		_, isRetired := stored.removal(r.ID)
+		return isRetired
+	}))
 	both.Merged = append([]Version{l.Version}, stored.Merged[:min(len(stored.Merged), keptMerges-1)]...)
 	return stored.Next(both, incarnation)
 }
@@ -193,10 +206,7 @@ func (l List) ChangesSince(before List) (all []Change) {
 		if _, stays := l.Find(old.ID); stays {
 			continue
 		}
-		removal := api.Registration{ID: old.ID}
-		if i := slices.IndexFunc(l.Removals, func(r api.Registration) bool { return r.ID == old.ID }); i >= 0 {
-			removal = l.Removals[i]
-		}
+		removal, _ := l.removal(old.ID)
 		all = append(all, Change{"remove", removal})
 	}
 	return all

@@ -2,6 +2,7 @@ package registered
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/api"
@@ -24,6 +25,20 @@ func TestAJoiningNodeAddsItsBackendsOnce(t *testing.T) {
 	}
 	if alone := stored.With(backend("app", 3)); !alone.IsAheadOf(stored.Next(stored, 1)) {
 		t.Error("a node that has left the cluster and returns would lose its change")
+	}
+}
+
+func TestAJoiningNodeDoesNotBringBackARetiredBackend(t *testing.T) {
+	retired, current, own := backend("app", 1), backend("app", 2), backend("app", 3)
+	stored := List{}.With(retired).With(current).Offer(List{}, 1)
+	stored = stored.Next(stored.Without(retired.ID, "ann"), 1)
+	joining := List{}.With(retired).With(own)
+	stored = joining.Offer(stored, 1)
+	if want := []api.Registration{current, own}; !slices.Equal(stored.Backends, want) {
+		t.Errorf("the store has %v, want %v", stored.Backends, want)
+	}
+	if !joining.Needs(stored) {
+		t.Error("the node keeps its own list")
 	}
 }
 
