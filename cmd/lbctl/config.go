@@ -205,7 +205,7 @@ func (c *ctl) lagging(done api.ChangeResult) error {
 		c.printError("lbctl: the change was not checked on %s", words.SomeOf(nodes))
 		return degraded{}
 	}
-	c.printError("lbctl: generation %s is committed, but not in use on %s; lbd retries automatically", done.Generation, words.SomeOf(nodes))
+	c.printError("lbctl: the change is committed, but not in use on %s; lbd retries automatically", words.SomeOf(nodes))
 	return degraded{}
 }
 
