@@ -331,7 +331,7 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 	}
 	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Trial: now.shownTrial()}
 	if !e.keepsText() {
-		done.Changes = append(differences(now, then), fileDifferences(now, then)...)
+		done.Changes = slices.Concat(differences(now, then), fileDifferences(now, then), admissionDifferences(now, then))
 	}
 	done.Changes = append(done.Changes, registeredDifferences(now, then)...)
 	if e.kind == reloadEdit || e.kind == diffEdit {

@@ -7,7 +7,7 @@ import (
 
 // differences lists the changes between two configurations.
 func differences(old, then running) []api.Difference {
-	changes := config.Diff(old.withNames(), then.withNames())
+	changes := config.Diff(withoutRegistered(old.withNames()), withoutRegistered(then.withNames()))
 	if len(changes) == 0 {
 		return nil
 	}

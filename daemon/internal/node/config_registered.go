@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/registered"
@@ -216,7 +217,7 @@ func unusedNotes(s *Snapshot) []string {
 // registeredDifferences lists the changes of the registered backends, for the result of an edit.
 func registeredDifferences(now, then running) (all []api.Difference) {
 	for _, c := range then.registered.ChangesSince(now.registered) {
-		d := api.Difference{Path: "pools." + c.ID.Pool + ".registered." + c.ID.Address}
+		d := api.Difference{Path: registeredPath(c.ID)}
 		switch c.Action {
 		case "add":
 			d.Text = "registered " + c.ID.String()
@@ -228,6 +229,52 @@ func registeredDifferences(now, then running) (all []api.Difference) {
 		all = append(all, d)
 	}
 	return all
+}
+
+// admissionDifferences lists the registered backends that an edit keeps in the list, but puts into their pool or takes out.
+func admissionDifferences(now, then running) (all []api.Difference) {
+	before, after := registeredInUse(now.config), registeredInUse(then.config)
+	for _, r := range then.registered.Backends {
+		if _, existed := now.registered.Find(r.ID); !existed || before[r.ID] == after[r.ID] {
+			continue
+		}
+		if after[r.ID] {
+			all = append(all, api.Difference{Path: registeredPath(r.ID), Text: r.ID.String() + " is in use as a registered backend"})
+		} else if !then.isInText(r.ID) {
+			all = append(all, api.Difference{Path: registeredPath(r.ID), Text: r.ID.String() + " becomes unused, but stays registered"})
+		}
+	}
+	return all
+}
+
+func registeredPath(id terms.BackendID) string {
+	return "pools." + id.Pool + ".registered." + id.Address
+}
+
+func registeredInUse(c *config.Config) map[terms.BackendID]bool {
+	all := map[terms.BackendID]bool{}
+	for _, p := range c.Pools {
+		for _, b := range p.Backends {
+			if b.Registered {
+				all[b.ID(p.Name)] = true
+			}
+		}
+	}
+	return all
+}
+
+// withoutRegistered returns a copy of c without its registered backends, which a diff must not show as part of the text.
+func withoutRegistered(c *config.Config) *config.Config {
+	text := *c
+	text.Pools = slices.Clone(c.Pools)
+	for i, p := range c.Pools {
+		if p.Register != nil {
+			pool := *p
+			pool.Backends = slices.DeleteFunc(slices.Clone(p.Backends), func(b *config.Backend) bool { return b.Registered })
+			text.Pools[i] = &pool
+		}
+	}
+	return &text
 }
 
 func settingsOf(r api.Registration) string {
