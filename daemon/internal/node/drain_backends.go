@@ -30,7 +30,7 @@ func (n *Node) tickBackendDrains() bool {
 func (n *Node) updateBackendDrains() bool {
 	starts := map[terms.BackendID]time.Time{}
 	for id, a := range n.overrides.Backends {
-		if a.Drain && (n.backendDrains[id] != nil || configures(n.running.config, id) || n.removals.recent.has(id)) {
+		if a.Drain && (n.backendDrains[id] != nil || configures(n.running.config, id) || n.hasLeft(n.running, id)) {
 			starts[id] = a.Since
 		}
 	}
