@@ -314,6 +314,12 @@ type JWT struct {
 	// nested claim. A list is sent with commas between its elements, and an object is sent as JSON. Commas within an
 	// element, control characters, and leading and trailing spaces are percent-encoded.
 	Claims map[string]string `key:"claims"`
+	// Cookie that may carry the token. A page of another origin can use it only for GET, HEAD and OPTIONS, and not for a
+	// WebSocket, unless an earlier `cors` filter allows that origin with `credentials`. Default: none.
+	Cookie string `key:"cookie"`
+	// Query parameter that may carry the token, as a browser's WebSocket needs. lbd masks it in the log, and moves it to
+	// `Authorization` for the backend. Default: none.
+	Query string `key:"query"`
 	// Tolerated difference between this node's clock and the issuer's clock.
 	// From 0s to 5m. Default: 30s.
 	Leeway *time.Duration `key:"leeway"`
@@ -855,6 +861,10 @@ type Route struct {
 	Pool string `key:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split map[string]int `key:"split"`
+	// Conditions for pools of the `split`, such as `{ canary: { header: { x-tenant: acme } } }`. A request that matches goes
+	// to that pool while the pool is usable, even if its weight is 0. Write the conditions as in a filter's `when`. They
+	// can test the headers that the filters have verified.
+	Prefer map[string][]Match `key:"prefer"`
 	// Shift the requests of a `split` to its canary pool in steps, and shift them back if the canary performs worse.
 	// This key is experimental.
 	Promote *Promote `key:"promote"`
@@ -1178,6 +1188,10 @@ type ServerTLS struct {
 	// issue clientAuth. The certificate must contain a name exactly as it is listed, so `*.partner.example` matches only a
 	// wildcard certificate. Its chain, dates and revocation are still verified.
 	ClientUsageExempt []string `key:"client_usage_exempt"`
+	// Client certificates for single server names, such as `{ partners.example: { client_ca: partners.pem } }`. An entry
+	// takes the place of the listener's `client_ca`, `client_auth` and `client_crl`. `*.b2b.example` matches all names below
+	// b2b.example. A request for such a host gets a 421 unless its connection was opened for a name of the same entry.
+	Names map[string]*ClientVerification `key:"names"`
 	// Reject handshakes whose server name (SNI) matches no certificate. A client without SNI is then accepted only if
 	// one of the certificates names the listener's IP address.
 	StrictSNI bool `key:"strict_sni"`
@@ -1274,6 +1288,9 @@ type Match struct {
 	Query map[string]Values `key:"query"`
 	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
 	Cookie map[string]Values `key:"cookie"`
+	// Names that the client's verified certificate must have. The keys are `subject`, `common_name`, and the alternative
+	// names `dns`, `uri` and `email`. Write their values as in `header`. One alternative name that matches is enough.
+	Certificate map[string]Values `key:"certificate"`
 	// Conditions that exclude requests from the match. A request is excluded if it meets all the conditions in at least
 	// one entry of the list.
 	Not []Conditions `key:"not"`
@@ -1731,6 +1748,18 @@ type CertificateFiles struct {
 	ACME []string `key:"acme"`
 }
 
+// ClientVerification says which client certificates a server name accepts.
+type ClientVerification struct {
+	// PEM file with the CAs for the client certificates of this name.
+	// Required.
+	ClientCA string `key:"client_ca"`
+	// Whether clients must present a certificate. With `optional`, clients without one are served too.
+	// Values: required, optional. Default: required.
+	ClientAuth string `key:"client_auth"`
+	// File with the revocation lists of these CAs, in PEM or DER.
+	ClientCRL string `key:"client_crl"`
+}
+
 // Conditions are the parts of a Match that do not depend on the listener.
 type Conditions struct {
 	// The client's address must be in one of these networks. Behind a proxy in `trusted`, this is the address that the
@@ -1761,6 +1790,9 @@ type Conditions struct {
 	Query map[string]Values `key:"query"`
 	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
 	Cookie map[string]Values `key:"cookie"`
+	// Names that the client's verified certificate must have. The keys are `subject`, `common_name`, and the alternative
+	// names `dns`, `uri` and `email`. Write their values as in `header`. One alternative name that matches is enough.
+	Certificate map[string]Values `key:"certificate"`
 }
 
 // MySQLCheck is a check of MySQL or MariaDB.

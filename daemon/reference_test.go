@@ -67,7 +67,7 @@ func newReference(t *testing.T) *reference {
 }
 
 // repeatedKeys have the keys of routes[].filters or of routes[].match.
-var repeatedKeys = []string{"listeners.NAME.filters", "routes[].filters[].when", "routes[].filters[].unless"}
+var repeatedKeys = []string{"listeners.NAME.filters", "routes[].filters[].when", "routes[].filters[].unless", "routes[].prefer"}
 
 // walk adds the keys of p, which is at path, and all keys below them.
 func (r *reference) walk(path string, p property) {

@@ -193,6 +193,11 @@ listeners: # Addresses on which lbd accepts connections, by name
       client_auth: required # Whether clients must present a certificate: required or optional
       client_crl: /etc/lbd/clients.crl # File with the revocation lists of the CAs in `client_ca`, in PEM or DER
       client_usage_exempt: [partner.example] # DNS names whose client certificates may have the usage serverAuth in place of clientAuth
+      names: # Client certificates for single server names, such as `{ partners.example: { client_ca: partners.pem } }`
+        partners.shop.example:
+          client_ca: /etc/lbd/clients.pem # PEM file with the CAs for the client certificates of this name
+          client_auth: required # Whether clients must present a certificate: required or optional
+          client_crl: /etc/lbd/clients.crl # File with the revocation lists of these CAs, in PEM or DER
       strict_sni: false # Reject handshakes whose server name (SNI) matches no certificate
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
       allow_cbc: false # Also accept the TLS 1.2 cipher suites with AES-CBC and SHA-1, which old clients need and security scans report
@@ -247,6 +252,7 @@ routes: # Rules that assign HTTP requests to pools
       header: { x-canary: "1" } # Request headers, all of which must match
       query: { version: "2" } # Query parameters that the request must match, by name
       cookie: { beta: true } # Cookies that the request must match, by name
+      certificate: { common_name: courier } # Names that the client's verified certificate must have
       not: # Conditions that exclude requests from the match
         - client: # The client's address must be in one of these networks
             - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
@@ -260,6 +266,7 @@ routes: # Rules that assign HTTP requests to pools
           header: { x-probe: "1" } # Request headers, all of which must match
           query: { probe: "1" } # Query parameters that the request must match, by name
           cookie: { probe: "~^(1|yes)$" } # Cookies that the request must match, by name
+          certificate: { dns: probe.shop.example } # Names that the client's verified certificate must have
     log: all # Which requests the access log lists: all or failures
     filters: # Filters, applied to requests in this order and to responses in reverse order
       - request_id: # Give each request an ID, which is sent to the backend and the client, and appears in the access log
@@ -311,6 +318,8 @@ routes: # Rules that assign HTTP requests to pools
           audience_claim: aud # Claim that is compared with `audience`
           keys: "https://id.example/jwks.json" # The issuer's public keys (JWKS): a file, or a URL that `pool` serves
           pool: id # Pool that serves the URL in `keys`
+          cookie: token # Cookie that may carry the token
+          query: access_token # Query parameter that may carry the token, as a browser's WebSocket needs
           claims: { x-user: sub } # Claims to pass to the backend in request headers
           leeway: 30s # Tolerated difference between this node's clock and the issuer's clock
       - cors: # Allow pages from other origins to send requests (CORS), and answer preflight requests
@@ -393,6 +402,9 @@ routes: # Rules that assign HTTP requests to pools
           regex: "^/user/([0-9]+)$" # Regular expression (RE2)
           to: /users/$1/profile
     pool: shop
+  - match: { host: shop.example, path: /search }
+    split: { shop: 100, shop-canary: 0 } # Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`
+    prefer: { shop-canary: { header: { x-beta: "1" } } } # Conditions for pools of the `split`, such as `{ canary: { header: { x-tenant: acme } } }`
   - match: { host: shop.example, path: /cart }
     split: # Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`
       shop: 90

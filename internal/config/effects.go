@@ -22,7 +22,7 @@ const (
 type Effects struct {
 	Path    Effect
 	Address Effect // client, country and as
-	Field   Effect // header and cookie
+	Field   Effect // header, cookie and certificate
 	// OnlyGrants is set if a client gains nothing by leaving a list in this place. Any other list may shut clients out.
 	OnlyGrants bool
 }
@@ -79,8 +79,8 @@ func Stances(routes []*Route) []Stance {
 // namesPath reports whether the conditions hold only for some paths.
 func (c *Conditions) namesPath() bool { return !slices.Contains(c.Paths(), "/") }
 
-// TestsFields reports whether some condition depends on a header or a cookie.
-func (c *Conditions) TestsFields() bool { return len(c.Header)+len(c.Cookie) > 0 }
+// TestsFields reports whether some condition depends on a header, a cookie or the client's certificate.
+func (c *Conditions) TestsFields() bool { return len(c.Header)+len(c.Cookie)+len(c.Certificate) > 0 }
 
 // TestsPaths reports whether the match or one of its exceptions names a path.
 func (m *Match) TestsPaths() bool {
@@ -156,6 +156,11 @@ func (c *Config) allConditions(yield func(placedCondition) bool) {
 		}
 		if match, not := r.Effects(stance, role); !yieldAll(&r.Match, match, not) {
 			return
+		}
+		for m := range r.preferences {
+			if !yieldAll(m, Effects{OnlyGrants: true}, Effects{}) {
+				return
+			}
 		}
 	}
 	for f := range c.allFilters {

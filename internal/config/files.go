@@ -104,9 +104,11 @@ func (v *validator) files() []fileGroup {
 			f := &l.TLS.Certificates[i]
 			all = v.pieceFiles(all, f, func() []fileGroup { return v.certificateFiles(f) })
 		}
-		if names := [2]string{l.TLS.ClientCA, l.TLS.ClientCRL}; !verifiers[names] {
-			verifiers[names] = true
-			all = append(all, v.clientFiles(l.TLS)...)
+		all = append(all, v.clientFiles(&l.TLS.ClientCA, &l.TLS.ClientCRL, verifiers)...)
+		for _, name := range keys(l.TLS.Names) {
+			if clients := l.TLS.Names[name]; clients != nil {
+				all = append(all, v.clientFiles(&clients.ClientCA, &clients.ClientCRL, verifiers)...)
+			}
 		}
 	}
 	if ca := &v.config.ACME.CA; *ca != "" {

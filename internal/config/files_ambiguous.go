@@ -185,7 +185,7 @@ func (l listRules) refusal(line int, hint, format string, args ...any) *Error {
 
 // searchesFor reports whether a condition uses the named file with `contains`.
 func (c *Conditions) searchesFor(name string) bool {
-	for _, byName := range []map[string]Values{c.Header, c.Query, c.Cookie} {
+	for _, byName := range []map[string]Values{c.Header, c.Query, c.Cookie, c.Certificate} {
 		for _, values := range byName {
 			if slices.Contains(values, containsMark+name) {
 				return true

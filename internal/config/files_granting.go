@@ -129,17 +129,19 @@ func (c *Config) conditionLists() (all []fileGroup) {
 	return all
 }
 
-// clientFiles returns the files by which a listener verifies its clients.
-func (v *validator) clientFiles(t *ServerTLS) []fileGroup {
-	if t.ClientCA == "" {
+// clientFiles returns the files by which a listener verifies its clients, unless seen has that pair already.
+func (v *validator) clientFiles(clientCA, clientCRL *string, seen map[[2]string]bool) []fileGroup {
+	pair := [2]string{*clientCA, *clientCRL}
+	if *clientCA == "" || seen[pair] {
 		return nil
 	}
-	ca := v.fileAt(t.ClientCA, &t.ClientCA)
+	seen[pair] = true
+	ca := v.fileAt(*clientCA, clientCA)
 	all := []fileGroup{{files: []fileName{ca}, use: usePresent, check: checkCAs}}
-	if t.ClientCRL == "" {
+	if *clientCRL == "" {
 		return all
 	}
-	lists := revocationFiles{v.fileAt(t.ClientCRL, &t.ClientCRL), ca}
+	lists := revocationFiles{v.fileAt(*clientCRL, clientCRL), ca}
 	return append(all, fileGroup{files: []fileName{lists.crl}, judge: lists.judgeLists})
 }
 
@@ -172,15 +174,15 @@ func (f revocationFiles) judgeLists(o FileOptions, contents map[string][]byte) e
 // intermediate CA is valid, but lbd cannot tell it from a wrong file.
 func (c *Config) RevocationNotes(contents map[string][]byte) (all Errors) {
 	seen := map[[2]string]bool{}
-	for _, l := range c.Listeners {
-		if l.TLS == nil || l.TLS.ClientCRL == "" || seen[[2]string{l.TLS.ClientCRL, l.TLS.ClientCA}] {
+	for _, t := range c.verifications() {
+		if t.ClientCRL == "" || seen[[2]string{t.ClientCRL, t.ClientCA}] {
 			continue
 		}
-		seen[[2]string{l.TLS.ClientCRL, l.TLS.ClientCA}] = true
-		cas := contents[Present(contents, l.TLS.ClientCA)]
-		lists, err := certfile.ParseCRLs(contents[l.TLS.ClientCRL], cas)
+		seen[[2]string{t.ClientCRL, t.ClientCA}] = true
+		cas := contents[Present(contents, t.ClientCA)]
+		lists, err := certfile.ParseCRLs(contents[t.ClientCRL], cas)
 		if err == nil && len(cas) > 0 && lists.UnknownIssuer != "" {
-			all = append(all, &Error{Code: noteCode, File: l.TLS.ClientCRL,
+			all = append(all, &Error{Code: noteCode, File: t.ClientCRL,
 				Message: "the revocation list from " + lists.UnknownIssuer + " applies only to clients that send this CA along",
 				Hint:    "if that is your intermediate CA, add it to client_ca to end this note; otherwise check the file"})
 		}

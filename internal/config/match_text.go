@@ -142,7 +142,7 @@ func conditionTexts(m *Conditions, pair func(what, name string, values Values) s
 	for _, p := range []struct {
 		what string
 		of   map[string]Values
-	}{{"header", m.Header}, {"query", m.Query}, {"cookie", m.Cookie}} {
+	}{{"header", m.Header}, {"query", m.Query}, {"cookie", m.Cookie}, {"certificate", m.Certificate}} {
 		for _, name := range slices.Sorted(maps.Keys(p.of)) {
 			parts = append(parts, pair(p.what, name, p.of[name]))
 		}

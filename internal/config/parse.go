@@ -290,11 +290,13 @@ func (b Backend) ID(pool string) terms.BackendID {
 // The names appear as written, so a relative name refers to the document's directory.
 func (c *Config) Files() []string {
 	names := map[string]bool{}
+	for _, clients := range c.verifications() {
+		names[clients.ClientCA], names[clients.ClientCRL] = true, true
+	}
 	for _, l := range c.Listeners {
 		if l.TLS == nil {
 			continue
 		}
-		names[l.TLS.ClientCA], names[l.TLS.ClientCRL] = true, true
 		for _, f := range l.TLS.Certificates {
 			cert, key := f.Files()
 			names[cert], names[key] = true, true

@@ -123,10 +123,10 @@ func digestOf(text string) textDigest {
 }
 
 // isSelfContained reports whether a later configuration can reuse a route. A route with a canary cannot be reused,
-// because the canary's ID depends on its pool. A route that names files cannot be reused either, because an error in
+// because its checks depend on the pool. A route that names files cannot be reused either, because an error in
 // such a file must point to the route's current line.
 func (r *Route) isSelfContained() bool {
-	return r.Promote == nil && r.Files == nil && r.AccelRedirect == nil && !r.MatchesByFile() && !r.respondsWithFile() &&
+	return r.Promote == nil && r.Prefer == nil && r.Files == nil && r.AccelRedirect == nil && !r.MatchesByFile() && !r.respondsWithFile() &&
 		!slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return len(f.files) > 0 })
 }
 

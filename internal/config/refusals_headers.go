@@ -23,11 +23,9 @@ func AbsentHeaders(c *Config, _ map[string][]byte) (all Errors) {
 	}
 	checkFilters := func(r *Route, owner string, filters []FilterSpec) {
 		for i := range filters {
-			for m := range filters[i].matches {
-				for _, name := range m.headers() {
-					if hint := removed.hintFor(name); hint != "" {
-						refuse(r, hint, "the condition of %s on %s never finds header %q: %s", filters[i].Name, owner, name, onlyLbdSets)
-					}
+			for name := range filters[i].TestedHeaders {
+				if hint := removed.hintFor(name); hint != "" && !c.isVerifiedBy(r, filters[:i], name) {
+					refuse(r, hint, "the condition of %s on %s never finds header %q: %s", filters[i].Name, owner, name, notVerified)
 				}
 			}
 		}
@@ -43,11 +41,21 @@ func AbsentHeaders(c *Config, _ map[string][]byte) (all Errors) {
 			if hint == "" && c.isOverwrittenFor(r, name) {
 				hint = compareOthers
 			}
+			if hint != "" && c.isVerifiedBy(r, r.Filters, name) {
+				hint = "test it in a filter's `when` or `unless`, or in `prefer`"
+			}
 			if hint != "" {
 				refuse(r, hint, "route %q never finds header %q: %s", r.Label(), name, onlyLbdSets)
 			}
 		}
 		checkFilters(r, "route "+quote(r.Label()), r.Filters)
+		for m := range r.preferences {
+			for _, name := range m.headers() {
+				if hint := removed.hintFor(name); hint != "" && !c.isVerifiedBy(r, r.Filters, name) {
+					refuse(r, hint, "prefer on route %q never finds header %q: %s", r.Label(), name, notVerified)
+				}
+			}
+		}
 		if limit, name, setter := c.earlyLimit(r, &removed); limit != nil {
 			hint := "move " + limit.Name + " after " + setter.Name
 			if !hasName(setter.reserved.Identity, name) {
@@ -60,7 +68,8 @@ func AbsentHeaders(c *Config, _ map[string][]byte) (all Errors) {
 }
 
 const (
-	onlyLbdSets   = "only lbd sets it, and conditions are tested before any filter runs"
+	onlyLbdSets   = "only lbd sets it, and routes are selected before any filter runs"
+	notVerified   = "only lbd sets it, and no earlier filter verifies it"
 	compareOthers = "compare the path, the client or a header that clients send"
 )
 

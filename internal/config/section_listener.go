@@ -164,6 +164,10 @@ type ServerTLS struct {
 	// issue clientAuth. The certificate must contain a name exactly as it is listed, so `*.partner.example` matches only a
 	// wildcard certificate. Its chain, dates and revocation are still verified.
 	ClientUsageExempt []string `yaml:"client_usage_exempt" range:"0..1000"`
+	// Client certificates for single server names, such as `{ partners.example: { client_ca: partners.pem } }`. An entry
+	// takes the place of the listener's `client_ca`, `client_auth` and `client_crl`. `*.b2b.example` matches all names below
+	// b2b.example. A request for such a host gets a 421 unless its connection was opened for a name of the same entry.
+	Names map[string]*ClientVerification `yaml:"names" range:"1..500" json:",omitempty"`
 	// Reject handshakes whose server name (SNI) matches no certificate. A client without SNI is then accepted only if
 	// one of the certificates names the listener's IP address.
 	StrictSNI bool `yaml:"strict_sni"`
@@ -176,6 +180,16 @@ type ServerTLS struct {
 	// other protocols are rejected. With `postgresql`, the listener also accepts PostgreSQL's TLS negotiation before
 	// the handshake, and its cancel requests. Default: no protocol is negotiated.
 	ALPN []string `yaml:"alpn" range:"1..16"`
+}
+
+// ClientVerification says which client certificates a server name accepts.
+type ClientVerification struct {
+	// PEM file with the CAs for the client certificates of this name.
+	ClientCA string `yaml:"client_ca" need:"true" restricts:"true"`
+	// Whether clients must present a certificate. With `optional`, clients without one are served too.
+	ClientAuth string `yaml:"client_auth" default:"required" one:"required|optional"`
+	// File with the revocation lists of these CAs, in PEM or DER.
+	ClientCRL string `yaml:"client_crl" restricts:"true"`
 }
 
 // Expanded returns the certificates, with each directory replaced by the certificates in it. files is a result of

@@ -29,6 +29,10 @@ type Route struct {
 	Pool string `yaml:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split []WeightedRef `yaml:"split" by:"Pool" range:"1..64"`
+	// Conditions for pools of the `split`, such as `{ canary: { header: { x-tenant: acme } } }`. A request that matches goes
+	// to that pool while the pool is usable, even if its weight is 0. Write the conditions as in a filter's `when`. They
+	// can test the headers that the filters have verified.
+	Prefer map[string][]Match `yaml:"prefer" range:"1..64" json:",omitempty"`
 	// Shift the requests of a `split` to its canary pool in steps, and shift them back if the canary performs worse.
 	// This key is experimental.
 	Promote *Promote `yaml:"promote"`
@@ -180,8 +184,11 @@ type Conditions struct {
 	Query map[string]Values `yaml:"query" restricts:"true"`
 	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
 	Cookie map[string]Values `yaml:"cookie" restricts:"true"`
+	// Names that the client's verified certificate must have. The keys are `subject`, `common_name`, and the alternative
+	// names `dns`, `uri` and `email`. Write their values as in `header`. One alternative name that matches is enough.
+	Certificate map[string]Values `yaml:"certificate" restricts:"true" json:",omitempty"`
 
-	valueFiles []fileName // the files that Header, Query and Cookie name
+	valueFiles []fileName // the files that Header, Query, Cookie and Certificate name
 }
 
 // Values lists exact values and, with a leading "~", patterns. An entry may also name a file; see AsValueFile. One entry
@@ -221,7 +228,8 @@ type FilterSpec struct {
 // FilterConditions select the requests to which a filter applies.
 type FilterConditions struct {
 	// Apply the filter in this list item only to requests that match these conditions. They use the same keys as a
-	// route's `match`. If you give a list of conditions, one matching entry is enough.
+	// route's `match`. If you give a list of conditions, one matching entry is enough. They can also test a header
+	// that an earlier filter has verified, such as a claim of `jwt`.
 	When []Match `yaml:"when" range:"1..100"`
 	// Skip the filter in this list item for requests that match these conditions. Write them as in `when`. A request
 	// that matches both `when` and `unless` skips the filter.

@@ -148,6 +148,7 @@ func (f *FilterSpec) Role() Role { return f.role }
 // ReservedFields names the request headers that filters set, and that the proxy therefore removes before routing.
 type ReservedFields struct {
 	Identity  []string // no client or proxy may send these
+	Verified  []string // those in Identity that the conditions of later filters can test
 	FromProxy []string // only trusted proxies may send these
 	// Discards holds name patterns for the headers that the filter removes. For a listener's filter, the proxy removes
 	// these headers from the listener's requests before routing. For a route's filter, they stay until the filter runs.

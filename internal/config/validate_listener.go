@@ -10,6 +10,7 @@ func (v *validator) listeners() {
 	for _, l := range v.config.Listeners {
 		v.listenerTLS(l)
 		v.listenerPools(l)
+		v.verifiedNames(l)
 		v.listenerSettings(l)
 		v.listenerFilters(l)
 		v.certificateSources(l)
@@ -124,7 +125,8 @@ func (v *validator) listenerTLS(l *Listener) {
 		v.certificate(&l.TLS.Certificates[i])
 	}
 	for _, at := range []any{&l.TLS.ClientAuth, &l.TLS.ClientCRL, &l.TLS.ClientUsageExempt} {
-		if v.has(at) && l.TLS.ClientCA == "" {
+		appliesToNames := at == any(&l.TLS.ClientUsageExempt) && len(l.TLS.Names) > 0
+		if v.has(at) && l.TLS.ClientCA == "" && !appliesToNames {
 			v.errorf(at, CodeOtherSetting, "add client_ca", "without client_ca, listener %q requests no client certificates", l.Name)
 		}
 	}

@@ -35,27 +35,6 @@ func (v *validator) filterConditions(f *FilterSpec) {
 	}
 }
 
-// conditionsOnIdentity rejects a `when` or `unless` condition on a header that only filters set. Conditions are
-// evaluated before the filters run, so they never find such a header. For example, a rate limit for requests with a
-// certain user header would never apply.
-func (v *validator) conditionsOnIdentity() {
-	identity := map[string]bool{}
-	for _, name := range v.config.Reserved().Identity {
-		identity[strings.ToLower(name)] = true
-	}
-	for f := range v.config.allFilters {
-		for m := range f.matches {
-			for _, name := range m.headers() {
-				if identity[name] {
-					v.errorNode(f.place, CodeMatch, "compare the path, the client or a header that clients send",
-						"the condition of %s never finds header %q: only a filter can set it, "+
-							"and conditions are tested before any filter runs", f.Name, name)
-				}
-			}
-		}
-	}
-}
-
 // headers returns the names of the headers that m compares, in lower case.
 func (m *Match) headers() (all []string) {
 	for _, c := range append([]Conditions{m.Conditions}, m.Not...) {
@@ -102,13 +81,18 @@ func (c *Conditions) Paths() []string {
 	return c.Path
 }
 
-// MatchesByFile reports whether a condition of the route or of its filters depends on a file.
+// MatchesByFile reports whether a condition of the route, its filters or its pools depends on a file.
 func (r *Route) MatchesByFile() bool {
 	for i := range r.Filters {
 		for m := range r.Filters[i].matches {
 			if m.namesFile() {
 				return true
 			}
+		}
+	}
+	for m := range r.preferences {
+		if m.namesFile() {
+			return true
 		}
 	}
 	return r.Match.namesFile()
@@ -138,7 +122,8 @@ func (v *validator) conditions(m *Conditions) {
 	v.networks(m.Client)
 	v.geoConditions(m)
 	m.valueFiles = slices.Concat(v.values(&m.Header, "header", v.matchHeader),
-		v.values(&m.Query, "query parameter", v.matchQuery), v.values(&m.Cookie, "cookie", v.matchCookie))
+		v.values(&m.Query, "query parameter", v.matchQuery), v.values(&m.Cookie, "cookie", v.matchCookie),
+		v.values(&m.Certificate, "certificate", v.matchCertificate))
 }
 
 // values checks the conditions on headers, parameters or cookies. For each name, it passes the exact values (those that
@@ -222,6 +207,12 @@ func (v *validator) matchCookie(at Node, name string, exact []string) {
 	impossible := func(value string) bool { return !validField(value) || strings.Contains(value, ";") }
 	if !validToken(name) || slices.ContainsFunc(exact, impossible) {
 		v.errorNode(at, CodeMatch, "write cookie: { NAME: VALUE }", "no request has a cookie %q with such a value", name)
+	}
+}
+
+func (v *validator) matchCertificate(at Node, name string, _ []string) {
+	if !slices.Contains([]string{"subject", "common_name", "dns", "uri", "email"}, name) {
+		v.errorNode(at, CodeMatch, "write subject, common_name, dns, uri or email", "a condition cannot test a certificate's %q", name)
 	}
 }
 

@@ -41,7 +41,7 @@ func (c *Config) ExpressionNotes(isFast func(expression string) bool) (notes Err
 func (m *Match) expressions() (all []string) {
 	for _, c := range append([]Conditions{m.Conditions}, m.Not...) {
 		texts := slices.Concat(c.Host, c.SNI, c.Path)
-		for _, byName := range [...]map[string]Values{c.Header, c.Query, c.Cookie} {
+		for _, byName := range [...]map[string]Values{c.Header, c.Query, c.Cookie, c.Certificate} {
 			for _, name := range keys(byName) {
 				texts = append(texts, byName[name]...)
 			}

@@ -28,6 +28,7 @@ func (v *validator) route(r *Route) {
 	v.action(r)
 	v.poolExists(&r.Pool, r.Pool, "route")
 	v.split(r.Split)
+	v.prefer(r)
 	v.redirect(r.Redirect, r.Match.Path)
 	v.respond(r)
 	v.folder(r)

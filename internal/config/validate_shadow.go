@@ -103,7 +103,8 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 	excludes := slices.ContainsFunc(a.Not, func(not Conditions) bool {
 		return !slices.ContainsFunc(b.Not, func(other Conditions) bool { return reflect.DeepEqual(not, other) })
 	})
-	values := coversValues(a.Header, b.Header) && coversValues(a.Query, b.Query) && coversValues(a.Cookie, b.Cookie)
+	values := coversValues(a.Header, b.Header) && coversValues(a.Query, b.Query) && coversValues(a.Cookie, b.Cookie) &&
+		coversValues(a.Certificate, b.Certificate)
 	return a.takes(l) && listed && clients && coversHosts(a.SNI, b.SNI) && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }
 

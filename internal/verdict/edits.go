@@ -76,7 +76,8 @@ func conditionsOf(m config.Match) string {
 }
 
 func handlesAlike(a, b *config.Route) bool {
-	return a == b || a.Pool == b.Pool && sameFilters(a.Filters, b.Filters) && reflect.DeepEqual(a.Split, b.Split) && rootOf(a) == rootOf(b)
+	return a == b || a.Pool == b.Pool && sameFilters(a.Filters, b.Filters) && reflect.DeepEqual(a.Split, b.Split) &&
+		config.Equal(a.Prefer, b.Prefer) && rootOf(a) == rootOf(b)
 }
 
 func rootOf(r *config.Route) string {

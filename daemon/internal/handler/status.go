@@ -188,6 +188,9 @@ func targetText(r *config.Route, canaries map[string]float64) string {
 		parts := []string{"split"}
 		for _, w := range r.Split {
 			parts = append(parts, fmt.Sprintf("%s:%d", w.Pool, w.Weight))
+			if when := r.Prefer[w.Pool]; when != nil {
+				parts = append(parts, "(preferred "+config.ConditionsText(&config.FilterConditions{When: when})+")")
+			}
 		}
 		return strings.Join(parts, " ")
 	}

@@ -122,7 +122,7 @@ func either[T any](first, second []T) []T {
 // isAbsolute reports whether the guard refuses every request for its hosts and paths.
 func (g *guard) isAbsolute() bool {
 	m := g.match
-	return g.kind == refuses && !m.TestsAddress() && len(m.Not)+len(m.Method)+len(m.Header)+len(m.Query)+len(m.Cookie) == 0
+	return g.kind == refuses && !m.TestsAddress() && !m.TestsFields() && len(m.Not)+len(m.Method)+len(m.Query) == 0
 }
 
 // isNotFound reports whether the guard always responds with 404 or 410. Such a route may not be meant to protect

@@ -137,7 +137,7 @@ func treatAlike(a, b *config.Route) bool {
 	same := func(x, y config.FilterSpec) bool { return x.String() == y.String() }
 	return len(b.Match.Method) == 0 && !b.Match.TestsAddress() && a.Name == b.Name && a.Timeout == b.Timeout &&
 		reflect.DeepEqual(a.Retry, b.Retry) &&
-		slices.Equal(a.Split, b.Split) && slices.EqualFunc(a.Filters, b.Filters, same)
+		slices.Equal(a.Split, b.Split) && config.Equal(a.Prefer, b.Prefer) && slices.EqualFunc(a.Filters, b.Filters, same)
 }
 
 // earlierRoutes tries requests that match both the guard and a route before it.

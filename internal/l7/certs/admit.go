@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -27,6 +28,9 @@ var (
 // client presents a certificate, it must be valid even if none is required. s is nil for a listener without TLS, and
 // client is nil for a connection without TLS.
 func (s *Server) Admits(client *tlsconn.Security) error {
+	if s != nil && client != nil {
+		s = s.forName(client.ServerName)
+	}
 	hasCertificate := client != nil && client.Peer != nil
 	switch {
 	case s != nil && client != nil && client.Version < s.config.MinVersion:
@@ -106,11 +110,12 @@ func (s *Server) AdmitsSame(other *Server) bool {
 		return s == other
 	}
 	return s.clientFiles == other.clientFiles && s.config.ClientAuth == other.config.ClientAuth &&
-		s.config.MinVersion == other.config.MinVersion && s.allowsCBC == other.allowsCBC && slices.Equal(s.usageExempt, other.usageExempt)
+		s.config.MinVersion == other.config.MinVersion && s.allowsCBC == other.allowsCBC && slices.Equal(s.usageExempt, other.usageExempt) &&
+		maps.EqualFunc(s.byName, other.byName, (*Server).AdmitsSame)
 }
 
 // verifyClients makes the listener request client certificates.
-func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
+func (s *Server) verifyClients(c *config.ClientVerification, r *Files) (err error) {
 	s.config.ClientAuth = tls.RequireAndVerifyClientCert
 	if c.ClientAuth == "optional" {
 		s.config.ClientAuth = tls.VerifyClientCertIfGiven
@@ -118,7 +123,6 @@ func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
 	// Use VerifyConnection because, unlike VerifyPeerCertificate, it also runs for resumed sessions.
 	s.config.VerifyConnection = func(state tls.ConnectionState) error { return s.Admits(tlsconn.SecurityOf(state)) }
 	s.config.WrapSession, s.config.UnwrapSession = s.wrapSession, s.unwrapSession
-	s.usageExempt = c.ClientUsageExempt
 	cas := config.Present(r.Files, c.ClientCA)
 	s.clientFiles = r.Digest(cas, c.ClientCRL)
 	s.config.ClientCAs = r.parsePool(cas)

@@ -101,7 +101,8 @@ func (s *Server) Accept(on *tlsconn.Scheduler, raw *loop.Conn, takeOver bool, ow
 
 // ConfigForQUIC returns a copy of the configuration for one handshake of HTTP/3. If the client's certificate is not
 // verified by crypto/tls, noteChains gets its verified chains during the handshake.
-func (s *Server) ConfigForQUIC(noteChains func([][]*x509.Certificate)) *tls.Config {
+func (s *Server) ConfigForQUIC(serverName string, noteChains func([][]*x509.Certificate)) *tls.Config {
+	s = s.forName(serverName)
 	c := s.config.Clone()
 	if len(s.usageExempt) > 0 {
 		s.verifyInPlaceOfTLS(c, noteChains)
@@ -144,6 +145,8 @@ type Server struct {
 	onDemand     bool           // certificates are obtained for unknown domains
 
 	sources []func(*tls.ClientHelloInfo) (*tls.Certificate, error) // see AskFirst
+
+	byName map[string]*Server // the entries of tls.names; see names.go
 }
 
 // certificateNames finds the certificate for the server name (SNI) of a client. A name may
@@ -190,14 +193,21 @@ func (st *State) buildServerTLS(c *config.ServerTLS, protocols []string, onDeman
 	if c.MinVersion == "1.3" {
 		s.config.MinVersion = tls.VersionTLS13
 	}
-	if c.ClientCA != "" {
-		if err := s.verifyClients(c, r); err != nil {
-			return nil, err
-		}
+	if err := s.addNames(c, r); err != nil {
+		return nil, err
 	}
+	return s, s.setClients(c.OwnVerification(), c.ClientUsageExempt, r)
+}
+
+// setClients sets how clients are verified, and with it the keys of their session tickets.
+func (s *Server) setClients(c *config.ClientVerification, usageExempt []string, r *Files) error {
 	s.domain = sha256.Sum256(r.Files[config.Present(r.Files, c.ClientCA)])
-	s.ticketConfig = st.tickets.configFor(s.domain)
-	return s, nil
+	s.ticketConfig = s.store.tickets.configFor(s.domain)
+	if c.ClientCA == "" {
+		return nil
+	}
+	s.usageExempt = usageExempt
+	return s.verifyClients(c, r)
 }
 
 func newCertificateNames() certificateNames {
@@ -423,7 +433,7 @@ func (t *ticketKeys) configFor(domain [32]byte) *tls.Config {
 			return &tls.Config{GetCertificate: s.certificateFor, NextProtos: []string{ACMETLS}, SessionTicketsDisabled: true,
 				CipherSuites: s.config.CipherSuites}, nil
 		}
-		return s.serverFor(w, h.ServerName).configForTCP(w), nil
+		return s.serverFor(w, h.ServerName).forName(h.ServerName).configForTCP(w), nil
 	}}
 	if len(t.keys) > 0 {
 		b.SetSessionTicketKeys(deriveKeys(t.keys, domain))

@@ -282,7 +282,7 @@ func (x *Exchange) Begin(req *l7.Request, end bool) {
 	case err != nil:
 		x.failUnrouted(httpmsg.RequestError(err))
 		return
-	case l.isMisdirected(x.Authority.Name), l != nil && x.Bind != nil && *x.Bind != l.Config.Bind && !x.mayUseChanged(l):
+	case l.isMisdirected(req, x.Authority.Name), l != nil && x.Bind != nil && *x.Bind != l.Config.Bind && !x.mayUseChanged(l):
 		x.failUnrouted(&l7.Error{Status: 421, Source: l7.FromClient, Reason: lb.Misdirected})
 		return
 	case route == nil && (l == nil || l.Common == nil):

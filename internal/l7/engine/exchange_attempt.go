@@ -95,9 +95,14 @@ func (x *Exchange) ChoosePool() *Pool {
 	return x.Pool()
 }
 
-// poolOfRoute returns the pool to which the client's connection or session is tied, or else picks one by weight. r must
-// belong to v. The result is nil if all weights are 0.
+// poolOfRoute returns the pool that the route prefers for the request, or the one to which the client's connection or
+// session is tied, or else picks one by weight. r must belong to v. The result is nil if all weights are 0.
 func (x *Exchange) poolOfRoute(v *View, r *Route) *Pool {
+	if r.preferred != nil {
+		if p := x.preferredPool(v, r); p != nil {
+			return p
+		}
+	}
 	if p := x.boundPool(v, r); p != nil {
 		return p
 	}

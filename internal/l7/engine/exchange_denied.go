@@ -7,6 +7,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/h1"
 	"github.com/cirque-lb/lb/internal/l7/route"
+	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -83,10 +84,20 @@ func (x *Exchange) admittedBy(v *View) error {
 	for _, b := range probe.rule.Borrowed {
 		chain = &Chain{Filters: append(slices.Clip(chain.Filters), v.Routes[b.Route.Position].Chain.Filters[b.Index])}
 	}
+	// The client may have sent a header that only the reload has reserved.
+	probe.Session.Request.Header = slices.DeleteFunc(probe.Session.Request.Header, func(f l7.Field) bool {
+		return v.Cleaner.IsIdentity(f.Name) && !x.View.Cleaner.IsIdentity(f.Name)
+	})
 	host, _ := h1.ParseAuthority(x.Session.Request.HostOrLocal())
 	readings := route.ReadingsOf(&probe.Session, host, l.Config.Normalize)
 	return chain.admits(x.client, func(c *route.Condition) bool {
-		applies, _ := c.Applies(&readings) // never fails for a guard
-		return applies
+		// A handover loses the forms of verified headers, so a stream ends only if every form says so.
+		for _, form := range [...]stock.Form{stock.CommaList, stock.Claim, stock.ClaimList, stock.ClaimWords} {
+			readings.AfterFilters(fixedForm{v, form})
+			if applies, _ := c.Applies(&readings); !applies { // never fails for a guard
+				return false
+			}
+		}
+		return true
 	})
 }

@@ -202,29 +202,38 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 	asked, skipped := req.Target, x.skipped
 	defer func() { req.Target, x.skipped = asked, skipped }()
 	direct := path + asked[len(urlpath.Raw(req.Target)):]
+	checked := func(filters []Filter, unclear error) []Filter {
+		err = cmp.Or(err, unclear)
+		return filters
+	}
 	filtersAt := func(target string, c *Chain) []Filter {
 		req.Target = target
 		applied, unclear := x.selectFilters(c)
-		err = cmp.Or(err, unclear)
-		return applied.Filters
+		return checked(applied.Filters, unclear)
 	}
-	missing = x.chain.appendGuards(nil, filtersAt(direct, x.configuredChain()), nil)
+	missing = x.chain.appendGuards(nil, checked(x.decided(filtersAt(direct, x.configuredChain()), nil)), nil)
 	for rule := (*route.Rule)(nil); err == nil; {
 		if rule, err = l.Index.SelectAfter(rule, &x.Session, x.Authority, l.Config.Normalize); rule == nil || err != nil {
 			break
 		}
 		r := x.View.Routes[rule.Position]
+		_, joined := l.Common.join(r) // only there does a filter know that the listener's filters verify its headers
+		ofListener := len(joined.Filters) - len(r.Chain.Filters)
 		var waived []Filter
 		if rule.TakesTheRest(serving) {
 			x.folder.asWritten = true // an earlier route for /admin is no exception to a guard on /admin/
-			waived = filtersAt(asked, r.Chain)
+			waived = filtersAt(asked, joined)[ofListener:]
+			waived = checked(x.decided(waived, waived))
 			x.folder.asWritten = false
 		}
-		applied := filtersAt(direct, r.Chain)
-		borrowed, unclear := x.borrowedFilters(rule)
-		err = cmp.Or(err, unclear)
-		missing = x.chain.appendGuards(missing, slices.Concat(borrowed, applied), waived)
-		if x.sendsSameFile(r, applied) {
+		applied := filtersAt(direct, joined)[ofListener:]
+		// The filters that are missing so far come first, because they may verify a header.
+		all := checked(x.decided(slices.Concat(missing, checked(x.borrowedFilters(rule)), applied), waived))
+		if err != nil {
+			break
+		}
+		missing = x.chain.appendGuards(missing, all[len(missing):], waived)
+		if x.sendsSameFile(r, all[len(all)-len(applied):]) {
 			return missing, err
 		}
 		if !rule.IsNeutral(&x.Session, serving) {
@@ -239,7 +248,9 @@ func (x *Exchange) GuardsOf(path string) (missing []Filter, err error) {
 
 func (c *Chain) appendGuards(missing, applied, waived []Filter) []Filter {
 	for i := range applied {
-		if f := &applied[i]; f.mayReject() && !f.isAmong(c.Filters) && !f.isAmong(missing) && !f.isAmong(waived) {
+		f := &applied[i]
+		isAhead := func(g Filter) bool { return g.settings == f.settings && !g.isPending() }
+		if f.mayReject() && (f.isPending() || !f.isAmong(c.Filters) && !slices.ContainsFunc(missing, isAhead) && !f.isAmong(waived)) {
 			missing = append(missing, *f)
 		}
 	}
@@ -325,7 +336,7 @@ func (x *Exchange) RunGuards(guards []Filter, path string) bool {
 		return true
 	}
 	longer := NewChain(slices.Concat(x.chain.Filters, guards))
-	longer.borrowed, longer.own = x.chain.borrowed, x.chain.own
+	longer.borrowed, longer.borrowedAt, longer.own = x.chain.borrowed, x.chain.borrowedAt, x.chain.own
 	x.useChain(&longer)
 	x.requestPhases(next)
 	return true

@@ -103,6 +103,9 @@ func (x *Exchange) requestPhases(k int) {
 	}
 	for ; k < len(x.chain.request); k++ {
 		i := x.chain.request[k]
+		if x.chain.Filters[i].isPending() && !x.takeTurn(i) {
+			return
+		}
 		f := &x.chain.Filters[i]
 		x.currentFilter = i
 		if f.MaxBody|f.ReadBody != 0 && x.awaitBody(f, k) {

@@ -18,7 +18,9 @@ func (x *Exchange) borrowedFilters(r *route.Rule) (all []Filter, _ error) {
 	readings := x.readings()
 	for _, b := range r.Borrowed {
 		f := x.View.Routes[b.Route.Position].Chain.Filters[b.Index]
-		if f.Condition != nil {
+		if slices.ContainsFunc(f.Condition.Headers(), x.View.Cleaner.IsIdentity) { // the listener's filters may verify it
+			f.late = f.Condition
+		} else if f.Condition != nil {
 			applies, err := f.Condition.Applies(&readings)
 			if err != nil {
 				return nil, err
@@ -36,7 +38,9 @@ func (x *Exchange) borrowedFilters(r *route.Rule) (all []Filter, _ error) {
 // borrowing returns the chain with further filters at an index.
 func (c *Chain) borrowing(borrowed []Filter, at int, method string) *Chain {
 	borrowed = slices.DeleteFunc(borrowed, func(f Filter) bool { // a named limit counts a request once
-		return f.ShareName != "" && slices.ContainsFunc(c.Filters, func(own Filter) bool { return own.ShareName == f.ShareName })
+		return f.ShareName != "" && slices.ContainsFunc(c.Filters, func(own Filter) bool {
+			return own.ShareName == f.ShareName && own.late == nil
+		})
 	})
 	if len(borrowed) == 0 {
 		return c
@@ -49,6 +53,6 @@ func (c *Chain) borrowing(borrowed []Filter, at int, method string) *Chain {
 		own[c.cacheAt] = own[c.cacheAt].skipped()
 	}
 	joined := NewChain(slices.Concat(own[:at], borrowed, own[at:]))
-	joined.own, joined.borrowed = own, len(borrowed)
+	joined.own, joined.borrowed, joined.borrowedAt = own, len(borrowed), at
 	return &joined
 }

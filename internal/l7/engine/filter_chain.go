@@ -25,6 +25,7 @@ type Filter struct {
 	Background *l7.Filter
 
 	Condition *route.Condition // nil if the filter applies to all requests
+	late      *route.Condition // the Condition, if it is tested at the filter's turn; see filter_late.go
 	marks     []string         // see config.FilterConditions.Marks
 	Skipped   bool             // this is only a placeholder for a filter that does not apply to the request
 }
@@ -57,8 +58,9 @@ type Chain struct {
 	challenge *challenge.Settings // those of the last such filter, or nil
 	variants  *variants           // nil if no filter has a condition
 
-	borrowed int      // how many of the filters belong to other routes; see Chain.borrowing
-	own      []Filter // the others, if there are such
+	borrowed   int      // how many of the filters belong to other routes; see Chain.borrowing
+	borrowedAt int      // index of the first of them
+	own        []Filter // the others, if there are such
 }
 
 // Filters returns the filters of the request's listener and route, without borrowed ones.
@@ -99,7 +101,8 @@ func NewChain(filters []Filter) Chain {
 			c.handler = f.Handler
 		}
 		c.blockingOut = c.blockingOut || f.Blocking && f.ResponseBody != nil
-		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.MaxBody > 0 || f.ReadBody > 0)
+		c.request = addIf(c.request, i, f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.MaxBody > 0 || f.ReadBody > 0 ||
+			f.late != nil)
 		c.requestBody = addIf(c.requestBody, i, f.RequestBody != nil)
 		c.pick = addIf(c.pick, i, f.Pick != nil)
 		c.upstream = addIf(c.upstream, i, f.Upstream != nil)

@@ -15,7 +15,7 @@ import (
 // filters. Conditions are thus evaluated only once, and a filter runs either all of its phases or none. A test in
 // each phase would cost every request time, and a new phase could forget it.
 
-// selectFilters returns the chain without the filters that the request skips. If it returns an error, the request must
+// selectFilters returns the chain without the filters that the request skips, apart from late ones. If it returns an error, the request must
 // be rejected, and the returned chain contains only the filters that may see the rejected request.
 func (x *Exchange) selectFilters(c *Chain) (_ *Chain, err error) {
 	if c.variants == nil {
@@ -24,6 +24,9 @@ func (x *Exchange) selectFilters(c *Chain) (_ *Chain, err error) {
 	readings := x.readings()
 	x.skipped = 0
 	for bit, i := range c.variants.conditional {
+		if c.Filters[i].late != nil {
+			continue
+		}
 		applies, unclear := c.Filters[i].Condition.Applies(&readings)
 		if !applies {
 			x.skipped |= 1 << bit
@@ -99,5 +102,5 @@ func (c *Chain) without(skipped uint64) *Chain {
 
 // skipped returns the placeholder for f.
 func (f *Filter) skipped() Filter {
-	return Filter{Filter: stock.Filter{Filter: l7.Filter{Name: f.Name}}, Skipped: true}
+	return Filter{Filter: stock.Filter{Filter: l7.Filter{Name: f.Name}}, late: f.late, Skipped: true}
 }

@@ -24,6 +24,7 @@ type Route struct {
 	// filterKeys identifies the filters in Chain that a later configuration can reuse.
 	filterKeys []filterKey
 	Splits     []Split // the pools that get the requests; empty if the route responds itself
+	preferred  []preference
 	retry      retryOn
 	file       *httpmsg.File // the file named by respond.file, or nil
 	Folder     Folder        // nil unless the route has files

@@ -191,6 +191,7 @@ func (en *Engine) poolState(c *config.Pool) *poolState {
 // isMisdirected reports whether the request is for a host that the listener passes through without decrypting. A
 // browser may send such a request on an existing connection to another host, if the certificate is valid for both hosts
 // (RFC 9113, section 9.1.1). After a 421, the browser opens a new connection.
-func (l *Listener) isMisdirected(host string) bool {
-	return l != nil && l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != ""
+// The same goes for a host whose clients are verified differently from those of the connection's server name.
+func (l *Listener) isMisdirected(r *l7.Request, host string) bool {
+	return l != nil && (l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != "" || !l.Secure.Serves(r, host))
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
-	"github.com/cirque-lb/lb/internal/l7/telemetry"
 )
 
 // SnapshotBuilder builds the configurations of an engine.
@@ -37,7 +36,6 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 		Config:     cfg,
 		Limits:     LimitsOf(cfg),
 		via:        httpmsg.NewViaTexts(cfg.ProxyHeaders.Via),
-		Redact:     telemetry.NewRedactor(cfg.Log.Redact),
 		Listeners:  map[string]*Listener{},
 		ByName:     map[string]*Pool{},
 	}
@@ -91,7 +89,7 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	}
 	s.banRules = sb.Engine.banRules(s.Config, s.Allowed)
 	s.Background, s.Unstarted = filters.background(), filters.unstarted
-	s.Cleaner, s.guards = newCleaner(s), newGuards(s)
+	s.Cleaner, s.guards, s.Redact = newCleaner(s), newGuards(s), newRedactor(s)
 	s.challenged = newChallengedPools(s)
 	sb.Engine.inheritChallenges(s)
 	s.digestReserved()
@@ -222,5 +220,6 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 	if c.Pool != "" {
 		m.onePool[c.Pool] = r.Splits
 	}
-	return r, nil
+	r.preferred, err = preferencesOf(c, m.lists)
+	return r, err
 }

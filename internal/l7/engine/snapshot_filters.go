@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/clientip"
 	"github.com/cirque-lb/lb/internal/l7/route"
 	"github.com/cirque-lb/lb/internal/l7/stock"
+	"github.com/cirque-lb/lb/internal/l7/telemetry"
 	"github.com/cirque-lb/lb/l7"
 )
 
@@ -95,6 +96,7 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 		}
 		filters[i].marks = spec.Marks(filters[i].Sets, &b.config.Trusted)
 	}
+	markLate(filters)
 	b.Engine.addBlockingCounters(r.Config.Filters, filters, match)
 	if err = b.addStages(r.Config, filters); err != nil {
 		return err
@@ -237,4 +239,28 @@ func newCleaner(s *Snapshot) clientip.Cleaner {
 		reserve(r.Chain.Filters)
 	}
 	return c
+}
+
+// newRedactor masks the parameters in log.redact, and the credentials that any filter reads from a parameter or a cookie.
+func newRedactor(s *Snapshot) telemetry.Redactor {
+	parameters, cookies := slices.Clone(s.Config.Log.Redact), []string(nil)
+	add := func(names []string, name string) []string {
+		if name == "" || slices.Contains(names, name) {
+			return names
+		}
+		return append(names, name)
+	}
+	collect := func(r *Route) {
+		for i := range r.Chain.Filters {
+			f := &r.Chain.Filters[i]
+			parameters, cookies = add(parameters, f.SecretParameter), add(cookies, f.SecretCookie)
+		}
+	}
+	for _, l := range withCommon(s) {
+		collect(l.Common.Unrouted)
+	}
+	for _, r := range s.Routes {
+		collect(r)
+	}
+	return telemetry.NewRedactor(parameters, cookies...)
 }

@@ -73,6 +73,9 @@ func (b *filterBuilder) common(l *config.Listener) (*Common, error) {
 		return nil, err
 	}
 	rejecting := slices.DeleteFunc(slices.Clone(r.Chain.Filters), needsValidRequest)
+	for i := range rejecting {
+		rejecting[i].late = nil // no filter verifies a header of such a request
+	}
 	common := &Common{Unrouted: r, rejecting: new(NewChain(rejecting)), joined: map[*Chain]*Route{}}
 	for i := range r.Chain.Filters {
 		common.role |= r.Chain.Filters[i].Role()
@@ -146,6 +149,7 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 // preceding filters affect the cache keys and because cache fetches take their timeouts from the route.
 func (b *filterBuilder) join(listener, r *Route) error {
 	filters := slices.Concat(listener.Chain.Filters, r.Chain.Filters)
+	markLate(filters)
 	if r.rule.Role.Has(config.Caches) {
 		c := *r.Config
 		c.Filters = slices.Concat(listener.Config.Filters, c.Filters)

@@ -219,7 +219,7 @@ func (x *Exchange) routeIn(v *View) *Route {
 	cleanedBy := func(v *View) l7.Header {
 		return v.Cleaner.Head(req.Listener, req.Client.Addr(), slices.Clone(req.Header))
 	}
-	if again.skipped != x.skipped || !haveSameFilters(again.Route, x.Route) || !haveSameFilters(l.ownRoute(), before.ownRoute()) ||
+	if !haveSameFilters(again.Route, x.Route) || !haveSameFilters(l.ownRoute(), before.ownRoute()) || !x.skipsSameFilters(again) ||
 		!slices.Equal(cleanedBy(v), cleanedBy(x.View)) {
 		return nil
 	}

@@ -127,6 +127,9 @@ func (p *corsPolicy) allows(origin string) bool {
 func (p *corsPolicy) preflight(s *l7.Session) (*l7.Response, error) {
 	r := s.Request
 	origin := r.Header.Get("origin")
+	if p.credentials && origin != "null" && p.allows(origin) { // any site can make its origin null
+		stock.Of(s).TrustsOrigin = true
+	}
 	if r.Method != "OPTIONS" || origin == "" || !r.Header.Has("access-control-request-method") {
 		return nil, nil
 	}

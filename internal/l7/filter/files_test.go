@@ -52,7 +52,8 @@ listeners:
   web:
     bind: "127.0.0.1:1"
     protocol: https
-    tls: { certificates: [{ cert: cert, key: key }, { directory: certs }], client_ca: client-ca, client_crl: crl }
+    tls: { certificates: [{ cert: cert, key: key }, { directory: certs }], client_ca: client-ca, client_crl: crl,
+      names: { a.example: { client_ca: name-ca, client_crl: name-crl } } }
 routes:
   - { match: { client: { file: guests } }, respond: { file: page.txt } }
   - filters: [error_page: { file: sorry.txt }, basic_auth: { file: users }]
@@ -63,11 +64,12 @@ pools: { app: { tls: { ca: pool-ca, cert: pool-cert, key: pool-key }, backends: 
 `
 	grants := map[string]string{
 		"ServerTLS.ClientCA": "client-ca", "Network.File": "guests", "basicAuthSettings.File": "users", "jwtSettings.Keys": "jwks",
+		"ClientVerification.ClientCA": "name-ca",
 	}
 	fallsBack := map[string]string{
 		"TrustedProxies.From": "trusted", "ProtectSettings.Block": "blocked", "ACMESettings.CA": "acme-ca", "TraceSettings.CA": "trace-ca",
 		"CertificateFiles.Cert": "cert", "CertificateFiles.Key": "key", "CertificateFiles.Directory": "certs/", "ServerTLS.ClientCRL": "crl",
-		"Respond.File": "page.txt", "errorPageSettings.File": "sorry.txt",
+		"Respond.File": "page.txt", "errorPageSettings.File": "sorry.txt", "ClientVerification.ClientCRL": "name-crl",
 		"ClientTLS.CA": "pool-ca", "ClientTLS.Cert": "pool-cert", "ClientTLS.Key": "pool-key",
 	}
 	// The parts that use these files read them by themselves, and lbd saves no copy. Of these, only the variables can admit

@@ -40,6 +40,7 @@ const (
 	perUser     = "rate_limit: { rate: 1/h, by: 'header:x-user' }"
 	byToken     = `jwt: { issuer: "https://id.example", audience: api, keys: keys.json }`
 	byGateway   = "forward_auth: { pool: gateway, path: / }"
+	namesByJWT  = `jwt: { issuer: "https://id.example", audience: api, keys: keys.json, claims: { x-user: sub } }`
 )
 
 // waysToAdmit returns the forms in which only those who meet a condition reach /admin.
@@ -69,6 +70,16 @@ func waysToFilter(filter string) []string {
 		forms = append(forms, "{ match: { path: /admin }, filters: ["+filter+"], pool: app }, { filters: ["+other+"], pool: app }")
 	}
 	return forms
+}
+
+// waysToTestUser returns the forms in which /admin needs a login, and refuses the users for whom a condition holds.
+func waysToTestUser(login, condition string) []string {
+	deny := "{ " + denyAll + ", " + condition + " }"
+	return []string{
+		"{ match: { path: /admin }, filters: [" + login + ", " + deny + "], pool: app }" + andTheRest,
+		"{ match: { path: /admin }, filters: [" + login + ", " + deny + ", cache], pool: app }, { filters: [cache], pool: app }",
+		"listener: { " + login + ", when: { path: /admin } }; { match: { path: /admin }, filters: [" + deny + "], pool: app }" + andTheRest,
+	}
 }
 
 // besideFilters are the filters that restrict nothing. The route that serves a variant may have any of them.
@@ -104,6 +115,12 @@ func intentions() []intention {
 	for _, filter := range []string{"access: { allow: 192.0.2.0/24 }", byPassword, byToken, byGateway} {
 		byCredentials = append(byCredentials, waysToFilter(filter)...)
 	}
+	var onlyAlice, allButAlice []string
+	for _, login := range []string{namesUser, namesByJWT} {
+		onlyAlice = append(onlyAlice, waysToTestUser(login, "unless: { header: { x-user: alice } }")...)
+		allButAlice = slices.Concat(allButAlice, waysToTestUser(login, "unless: { header: { x-user: bob } }"),
+			waysToTestUser(login, "when: { header: { x-user: alice } }"))
+	}
 	var selecting []string
 	for _, where := range []string{"host: a", "not: { sni: b }", "listener: web", "method: [GET, POST]", "query: { debug: false }"} {
 		selecting = append(selecting, "{ match: { path: /admin, "+where+" }, respond: { status: 403 } }"+andTheRest)
@@ -120,6 +137,12 @@ func intentions() []intention {
 		{"only insiders pass the filter for /admin", byCredentials, append([]attempt{
 			{"insider", adminOthers, "served privately"}, {"upload", "/ADMIN", "served privately"},
 		}, onlyInsider...)},
+		{"only alice reaches /admin", onlyAlice, append([]attempt{{"insider", adminOthers, "served privately"}}, onlyInsider...)},
+		{"alice does not reach /admin", allButAlice, []attempt{
+			{"insider", adminPaths + " " + adminOthers, "refused privately"}, {"insider", publicPaths, "served"},
+		}},
+		{"only the holders of a certificate reach /admin", append(waysToAdmit("certificate: { subject: true }"),
+			"{ match: { path: /admin, certificate: { dns: false } }, respond: { status: 403 } }"+andTheRest), onlyInsider[1:]},
 		{"nobody reaches /admin", append(selecting, "{ match: { not: { path: /admin } }, pool: app }"), []attempt{
 			{"insider", adminPaths + " " + adminOthers, "refused"}, {"insider", publicPaths, "served"},
 		}},
@@ -163,6 +186,7 @@ func intentions() []intention {
 				"{ filters: [basic_auth: { file: users, header: x-user }], pool: app }",
 			"{ match: { not: { header: { X_User: alice } } }, filters: [basic_auth: { file: users, header: x-user }], pool: app }",
 			"listener: headers: { request: { set: { x-tier: free } } }; { match: { header: { x-tier: free } }, respond: { status: 403 } }" + andTheRest,
+			"{ filters: [{ " + denyAll + ", when: { header: { x-user: alice } } }, " + namesUser + "], pool: app }",
 			"{ match: { header: { script_name: true } }, respond: { status: 403 } }" + andTheRest,
 			"{ filters: [rate_limit: { rate: 1/h, by: 'header:x-user' }, basic_auth: { file: users, header: x-user }], pool: app }",
 			"listener: rate_limit: { rate: 1/h, by: '{header.x-user|client}' }; { filters: [basic_auth: { file: users, header: x-user }], pool: app }",

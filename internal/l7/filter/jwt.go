@@ -13,6 +13,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -37,6 +38,12 @@ type jwtSettings struct {
 	// nested claim. A list is sent with commas between its elements, and an object is sent as JSON. Commas within an
 	// element, control characters, and leading and trailing spaces are percent-encoded.
 	Claims map[string]string `yaml:"claims" range:"0..64"`
+	// Cookie that may carry the token. A page of another origin can use it only for GET, HEAD and OPTIONS, and not for a
+	// WebSocket, unless an earlier `cors` filter allows that origin with `credentials`. Default: none.
+	Cookie string `yaml:"cookie" range:"1..64"`
+	// Query parameter that may carry the token, as a browser's WebSocket needs. lbd masks it in the log, and moves it to
+	// `Authorization` for the backend. Default: none.
+	Query string `yaml:"query" range:"1..64"`
 	// Tolerated difference between this node's clock and the issuer's clock.
 	Leeway time.Duration `yaml:"leeway" default:"30s" range:"0s..5m"`
 }
@@ -65,6 +72,7 @@ type tokenVerifier struct {
 	issuers, audience []string
 	audienceClaim     string
 	keys              *issuerKeys
+	places            tokenPlaces
 	tokens            l7.Local[bearerToken]
 }
 
@@ -76,7 +84,10 @@ type bearerToken struct {
 	text   string
 	valid  bool
 	fields l7.Header // header fields that pass the token's claims to the backend
-	err    error     // why the token is not valid
+	lists  uint64    // bit i is set if the token has a list for tokenVerifier.claims[i]
+	// laterLists takes the place of lists if the token is verified off the loop, in a shallow copy of this struct.
+	laterLists *uint64
+	err        error // why the token is not valid
 	// arrival is set if the token still has to be verified off the loop. The channel is closed once there is no key
 	// fetch left to wait for.
 	arrival <-chan struct{}
@@ -111,6 +122,9 @@ func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 		v.names, v.claims = append(v.names, lower), append(v.claims, claimField{name, c.Claims[name]})
 	}
 	var err error
+	if v.places, err = newTokenPlaces(n, &c); err != nil {
+		return nil, err
+	}
 	v.keys, err = newIssuerKeys(n, &c)
 	if err != nil {
 		return nil, err
@@ -124,7 +138,23 @@ func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 func (v *tokenVerifier) filter() l7.Filter {
 	return stock.Extend(l7.Filter{
 		Name: "jwt", AddsNoRights: true, Authorizes: true, Identity: v.names, Blocking: true, Inline: v.verifyInline, Request: v.request,
-	}, stock.Extras{ChecksAuthorization: true})
+	}, stock.Extras{ChecksAuthorization: true, FormOf: v.formOf, SecretParameter: v.places.parameter, SecretCookie: v.places.cookie})
+}
+
+// formOf implements stock.Extras.FormOf. OAuth separates scopes by spaces (RFC 8693, section 4.2).
+func (v *tokenVerifier) formOf(s *l7.Session, header string) stock.Form {
+	t, i := v.tokens.Of(s), slices.IndexFunc(v.names, func(name string) bool { return httpfield.SameName(name, header) })
+	lists := t.lists
+	if t.laterLists != nil {
+		lists = *t.laterLists
+	}
+	switch claim := v.claims[i].claim; {
+	case lists>>i&1 != 0:
+		return stock.ClaimList
+	case claim == "scope" || claim == "scp":
+		return stock.ClaimWords
+	}
+	return stock.Claim
 }
 
 // Reasons for rejecting a token. The client never sees these texts, only the error codes of RFC 6750, section 3.1.
@@ -142,7 +172,7 @@ var (
 func (v *tokenVerifier) verifyInline(s *l7.Session) bool {
 	t := v.tokens.Of(s)
 	*t = bearerToken{}
-	t.text, t.err = findToken(s.Request.Header.Get("authorization"))
+	t.text, t.err = v.places.find(s)
 	if t.err != nil {
 		return true
 	}
@@ -157,6 +187,7 @@ func (v *tokenVerifier) verifyInline(s *l7.Session) bool {
 	}
 	if t.arrival != nil {
 		t.text = strings.Clone(t.text) // the goroutine may outlive the request
+		t.laterLists = new(uint64)
 	}
 	return t.arrival == nil
 }
@@ -171,6 +202,7 @@ func (v *tokenVerifier) request(s *l7.Session) (*l7.Response, error) {
 	if !t.valid {
 		return nil, v.refusal(t.err)
 	}
+	v.places.moveToHeader(s.Request, t.text)
 	replaceFields(&s.Request.Header, v.names, t.fields)
 	return nil, nil
 }
@@ -186,6 +218,7 @@ func (v *tokenVerifier) verifyLater(s *l7.Session, t *bearerToken) error {
 	defer slowSlots.Release()
 	set := v.keys.set.Load()
 	v.verify(t, set, set.keyOf)
+	*t.laterLists = t.lists
 	return nil
 }
 
@@ -197,7 +230,9 @@ func (v *tokenVerifier) refusal(err error) error {
 	switch {
 	case errors.Is(err, errNoToken):
 		code = ""
-	case errors.Is(err, errNotOneToken):
+	case errors.Is(err, errForeignOrigin):
+		return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.CORSRejected, Err: err}
+	case errors.Is(err, errNotOneToken), errors.Is(err, errSeveralTokens):
 		e.Status, code = 400, `, error="invalid_request"`
 	case errors.Is(err, errUnknownKey):
 		if missing := v.keys.unavailable(); missing != nil {
@@ -225,8 +260,8 @@ func findToken(field string) (string, error) {
 
 // verify verifies a token and stores the result in t.
 func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
-	t.fields, t.err = v.fieldsOf(t.text, set, keyOf)
-	t.valid = t.err == nil
+	verified, err := v.allowanceOf(t.text, set, keyOf)
+	t.fields, t.lists, t.valid, t.err = verified.fields, verified.lists, err == nil, err
 }
 
 // tokenSeed is the secret seed for the hashes under which verified tokens are cached. The hashing prevents timing
@@ -234,31 +269,35 @@ func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
 // by byte.
 var tokenSeed = maphash.MakeSeed()
 
-// fieldsOf verifies a token and returns the fields that the backend gets.
-func (v *tokenVerifier) fieldsOf(token string, set *keySet, keyOf jwt.Keyfunc) (l7.Header, error) {
+// allowanceOf verifies a token and returns the fields that the backend gets.
+func (v *tokenVerifier) allowanceOf(token string, set *keySet, keyOf jwt.Keyfunc) (a allowance, _ error) {
 	hash := maphash.String(tokenSeed, token)
 	if known, ok := set.verified.find(hash, v.keys.now()); ok && known.token == token {
-		return known.fields, nil
+		return known, nil
 	}
 	claims := jwt.MapClaims{}
 	if _, err := v.parser.ParseWithClaims(token, claims, keyOf); err != nil {
-		return nil, err
+		return a, err
 	}
 	if err := v.checkParties(claims); err != nil {
-		return nil, err
-	}
-	var fields l7.Header
-	for _, c := range v.claims {
-		if text := claimText(findClaim(claims, c.claim)); text != "" {
-			fields = append(fields, l7.Field{Name: c.name, Value: text})
-		}
+		return a, err
 	}
 	expiry, err := claims.GetExpirationTime()
 	if err != nil {
-		return nil, err
+		return a, err
 	}
-	set.verified.add(hash, allowance{fields, expiry.Add(v.leeway), strings.Clone(token)})
-	return fields, nil
+	a.until, a.token = expiry.Add(v.leeway), strings.Clone(token)
+	for i, c := range v.claims {
+		claim := findClaim(claims, c.claim)
+		if text := claimText(claim); text != "" {
+			a.fields = append(a.fields, l7.Field{Name: c.name, Value: text})
+		}
+		if _, isList := flatList(claim); isList {
+			a.lists |= 1 << i
+		}
+	}
+	set.verified.add(hash, a)
+	return a, nil
 }
 
 // checkParties fails unless a token is from the issuer and for this API.

@@ -27,8 +27,8 @@ func findClaim(claims map[string]any, name string) any {
 // claimText formats a claim as a field value, or returns "" if the token lacks it. List elements are separated by
 // commas. Values other than strings are written as JSON.
 func claimText(claim any) string {
-	list, isList := claim.([]any)
-	if !isList || slices.ContainsFunc(list, isNested) {
+	list, isList := flatList(claim)
+	if !isList {
 		return escapeClaim(plainText(claim), false)
 	}
 	elements := make([]string, len(list))
@@ -36,6 +36,12 @@ func claimText(claim any) string {
 		elements[i] = escapeClaim(plainText(element), true)
 	}
 	return strings.Join(elements, ",")
+}
+
+// flatList returns the elements of a list that holds neither lists nor objects.
+func flatList(claim any) ([]any, bool) {
+	list, isList := claim.([]any)
+	return list, isList && !slices.ContainsFunc(list, isNested)
 }
 
 func isNested(claim any) bool {

@@ -537,7 +537,7 @@ func TestJWTDoesNotTrustTheHashOfAToken(t *testing.T) {
 	}
 	set := new(keySet)
 	set.verified.add(maphash.String(tokenSeed, "a.b.c"), allowance{until: time.Now().Add(time.Hour), token: "a.b.d"})
-	if _, err := v.fieldsOf("a.b.c", set, set.keyOf); err == nil {
+	if _, err := v.allowanceOf("a.b.c", set, set.keyOf); err == nil {
 		t.Error("a token got the result of another one with the same hash")
 	}
 }

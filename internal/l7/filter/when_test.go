@@ -218,8 +218,8 @@ func TestAConditionOnAHeaderThatAFilterChangesIsReported(t *testing.T) {
 		noted = `compares header "x-internal" before headers changes it`
 	)
 	for _, c := range []struct{ listener, route, want string }{
-		{sso, `filters: [{ ` + denyAll + `, when: { header: { x-user: guest } } }]`, `never finds header "x-user"`},
-		{sso, `filters: [{ ` + denyAll + `, when: { not: { header: { X-USER: root } } } }]`, `never finds header "x-user"`},
+		{sso, `filters: [{ ` + denyAll + `, when: { header: { x-user: guest } } }]`, ""},
+		{"", `filters: [{ ` + denyAll + `, when: { not: { header: { X-USER: root } } } }, ` + sso + `]`, `never finds header "x-user"`},
 		{sso, `filters: [{ ` + denyAll + `, when: { header: { authorization: false } } }]`, ""},
 		{strip, `filters: [` + guard + `]`, noted},
 		{strip, `match: { header: { x-internal: true } }`, noted},

@@ -2,10 +2,12 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/bypass"
@@ -30,6 +32,8 @@ type Explanation struct {
 	Mismatches []string
 	// Applied lists the listener's and the route's filters whose conditions the request meets. Skipped lists the rest.
 	Applied, Skipped []*config.FilterSpec
+	// Undecided lists those in Applied whose conditions test a header that only a real request gets from an earlier filter.
+	Undecided []*config.FilterSpec
 }
 
 // Explain selects a request's route just as a proxy with this configuration would. It needs to know each filter's
@@ -83,7 +87,10 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 			out.Mismatches[i] = "not"
 		}
 	}
-	if out.Refused == nil && l.Protocol == config.ListenHTTP {
+	if t := l.TLS; t != nil && config.ByServerName(t.Names, host.Name) != config.ByServerName(t.Names, r.ServerName) {
+		out.Route, out.Refused = nil, &l7.Error{Status: 421, Source: l7.FromClient, Reason: lb.Misdirected, Err: errOtherName}
+	}
+	if out.Refused == nil && l.Protocol.HasRoutes() {
 		https, err := router.HTTPS(c.Listeners, certificatesOf(c, files))
 		if err != nil {
 			return out, err
@@ -98,6 +105,8 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	}
 	return out, err
 }
+
+var errOtherName = errors.New("tls.names verifies the clients of this host and of the server name differently")
 
 // certificatesOf returns a function that reports whether a listener has a certificate for a host. It parses the
 // certificates at its first call. If a file is missing, as before a CA has issued it, no listener has any.
@@ -126,14 +135,18 @@ func (e *Explanation) selectFilters(l *config.Listener, rule *route.Rule, r *rou
 			return fmt.Errorf("filter %s: %w", f.Name, err)
 		}
 		if c != nil {
+			r.AfterFilters(route.PendingForms(filters[:i]))
 			applies, err = c.Applies(r)
 		}
 		switch {
 		case err != nil:
-			e.Route, e.Applied, e.Skipped, e.Refused = nil, nil, nil, httpmsg.RequestError(err)
+			e.Route, e.Applied, e.Skipped, e.Undecided, e.Refused = nil, nil, nil, nil, httpmsg.RequestError(err)
 			return nil
 		case applies:
 			e.Applied = append(e.Applied, f)
+			if slices.ContainsFunc(c.Headers(), func(name string) bool { return config.Verifies(filters[:i], name) }) {
+				e.Undecided = append(e.Undecided, f)
+			}
 		default:
 			e.Skipped = append(e.Skipped, f)
 		}

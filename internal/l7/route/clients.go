@@ -120,7 +120,7 @@ func (x *Table) firstRule(k *lookup) *Rule {
 // restricts reports whether r serves the same as other, behind the same filters or further guards.
 func (r *Rule) restricts(other *Rule) bool {
 	destination := func(c *config.Route) config.Route {
-		return config.Route{Pool: c.Pool, Split: c.Split, Respond: c.Respond, Files: c.Files}
+		return config.Route{Pool: c.Pool, Split: c.Split, Prefer: c.Prefer, Respond: c.Respond, Files: c.Files}
 	}
 	return r.hasFiltersOf(other, config.Authorizes|config.AddsNoRights) && config.Equal(destination(r.Config), destination(other.Config))
 }

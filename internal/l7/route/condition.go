@@ -16,6 +16,7 @@ import (
 type Condition struct {
 	when, unless []listenerMatcher
 	role         config.Role // the filter's role
+	headers      []string    // see Headers
 }
 
 // listenerMatcher is a matcher that also checks the listener. Routes need no such check, because each listener has its
@@ -84,11 +85,17 @@ func NewCondition(f *config.FilterSpec, role config.Role, files *Files) (c *Cond
 	if !f.IsConditional() {
 		return nil, nil
 	}
-	c = &Condition{role: role}
+	c = &Condition{role: role, headers: slices.Collect(f.TestedHeaders)}
 	applying, skipping := role.Effects()
 	c.when, err = newListenerMatchers(f.When, applying, skipping, files)
 	if err == nil {
 		c.unless, err = newListenerMatchers(f.Unless, skipping, applying, files)
+	}
+	for i := range c.when {
+		c.when[i].markFavouring(true)
+	}
+	for i := range c.unless {
+		c.unless[i].markFavouring(false)
 	}
 	return c, err
 }

@@ -24,6 +24,7 @@ import (
 type HTTPS struct {
 	secure []*Site
 	plain  map[string]*Site
+	named  []*Site // those in secure that have tls.names
 }
 
 // Site is a listener with routes.
@@ -47,6 +48,9 @@ func NewHTTPS(sites []*Site, files *Files) (_ *HTTPS, err error) {
 		isNeeded = isNeeded || site.demandsCertificate() || site.logins != nil || site.Table.hasLogins
 		if site.Config.Protocol == config.ListenHTTPS {
 			h.secure = append(h.secure, site)
+			if t := site.Config.TLS; t != nil && len(t.Names) > 0 {
+				h.named, isNeeded = append(h.named, site), true
+			}
 		} else {
 			h.plain[site.Config.Name] = site
 		}
@@ -65,6 +69,9 @@ func loginsOf(filters []config.FilterSpec, roles []config.Role, files *Files) (a
 			if err != nil {
 				return nil, err
 			}
+			if slices.ContainsFunc(c.Headers(), func(name string) bool { return config.Verifies(filters[:i], name) }) {
+				c = nil // whether it applies is known only at its turn
+			}
 			all = append(all, c)
 		}
 	}
@@ -79,6 +86,11 @@ var (
 // Check returns the redirect or the rejection for a request that needs HTTPS, or nil. route is the request's route, or nil.
 // isDecrypted is the result of ReportsHTTPS.
 func (h *HTTPS) Check(s *l7.Session, host h1.Authority, route *Rule, isDecrypted bool) *l7.Error {
+	if h != nil && h.named != nil {
+		if e := h.checkVerifiedName(s, host, route); e != nil {
+			return e
+		}
+	}
 	if h == nil || s.Request.Scheme != "http" || route != nil && len(route.Config.Match.Listener) > 0 {
 		return nil
 	}

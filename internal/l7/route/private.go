@@ -14,7 +14,7 @@ import (
 func (m *matcher) markSecrets(own, not config.Effects) {
 	for i := range m.values {
 		v := &m.values[i]
-		isField := v.source == fromHeader || v.source == fromCookie
+		isField := v.source == fromHeader || v.source == fromCookie || v.source == fromCertificate
 		v.isSecret = isField && (own.Field == config.Admits && !v.absent || own.Field == config.Restricts && v.absent)
 	}
 	for i := range m.not {

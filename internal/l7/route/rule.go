@@ -39,7 +39,11 @@ type Rule struct {
 func NewRule(c *config.Route, position int, roles []config.Role, files *Files) (r *Rule, err error) {
 	r = &Rule{Config: c, Position: position}
 	for i, role := range roles {
-		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role})
+		testsUser := false
+		for name := range c.Filters[i].TestedHeaders {
+			testsUser = testsUser || config.Verifies(c.Filters[:i], name)
+		}
+		r.appliedFilters = append(r.appliedFilters, appliedFilter{c.Filters[i].Name, c.Filters[i].String(), role, testsUser})
 		r.Role |= role
 	}
 	if r.logins, err = loginsOf(c.Filters, roles, files); err != nil {
@@ -111,7 +115,7 @@ var noConditions rareConditions
 // newMatcher compiles the conditions of the route at a position.
 func newMatcher(m *config.Conditions, not []config.Conditions, position int, files *Files) (out matcher, err error) {
 	out.rareConditions = &noConditions
-	if not != nil || m.TestsAddress() || len(m.Method)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
+	if not != nil || m.TestsAddress() || m.TestsFields() || len(m.Method)+len(m.Query) > 0 {
 		out.rareConditions = &rareConditions{methods: m.Method, origin: newOrigin(m, files)}
 		out.values, err = newValueMatches(m, position, files)
 		if err != nil {

@@ -35,6 +35,8 @@ type lookup struct {
 	isLeftOut     bool // path is a variant that a route's `not` excludes; see Table.withLeftOutPaths
 	isVariant     bool // the request is refused because of a variant of its path
 
+	forms Forms // nil unless the condition is tested after filters have run
+
 	isStranger bool // the request counts as lacking the secret headers and cookies; see matcher.markSecrets
 	hasSecret  bool // it has one; set by valueMatch.isMet
 
@@ -274,7 +276,7 @@ func (r *Rule) ExcludesPaths() bool {
 // /b for /b.html.
 func (r *Rule) shortensURL(s *l7.Session, f *config.Folder) bool {
 	m := &r.Config.Match
-	selectsClients := len(m.Not)+len(m.Client)+len(m.Header)+len(m.Cookie)+len(m.Query) > 0
+	selectsClients := m.TestsFields() || len(m.Not)+len(m.Client)+len(m.Query) > 0
 	if r.Config.Redirect == nil || selectsClients {
 		return false
 	}
@@ -292,4 +294,5 @@ func (r *Rule) shortensURL(s *l7.Session, f *config.Folder) bool {
 type appliedFilter struct {
 	name, text string
 	role       config.Role
+	testsUser  bool // its conditions test a header that an earlier filter of the route verifies
 }

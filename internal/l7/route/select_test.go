@@ -185,7 +185,7 @@ func TestARequestIsRejectedUnlessOneRouteCoversAllItsReadings(t *testing.T) {
 // Routes without a pool may serve different folders, for example.
 func TestARequestNeverSwitchesBetweenRoutesWithoutAPool(t *testing.T) {
 	open := &Rule{Config: &config.Route{}}
-	guarded := &Rule{Config: &config.Route{}, appliedFilters: []appliedFilter{{"guard", "", config.AddsNoRights}}}
+	guarded := &Rule{Config: &config.Route{}, appliedFilters: []appliedFilter{{"guard", "", config.AddsNoRights, false}}}
 	if got := open.stricterOf(guarded); got != nil {
 		t.Errorf("got %+v", got)
 	}
@@ -267,8 +267,8 @@ func drawListener(t *rapid.T) *testListener {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.appliedFilters = rapid.SampledFrom([][]appliedFilter{nil, nil, {{"basic_auth", "users", config.AddsNoRights}},
-			{{"headers", "a password for the backend", 0}}}).Draw(t, "filters")
+		r.appliedFilters = rapid.SampledFrom([][]appliedFilter{nil, nil, {{"basic_auth", "users", config.AddsNoRights, false}},
+			{{"headers", "a password for the backend", 0, false}}}).Draw(t, "filters")
 		routes = append(routes, r)
 	}
 	var err error

@@ -73,7 +73,7 @@ func listenerByValues(t *rapid.T) *testListener {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.appliedFilters = []appliedFilter{{"headers", fmt.Sprint(i % 2), 0}}
+		r.appliedFilters = []appliedFilter{{"headers", fmt.Sprint(i % 2), 0, false}}
 		routes = append(routes, r)
 	}
 	index, err := NewTable(routes)

@@ -273,14 +273,14 @@ func (r *Rule) borrowing(other *Rule) *Rule {
 		if !isNeeded || slices.ContainsFunc(both.Borrowed, isSame) {
 			continue
 		}
-		// A limit has its own counts, even if the route has an equal one.
-		if slices.Contains(both.appliedFilters, f) && !f.role.Has(config.LimitsRate) {
+		// A limit has its own counts, even if the route has an equal one. An equal condition may test another filter's user.
+		if slices.Contains(both.appliedFilters, f) && !f.role.Has(config.LimitsRate) && !f.testsUser {
 			if f.role.Has(config.Identifies) {
 				identifying = append(identifying, b)
 			}
 			continue
 		}
-		if f.role.Has(config.LimitsRate | config.Authorizes) {
+		if f.role.Has(config.LimitsRate|config.Authorizes) || f.testsUser {
 			both.Borrowed, identifying = append(both.Borrowed, identifying...), nil
 		}
 		both.Borrowed, both.appliedFilters, both.Role = append(both.Borrowed, b), append(both.appliedFilters, f), both.Role|f.role

@@ -131,7 +131,7 @@ func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) 
 	if !tlsconn.MayResume(hello) && a.thread.H3.Signing.IsCongested(ownerOf(hello)) { // reject early, before the costly key exchange
 		return nil, tlsconn.ErrTooManyHandshakes
 	}
-	c := l.Secure.ConfigForQUIC(func(chains [][]*x509.Certificate) { quic.NoteChains(hello, chains) })
+	c := l.Secure.ConfigForQUIC(hello.ServerName, func(chains [][]*x509.Certificate) { quic.NoteChains(hello, chains) })
 	limitSignatures(c, a.thread.H3.Signing, &a.thread.H3.remote, &a.thread.Handshakes.RSA)
 	return c, nil
 }

@@ -97,9 +97,13 @@ func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok 
 	case next.Config.Name != name || next.Config.Bind != old.Config.Bind:
 		change.successor = next.Config.Name
 	default:
-		// Same name and address. Drain only if the listener has started to verify clients, because a client can present
-		// a certificate only on a new connection.
-		change.drains = verifiesClients(next.Config) && !verifiesClients(old.Config)
+		// Same name and address. Drain only if the listener has started or stopped verifying the clients of this server
+		// name, because a client can present or omit a certificate only on a new connection.
+		serverName := ""
+		if security := conn.clientInfo().security; security != nil {
+			serverName = security.ServerName
+		}
+		change.drains = next.Config.TLS.AsksForCertificate(serverName) != old.Config.TLS.AsksForCertificate(serverName)
 	}
 	return change, true
 }
@@ -166,7 +170,9 @@ func canContinue(next, old *config.Listener) bool {
 		(verifiesClients(next) || !verifiesClients(old))
 }
 
-func verifiesClients(l *config.Listener) bool { return l.TLS != nil && l.TLS.ClientCA != "" }
+func verifiesClients(l *config.Listener) bool {
+	return l.TLS != nil && (l.TLS.ClientCA != "" || len(l.TLS.Names) > 0)
+}
 
 // followListener applies a listener change to a connection. If readmit must check the connection, followListener
 // appends it to affected.

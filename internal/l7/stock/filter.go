@@ -58,6 +58,13 @@ type Extras struct {
 	// l7.Filter.Identity.
 	ChecksAuthorization bool
 
+	// FormOf says how conditions read a header in Identity. It runs on the loop, after the filter has admitted the
+	// request. If it is nil, the form is Plain.
+	FormOf func(s *l7.Session, header string) Form
+
+	// SecretParameter and SecretCookie name the places from which the filter reads a credential. The log masks them.
+	SecretParameter, SecretCookie string
+
 	// Admits is set by a filter that decides by the client's address alone. After a reload, the proxy calls it for open
 	// connections and streams, and ends those whose clients it rejects.
 	Admits func(client netip.Addr) error
@@ -246,7 +253,7 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 			n.Declare(f.Role())
 			identity := slices.DeleteFunc(slices.Clone(f.Identity), httpfield.BelongsToClient)
 			n.Reserve(config.ReservedFields{
-				Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies, Sets: f.Sets,
+				Identity: identity, Verified: f.Verified(), FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies, Sets: f.Sets,
 			})
 			return err
 		}

@@ -31,6 +31,8 @@ type Session struct {
 	// IsRestricted is set if a guard would keep other clients from the response. A cache in front of the proxy runs no
 	// guards, so the proxy marks the response as private. Unlike with KeepPrivate, filters can then change that.
 	IsRestricted bool
+	// TrustsOrigin is set if a cors filter lets the page that has sent the request act with the user's cookies.
+	TrustsOrigin bool
 
 	proxy   Proxy  // nil if the request is not proxied, as in a test of one phase
 	text    []byte // holds the results of Expand

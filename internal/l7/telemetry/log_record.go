@@ -391,7 +391,8 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 	req, target := o.Session.Request, o.Session.Request.Target
 	// The redactor recognises a query only by its leading "?". The placeholders {query} and {query.NAME} expand without
 	// the "?", so their secrets would be missed. Mask the target first, and expand them from the masked target.
-	req.Target = o.Redact.Text(&b.masked, target)
+	header := req.Header
+	req.Target, req.Header = o.Redact.Text(&b.masked, target), o.Redact.header(header)
 	start, separator := len(dst), `,"fields":{"`
 	for _, t := range o.Fields {
 		if text, _ := stock.Of(o.Session).Expand(t); text != "" { // Expand never fails for a log template
@@ -399,7 +400,7 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 			dst, separator = appendMember(dst, `":`, b.mask(o, text)), `,"`
 		}
 	}
-	req.Target = target
+	req.Target, req.Header = target, header
 	for _, f := range o.Own {
 		if f.Value != "" && !slices.ContainsFunc(o.Fields, func(t *placeholder.Template) bool { return t.Use.Field == f.Name }) {
 			dst, separator = appendMember(append(append(dst, separator...), f.Name...), `":`, b.mask(o, b.withoutClient(o, f.Value))), `,"`

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 	"github.com/cirque-lb/lb/internal/urlquery"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // This file masks the secrets in URLs before they reach a log.
@@ -27,14 +28,25 @@ var defaultSecrets = []string{
 }
 
 // Redactor selects the parameters whose values are secret. The zero value selects none.
-type Redactor struct{ list httpfield.Globs }
+type Redactor struct {
+	list    httpfield.Globs
+	cookies []string
+}
 
-// NewRedactor compiles the setting log.redact.
-func NewRedactor(patterns []string) Redactor {
+// NewRedactor compiles the setting log.redact. It also takes the names of secret cookies.
+func NewRedactor(patterns []string, cookies ...string) Redactor {
 	if i := slices.Index(patterns, "default"); i >= 0 {
 		patterns = slices.Concat(patterns[:i], defaultSecrets, patterns[i+1:])
 	}
-	return Redactor{httpfield.NewGlobs(patterns)}
+	return Redactor{httpfield.NewGlobs(patterns), cookies}
+}
+
+// header returns a request's fields with the secret cookies masked. It copies them only if there is such a cookie.
+func (n Redactor) header(h l7.Header) l7.Header {
+	for _, name := range n.cookies {
+		h = httpfield.ReplaceCookie(h, name, mask)
+	}
+	return h
 }
 
 // Text returns text with the secrets in its URLs masked. If there are secrets, the result is built at the end of *memory,

@@ -4,7 +4,17 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/cirque-lb/lb/l7"
 )
+
+func TestATokensCookieIsMasked(t *testing.T) {
+	sent := l7.Header{{Name: "Cookie", Value: "a=1; id=x; id=y"}}
+	got := NewRedactor(nil, "id").header(sent)
+	if want := "a=1; id=" + mask + "; id=" + mask; got.Get("cookie") != want || sent.Get("cookie") != "a=1; id=x; id=y" {
+		t.Errorf("got %q from %q, want %q", got, sent, want)
+	}
+}
 
 func TestTextMasksTheValuesOfSecretParameters(t *testing.T) {
 	for text, want := range map[string]string{ // X stands for the mask

@@ -1,0 +1,9 @@
+listeners:
+  web:
+    bind: ":443"
+    protocol: https
+    tls:
+      certificates: [{ acme: [a.example] }]
+      names: { "p.*": { client_ca: ca.pem } }
+routes: [{ respond: {} }]
+pools: { app: { backends: ["10.0.0.1:80"] } }
