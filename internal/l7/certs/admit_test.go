@@ -26,7 +26,7 @@ func TestListenerAdmitsOnlyClientsThatItWouldAcceptNow(t *testing.T) {
 		if auth == "optional" {
 			c.ClientAuth = "optional"
 		}
-		if err := s.verifyClients(c, files); err != nil {
+		if err := s.verifyClients(c.OwnVerification(), files); err != nil {
 			t.Fatal(err)
 		}
 		return s

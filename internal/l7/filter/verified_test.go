@@ -17,6 +17,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
 const namesClaims = `jwt: { issuer: "https://id.example", audience: api, keys: keys.json, cookie: token, query: t,
@@ -130,7 +131,7 @@ routes:
     split: { app: 1, canary: 0 }
     prefer: { canary: { header: { x-tenant: acme } } }`)
 	}
-	seed := rand.Uint64()
+	seed := testenv.Seed()
 	random, granted := rand.New(rand.NewPCG(seed, 0)), "admin"
 	oneOf := func(all ...string) string { return all[random.IntN(len(all))] }
 	g := startGateway(t, document(granted, false))

@@ -44,7 +44,7 @@ func TestOnlyItsOwnCAsClientsReachAVerifiedName(t *testing.T) {
 	a, cas := newAuthority("ca"), map[string]authority{"red": newAuthority("red"), "blue": newAuthority("blue")}
 	pairs := map[string]tls.Certificate{"red": cas["red"].pair("red"), "blue": cas["blue"].pair("blue"), "none": {}}
 	backend := startBackend(t, func(http.ResponseWriter, *http.Request) {})
-	seed := rand.Uint64()
+	seed := testenv.Seed()
 	random := rand.New(rand.NewPCG(seed, 0))
 	oneOf := func(all ...string) string { return all[random.IntN(len(all))] }
 	model := namesModel{"p.example": "red", "*.b2b.example": "blue"}
