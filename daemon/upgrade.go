@@ -188,10 +188,7 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	}
 	if err != nil {
 		program.Close()
-		d.node.Note(terms.Event{
-			Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name,
-			Detail: fmt.Sprintf("%s cannot be used: %s", path, api.Public(err)),
-		})
+		d.noteFailedUpgrade(fmt.Sprintf("%s cannot be used: %s", path, api.Public(err)))
 		return &node.Error{
 			Kind: node.NotReady,
 			Text: fmt.Sprintf("the upgrade failed and the old workers keep serving: %s cannot be used: %v", path, err), Err: err,
@@ -200,7 +197,7 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	if !reply.PostponesEdit && !a.Force && d.program.compiled == nil {
 		if err := d.node.Config().CheckEditedFile(ctx); err != nil {
 			program.Close()
-			d.node.Note(terms.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: api.Public(err)})
+			d.noteFailedUpgrade(api.Public(err))
 			return err
 		}
 	}
@@ -217,6 +214,10 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	return nil
 }
 
+func (d *daemon) noteFailedUpgrade(why string) {
+	d.node.Note(terms.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: why})
+}
+
 // checkLinks rejects an upgrade whose XDP program takes links down, unless the node is drained. A standalone node only
 // records an event, because no other node could take its traffic.
 func (d *daemon) checkLinks(digest string, a api.ChangeOptions) error {
@@ -225,7 +226,7 @@ func (d *daemon) checkLinks(digest string, a api.ChangeOptions) error {
 	}
 	note, err := judgeLinkResets(d.datapath.ResetByUpgrade(digest), d.cluster != nil, a)
 	if err != nil {
-		d.node.Note(terms.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: note})
+		d.noteFailedUpgrade(note)
 	} else if note != "" {
 		d.node.Note(terms.Event{Time: time.Now(), Kind: "fastpath.changed", Subject: d.config.Node.Name, Detail: note})
 	}
