@@ -34,6 +34,9 @@ type Problem struct {
 // KindReverted is the Problem.Kind that a supervisor reports when it keeps running because its successor failed.
 const KindReverted = "reverted"
 
+// KindUnusable is the Problem.Kind of a pool that cannot serve, and of workers that accept no connections.
+const KindUnusable = "unusable"
+
 // Worker describes one worker process.
 type Worker struct {
 	Node string `json:"node,omitempty"` // set only in a cluster-wide list
@@ -100,6 +103,9 @@ type HealthReport struct {
 	AsksToDrain bool `json:"-"` // the last response had a status from check.drain
 }
 
+// ReasonRestored is the HealthReport.Reason of a result that the previous supervisor has found.
+const ReasonRestored = "result from before the restart"
+
 // Fix returns advice on how to fix the last failed check, or "" if the latest result has no advice.
 func (r HealthReport) Fix() string {
 	if r.ByPeers || len(r.Last) == 0 {
@@ -108,7 +114,8 @@ func (r HealthReport) Fix() string {
 	return r.Last[0].Fix
 }
 
-// Detail returns the detail of the last check result, or "" if there is none.
+// Detail returns the detail of the last check result, or "" if there is none. While a failing backend has not yet passed
+// enough checks, it returns that of the last failed one.
 func (r HealthReport) Detail() string {
 	if r.ByPeers {
 		// Ignore this node's own last probe, which is old and may contradict what the peers have found.
@@ -116,6 +123,11 @@ func (r HealthReport) Detail() string {
 	}
 	if len(r.Last) == 0 {
 		return ""
+	}
+	for _, result := range r.Last {
+		if !result.OK && r.Health.Fails() {
+			return result.Detail
+		}
 	}
 	return r.Last[0].Detail
 }
@@ -212,6 +224,16 @@ type Certificate struct {
 
 // IsPlaceholder reports whether the certificate is self-signed, and stands in for one that the CA has not issued yet.
 func (c Certificate) IsPlaceholder() bool { return c.Renewal != nil && !c.Renewal.Issued }
+
+// OverdueAt returns when the certificate should have been renewed: with a sixth of its life left, but at most 14 days.
+func (c Certificate) OverdueAt() time.Time {
+	return c.NotAfter.Add(-min(c.NotAfter.Sub(c.NotBefore)/6, 14*24*time.Hour))
+}
+
+// CriticalAt returns when the certificate's near end becomes a problem: with a twentieth of its life left, but at most a day.
+func (c Certificate) CriticalAt() time.Time {
+	return c.NotAfter.Add(-min(c.NotAfter.Sub(c.NotBefore)/20, 24*time.Hour))
+}
 
 // Renewal is the state of a certificate that lbd obtains from a CA.
 type Renewal struct {

@@ -120,31 +120,25 @@ func keyText(key any) string {
 // Certificates returns this node's certificates in configuration order. Do not modify them.
 func (s *Snapshot) Certificates() []api.Certificate { return s.running.certs }
 
-// overdueAt returns the time by which a certificate should have been renewed: when a sixth of its lifetime is left, but
-// at most 14 days. ACME clients renew when a third or a half is left, so they have had time for many attempts by then.
-func overdueAt(c api.Certificate) time.Time {
-	return c.NotAfter.Add(-min(c.NotAfter.Sub(c.NotBefore)/6, 14*24*time.Hour))
-}
-
 // checkCertificatesEvery is the interval between checks of expiry dates.
 const checkCertificatesEvery = 10 * time.Minute
 
-// tickCertificates reports whether the next check of expiry dates is due, or a certificate has expired since the last
-// check.
+// tickCertificates reports whether the next check of expiry dates is due, or a certificate has become critical or
+// expired since the last check.
 func (lc *Lifecycle) tickCertificates() bool {
 	now := lc.now()
-	hasExpired := func(c api.Certificate) bool {
-		return now.After(c.NotAfter) && !lc.certificatesCheckedAt.After(c.NotAfter)
-	}
+	hasPassed := func(t time.Time) bool { return now.After(t) && !lc.certificatesCheckedAt.After(t) }
+	hasChanged := func(c api.Certificate) bool { return hasPassed(c.CriticalAt()) || hasPassed(c.NotAfter) }
 	if len(lc.current().certs) == 0 ||
-		now.Sub(lc.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(lc.current().certs, hasExpired) {
+		now.Sub(lc.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(lc.current().certs, hasChanged) {
 		return false
 	}
 	lc.certificatesCheckedAt = now
 	return true
 }
 
-// expiryWarnings returns problems for expired certificates, and notes for certificates whose renewal is overdue.
+// expiryWarnings returns problems for certificates that are invalid or about to expire, and notes for those whose
+// renewal is overdue.
 func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []string) {
 	const most = 5
 	line := func(c api.Certificate, how string) string {
@@ -153,8 +147,15 @@ func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []s
 	}
 	for _, c := range r.certs {
 		switch left := c.NotAfter.Sub(now); {
+		case left >= 0 && now.After(c.CriticalAt()) && len(problems) < most:
+			do := r.howToReplace(c.File)
+			if c.Renewal != nil {
+				do = "lbctl cert explain " + certificateName(c)
+			}
+			problems = append(problems, api.Problem{Subject: "certificate", Do: do,
+				Text: line(c, "expires") + " at " + c.NotAfter.UTC().Format(time.TimeOnly) + " UTC"})
 		case c.Renewal != nil:
-			// Report an ACME certificate only if it is invalid now. It may last just days, so a near expiry is normal.
+			// An ACME certificate gets no note, because its failed renewals are reported.
 			if (left < 0 || c.NotBefore.Sub(now) > clockSkew) && len(problems) < most {
 				problems = append(problems,
 					api.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " +
@@ -167,7 +168,7 @@ func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []s
 			problems = append(problems,
 				api.Problem{Subject: "certificate", Do: "check the clock of this node, or " + r.howToReplace(c.File),
 					Text: line(c, "is not valid yet: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
-		case left >= 0 && now.After(overdueAt(c)) && len(notes) < most:
+		case left >= 0 && now.After(c.OverdueAt()) && len(notes) < most:
 			notes = append(notes, "certificate "+line(c, "expires"))
 		}
 	}
@@ -204,8 +205,8 @@ func (lc *Lifecycle) fileSamples(s *Snapshot) []stats.Sample {
 		if end, ok := first[c.Listener]; c.Renewal == nil && (!ok || c.NotAfter.Before(end)) {
 			first[c.Listener] = c.NotAfter
 		}
-		if at, ok := overdue[c.Listener]; c.Renewal == nil && (!ok || overdueAt(c).Before(at)) {
-			overdue[c.Listener] = overdueAt(c)
+		if at, ok := overdue[c.Listener]; c.Renewal == nil && (!ok || c.OverdueAt().Before(at)) {
+			overdue[c.Listener] = c.OverdueAt()
 		}
 	}
 	for _, l := range s.Config.Listeners {

@@ -7,12 +7,14 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-func TestACertificateFromAFileHasANoteWhenItsRenewalIsOverdue(t *testing.T) {
+func TestACertificateFromAFileHasANoteWhenItsRenewalIsOverdueAndThenAProblem(t *testing.T) {
 	const day = 24 * time.Hour
 	end := time.Now()
 	for lifetime, late := range map[time.Duration]time.Duration{day: 4 * time.Hour, 6 * day: day, 90 * day: 14 * day, 398 * day: 14 * day} {
 		pairs := []api.Certificate{{Names: []string{"a.example"}, NotBefore: end.Add(-lifetime), NotAfter: end}}
-		for left, want := range map[time.Duration][2]int{late: {0, 0}, late - time.Second: {0, 1}, 0: {0, 1}, -time.Second: {1, 0}} {
+		critical := min(lifetime/20, day)
+		for left, want := range map[time.Duration][2]int{late: {0, 0}, late - time.Second: {0, 1},
+			critical: {0, 1}, critical - time.Second: {1, 0}, 0: {1, 0}, -time.Second: {1, 0}} {
 			if problems, notes := expiryWarnings(running{certs: pairs}, end.Add(-left)); [2]int{len(problems), len(notes)} != want {
 				t.Errorf("%s before the end of %s: %v, %v", left, lifetime, problems, notes)
 			}
