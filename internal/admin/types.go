@@ -111,7 +111,8 @@ type Route struct {
 	Filters []string `json:"filters,omitempty"`
 	Target  string   `json:"target"` // pool app | split a:90 b:10 | redirect 308 | respond 200
 
-	Label string `json:"label,omitempty"` // the route's name in logs, metrics, problems and commands: Name, or else its conditions
+	Label string   `json:"label,omitempty"` // the route's name in logs, metrics, problems and commands: Name, or else its conditions
+	Hosts []string `json:"hosts,omitempty"` // its `match.host`
 	// Classes counts requests by status class, such as 4xx. Routes with the same Label share these counts.
 	Classes map[string]float64 `json:"classes,omitempty"`
 }
@@ -203,7 +204,7 @@ type Backend struct {
 	Connections int           `json:"connections"` // open, idle ones included
 	Requests    uint64        `json:"requests"`
 	Failures    uint64        `json:"failures"`
-	Check       string        `json:"check,omitempty"` // result of the last health check
+	Check       string        `json:"check,omitempty"` // result of the last health check; of the last failed one while it is down
 	Since       time.Time     `json:"since,omitzero"`  // last change of the health
 	Took        time.Duration `json:"took_ns,omitempty"`
 	Disputed    bool          `json:"disputed,omitempty"` // this node finds the backend down, but all peers find it up
@@ -321,12 +322,12 @@ func LatencyOf(t *stats.Timing) *Latency {
 }
 
 // Percentile returns the time in seconds that a share (0 to 1) of the requests since an earlier reading did not exceed.
-// The second result is false if there were none. Both histograms may be nil.
+// The second result is false if there were none, or their number is unknown. Both histograms may be nil.
 func (l *Latency) Percentile(before *Latency, share float64) (seconds float64, ok bool) {
-	if l == nil {
+	if l == nil || before != nil && before.Count > l.Count { // the counters have begun again
 		return 0, false
 	}
-	if before == nil || before.Count > l.Count { // the counters have begun again
+	if before == nil {
 		before = new(Latency)
 	}
 	rank, earlier := share*float64(l.Count-before.Count), before.Buckets

@@ -3,6 +3,7 @@ package handler
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
@@ -46,17 +47,37 @@ func TestAnOldProbeIsNotTheReasonForAResultOfPeers(t *testing.T) {
 	}
 }
 
-func TestBackendsThatFailAlikeAreOneProblemWithTheirPool(t *testing.T) {
-	s := admin.Status{Problems: backendProblems(new(config.Config), []admin.Pool{{Name: "blog", Backends: 2}}, []admin.Backend{
+func TestBackendsThatFailAlikeAreOneProblemThatTheirEmptyPoolLeads(t *testing.T) {
+	pools := []admin.Pool{{Name: "blog", Backends: 2}, {Name: "wiki", Backends: 1}}
+	s := admin.Status{Problems: backendProblems(new(config.Config), pools, []admin.Backend{
 		{ID: "blog/a:1", Health: "down", Check: "connection refused"},
 		{ID: "blog/b:1", Health: "down", Check: "connection refused"},
 		{ID: "shop/b:1", Health: "down", Check: "connection refused"},
+		{ID: "wiki/b:1", Health: "down", Check: "connection refused"},
 		{ID: "shop/c:1", Health: "down", Check: "status 500"},
 	})}
 	relateProblems(&s)
 	got := verdict.Fold(s.Problems)
-	if len(got) != 2 || len(got[0].Related) != 3 || got[0].Related[0] != "pool blog has no usable backend" ||
-		got[1].Subject != "backend shop/c:1" {
+	if len(got) != 2 || got[0].Subject != "pool blog" || len(got[0].Related) != 5 || got[1].Subject != "backend shop/c:1" {
 		t.Errorf("got %+v", got)
+	}
+}
+
+func TestARisingBackendIsDownForItsLastFailure(t *testing.T) {
+	r := api.HealthReport{Health: terms.Down, Last: []api.CheckResult{{OK: true, Detail: "status 200"}, {Detail: "status 503"}}}
+	if got := backendOf(new(config.Backend), terms.BackendID{}, terms.Down, state.Admin{}, stats.BackendLoad{}, r).Check; got != "status 503" {
+		t.Errorf("the backend is down with the reason %q", got)
+	}
+}
+
+func TestAnUpgradeKeepsTheTimeSinceWhichABackendIsDown(t *testing.T) {
+	id, died, upgraded := terms.BackendID{Pool: "app", Address: "a:1"}, time.Unix(100, 0), time.Unix(200, 0)
+	reports := []api.HealthReport{{ID: id, Health: terms.Down, Since: upgraded, Reason: api.ReasonRestored}}
+	got := withTimesOfEvents(reports, func() []terms.Event {
+		return []terms.Event{{Time: time.Unix(50, 0), Kind: "backend.down", Subject: "app/a:1"},
+			{Time: died, Kind: "backend.down", Subject: "app/a:1"}, {Time: upgraded, Kind: "backend.weight", Subject: "app/a:1"}}
+	})
+	if !got[0].Since.Equal(died) {
+		t.Errorf("the backend is down since %v, want %v", got[0].Since, died)
 	}
 }
