@@ -75,6 +75,9 @@ func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	reports := askLivePeers[verdict.Report](ctx, a, recentPath)
 	var all []*verdict.Report
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
+		for i := range reports[node].Outages {
+			reports[node].Outages[i].Pages = false // each node pages only for its own outages
+		}
 		all = append(all, new(reports[node]))
 	}
 	return all
@@ -90,6 +93,7 @@ func sumEvents(all []answer[[]terms.Event], _ []string) []terms.Event {
 			key := verdict.EventKey(e)
 			if i, known := last[key]; known && events[i].Kind == e.Kind && e.Time.Sub(events[i].Time) < time.Minute {
 				events[i].Node += "," + e.Node
+				events[i].Detail = verdict.AddLosses(events[i].Detail, e.Detail)
 				continue
 			}
 			last[key] = len(events)

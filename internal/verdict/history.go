@@ -25,8 +25,9 @@ type History struct {
 	Hosts  map[string]*placeHistory `json:"hosts"`
 	Age    int                      `json:"age"` // complete steps since the first served attempt, up to keptSteps
 
-	retired    map[string]*retiredLabel
-	namedHosts map[string]bool
+	retired      map[string]*retiredLabel
+	namedHosts   map[string]bool
+	lastFailures map[terms.BackendID]*lastFailure
 
 	last     reading
 	recent   [2]reading // counter snapshots from the start of the previous and the current step
@@ -144,6 +145,7 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		return
 	}
 	h.last = reading{now, s}
+	h.noteLastFailures(s.Backends)
 	failures, failed := map[stats.Cause]uint64{}, map[string]uint64{}
 	for cause, n := range failuresSince(s, then) {
 		failed[cause.Route] += n
@@ -268,6 +270,7 @@ func (h *History) Report(node string, inService map[terms.BackendID]bool, pools 
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes), Outages: h.outages(),
 		Routes: make(map[string]Route, len(h.Routes)), Caches: map[string]Cache{}, Edits: map[string]Edit{},
 		Short: windowOf(h.last, h.recent[0], inService), Long: windowOf(h.last, h.marks[0], inService)}
+	h.addStreaks(r, inService)
 	h.renameLatencies(&r.Short)
 	h.renameLatencies(&r.Long)
 	hasSeries := make(map[string]bool, len(h.last.stats.Routes.Series))

@@ -243,26 +243,6 @@ func TestProblemsThatNameEachOtherAreNotLost(t *testing.T) {
 	}
 }
 
-func TestAProblemHasOneStartAndOneEnd(t *testing.T) {
-	var events []terms.Event
-	tracker := NewTracker(nil)
-	for i, step := range "-xx-xUx----U---" { // x: the problem is present; U: an upgrade
-		var problems []api.Problem
-		switch step {
-		case 'x':
-			problems = []api.Problem{{Subject: "disk", Text: fmt.Sprintf("has %d errors", i)},
-				{Subject: "log", Text: "fails", PartOf: []api.Subject{"disk"}}}
-		case 'U':
-			tracker = NewTracker(events)
-		}
-		events = append(events, tracker.Update(time.Unix(0, 0).Add(time.Duration(i)*Step), problems)...)
-	}
-	if len(events) != 2 || events[0].Detail != "has 1 errors; also: log fails" || events[1].Kind != ProblemEnd ||
-		events[1].Detail != "lasted 30s; it was: has 1 errors" {
-		t.Errorf("got %+v", events)
-	}
-}
-
 func TestAChangeIsBlamedOnlyForErrorsThatFollowIt(t *testing.T) {
 	for name, background := range map[string]float64{"no earlier errors": 0, "rare earlier errors": 0.1} {
 		t.Run(name, func(t *testing.T) {

@@ -42,6 +42,8 @@ type placeHistory struct {
 	Causes []weightedCause // of the recent first and displacing losses
 	Routes []string        // for a host, the routes that have served it
 	Outage *ongoingOutage
+	// Ended describes the last outage that is over.
+	Ended *Toll `json:",omitempty"`
 	// Callers covers all attempts since the place was created.
 	Callers stats.Callers `json:",omitempty"`
 	// HasGaps means that Steps omits an outage. Its length then no longer shows when the place had its first attempt.
@@ -64,6 +66,8 @@ type ongoingOutage struct {
 	MayBeInvented bool          `json:",omitempty"` // see History.mayBeInvented
 	Usual, During totals        // per step: before the outage, and in the window that showed it
 	Steps         []attempts    // the last steps of the outage, at most longestWindow
+	// Lost counts all lost attempts since Began.
+	Lost float64 `json:",omitempty"`
 	// Since is the history of a place for which this outage is usual. Only an outage that began on purpose has one.
 	Since *placeHistory `json:",omitempty"`
 }
@@ -78,9 +82,11 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 	}
 	if o := p.Outage; o != nil {
 		o.Steps = push(o.Steps, step, longestWindow)
+		o.Lost += float64(step[nLost])
 		o.updateExtent()
 		o.MayBeInvented = o.MayBeInvented && p.Callers != stats.SeveralCallers
 		if n := o.recovery(); n > 0 {
+			p.Ended = &Toll{Began: o.Began, Ended: now.Add(-time.Duration(n) * Step), Lost: max(o.Lost-sumOf(last(o.Steps, n))[nLost], 0)}
 			p.Outage, p.Steps = nil, last(append(p.Steps, last(o.Steps, n)...), keptSteps)
 			p.HasGaps = true
 		} else if now.Sub(o.Began) >= maxOutage {
@@ -131,7 +137,7 @@ func (p *placeHistory) advance(now time.Time, age int) (window int) {
 		}
 		if o != nil && o.recovery() == 0 {
 			o.Began, o.Cause = now.Add(-time.Duration(n)*Step), cause
-			o.IsPartial = true
+			o.IsPartial, o.Lost = true, sumOf(o.Steps)[nLost]
 			o.updateExtent()
 			p.Outage, p.Steps = o, steps[:start]
 			return n

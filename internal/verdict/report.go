@@ -105,6 +105,7 @@ type Backend struct {
 	Ejected  bool                 `json:"ejected,omitempty"`
 	Slowness int                  `json:"slowness,omitempty"` // as in stats.BackendLoad
 	Slowest  float64              `json:"slowest,omitempty"`  // lower bound on the slowest response, in seconds
+	Streak   float64              `json:"streak,omitempty"`   // attempts since the last of the Failures; only in Report.Long
 	// Bound means that a hash or session affinity selects the backend, so the backend's requests are not a fair sample
 	// of the pool's requests.
 	Bound bool `json:"bound,omitempty"`
@@ -208,6 +209,7 @@ func (w *Window) add(more Window) {
 	merge(&w.Queues, more.Queues, (*Queue).add)
 	merge(&w.Backends, more.Backends, func(sum *Backend, b Backend) {
 		sum.Requests, sum.Failures, sum.Rejected = sum.Requests+b.Requests, sum.Failures+b.Failures, sum.Rejected+b.Rejected
+		sum.Streak += b.Streak
 		sum.Ejected, sum.Bound = sum.Ejected || b.Ejected, sum.Bound || b.Bound
 		if b.Slowness > sum.Slowness {
 			sum.Slowness, sum.Slowest = b.Slowness, b.Slowest

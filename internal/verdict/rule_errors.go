@@ -42,6 +42,13 @@ func (t tally) outlasts(newest tally) bool {
 	return newest.failed > 0 || newest.requests*t.share() < fewFailures
 }
 
+// persists is outlasts for a tally that includes the newest requests. It leaves them out of the failure rate. Otherwise that
+// rate would fall with time, more successes would be needed, and a problem that has ended would return.
+func (t tally) persists(newest tally) bool {
+	t.requests -= newest.requests
+	return t.outlasts(newest)
+}
+
 func (t tally) describe(verb string) string {
 	return fmt.Sprintf("%.0f of %.0f requests %s in the last %s", t.failed, max(t.requests, t.failed), verb, t.period)
 }
@@ -62,7 +69,7 @@ func (r *Report) failingBands(failed, requests, served *Counts) int {
 		// Nearly every request has failed since the last one that was served. This catches a broken site with little
 		// traffic.
 		return unserved
-	case long.isHigh() && long.outlasts(r.tally(failed, requests, max(shortBands, failed.newest()))):
+	case long.isHigh() && long.persists(r.tally(failed, requests, max(shortBands, failed.newest()))):
 		return minuteBands
 	}
 	return 0
@@ -233,7 +240,7 @@ func (r *Report) backendErrors() (all []api.Problem) {
 		switch {
 		case short.isHigh():
 			p.Text = "has errors: " + short.describe("failed") + mainReason(s.Reasons)
-		case long.isHigh() && long.outlasts(short):
+		case long.isHigh() && long.persists(tally{failed: s.Failures, requests: max(s.Requests, l.Streak)}):
 			p.Text = "has errors: " + long.describe("failed") + mainReason(l.Reasons)
 		case l.Ejected:
 			p.Text = "is ejected because its requests failed" + mainReason(l.Reasons)

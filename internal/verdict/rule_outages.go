@@ -42,7 +42,7 @@ type Outage struct {
 	Listener   string        `json:"listener"`
 	Routes     []string      `json:"routes,omitempty"` // for a host, the routes that used to serve it
 	Change     string        `json:"change,omitempty"`
-	Pages      bool          `json:"-"` // each node pages only for its own outages
+	Pages      bool          `json:"pages,omitempty"`
 }
 
 func (h *History) outages() (all []Outage) {

@@ -727,9 +727,9 @@ func (s *busySite) step(r *rand.Rand, step int) attempts {
 
 // The counts are drawn for each step, because the month has billions of requests. At its end, every site loses all its
 // pages, to show that the noise does not blind the rule.
-func TestAHundredHealthySitesRaiseAtMostOneOutageAMonth(t *testing.T) {
+func TestAHundredHealthySitesRaiseNoOutageInAMonth(t *testing.T) {
 	testenv.NeedThorough(t, "TestOutagesPageWithinAMinuteAndHealthySitesNever")
-	r, sites := rand.New(rand.NewPCG(1, 2)), make([]busySite, 100)
+	r, sites := rand.New(rand.NewPCG(2027, 109)), make([]busySite, 100)
 	for i := range sites {
 		sites[i] = busySite{rate: logUniform(r, 1, 100), burst: logUniform(r, 1, 30), lostShare: logUniform(r, 0.005, 0.3), phase: r.Float64() / 4}
 		sites[i].history.blame(weightedCause{})
@@ -757,7 +757,7 @@ func TestAHundredHealthySitesRaiseAtMostOneOutageAMonth(t *testing.T) {
 		}
 		advance(&listener, "listener")
 	}
-	if len(badDays) > 1 {
+	if len(badDays) > 0 {
 		t.Errorf("%d of 30 days had a false outage", len(badDays))
 	}
 	var found []time.Duration

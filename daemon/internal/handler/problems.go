@@ -76,7 +76,7 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 		if ctx.Err() != nil {
 			return
 		}
-		for _, e := range tracker.Update(p.Now(), c.watchedProblems(status)) {
+		for _, e := range tracker.Update(p.Now(), c.watchedProblems(status), p.Timeline.Toll) {
 			p.Node.Note(e)
 		}
 	}

@@ -146,7 +146,7 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 			reading = r.reading(r.options.Workers.LastStats)
 			now = totalsOf(reading)
 		}
-		if busy || now.latency.Total() != then.latency.Total() {
+		if busy || now.ended != then.ended {
 			reading = r.reading(r.options.Workers.Stats)
 			now = totalsOf(reading)
 		}
@@ -161,7 +161,7 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 		case r.stepped <- reading.Stats:
 		default:
 		}
-		then, busy = now, now.latency.Total() != then.latency.Total()
+		then, busy = now, now.ended != then.ended
 		if n%saveEvery == 0 {
 			r.save()
 		}
@@ -233,7 +233,6 @@ func (r *Timeline) Count(s stats.Stats) {
 	}
 }
 
-// changed marks a change in the graphs and in the history.
 func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
 	if len(edits) > 0 {
 		r.Count(r.options.Workers.Stats())
@@ -279,6 +278,13 @@ func (r *Timeline) Report(node string, inService map[terms.BackendID]bool) *verd
 	return r.history.Report(node, inService, r.pools)
 }
 
+// Toll implements verdict.History.Toll.
+func (r *Timeline) Toll(subject api.Subject, kind string, notBefore time.Time) verdict.Toll {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.history.Toll(subject, kind, notBefore)
+}
+
 // maxLines is the maximum number of lines that one graph shows at any point in time.
 const maxLines = 8
 
@@ -288,6 +294,7 @@ type totals struct {
 	classes           map[string]float64 // requests by code_class
 	requests, errors  map[string]float64 // by listener
 	packets           map[string]float64 // by verdict
+	ended             float64            // requests and connections
 	latency           *stats.Timing
 	cacheable, cached float64
 }
@@ -309,6 +316,7 @@ func totalsOf(r Reading) totals {
 		switch x.Name {
 		case stats.MetricRequests:
 			t.requests[listener] += x.Value
+			t.ended += x.Value
 			t.classes[x.Label("code_class")] += x.Value
 		case stats.MetricRequestErrors:
 			t.errors[listener] += x.Value
