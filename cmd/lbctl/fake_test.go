@@ -304,6 +304,10 @@ func fakeStory(b admin.Backend) admin.BackendExplanation {
 	}
 }
 
+func (n *fakeNode) LastMinutes(context.Context) (admin.LastMinutes, error) {
+	return admin.LastMinutes{Seconds: 200}, nil
+}
+
 func (n *fakeNode) Points(int) ([]admin.Point, int) { return nil, 0 }
 func (n *fakeNode) Earlier() (admin.Counters, bool) { return admin.Counters{}, false }
 

@@ -24,6 +24,7 @@ Keys:
     arrows, j, k   select a backend
     d, u           drain or undrain the selected backend
     /              show only names that contain a text
+    m              cover the last minutes, as with --minutes
     p              pause
     q              quit
 
@@ -56,6 +57,7 @@ keys are those of lbctl top, except d and u.`,
 func (c *ctl) showingTraffic(cmd *cobra.Command, v top.Viewer) *cobra.Command {
 	var count int
 	cmd.Flags().DurationVar(&v.Every, "every", time.Second, "update interval, at least 50ms")
+	cmd.Flags().BoolVar(&v.Minutes, "minutes", false, "rank by up to the last 5 minutes, which suits quiet sites")
 	cmd.Flags().IntVarP(&count, "count", "n", 0, "number of updates to print as plain text")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if v.Every < 50*time.Millisecond {
@@ -78,3 +80,7 @@ type topClient struct {
 }
 
 func (c topClient) Traffic(ctx context.Context) (admin.Traffic, error) { return c.view.Traffic(ctx) }
+
+func (c topClient) LastMinutes(ctx context.Context) (admin.LastMinutes, error) {
+	return c.view.LastMinutes(ctx)
+}

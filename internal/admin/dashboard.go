@@ -66,6 +66,8 @@ type DashboardState struct {
 type Counters struct {
 	Traffic Traffic `json:"traffic"`
 	Cache   Cache   `json:"cache"`
+
+	listenersOf map[string][]TrafficCounters // in a sum, by node; only their Requests and Errors are valid
 }
 
 // Point holds a node's rates during the PointStep before Time. The maps omit zeros.
@@ -114,7 +116,7 @@ func (a *endpointServer) ownState(ctx context.Context) (DashboardState, error) {
 	if err != nil {
 		return DashboardState{}, err
 	}
-	return a.stateWith(ctx, status, backends, Counters{traffic, cache})
+	return a.stateWith(ctx, status, backends, Counters{Traffic: traffic, Cache: cache})
 }
 
 // stateWith adds the parts that need no counters.
@@ -226,6 +228,10 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 		if len(own) > 0 {
 			asking.Go(func() { points = a.clusterPoints(r.Context(), max(since, own[0].Time)) })
 		}
+		var minutes *LastMinutes
+		if selected.wantsMinutes {
+			asking.Go(func() { minutes = overviews.lastMinutes(context.WithoutCancel(r.Context())) })
+		}
 		current, err := overviews.latest(context.WithoutCancel(r.Context())) // other pages wait for it too
 		asking.Wait()
 		rc.SetWriteDeadline(deadline())
@@ -238,7 +244,7 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 		case current == shown:
 			send(w, "alive", true)
 		default:
-			send(w, "look", current.lookFor(selected))
+			send(w, "look", current.lookFor(selected, minutes))
 		}
 		shown, since = current, 0
 		if rc.Flush() != nil {
@@ -250,77 +256,6 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 			return
 		}
 	}
-}
-
-// dashboardCache creates one overview for all open pages, so that many pages cost little.
-type dashboardCache struct {
-	server *endpointServer
-
-	mu      sync.Mutex // guards the fields below
-	current *overview
-	expires time.Time
-	// followsPoints is set on a single large node, where asking the workers for their counters costs far more than all else.
-	// Such a node makes an overview from the counters of each new point.
-	followsPoints bool
-	position      int        // of the last point that an overview has seen
-	readings      []Counters // oldest first
-	release       *time.Timer
-}
-
-func (c *dashboardCache) latest(ctx context.Context) (*overview, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	_, position := c.server.control.Points(c.position)
-	read := c.server.clusterState
-	if c.followsPoints && position != c.position && c.server.isAlone() {
-		read = c.server.stateAtLastPoint
-	} else if c.current != nil && time.Now().Before(c.expires) {
-		return c.current, nil
-	}
-	if c.readings == nil { // these let the first look have rates
-		if earlier, _, err := c.server.gather(ctx, dashboardEarlier, nil); err == nil {
-			c.readings = []Counters{earlier.(Counters)}
-		}
-	}
-	now, err := read(ctx)
-	if err != nil {
-		return nil, err
-	}
-	c.current = newOverview(now, c.earlier(now.Counters))
-	rows := len(now.Status.Routes) + len(now.Traffic.Hosts) + len(now.Backends) + len(now.Certificates)
-	c.expires = time.Now().Add(min(time.Duration(1+rows/rowsPerSecond)*refreshEvery, slowestRefresh) - refreshEvery/2)
-	c.position, c.followsPoints = position, rows >= rowsPerSecond && c.server.isAlone()
-	if c.followsPoints {
-		c.expires = time.Now().Add(PointStep + 2*refreshEvery) // in case the next point is late
-	}
-	if c.release != nil {
-		c.release.Stop()
-	}
-	c.release = time.AfterFunc(2*slowestRefresh, c.forget)
-	return c.current, nil
-}
-
-// forget frees the memory once no page is open.
-func (c *dashboardCache) forget() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.current, c.readings, c.followsPoints = nil, nil, false
-}
-
-// earlier returns the newest reading that is about rateWindow old, or else the oldest one, and keeps the present one.
-func (c *dashboardCache) earlier(now Counters) (before Counters) {
-	age := func(r Counters) time.Duration { return now.Traffic.Time.Sub(r.Traffic.Time) }
-	c.readings = slices.DeleteFunc(c.readings, func(r Counters) bool { // a sum of other nodes gives no rates
-		return age(r) <= 0 || !slices.Equal(r.Traffic.Summed, now.Traffic.Summed)
-	})
-	for len(c.readings) > 1 && age(c.readings[1]) >= rateWindow-refreshEvery/2 {
-		c.readings = slices.Delete(c.readings, 0, 1)
-	}
-	if len(c.readings) > 0 {
-		before = c.readings[0]
-	}
-	c.readings = append(c.readings, now)
-	return before
 }
 
 // send writes one server-sent event. One data line is enough, because json.Marshal emits no line breaks.

@@ -71,7 +71,7 @@ func (h hosting) LastPoint(ctx context.Context) (Status, []Backend, Counters) {
 	backends, _ := h.Backends(ctx)
 	traffic, _ := h.Traffic(ctx)
 	cache, _ := h.Cache(ctx)
-	return status, backends, Counters{traffic, cache}
+	return status, backends, Counters{Traffic: traffic, Cache: cache}
 }
 
 func TestALookAtManySitesIsSmallAndFindsEachOfThem(t *testing.T) {
@@ -84,7 +84,7 @@ func TestALookAtManySitesIsSmallAndFindsEachOfThem(t *testing.T) {
 		"routes=99&hosts=x&rows=-1": "site1333",
 	} {
 		values, _ := url.ParseQuery(query)
-		l := o.lookFor(selectionOf(values))
+		l := o.lookFor(selectionOf(values), nil)
 		if route, host := l.Tables["routes"].Rows[0].Cells[1][0], l.Tables["hosts"].Rows[0].Key; route != "host "+want+".example" || route != "host "+host {
 			t.Errorf("%s: the first rows are %s and %s, want %s", query, route, host, want)
 		}
@@ -144,7 +144,7 @@ func TestAnOutageLooksDifferentFromADeadBackend(t *testing.T) {
 		"degraded": {Problems: []api.Problem{{Subject: "backend app/a:80", Text: "is down"}}, Pools: []Pool{{Name: "app", Usable: 1}}},
 		"outage":   {Problems: []api.Problem{{Subject: "pool app", Text: "has no usable backend"}}, Pools: []Pool{{Name: "app"}}},
 	} {
-		if got := newOverview(DashboardState{evidence: evidence{Status: s}}, Counters{}).look.State[0]; got != want {
+		if got := newOverview(&scene{DashboardState: DashboardState{evidence: evidence{Status: s}}}).look.State[0]; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
@@ -153,7 +153,8 @@ func TestAnOutageLooksDifferentFromADeadBackend(t *testing.T) {
 func TestThePointsOfADeadNodeAreRemembered(t *testing.T) {
 	now := time.Now().UnixMilli()
 	var p PeerPoints
-	p.complete(map[string][]Point{"b": {{Time: now - 4000_000}}, "c": {{Time: now - 9000}, {Time: now - 4000}}}, 0)
+	p.remember("b", []Point{{Time: now - 4000_000}, {Time: now}})
+	p.remember("c", []Point{{Time: now - 9000}, {Time: now - 4000}})
 	p.complete(map[string][]Point{"b": {{Time: now}}, "c": {{Time: now - 4000}, {Time: now}}}, now)
 	got := p.complete(map[string][]Point{}, 0)
 	if !slices.EqualFunc(got["c"], []int64{now - 9000, now - 4000, now}, func(p Point, at int64) bool { return p.Time == at }) || len(got["b"]) != 1 {
@@ -180,7 +181,7 @@ func TestAPhoneKeepsItsPlaceAndItsSelectionAmongManySites(t *testing.T) {
 
 func TestAnUpdateLaysOutThePageOnceAndNotForEachCell(t *testing.T) {
 	b := showDashboard(t, ReadOnly(hosting{newBusy()}, Options{}))
-	b.Until("the routes are shown", `window.cell = document.querySelector("#routes tbody tr:nth-child(8) td:last-child")`)
+	b.Until("the routes are shown", `window.cell = document.querySelector("#routes tbody tr:nth-child(8) td:nth-last-child(2)")`)
 	b.DevTools("Performance.enable", map[string]any{}, nil) // which starts the count
 	b.Run(`window.before = cell.textContent`, nil)
 	b.Until("the page has changed", `cell.textContent !== before`)

@@ -7,9 +7,11 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/verdict"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 // look is one update of a page. dashboard/app.js has the same type.
@@ -19,6 +21,7 @@ type look struct {
 	Facts     string                 `json:"facts"`
 	IsSum     bool                   `json:"summed"`
 	Problems  []string               `json:"problems"` // commands stand in backticks, and symptoms on lines of their own
+	Keys      []string               `json:"keys"`     // identify the Problems
 	Notes     []string               `json:"notes"`
 	Numbers   []headline             `json:"numbers"`
 	Listeners []string               `json:"listeners"`
@@ -31,16 +34,26 @@ type headline struct {
 	Value shownCell `json:"value"`
 }
 
-// overview is the same for all pages, and immutable.
+// overview is the same for all pages, and may be used concurrently.
 type overview struct {
 	look   look // without tables
 	tables map[string]table
+
+	scene       *scene
+	buildOnce   sync.Once
+	overMinutes map[string]table // replace some tables; they are built when a page first wants them
 }
 
-func (o *overview) lookFor(s selection) look {
+// lookFor returns what one page shows. minutes is nil unless the page wants them.
+func (o *overview) lookFor(s selection, minutes *LastMinutes) look {
+	tables := maps.Clone(o.tables)
+	if minutes != nil {
+		o.buildOnce.Do(func() { o.overMinutes = o.scene.tablesOver(minutes) })
+		maps.Copy(tables, o.overMinutes)
+	}
 	l := o.look
 	l.Tables = map[string]shownTable{}
-	for name, t := range o.tables {
+	for name, t := range tables {
 		l.Tables[name] = s.of(name, t)
 	}
 	return l
@@ -49,15 +62,21 @@ func (o *overview) lookFor(s selection) look {
 // scene is what an overview is made from.
 type scene struct {
 	DashboardState
-	before  Counters // from a few seconds ago
-	seconds float64  // since then; NaN if there are no such counters, so that all rates are unknown
+	before     Counters // from a few seconds ago
+	longBefore Counters // only the listeners and the cache, from up to two minutes ago
+	gaps       []string // see PeerPoints.gaps
+
+	// newOverview sets the rest.
+	seconds float64 // since before; NaN if there are no such counters, so that all rates are unknown
 	pools   map[string]*Pool
 	// troubles holds the text of each problem and each symptom, which begins with its subject. It is sorted.
 	troubles []string
+	troubled map[string]int // by pool, the backends that are up but have a problem
 }
 
-func newOverview(now DashboardState, before Counters) *overview {
-	s := &scene{DashboardState: now, before: before, seconds: math.NaN(), pools: map[string]*Pool{}}
+func newOverview(s *scene) *overview {
+	now, before := &s.DashboardState, &s.before
+	s.seconds, s.pools, s.troubled = math.NaN(), map[string]*Pool{}, map[string]int{}
 	if !before.Traffic.Time.IsZero() {
 		s.seconds = now.Traffic.Time.Sub(before.Traffic.Time).Seconds()
 	}
@@ -68,13 +87,24 @@ func newOverview(now DashboardState, before Counters) *overview {
 		s.troubles = append(append(s.troubles, string(p.Subject)+" "+p.Text), p.Related...)
 	}
 	slices.Sort(s.troubles)
-	o := &overview{tables: map[string]table{
-		"backends": s.backends(), "routes": s.routes(), "hosts": s.hosts(), "exposed": s.exposed(),
-		"nodes": s.nodes(), "workers": s.workers(), "events": s.events(),
+	for i := range now.Backends {
+		if b := &now.Backends[i]; b.State == "up" && s.hasProblem(api.AboutBackend, b.ID) {
+			s.troubled[b.Pool]++
+		}
+	}
+	o := &overview{scene: s, tables: map[string]table{
+		"backends": s.backends(s.flowsOfKnown(now.Traffic.Backends, before.Traffic.Backends)),
+		"routes":   s.routes(s.flows(now.Traffic.Routes, before.Traffic.Routes)),
+		"hosts":    s.hosts(s.flows(now.Traffic.Hosts, before.Traffic.Hosts)),
+		"exposed":  s.exposed(), "nodes": s.nodes(), "workers": s.workers(), "events": s.events(),
 	}}
 	o.look = look{Node: now.Status.Node, State: s.state().shown(nil), Facts: s.facts(), IsSum: now.Status.Summed != nil,
-		Problems: s.problems(), Notes: firstOf(now.Status.Notes), Numbers: s.numbers(), Listeners: []string{},
-		Remarks: map[string][]shownCell{"fastpath": {{s.fastpath()}}, "store": s.store()}}
+		Notes: firstOf(now.Status.Notes), Numbers: s.numbers(), Listeners: []string{},
+		Remarks: map[string][]shownCell{"fastpath": {{s.fastpath()}}, "store": s.store(), "gaps": nil}}
+	o.look.Problems, o.look.Keys = s.problems()
+	if len(s.gaps) > 0 {
+		o.look.Remarks["gaps"] = []shownCell{{"The graphs lack the traffic of " + words.SomeOf(s.gaps) + ".", string(warn)}}
+	}
 	for _, l := range now.Status.Listeners[:min(len(now.Status.Listeners), maxShownRows)] {
 		o.look.Listeners = append(o.look.Listeners, l.Name)
 	}
@@ -93,13 +123,24 @@ func (s *scene) hasProblem(kind api.SubjectKind, name string) bool {
 	return i < len(s.troubles) && strings.HasPrefix(s.troubles[i], prefix)
 }
 
-// state tells an outage, in which some clients get no service, from a problem such as one dead backend.
-func (s *scene) state() cell {
+// deniesService tells an outage, in which some clients get no service, from a problem such as one dead backend.
+func (s *scene) deniesService(p api.Problem) bool {
+	if p.Subject == "workers" { // the other nodes may take over
+		return !slices.ContainsFunc(s.Status.Listeners, func(l Listener) bool { return l.Live > 0 })
+	}
+	return p.Pages
+}
+
+func (s *scene) hasOutage() bool {
 	isEmpty := func(p Pool) bool { return p.Usable == 0 && s.hasProblem(api.AboutPool, p.Name) }
-	switch status := &s.Status; {
-	case slices.ContainsFunc(status.Problems, func(p api.Problem) bool { return p.Pages }), slices.ContainsFunc(status.Pools, isEmpty):
+	return slices.ContainsFunc(s.Status.Problems, s.deniesService) || slices.ContainsFunc(s.Status.Pools, isEmpty)
+}
+
+func (s *scene) state() cell {
+	switch {
+	case s.hasOutage():
 		return textCell("outage").in(bad)
-	case status.Degraded():
+	case s.Status.Degraded():
 		return textCell("degraded").in(warn)
 	}
 	return stateCell(s.Status.Condition())
@@ -136,15 +177,19 @@ func prefixed(prefix, text string) string {
 	return prefix + text
 }
 
-func (s *scene) problems() (all []string) {
-	for _, p := range s.Status.Problems {
+// problems lists outages first.
+func (s *scene) problems() (texts, keys []string) {
+	isOutage := func(p api.Problem) bool { return s.deniesService(p) || p.Kind == api.KindUnusable }
+	outagesFirst := func(a, b api.Problem) int { return compareFalseFirst(isOutage(b), isOutage(a)) }
+	for _, p := range slices.SortedStableFunc(slices.Values(s.Status.Problems), outagesFirst) {
 		text := string(p.Subject) + " " + p.Text + prefixed(" → ", withBackticks(p.Do))
 		if p.Nodes != nil {
 			text = "on " + strings.Join(p.Nodes, ", ") + ": " + text
 		}
-		all = append(all, text+prefixed("\nalso: ", strings.Join(p.Related, "\nalso: ")))
+		texts = append(texts, text+prefixed("\nalso: ", strings.Join(p.Related, "\nalso: ")))
+		keys = append(keys, string(p.Subject)+" "+cmp.Or(p.Kind, p.Text))
 	}
-	return firstOf(all)
+	return firstOf(texts), keys[:min(len(keys), maxShownRows)]
 }
 
 // withBackticks marks the command in an advice that ends in an unmarked one.
@@ -167,13 +212,17 @@ func (s *scene) numbers() (all []headline) {
 	add := func(title string, c cell, format func(float64) string) {
 		all = append(all, headline{title, c.shown(format)})
 	}
-	f := flow{now: sumOf(s.Traffic.Listeners), before: sumOf(s.before.Traffic.Listeners), seconds: s.seconds}
+	f := s.sumOf(s.Traffic.Listeners, s.before.Traffic.Listeners)
 	add("Requests/s", f.requests(), amount)
 	add("4xx/s", f.class("4xx").in(toneIf(f.class("4xx").value > f.requests().value/2, warn)), amount)
 	add("Errors/s", f.errors(), amount)
 	add("p99", f.percentile(0.99), latency)
 	if s.Cache.Memory > 0 {
-		add("Cache hits", numberCell((f.now.Cached-f.before.Cached)/(f.now.Cacheable-f.before.Cacheable)), percent)
+		hits := f.hitRatio()
+		if math.IsNaN(hits) {
+			hits = s.sumOf(s.Traffic.Listeners, s.longBefore.Traffic.Listeners).hitRatio()
+		}
+		add("Cache hits", numberCell(hits), percent)
 	}
 	add("Connections", numberCell(s.Status.Connections), amount)
 	up, isShort := 0, false
@@ -184,7 +233,11 @@ func (s *scene) numbers() (all []headline) {
 			isShort = true
 		}
 	}
-	add("Backends up", partCell(up, len(s.Backends)).in(toneIf(isShort, warn)), nil)
+	backends := partCell(up, len(s.Backends))
+	if isShort || len(s.troubled) > 0 {
+		backends.tone = cmp.Or(toneIf(s.hasOutage(), bad), warn)
+	}
+	add("Backends up", backends, nil)
 	if nodes := slices.DeleteFunc(slices.Clone(s.Status.Nodes), func(n Node) bool { return n.State == "witness" || n.State == "left" }); len(nodes) > 1 {
 		all := len(nodes)
 		serving := len(slices.DeleteFunc(nodes, func(n Node) bool { return n.State != "serving" }))
@@ -194,10 +247,14 @@ func (s *scene) numbers() (all []headline) {
 	return all
 }
 
-func sumOf(all []TrafficCounters) *TrafficCounters {
-	sum := new(TrafficCounters)
-	for _, c := range all {
-		sum.add(c)
+// sumOf adds up the listeners that both readings have, so that adding or removing one changes no rate.
+func (s *scene) sumOf(now, before []TrafficCounters) flow {
+	sum, flowOf := flow{now: new(TrafficCounters), before: new(TrafficCounters), seconds: s.seconds}, s.flowsOfKnown(now, before)
+	for i := range now {
+		if f := flowOf(now[i].Name); f.now.Requests >= f.before.Requests {
+			sum.now.add(*f.now)
+			sum.before.add(*f.before)
+		}
 	}
 	return sum
 }
@@ -250,31 +307,18 @@ func (s *scene) cacheMemory() string {
 		amount(float64(c.Objects)), byteSize(float64(c.EvictedBytes)), prefixed(" · not stored: ", strings.Join(reasons, ", ")))
 }
 
-// events lists the newest first. An event that repeats the last one about its subject on its node is only counted.
+// events lists the newest first.
 func (s *scene) events() table {
-	t := table{empty: "no events", columns: []column{
-		{Title: "Time", format: amount}, textColumn("Node", ""), textColumn("Event", "span"), textColumn("Subject", "wide"), textColumn("Detail", "wide"),
-	}}
-	type run struct {
-		kind, detail string
-		row, count   int
-	}
-	last := map[[2]string]run{}
+	t := table{empty: "no events", columns: []column{{Title: "Time", Class: "span", format: amount},
+		textColumn("Node", ""), textColumn("Event", "span"), textColumn("Subject", "wide"), textColumn("Detail", "wide")}}
 	for i, e := range slices.Backward(s.Events) {
 		detail := e.Detail
 		if e.Reason != "" && e.Kind != verdict.ProblemStart && e.Kind != verdict.ProblemEnd { // whose detail says the same
 			detail = string(e.Reason) + prefixed(": ", e.Detail)
 		}
-		r := last[[2]string{e.Node, e.Subject}]
-		if r.kind == e.Kind && r.detail == detail {
-			r.count++
-			t.rows[r.row].cells[4].text = fmt.Sprintf("%s (%d times)", detail, r.count)
-		} else {
-			r = run{e.Kind, detail, len(t.rows), 1}
-			t.rows = append(t.rows, row{key: fmt.Sprint(e.Node, e.Seq, e.Time.Unix()), cells: []cell{{text: clockTime(e.Time), value: float64(i)},
-				textCell(cmp.Or(e.Node, s.Status.Node)), textCell(e.Kind), textCell(e.Subject), textCell(detail)}})
-		}
-		last[[2]string{e.Node, e.Subject}] = r
+		first, _, _ := strings.Cut(e.Node, ",")
+		t.rows = append(t.rows, row{key: fmt.Sprint(first, " ", e.Seq), cells: []cell{{text: dateAndTime(e.Time), value: float64(i)},
+			textCell(cmp.Or(e.Node, s.Status.Node)), textCell(e.Kind), textCell(e.Subject), textCell(detail)}})
 	}
 	return t
 }

@@ -4,14 +4,14 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
-	"time"
 )
 
 // This file builds the dashboard's tables of what the nodes run and hold.
 
 func (s *scene) nodes() table {
-	t := table{columns: []column{textColumn("Node", "wide"), textColumn("State", ""), textColumn("Sync", ""), numberColumn("Share", percent),
-		textColumn("View", ""), numberColumn("Connections", amount), textColumn("Address", "span")}}
+	t := table{columns: []column{textColumn("Node", "wide"), textColumn("State", ""), textColumn("Sync", ""),
+		numberColumn("Planned share", percent), textColumn("View", ""), numberColumn("Connections", amount),
+		numberColumn("Requests/s", amount), numberColumn("Errors/s", amount), textColumn("Address", "span")}}
 	for _, n := range s.Status.Nodes {
 		name, sync, view, connections := n.Name, textCell(n.Agreement()).in(bad), "", noValue
 		if n.Self {
@@ -28,8 +28,13 @@ func (s *scene) nodes() table {
 		if n.Connections != nil {
 			connections = numberCell(*n.Connections)
 		}
-		t.rows = append(t.rows, row{n.Name, stateCell(n.State).tone == bad, []cell{textCell(name), stateCell(n.State), sync,
-			numberCell(n.Share(s.Status.Nodes)), textCell(view), connections, textCell(n.Address)}})
+		requests, errors := noValue, noValue
+		if listeners, hasAnswered := s.listenersOf[n.Name]; hasAnswered {
+			f := s.sumOf(listeners, s.before.listenersOf[n.Name])
+			requests, errors = f.requests(), f.errors()
+		}
+		t.rows = append(t.rows, row{key: n.Name, isFailing: stateCell(n.State).tone == bad, cells: []cell{textCell(name), stateCell(n.State),
+			sync, numberCell(n.Share(s.Status.Nodes)), textCell(view), connections, requests, errors, textCell(n.Address)}})
 	}
 	return t
 }
@@ -47,19 +52,20 @@ func (s *scene) workers() table {
 	return t
 }
 
-// certificates warns in the last sixth of a certificate's life, when its renewal is overdue.
 func (s *scene) certificates() table {
 	t := table{columns: []column{textColumn("Names", "wide"), textColumn("Used by", ""), textColumn("Issuer", "wide"),
-		textColumn("Expires", ""), numberColumn("Left", timeSpan), textColumn("Renewal", "wide")}}
+		textColumn("Expires", "span"), numberColumn("Left", timeSpan), textColumn("Renewal", "wide")}}
 	for _, c := range s.Certificates {
 		rest := c.NotAfter.Sub(s.Traffic.Time)
-		left, expires := numberCell(rest.Seconds()).in(good), c.NotAfter.UTC().Format(time.DateOnly)
+		left, expires := numberCell(rest.Seconds()).in(good), dateAndTime(c.NotAfter)
 		switch {
 		case c.IsPlaceholder():
 			left, expires = textCell("not issued").in(bad), ""
 		case rest <= 0:
 			left = textCell("expired").in(bad)
-		case rest < min(c.NotAfter.Sub(c.NotBefore)/6, 30*24*time.Hour):
+		case s.Traffic.Time.After(c.CriticalAt()):
+			left.tone = bad
+		case s.Traffic.Time.After(c.OverdueAt()):
 			left.tone = warn
 		}
 		renewal := textCell("by its file")
@@ -72,11 +78,11 @@ func (s *scene) certificates() table {
 		case r.Next.IsZero():
 			renewal.text = "by ACME"
 		default:
-			renewal.text = "by ACME " + r.Next.UTC().Format(time.DateOnly)
+			renewal.text = "by ACME " + dateAndTime(r.Next)
 		}
 		user := cmp.Or(prefixed("pool ", c.Pool), "listener "+c.Listener) + prefixed(" on ", strings.Join(c.Nodes, ", "))
-		t.rows = append(t.rows, row{user + c.Serial, left.tone == bad, []cell{textCell(cmp.Or(strings.Join(c.Names, ", "), c.Subject)),
-			textCell(user), textCell(c.Issuer), textCell(expires), left, renewal}})
+		t.rows = append(t.rows, row{key: user + c.Serial, isFailing: left.tone == bad, hosts: c.Names, cells: []cell{
+			textCell(cmp.Or(strings.Join(c.Names, ", "), c.Subject)), textCell(user), textCell(c.Issuer), textCell(expires), left, renewal}})
 	}
 	return t
 }

@@ -67,7 +67,7 @@ func RememberPeers(ctx context.Context, o Options) {
 			for node, since := range o.PeerPoints.wanted(others) {
 				var points []Point
 				if a.isAlive(node) && a.askFor(ctx, node, fmt.Sprint(dashboardPoints, "?since=", since), &points) {
-					o.PeerPoints.complete(map[string][]Point{node: points}, time.Now().UnixMilli())
+					o.PeerPoints.remember(node, points)
 				}
 			}
 		}
@@ -88,27 +88,65 @@ func (p *PeerPoints) wanted(nodes []string) map[string]int64 {
 	return since
 }
 
-// complete remembers the fresh points of some nodes, and adds the remembered ones since a time to that map.
+// remember adds a node's points, which begin where wanted has said.
+func (p *PeerPoints) remember(node string, points []Point) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.byNode == nil {
+		p.byNode = map[string][]Point{}
+	}
+	p.forgetOld()
+	if p.byNode[node] != nil || len(p.byNode) < maxRemembered {
+		p.extend(node, points)
+	}
+}
+
+func (p *PeerPoints) extend(node string, points []Point) {
+	if len(points) > 0 {
+		p.byNode[node] = append(slices.DeleteFunc(p.byNode[node], func(k Point) bool { return k.Time >= points[0].Time }), points...)
+	}
+}
+
+func (p *PeerPoints) forgetOld() {
+	oldest := time.Now().Add(-time.Hour).UnixMilli()
+	for node, known := range p.byNode {
+		p.byNode[node] = slices.DeleteFunc(known, func(k Point) bool { return k.Time < oldest })
+	}
+	maps.DeleteFunc(p.byNode, func(_ string, known []Point) bool { return len(known) == 0 })
+}
+
+// complete adds the remembered points since a time to the fresh ones of some nodes. It remembers fresh points only for the
+// nodes whose past it has, because wanted would otherwise never ask for that past.
 func (p *PeerPoints) complete(fresh map[string][]Point, since int64) map[string][]Point {
 	if p == nil {
 		return fresh
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.byNode == nil {
-		p.byNode = map[string][]Point{}
-	}
-	oldest := time.Now().Add(-time.Hour).UnixMilli()
-	maps.DeleteFunc(p.byNode, func(_ string, known []Point) bool { return known[len(known)-1].Time < oldest })
-	for node, points := range fresh {
-		if known := p.byNode[node]; len(points) > 0 && (known != nil || len(p.byNode) < maxRemembered) {
-			p.byNode[node] = append(slices.DeleteFunc(known, func(k Point) bool { return k.Time < oldest || k.Time >= points[0].Time }), points...)
-		}
-	}
-	for node, known := range p.byNode {
-		fresh[node] = pointsSince(known, since)
+	p.forgetOld()
+	for node := range p.byNode {
+		p.extend(node, fresh[node])
+		fresh[node] = pointsSince(p.byNode[node], since)
 	}
 	return fresh
+}
+
+// gaps names the nodes whose past the graphs lack, in whole or in part.
+func (p *PeerPoints) gaps(own []Point, answered, unanswered []string) (all []string) {
+	if p == nil {
+		return unanswered
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, node := range slices.Concat(unanswered, answered) {
+		switch known := p.byNode[node]; {
+		case len(known) == 0 && slices.Contains(unanswered, node):
+			all = append(all, node)
+		case len(known) > 0 && len(own) > 0 && known[0].Time > own[0].Time+time.Minute.Milliseconds():
+			all = append(all, node+" before "+clockTime(time.UnixMilli(known[0].Time)))
+		}
+	}
+	return all
 }
 
 // sumPoints merges the nodes' chart points into one point per interval of length PointStep. Percentiles cannot be
@@ -145,8 +183,15 @@ func sumPoints(all []answer[[]Point]) []Point {
 			counts[at]++
 		}
 	}
+	for _, a := range all { // a node misses one point during its upgrade, but its traffic goes on
+		for i := 1; i < len(a.value); i++ {
+			if at := a.value[i].Time / step * step; a.value[i-1].Time/step*step == at-2*step {
+				delete(sums, at-step)
+			}
+		}
+	}
 	points := slices.SortedFunc(maps.Values(sums), func(a, b Point) int { return cmp.Compare(a.Time, b.Time) })
-	if n := len(points); n > 0 && counts[points[n-1].Time] < counts[points[n-1].Time-step] {
+	if n := len(points); n > 0 && counts[points[n-1].Time] < counts[points[max(n-2, 0)].Time] {
 		return points[:n-1]
 	}
 	return points

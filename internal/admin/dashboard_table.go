@@ -5,10 +5,13 @@ import (
 	"fmt"
 	"math"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cirque-lb/lb/internal/config"
 )
 
 // A node may have thousands of routes and backends, which no page can show. So lbd searches and sorts the whole tables, and
@@ -19,6 +22,7 @@ type table struct {
 	columns []column
 	rows    []row
 	empty   string // shown in place of no rows
+	remark  string
 }
 
 type column struct {
@@ -37,6 +41,10 @@ type row struct {
 	key       string // lets the page change a row in place
 	isFailing bool
 	cells     []cell
+
+	// The search also finds these.
+	hidden string   // a text that is too long to show
+	hosts  []string // the names that these patterns match
 }
 
 // A cell without a text shows its value, in the format of its column. A column of numbers is sorted by the values.
@@ -83,6 +91,7 @@ type shownTable struct {
 	Columns []column   `json:"columns"`
 	Rows    []shownRow `json:"rows"`
 	Remark  string     `json:"remark,omitempty"` // says what is missing
+	Found   int        `json:"found"`            // the rows that the search finds, including those that are left out
 }
 
 type shownRow struct {
@@ -91,27 +100,47 @@ type shownRow struct {
 	Cells     []shownCell `json:"cells"`
 }
 
-// selection is what one page wants to see. Its query has `search`, `rows`, and for each sorted table its name with a
-// column's number from 1, which is negative for descending order.
+// selection is what one page wants to see. Its query has `search`, `rows`, `over=minutes`, and for each sorted table its
+// name with a column's number from 1, which is negative for descending order.
 type selection struct {
 	words []string
 	rows  int
 	query url.Values
+
+	wantsMinutes bool
 }
 
-const maxShownRows, maxSearch = 50, 200
+const (
+	maxShownRows, maxSearch = 50, 200
+	rowsInView              = 8 // without scrolling the box of a table
+)
 
 func selectionOf(query url.Values) selection {
 	search := query.Get("search")
 	rows, _ := strconv.Atoi(query.Get("rows"))
 	return selection{strings.Fields(strings.ToLower(search[:min(len(search), maxSearch)])),
-		min(cmp.Or(max(rows, 0), maxShownRows), maxShownRows), query}
+		min(cmp.Or(max(rows, 0), maxShownRows), maxShownRows), query, query.Get("over") == "minutes"}
 }
 
 // finds reports whether the texts of a row contain every word of the search.
 func (s selection) finds(r *row) bool {
 	return !slices.ContainsFunc(s.words, func(word string) bool {
-		return !slices.ContainsFunc(r.cells, func(c cell) bool { return strings.Contains(strings.ToLower(c.text), word) })
+		return !slices.ContainsFunc(r.cells, func(c cell) bool { return strings.Contains(strings.ToLower(c.text), word) }) &&
+			!strings.Contains(strings.ToLower(r.hidden), word) && !matchesHost(r.hosts, word)
+	})
+}
+
+// matchesHost reports whether a word is a host name that one of the patterns of `match.host` covers.
+func matchesHost(patterns []string, word string) bool {
+	if !strings.Contains(word, ".") {
+		return false
+	}
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		if expression, isRegexp := strings.CutPrefix(pattern, "~"); isRegexp {
+			matches, _ := regexp.MatchString(expression, word) // the configuration has been validated
+			return matches
+		}
+		return strings.Contains(pattern, "*") && slices.Contains(config.WiderHosts(word), pattern)
 	})
 }
 
@@ -127,14 +156,15 @@ func (s selection) of(name string, t table) shownTable {
 		isNumber, sign := t.columns[at].format != nil, cmp.Compare(order, 0)
 		slices.SortStableFunc(found, func(a, b *row) int {
 			if isNumber {
-				return sign * cmp.Compare(a.cells[at].value, b.cells[at].value)
+				x, y := a.cells[at].value, b.cells[at].value
+				return cmp.Or(compareFalseFirst(math.IsNaN(x), math.IsNaN(y)), sign*cmp.Compare(x, y))
 			}
 			return sign * strings.Compare(a.cells[at].text, b.cells[at].text)
 		})
-	} else if len(found) > s.rows { // no failing row may hide among those that are left out
+	} else if len(found) > min(s.rows, rowsInView) { // no failing row may be out of view
 		slices.SortStableFunc(found, func(a, b *row) int { return compareFalseFirst(b.isFailing, a.isFailing) })
 	}
-	out := shownTable{Columns: t.columns, Rows: []shownRow{}}
+	out := shownTable{Columns: t.columns, Rows: []shownRow{}, Found: len(found)}
 	for _, r := range found[:min(len(found), s.rows)] {
 		cells := make([]shownCell, len(r.cells))
 		for i, c := range r.cells {
@@ -150,6 +180,7 @@ func (s selection) of(name string, t table) shownTable {
 	case len(found) > s.rows:
 		out.Remark = fmt.Sprintf("%d of %d rows; search or sort to find the others", s.rows, len(found))
 	}
+	out.Remark = strings.TrimPrefix(out.Remark+prefixed(" · ", t.remark), " · ")
 	return out
 }
 
@@ -173,6 +204,8 @@ func amount(n float64) string {
 		return fmt.Sprintf("%.1f k", n/1e3)
 	case n >= 100, n == math.Trunc(n):
 		return fmt.Sprintf("%.0f", n)
+	case n < 0.1:
+		return fmt.Sprintf("%.3f", n)
 	}
 	return fmt.Sprintf("%.1f", n)
 }
@@ -203,17 +236,20 @@ func latency(seconds float64) string {
 	return fmt.Sprintf("%.2f s", seconds)
 }
 
+// timeSpan rounds down, as lbctl does.
 func timeSpan(seconds float64) string {
 	switch seconds = max(seconds, 0); {
 	case seconds < 120:
-		return fmt.Sprintf("%.0f s", seconds)
+		return fmt.Sprintf("%d s", int(seconds))
 	case seconds < 2*3600:
-		return fmt.Sprintf("%.0f min", seconds/60)
+		return fmt.Sprintf("%d min", int(seconds/60))
 	case seconds < 2*86400:
-		return fmt.Sprintf("%.0f h", seconds/3600)
+		return fmt.Sprintf("%d h", int(seconds/3600))
 	}
-	return fmt.Sprintf("%.0f d", seconds/86400)
+	return fmt.Sprintf("%d d", int(seconds/86400))
 }
 
 // clockTime has the form of the times in problems and changes, all of which the page turns into local time.
 func clockTime(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }
+
+func dateAndTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }

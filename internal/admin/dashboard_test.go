@@ -170,7 +170,7 @@ func TestTheDashboardMayRunNothingButItself(t *testing.T) {
 			t.Errorf("GET %s: %d", path, w.Code)
 		}
 	}
-	for _, file := range []string{"app.js", "charts.js", "dom.js", "stream.js", "table.js", "index.html"} {
+	for _, file := range []string{"address.js", "app.js", "charts.js", "dom.js", "stream.js", "table.js", "index.html"} {
 		text, err := dashboardFiles.ReadFile("dashboard/" + file)
 		if err != nil {
 			t.Fatal(err)
@@ -302,7 +302,7 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		"exposed":      {"web", "192.0.2.10:443", "3 of 4", "dns"},
 		"numbers":      {"Cache hits\n80 %"},
 		"traffic":      {"web", "tls", "hit ratio80", "tls3000", "4xx700", "The last was generation 42@edge-1"},
-		"certificates": {"60 d", "expired", "not issued", "failed: NXDOMAIN"},
+		"certificates": {"59 d", "expired", "not issued", "failed: NXDOMAIN"},
 		"routes":       {"pool shop", "split shop:90", "2 of 3", "requests without a route"},
 		"hosts":        {"*.shop.example", "hosts that no route names"},
 		"backends":     {"shop/10.0.1.2:8080", "down", "status 503", "drained by an operator", "standby", "2 (configured 1)"},

@@ -8,10 +8,12 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
+	"github.com/cirque-lb/lb/internal/words"
 )
 
 // This file builds the dashboard's tables that have rates.
@@ -20,26 +22,70 @@ import (
 type flow struct {
 	now, before *TrafficCounters
 	seconds     float64
+	total       *TrafficCounters // since the counters began
 }
 
-// flows returns a function that finds a flow by its name. The rates of an unknown name are unknown.
-func (s *scene) flows(now, before []TrafficCounters) func(name string) flow {
-	none := new(TrafficCounters)
-	all := make(map[string]flow, len(now))
-	for i := range now {
-		all[now[i].Name] = flow{&now[i], none, s.seconds}
+// flows finds a flow by its name. The rates of an unknown name are unknown.
+type flows func(name string) flow
+
+var (
+	noCounts = new(TrafficCounters)
+	noFlow   = flow{noCounts, noCounts, math.NaN(), noCounts}
+)
+
+func indexByName(all []TrafficCounters) map[string]*TrafficCounters {
+	index := make(map[string]*TrafficCounters, len(all))
+	for i := range all {
+		index[all[i].Name] = &all[i]
 	}
-	for i := range before {
-		if f, ok := all[before[i].Name]; ok {
-			all[before[i].Name] = flow{f.now, &before[i], s.seconds}
-		}
-	}
+	return index
+}
+
+// flows is for routes and hosts, whose counters appear with their first request.
+func (s *scene) flows(now, before []TrafficCounters) flows {
+	present, earlier := indexByName(now), indexByName(before)
 	return func(name string) flow {
-		if f, ok := all[name]; ok {
-			return f
+		if c := present[name]; c != nil {
+			return flow{c, cmp.Or(earlier[name], noCounts), s.seconds, c}
 		}
-		return flow{none, none, math.NaN()}
+		return noFlow
 	}
+}
+
+// flowsOfKnown is for listeners and backends. One that has just been added may have old counts, which are no rate.
+func (s *scene) flowsOfKnown(now, before []TrafficCounters) flows {
+	flowOf := s.flows(now, before)
+	return func(name string) flow {
+		f := flowOf(name)
+		if f.before == noCounts {
+			f.before = f.now
+		}
+		return f
+	}
+}
+
+// tablesOver returns the tables whose rates can cover the last minutes.
+func (s *scene) tablesOver(m *LastMinutes) map[string]table {
+	over := func(totals, counts []TrafficCounters) flows {
+		total, recent := indexByName(totals), indexByName(counts)
+		return func(name string) flow {
+			if total[name] == nil {
+				return noFlow
+			}
+			return flow{cmp.Or(recent[name], noCounts), noCounts, cmp.Or(m.Seconds, math.NaN()), total[name]}
+		}
+	}
+	tables := map[string]table{"backends": s.backends(over(s.Traffic.Backends, m.Backends)),
+		"routes": s.routes(over(s.Traffic.Routes, m.Routes)), "hosts": s.hosts(over(s.Traffic.Hosts, m.Hosts))}
+	for name, t := range tables {
+		t.remark = "rates and latencies of the last " + timeSpan(m.Seconds) + prefixed(", without ", words.SomeOf(m.Unanswered))
+		tables[name] = t
+	}
+	return tables
+}
+
+func (f flow) hitRatio() float64 {
+	return (f.now.Cached - f.before.Cached) / (f.now.Cacheable - f.before.Cacheable)
 }
 
 func (f flow) rate(now, before float64) cell { return numberCell(max(now-before, 0) / f.seconds) }
@@ -66,7 +112,7 @@ func (f flow) isFailing() bool { return f.errors().value > failingShare*f.reques
 var flowColumns = []column{
 	numberColumn("Requests/s", amount), numberColumn("Errors/s", amount), numberColumn("2xx/s", amount), numberColumn("3xx/s", amount),
 	numberColumn("4xx/s", amount), numberColumn("5xx/s", amount), numberColumn("p50", latency), numberColumn("p99", latency),
-	numberColumn("Requests", amount),
+	numberColumn("Total requests", amount), numberColumn("Total errors", amount),
 }
 
 // cells returns the given cells, and then those of flowColumns.
@@ -78,7 +124,7 @@ func (f flow) cells(first ...cell) []cell {
 		return f.class(name).in(soft)
 	}
 	return append(append(make([]cell, 0, len(first)+len(flowColumns)), first...), f.requests(), f.errors(), class("2xx", ""), class("3xx", ""),
-		class("4xx", warn), class("5xx", bad), f.percentile(0.5), f.percentile(0.99), numberCell(f.now.Requests))
+		class("4xx", warn), class("5xx", bad), f.percentile(0.5), f.percentile(0.99), numberCell(f.total.Requests), numberCell(f.total.Errors))
 }
 
 func partCell(part, all int) cell {
@@ -92,31 +138,61 @@ func (s *scene) since(t time.Time) cell {
 	return numberCell(s.Traffic.Time.Sub(t).Seconds())
 }
 
-// routes lists the routes, and then the traffic that belongs to none of them.
-func (s *scene) routes() table {
+// maxMatchText limits the characters of a route's conditions, so that a route with many hosts leaves room for the others.
+const maxMatchText = 80
+
+// routes lists the routes, and then the traffic that belongs to none of them. Routes with the same name share their
+// counters, so these stand in a row of their own, above the first of the routes.
+func (s *scene) routes(flowOf flows) table {
 	t := table{empty: "no route, so every request gets a 404", columns: slices.Concat([]column{numberColumn("#", amount),
 		textColumn("Route", "wide"), textColumn("Filters and target", "wide"), numberColumn("Usable", amount)}, flowColumns)}
-	flowOf, isListed := s.flows(s.Traffic.Routes, s.before.Traffic.Routes), make(map[string]bool, len(s.Status.Routes))
+	sharing := make(map[string]int, len(s.Status.Routes))
+	for i := range s.Status.Routes {
+		sharing[s.Status.Routes[i].Label]++
+	}
+	groups := map[string]int{} // the index of each group's row
 	for _, r := range s.Status.Routes {
-		isListed[r.Label] = true
-		f, usable, name := flowOf(r.Label), s.usable(r.Target), r.Label
+		f, usable, name, key := flowOf(r.Label), s.usable(r.Target), r.Label, r.Label
 		if r.Name != "" {
-			name = r.Name + ": " + r.Match
+			name = r.Name + ": " + shortened(r.Match, maxMatchText)
 		}
 		isTroubled := s.hasProblem(api.AboutRoute, r.Label) || s.hasProblem(api.AboutRoute, "'"+r.Label+"'")
-		t.rows = append(t.rows, row{fmt.Sprint(r.Index), isTroubled || usable.tone == bad || f.isFailing(), f.cells(numberCell(r.Index),
-			textCell(name).in(toneIf(isTroubled, bad)), textCell(strings.Join(append(slices.Clip(r.Filters), r.Target), " → ")), usable)})
+		if n := sharing[r.Label]; n > 1 {
+			if _, hasRow := groups[key]; !hasRow {
+				groups[key] = len(t.rows)
+				title := textCell(fmt.Sprintf("%s: all %d routes together", r.Label, n)).in(toneIf(isTroubled, bad))
+				t.rows = append(t.rows, row{key: key, isFailing: isTroubled || f.isFailing(), cells: f.cells(noValue, title, cell{}, noValue)})
+			}
+			group := &t.rows[groups[key]]
+			group.hosts = append(group.hosts, r.Hosts...)
+			f, isTroubled, key = noFlow, false, key+" "+r.Match
+		}
+		cells := f.cells(numberCell(r.Index), textCell(name).in(toneIf(isTroubled, bad)),
+			textCell(strings.Join(append(slices.Clip(r.Filters), r.Target), " → ")), usable)
+		if sharing[r.Label] > 1 {
+			cells[len(cells)-2], cells[len(cells)-1] = noValue, noValue
+		}
+		t.rows = append(t.rows, row{key: key, isFailing: isTroubled || usable.tone == bad || f.isFailing(), cells: cells,
+			hidden: r.Match, hosts: r.Hosts})
 	}
 	special := map[string]string{stats.NoRoute: "requests without a route", stats.Other: "further routes"}
 	for _, c := range s.Traffic.Routes {
-		if f := flowOf(c.Name); !isListed[c.Name] && (special[c.Name] != "" || f.requests().value > 0) {
-			t.rows = append(t.rows, row{c.Name, f.isFailing(), f.cells(noValue, textCell(cmp.Or(special[c.Name], c.Name)).in(soft), cell{}, noValue)})
+		if f := flowOf(c.Name); sharing[c.Name] == 0 && (special[c.Name] != "" || f.requests().value > 0) {
+			t.rows = append(t.rows, row{key: c.Name, isFailing: f.isFailing(),
+				cells: f.cells(noValue, textCell(cmp.Or(special[c.Name], c.Name)).in(soft), cell{}, noValue)})
 		}
 	}
 	return t
 }
 
-// usable counts the usable backends of the pools in a Route.Target.
+func shortened(text string, characters int) string {
+	if utf8.RuneCountInString(text) <= characters {
+		return text
+	}
+	return fmt.Sprintf("%.*s…", characters, text)
+}
+
+// usable counts the usable backends of the pools in a Route.Target. A backend with a problem does not make it green.
 func (s *scene) usable(target string) cell {
 	kind, names, _ := strings.Cut(target, " ")
 	if kind != "pool" && kind != "split" {
@@ -130,26 +206,26 @@ func (s *scene) usable(target string) cell {
 			continue
 		}
 		c.text, c.value = strings.TrimPrefix(c.text+", "+partCell(p.Usable, p.Backends).text, ", "), c.value+float64(p.Usable)
-		if p.Usable == 0 {
+		if p.Usable <= s.troubled[name] {
 			c.tone = bad
-		} else if p.Usable < p.Backends && c.tone != bad {
+		} else if (p.Usable < p.Backends || s.troubled[name] > 0) && c.tone != bad {
 			c.tone = warn
 		}
 	}
 	return c
 }
 
-// hosts are in the order of their total requests, which changes far less often than that of their rates.
-func (s *scene) hosts() table {
+// hosts are sorted by the number of digits of their total requests, and then by name, so that they seldom change places.
+func (s *scene) hosts(flowOf flows) table {
 	t := table{empty: "no request yet", columns: slices.Concat([]column{textColumn("Host", "wide")}, flowColumns)}
-	flowOf := s.flows(s.Traffic.Hosts, s.before.Traffic.Hosts)
 	special := map[string]string{"*": "hosts that no route names", stats.Other: "further hosts"}
 	for _, c := range s.Traffic.Hosts {
 		f, name := flowOf(c.Name), textCell(cmp.Or(special[c.Name], c.Name)).in(toneIf(special[c.Name] != "", soft))
-		t.rows = append(t.rows, row{c.Name, s.hasProblem(api.AboutHost, c.Name) || f.isFailing(), f.cells(name)})
+		t.rows = append(t.rows, row{key: c.Name, isFailing: s.hasProblem(api.AboutHost, c.Name) || f.isFailing(), cells: f.cells(name),
+			hosts: []string{c.Name}})
 	}
-	total := len(t.columns) - 1
-	slices.SortStableFunc(t.rows, func(a, b row) int { return cmp.Compare(b.cells[total].value, a.cells[total].value) })
+	digits := func(r row) int { return int(math.Log10(max(r.cells[len(r.cells)-2].value, 1))) }
+	slices.SortFunc(t.rows, func(a, b row) int { return cmp.Or(cmp.Compare(digits(b), digits(a)), cmp.Compare(a.key, b.key)) })
 	return t
 }
 
@@ -157,7 +233,7 @@ func (s *scene) exposed() table {
 	t := table{empty: "no listener", columns: slices.Concat([]column{textColumn("Listener", ""), textColumn("Address", "span"),
 		textColumn("Protocol", ""), numberColumn("Ready", amount), numberColumn("Connections", amount)}, flowColumns,
 		[]column{numberColumn("In/s", byteSize), numberColumn("Out/s", byteSize)})}
-	flowOf := s.flows(s.Traffic.Listeners, s.before.Traffic.Listeners)
+	flowOf := s.flowsOfKnown(s.Traffic.Listeners, s.before.Traffic.Listeners)
 	for _, l := range s.Status.Listeners {
 		f, ready, bind := flowOf(l.Name), partCell(l.Live, l.Slots).in(toneIf(l.Live < l.Slots, bad)), l.Bind
 		if l.Drain == "draining" {
@@ -168,29 +244,24 @@ func (s *scene) exposed() table {
 		if l.Scope == "vip" {
 			bind += " (VIP)"
 		}
-		if l.Protocol == "tcp" || l.Protocol == "tls" { // a connection has no latency
-			f.now = new(*f.now)
-			f.now.Latency = nil
-		}
 		cells := f.cells(textCell(l.Name), textCell(bind), textCell(l.Protocol), ready, numberCell(l.Connections))
-		t.rows = append(t.rows, row{"listener " + l.Name, s.hasProblem(api.AboutListener, l.Name) || f.isFailing(),
-			append(cells, f.rate(f.now.BytesIn, f.before.BytesIn), f.rate(f.now.BytesOut, f.before.BytesOut))})
+		t.rows = append(t.rows, row{key: "listener " + l.Name, isFailing: s.hasProblem(api.AboutListener, l.Name) || f.isFailing(),
+			cells: append(cells, f.rate(f.now.BytesIn, f.before.BytesIn), f.rate(f.now.BytesOut, f.before.BytesOut))})
 	}
 	for _, v := range s.Status.Services {
 		cells := slices.Repeat([]cell{noValue}, len(t.columns))
 		copy(cells, []cell{textCell(v.Name), textCell(v.Bind), textCell(v.Protocol + ", " + v.Forward),
 			partCell(v.Usable, v.Backends).in(toneIf(v.Usable == 0, bad))})
-		t.rows = append(t.rows, row{"service " + v.Name, v.Usable == 0 || s.hasProblem(api.AboutService, v.Name), cells})
+		t.rows = append(t.rows, row{key: "service " + v.Name, isFailing: v.Usable == 0 || s.hasProblem(api.AboutService, v.Name), cells: cells})
 	}
 	return t
 }
 
 // backends lists the failing ones first, then those that are out of service for another reason, and standbys last.
-func (s *scene) backends() table {
+func (s *scene) backends(flowOf flows) table {
 	t := table{empty: "no backend", columns: []column{textColumn("Backend", "wide"), textColumn("State", ""), textColumn("Reason", "wide"),
 		numberColumn("Since", timeSpan), numberColumn("Weight", amount), numberColumn("Active", amount), numberColumn("Requests/s", amount),
-		numberColumn("Errors/s", amount), numberColumn("p99", latency), textColumn("Failures", "span")}}
-	flowOf := s.flows(s.Traffic.Backends, s.before.Traffic.Backends)
+		numberColumn("Errors/s", amount), numberColumn("p99", latency), textColumn("Total failures", "span")}}
 	var failing, resting, standbys []row
 	up := make([]row, 0, len(s.Backends))
 	for i := range s.Backends {
@@ -205,8 +276,8 @@ func (s *scene) backends() table {
 		isTroubled := s.hasProblem(api.AboutBackend, b.ID)
 		state := backendState(b, isTroubled)
 		why, since := s.reasonOf(b)
-		r := row{b.ID, !b.Standby && (state.tone == bad || isTroubled), []cell{textCell(name), state, textCell(why), s.since(since), weight,
-			numberCell(b.Active), f.requests(), f.errors(), f.percentile(0.99), textCell(mainFailures(b.Reasons))}}
+		r := row{key: b.ID, isFailing: !b.Standby && (state.tone == bad || isTroubled), cells: []cell{textCell(name), state, textCell(why),
+			s.since(since), weight, numberCell(b.Active), f.requests(), f.errors(), f.percentile(0.99), textCell(mainFailures(b.Reasons))}}
 		switch {
 		case b.Standby:
 			standbys = append(standbys, r)
@@ -276,9 +347,12 @@ func (s *scene) cache() table {
 	t := table{empty: "no request yet", columns: []column{textColumn("Listener", ""), textColumn("Pool", ""), numberColumn("Hit ratio", percent),
 		numberColumn("Saved/s", amount), numberColumn("Refreshed/s", amount), numberColumn("Misses/s", amount),
 		numberColumn("Passed/s", amount), numberColumn("Bytes saved/s", byteSize)}}
-	earlier := map[string]CacheTraffic{}
+	earlier, oldest := map[string]CacheTraffic{}, map[string]CacheTraffic{}
 	for _, c := range s.before.Cache.Traffic {
 		earlier[c.Listener+" "+c.Pool] = c
+	}
+	for _, c := range s.longBefore.Cache.Traffic {
+		oldest[c.Listener+" "+c.Pool] = c
 	}
 	rates := func(now, before map[string]float64) (byResult map[string]float64, saved, all float64) {
 		byResult = map[string]float64{}
@@ -294,8 +368,13 @@ func (s *scene) cache() table {
 	for _, c := range s.Cache.Traffic {
 		key := c.Listener + " " + c.Pool
 		requests, saved, all := rates(c.Requests, earlier[key].Requests)
+		ratio := saved / all
+		if all == 0 {
+			_, savedBefore, allBefore := rates(c.Requests, oldest[key].Requests)
+			ratio = savedBefore / allBefore
+		}
 		_, savedBytes, _ := rates(c.Bytes, earlier[key].Bytes)
-		t.rows = append(t.rows, row{key: key, cells: []cell{textCell(c.Listener), textCell(c.Pool), numberCell(saved / all), numberCell(saved),
+		t.rows = append(t.rows, row{key: key, cells: []cell{textCell(c.Listener), textCell(c.Pool), numberCell(ratio), numberCell(saved),
 			numberCell(requests["refreshed"]), numberCell(requests["miss"]), numberCell(requests["pass"]), numberCell(savedBytes)}})
 	}
 	return t

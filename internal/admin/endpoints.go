@@ -83,6 +83,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/backends/check", everyUser, "Whether a backend has passed its check, on every node",
 			[]param{{"id", "string", "POOL/ADDRESS"}}, nil, []api.CheckProgress{}, readBackend(c.BackendCheck)},
 		{"GET", "/v1/traffic", everyUser, "Counters per listener, backend, route and host", nil, nil, Traffic{}, read(c.Traffic)},
+		{"GET", lastMinutesPath, everyUser, "Counts per backend, route and host in the last minutes", nil, nil, LastMinutes{}, read(c.LastMinutes)},
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil,
 			nil, []api.Certificate{}, read(c.Certificates)},
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests",

@@ -269,8 +269,8 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 		if res.Status == http.StatusOK {
 			answers = append(answers, answer[json.RawMessage]{others[i], res.Body, clocks[i]})
 			// Any other status counts as no answer, except a 404 to a GET request. That 404 is a valid answer: a node
-			// with its own configuration file may not have the requested backend.
-		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet {
+			// with its own configuration file may not have the requested backend. But an older node lacks lastMinutesPath.
+		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet || path == lastMinutesPath {
 			unanswered = append(unanswered, others[i])
 		}
 	}

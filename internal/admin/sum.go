@@ -30,6 +30,7 @@ var sums = map[string]sumFunc{
 	"/v1/backends":         decoded(sumBackends),
 	"/v1/backends/explain": decoded(sumExplanations),
 	"/v1/traffic":          decoded(sumTraffic),
+	lastMinutesPath:        decoded(sumLastMinutes),
 	"/v1/cache":            added(addCache),
 	"/v1/certificates":     decoded(sumCertificates),
 	"/v1/clients":          decoded(sumClients),
@@ -39,7 +40,7 @@ var sums = map[string]sumFunc{
 	closePath:              decoded(sumConnections),
 	eventsPath:             decoded(sumEvents),
 	dashboardState:         decoded(sumDashboard),
-	dashboardEarlier:       decoded(sumCounters),
+	dashboardEarlier:       decoded(sumEarlier),
 }
 
 type sumFunc func(all []answer[json.RawMessage], unanswered []string) (any, error)
@@ -359,8 +360,24 @@ func certificateKey(c api.Certificate) [4]string {
 }
 
 func sumCounters(all []answer[Counters], unanswered []string) Counters {
-	return Counters{sumTraffic(partOf(all, func(c Counters) Traffic { return c.Traffic }), unanswered),
-		fold(partOf(all, func(c Counters) Cache { return c.Cache }), addCache)}
+	listeners := map[string][]TrafficCounters{}
+	for _, a := range all {
+		listeners[cmp.Or(a.node, a.value.Traffic.Node)] = slices.Clone(a.value.Traffic.Listeners)
+	}
+	return Counters{Traffic: sumTraffic(partOf(all, func(c Counters) Traffic { return c.Traffic }), unanswered),
+		Cache: fold(partOf(all, func(c Counters) Cache { return c.Cache }), addCache), listenersOf: listeners}
+}
+
+// sumEarlier returns no counters unless all nodes have read theirs at about the same time, which the sum then bears. A node
+// that has just been upgraded has younger ones, and the others' requests of five seconds would seem to have taken one.
+func sumEarlier(all []answer[Counters], unanswered []string) Counters {
+	const tolerance = rateWindow / 10
+	for _, a := range all {
+		if a.value.Traffic.Time.Add(a.clock.correction()).Sub(all[0].value.Traffic.Time).Abs() > tolerance {
+			return Counters{}
+		}
+	}
+	return sumCounters(all, unanswered)
 }
 
 func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardState {

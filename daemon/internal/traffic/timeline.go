@@ -80,6 +80,7 @@ type Timeline struct {
 	points       []admin.Point // oldest first
 	added        int           // points added so far, including those loaded from the file
 	last, before Reading       // zero until Run begins
+	marks        [2]Reading    // see LastMinutes
 	history      verdict.History
 	pools        map[string]string // pool name by route label
 	change       string            // description of a recent change, to be attached to the next point
@@ -121,6 +122,7 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 	first := r.reading(r.options.Workers.Stats)
 	r.mu.Lock()
 	r.before, r.last = first, first
+	r.marks = [2]Reading{first.asMark(), first.asMark()}
 	r.history.Begin(first.Time, first.Stats)
 	if len(r.points) > 0 {
 		what := "the upgrade or restart of lbd"
@@ -152,6 +154,9 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 		}
 		r.mu.Lock()
 		r.before, r.last = r.last, reading
+		if n%markEvery == 0 {
+			r.marks = [2]Reading{r.marks[1], reading.asMark()}
+		}
 		point := now.since(then)
 		point.Change, r.change = r.change, ""
 		r.add(point)
@@ -233,6 +238,7 @@ func (r *Timeline) Count(s stats.Stats) {
 	}
 }
 
+// changed marks a change in the graphs and in the history.
 func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
 	if len(edits) > 0 {
 		r.Count(r.options.Workers.Stats())

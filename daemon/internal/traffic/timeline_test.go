@@ -39,7 +39,8 @@ func (w *workers) at(age time.Duration) stats.Stats {
 	n := w.rate * age.Seconds()
 	latency := stats.Sample{Name: "lbd_request_duration_seconds", Labels: []string{"listener", "web"},
 		Timing: &stats.Timing{First: slices.Index(stats.TimingBounds[:], .01), Counts: []uint64{uint64(.95 * n), uint64(.05 * n)}}}
-	return stats.Stats{Samples: []stats.Sample{latency,
+	routes := stats.Breakdown{Total: uint64(n), Series: []stats.Series{{Name: "shop", Classes: [len(stats.CodeClasses)]uint64{2: uint64(n)}}}}
+	return stats.Stats{Routes: routes, Backends: []stats.BackendLoad{{Requests: uint64(n)}}, Samples: []stats.Sample{latency,
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "code_class", "2xx"}, Value: .9 * n},
 		{Name: "lbd_requests_total", Labels: []string{"listener", "web", "code_class", "5xx"}, Value: .1 * n},
 		{Name: "lbd_request_errors_total", Labels: []string{"listener", "web"}, Value: .1 * n},
@@ -87,6 +88,21 @@ func TestTheRecorderKeepsTheRatesOfTheLastHour(t *testing.T) {
 		}
 		if then, ok := r.Earlier(); !ok || time.Since(then.Time) != step+time.Second {
 			t.Errorf("the earlier counters are %v old, want the second last ones", time.Since(then.Time))
+		}
+	})
+}
+
+func TestTheLastMinutesCoverBetweenHalfAndAllOfTheLongestWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for age, want := range map[time.Duration]time.Duration{
+			time.Minute: time.Minute, 10 * time.Minute: admin.LongestWindow / 2, 10*time.Minute - step: admin.LongestWindow - step,
+		} {
+			time.Sleep(time.Until(time.Now().Truncate(step).Add(step)))
+			r, _ := record(t, filepath.Join(t.TempDir(), "points"), 80, age)
+			counts, length := r.LastMinutes()
+			if n := uint64(80 * want.Seconds()); length != want || counts.Routes.Series[0].Requests() != n || counts.Backends[0].Requests != n {
+				t.Errorf("after %v, got %+v in %v, want %d requests in %v", age, counts, length, n, want)
+			}
 		}
 	})
 }

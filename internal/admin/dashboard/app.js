@@ -1,8 +1,9 @@
 // The dashboard. lbd sends what it shows as text, and nothing here parses HTML, so a hostile name stays a name.
+import { choices, choose } from "./address.js";
 import { addPoints, lastPointTime, showCharts } from "./charts.js";
-import { byID, element, showList, showText } from "./dom.js";
+import { byID, element, showKeyed, showList, showText } from "./dom.js";
 import { listen } from "./stream.js";
-import { orders, showTable } from "./table.js";
+import { showTable } from "./table.js";
 
 /** @typedef {import("./table.js").Cell} Cell */
 /**
@@ -12,6 +13,7 @@ import { orders, showTable } from "./table.js";
  * @property {string} facts
  * @property {boolean} summed
  * @property {string[]} problems
+ * @property {string[] | null} [keys]
  * @property {string[]} notes
  * @property {{title: string, value: Cell}[]} numbers
  * @property {string[]} listeners
@@ -20,6 +22,7 @@ import { orders, showTable } from "./table.js";
  */
 
 const search = /** @type {HTMLInputElement} */ (byID("search"));
+const over = /** @type {HTMLSelectElement} */ (byID("over"));
 const phone = matchMedia("(max-width: 40rem)");
 let title = "Cirque";
 
@@ -30,10 +33,10 @@ function show(look) {
   showText(byID("state"), look.state[0], "badge " + look.state[1]);
   showText(byID("facts"), look.facts);
   byID("problems").hidden = look.problems.length === 0;
-  showList(byID("problem-list"), look.problems, () => element("li"), showAdvice);
+  showKeyed(byID("problem-list"), look.problems, (text, i) => look.keys?.[i] ?? text, "li", showAdvice);
   byID("notes").hidden = look.notes.length === 0;
   showText(byID("note-count"), look.notes.length === 1 ? "1 note" : `${look.notes.length} notes`);
-  showList(byID("note-list"), look.notes, () => element("li"), showAdvice);
+  showKeyed(byID("note-list"), look.notes, (text) => text.replace(/\d+/g, ""), "li", showAdvice);
   showList(byID("numbers"), look.numbers, () => element("div", element("dt"), element("dd")), (div, number) => {
     showText(div.children[0], number.title);
     showText(div.children[1], ...number.value);
@@ -44,8 +47,28 @@ function show(look) {
     byID(id).hidden = !parts;
     showList(byID(id), parts ?? [], () => element("span"), (span, part) => showText(span, ...part));
   }
+  showHits(look.tables);
   showText(byID("latency-caption"), "Time to the first byte, ms" + (look.summed ? ", on the slowest node" : ""));
   showCharts(look.listeners, Boolean(look.tables.cache));
+}
+
+/**
+ * Says in the bar which sections a search has found something in, because they may be out of view.
+ * @param {Look["tables"]} tables
+ */
+function showHits(tables) {
+  /** @type {Record<string, number>} */
+  const found = { nodes: tables.workers.found };
+  for (const [name, table] of Object.entries(tables)) found[name] = (found[name] ?? 0) + table.found;
+  const isSearching = (choices().search ?? "").trim() !== "";
+  const links = Array.from(document.querySelectorAll("nav a"), (a) => ({ id: a.getAttribute("href")?.slice(1) ?? "", title: a.textContent }))
+    .filter(({ id }) => isSearching && found[id] > 0);
+  byID("hits").hidden = !isSearching;
+  showText(byID("hits-head"), links.length > 0 ? "Found:" : "No table has a match.");
+  showKeyed(byID("hit-list"), links, ({ id }) => id, "a", (a, { id, title }) => {
+    a.setAttribute("href", "#" + id);
+    showText(a, `${found[id]} in ${title}`);
+  });
 }
 
 /**
@@ -66,15 +89,32 @@ function showContact(trouble) {
 }
 
 const stream = listen({
-  query: () => ({ search: search.value, rows: phone.matches ? "10" : "50", since: String(lastPointTime()), ...orders }),
+  query: () => ({ ...choices(), rows: phone.matches ? "10" : "50", since: String(lastPointTime()) }),
   onLook: show,
   onPoints: addPoints,
   onContact: showContact,
 });
 
+function showChoices() {
+  search.value = choices().search ?? "";
+  over.value = choices().over === "minutes" ? "minutes" : "";
+}
+
+showChoices();
 let typing = 0;
 search.addEventListener("input", () => {
   clearTimeout(typing);
-  typing = window.setTimeout(stream.reopen, 200);
+  typing = window.setTimeout(() => {
+    choose("search", search.value);
+    stream.reopen();
+  }, 200);
+});
+over.addEventListener("change", () => {
+  choose("over", over.value);
+  stream.reopen();
+});
+addEventListener("popstate", () => {
+  showChoices();
+  stream.reopen();
 });
 phone.addEventListener("change", stream.reopen);

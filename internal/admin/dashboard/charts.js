@@ -127,7 +127,8 @@ function create(id, names) {
   const place = byID("chart-" + id);
   const palette = id === "classes" ? ["--c2", "--c1", "--c3", "--c5"] : ["--c1", "--c2", "--c3", "--c4", "--c5"]; // the last one is red
   const lines = names.map((label, i) => ({
-    label, stroke: () => colour(palette[i % palette.length]), width: 2, points: { show: false },
+    label, stroke: () => colour(palette[i % palette.length]), width: 2,
+    points: { show: false, filter: lonePoints, size: 5, fill: () => colour(palette[i % palette.length]) },
     value: (/** @type {Plot} */ _, /** @type {number | null} */ v) => amount(v),
   }));
   const axis = { stroke: () => colour("--soft"), grid: { stroke: () => colour("--line"), width: 1 }, ticks: { show: false }, font: "11px system-ui" };
@@ -144,6 +145,18 @@ function create(id, names) {
   }, [[], ...names.map(() => [])], place);
   charts[id] = { u, names, place };
   widths.observe(place);
+}
+
+/**
+ * Returns the indexes of a series' values that have no neighbour, and so are on no line.
+ * @param {Plot} u
+ * @param {number} series
+ */
+function lonePoints(u, series) {
+  /** @type {(number | null)[]} */
+  const values = u.data[series];
+  const has = (/** @type {number} */ i) => typeof values[i] === "number";
+  return values.flatMap((_, i) => (has(i) && !has(i - 1) && !has(i + 1) ? [i] : []));
 }
 
 /** @param {number | null | undefined} n */

@@ -23,6 +23,9 @@ type model struct {
 	packets   []rate
 	past      [2][]float64 // requests and errors per second, oldest first
 
+	overMinutes bool               // the user wants rows that cover the last minutes
+	minutes     *admin.LastMinutes // what the rows cover, or nil for the time between the last two samples
+
 	routes     bool // the rows are routes or hosts
 	hosts      bool
 	columns    []column // backendColumns or routeColumns
@@ -118,16 +121,16 @@ func (m *model) learn(t admin.Traffic) {
 	if !m.last.Time.IsZero() && slices.Equal(m.last.Summed, t.Summed) {
 		m.since = t.Time.Sub(m.last.Time)
 	}
-	m.listeners = m.rates(m.last.Listeners, t.Listeners)
+	m.listeners = m.rates(m.withAdded(m.last.Listeners, t.Listeners), t.Listeners)
 	switch {
 	case m.hosts:
 		m.rows = m.rates(m.last.Hosts, t.Hosts)
 	case m.routes:
 		m.rows = m.rates(m.last.Routes, t.Routes)
 	default:
-		m.rows = m.rates(m.last.Backends, t.Backends)
+		m.rows = m.rates(m.withAdded(m.last.Backends, t.Backends), t.Backends)
 	}
-	m.packets = nil
+	m.packets, m.minutes = nil, nil
 	before := map[string]float64{}
 	for _, p := range m.last.Packets {
 		before[p.Reason] = p.Count
@@ -142,6 +145,35 @@ func (m *model) learn(t admin.Traffic) {
 	if m.since > 0 {
 		m.remember()
 	}
+}
+
+// withAdded returns the earlier counters, and the present ones of the listeners or backends that have been added since. Those
+// may have counted long ago, under an earlier configuration.
+func (m *model) withAdded(before, now []admin.TrafficCounters) []admin.TrafficCounters {
+	if m.last.Time.IsZero() {
+		return nil
+	}
+	return slices.Concat(now, before) // rates takes the last one with a name
+}
+
+// learnMinutes replaces the rates and latencies of the rows.
+func (m *model) learnMinutes(minutes admin.LastMinutes) {
+	counts := minutes.Backends
+	if m.hosts {
+		counts = minutes.Hosts
+	} else if m.routes {
+		counts = minutes.Routes
+	}
+	byName := make(map[string]admin.TrafficCounters, len(counts))
+	for _, c := range counts {
+		byName[c.Name] = c
+	}
+	for i := range m.rows {
+		r, c := &m.rows[i], byName[m.rows[i].name]
+		r.requests, r.errors = c.Requests/max(minutes.Seconds, 1), c.Errors/max(minutes.Seconds, 1)
+		r.percentiles(nil, c.Latency)
+	}
+	m.minutes = &minutes
 }
 
 // memory is the number of samples kept for the graphs.
@@ -190,7 +222,9 @@ func (m *model) rates(before, now []admin.TrafficCounters) []rate {
 			in: m.per(b.BytesIn, f.BytesIn), out: m.per(b.BytesOut, f.BytesOut),
 			cacheable: m.per(b.Cacheable, f.Cacheable), cached: m.per(b.Cached, f.Cached),
 		}
-		out[i].percentiles(b.Latency, f.Latency)
+		if m.since > 0 || m.last.Time.IsZero() { // a sum of other nodes has no requests in common with this one
+			out[i].percentiles(b.Latency, f.Latency)
+		}
 	}
 	return out
 }
@@ -242,6 +276,8 @@ func amount(n float64) string {
 		return fmt.Sprintf("%.1fk", n/1e3)
 	case n >= 100, n == 0:
 		return fmt.Sprintf("%.0f", n)
+	case n < 0.1:
+		return fmt.Sprintf("%.3f", n)
 	}
 	return fmt.Sprintf("%.1f", n)
 }
@@ -284,6 +320,8 @@ func (m *model) key(k string) (quit bool) {
 		m.sort = (m.sort + len(m.columns) - 1) % len(m.columns)
 	case "r":
 		m.reverse = !m.reverse
+	case "m":
+		m.overMinutes = !m.overMinutes
 	case "p", " ":
 		m.paused = !m.paused
 	case "/":

@@ -316,3 +316,31 @@ func TestPrintedPercentilesAreWithinATenthOfTheTruth(t *testing.T) {
 		}
 	}
 }
+
+func TestTheLastMinutesRankQuietRoutes(t *testing.T) {
+	m := newRouteModel()
+	idle := []admin.TrafficCounters{{Name: "broken", Requests: 90}, {Name: "fast", Requests: 90}, {Name: "slow", Requests: 90}}
+	m.learn(admin.Traffic{Time: began, Routes: idle})
+	m.learn(admin.Traffic{Time: began.Add(time.Second), Routes: idle})
+	taking := func(seconds float64) *admin.Latency {
+		return &admin.Latency{Count: 10, Buckets: []admin.LatencyBucket{{Seconds: seconds, N: 10}}}
+	}
+	m.learnMinutes(admin.LastMinutes{Seconds: 200, Routes: []admin.TrafficCounters{{Name: "slow", Requests: 10, Latency: taking(3)},
+		{Name: "fast", Requests: 10, Latency: taking(.002)}, {Name: "broken", Requests: 10, Errors: 10, Latency: taking(.001)}}})
+	if got := names(m.shown()); got != "slow fast broken" || m.windowLine().text != "in the last 3m20s:" {
+		t.Errorf("by P99, the order is %s %s", m.windowLine().text, got)
+	}
+	m.sort = indexOf(m.columns, "ERR/S")
+	if first := m.shown()[0]; first.name != "broken" || amount(first.errors) != "0.050" {
+		t.Errorf("by errors, the first is %+v", first)
+	}
+}
+
+func TestTheOldCountsOfAnAddedListenerAreNoRate(t *testing.T) {
+	m := newModel()
+	m.learn(admin.Traffic{Time: began})
+	m.learn(admin.Traffic{Time: began.Add(time.Second), Listeners: []admin.TrafficCounters{{Name: "web", Requests: 9000}}})
+	if got := m.all().requests; got != 0 {
+		t.Errorf("got %v requests a second", got)
+	}
+}

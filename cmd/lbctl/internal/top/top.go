@@ -23,6 +23,7 @@ import (
 // Client is the part of admin.Client that a Viewer uses.
 type Client interface {
 	Traffic(context.Context) (admin.Traffic, error)
+	LastMinutes(context.Context) (admin.LastMinutes, error)
 	SetBackendOverride(context.Context, api.BackendOverride, api.ChangeOptions) error
 }
 
@@ -33,23 +34,38 @@ type Viewer struct {
 	Every   time.Duration // interval between updates; must be positive
 	Routes  bool          // list routes instead of backends
 	Hosts   bool          // list hosts instead
+	Minutes bool          // the rows cover the last minutes, instead of the time since the last update
 	Width   int           // the most columns that Print uses for text; 0 means no limit
 }
 
 func (v Viewer) newModel() *model {
+	m := newModel()
 	if v.Hosts {
-		return newHostModel()
+		m = newHostModel()
+	} else if v.Routes {
+		m = newRouteModel()
 	}
-	if v.Routes {
-		return newRouteModel()
-	}
-	return newModel()
+	m.overMinutes = v.Minutes
+	return m
 }
 
-func (v Viewer) traffic(ctx context.Context) (admin.Traffic, error) {
+// update gives the model a new sample.
+func (v Viewer) update(ctx context.Context, m *model) error {
 	ctx, cancel := context.WithTimeout(ctx, v.Timeout)
 	defer cancel()
-	return v.Client.Traffic(ctx)
+	t, err := v.Client.Traffic(ctx)
+	if err != nil {
+		return err
+	}
+	m.learn(t)
+	if !m.overMinutes {
+		return nil
+	}
+	minutes, err := v.Client.LastMinutes(ctx)
+	if err == nil {
+		m.learnMinutes(minutes)
+	}
+	return err
 }
 
 // Print prints the view count times, one below the other. If asJSON is set, it prints lbd's raw counters as JSON
@@ -60,14 +76,16 @@ func (v Viewer) Print(ctx context.Context, out io.Writer, count int, asJSON bool
 	ticker := time.NewTicker(v.Every)
 	defer ticker.Stop()
 	for i := 0; ; i++ {
-		t, err := v.traffic(ctx)
-		if err != nil {
+		if err := v.update(ctx, m); err != nil {
 			return err
 		}
-		m.learn(t)
 		switch {
 		case asJSON:
-			if err := json.NewEncoder(out).Encode(t); err != nil {
+			var counters any = m.last
+			if v.Minutes {
+				counters = m.minutes
+			}
+			if err := json.NewEncoder(out).Encode(counters); err != nil {
 				return err
 			}
 			if i+1 == count {
@@ -94,11 +112,9 @@ func (v Viewer) Print(ctx context.Context, out io.Writer, count int, asJSON bool
 // returns the error. Later failures are only shown in the view.
 func (v Viewer) Run(ctx context.Context, in, out *os.File) error {
 	m := v.newModel()
-	first, err := v.traffic(ctx)
-	if err != nil {
+	if err := v.update(ctx, m); err != nil {
 		return err // nothing to restore: the terminal's mode has not been changed yet
 	}
-	m.learn(first)
 	s, err := openScreen(in, out)
 	if err != nil {
 		return err
@@ -125,12 +141,9 @@ func (v Viewer) Run(ctx context.Context, in, out *os.File) error {
 			if m.paused {
 				continue
 			}
-			t, err := v.traffic(ctx)
-			if err != nil {
+			if err := v.update(ctx, m); err != nil {
 				m.message = err.Error() // show the error and carry on, because lbd may recover
-				continue
 			}
-			m.learn(t)
 		}
 	}
 }

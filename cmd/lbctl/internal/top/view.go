@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/words"
@@ -34,7 +35,7 @@ type line struct {
 func (m *model) lines(width, height int) []line {
 	out := append([]line{{text: m.headline(), look: bold}}, m.curves(width, height)...)
 	out = append(out, m.listenerLines(width)...)
-	out = append(out, line{})
+	out = append(out, m.windowLine())
 	foot := m.footLines(width, height == 0)
 	room := len(m.rows)
 	if height > 0 {
@@ -54,6 +55,18 @@ func (m *model) lines(width, height int) []line {
 		}
 	}
 	return out
+}
+
+// windowLine stands above the rows. It is empty unless they cover the last minutes.
+func (m *model) windowLine() line {
+	if m.minutes == nil {
+		return line{}
+	}
+	text := "in the last " + (time.Duration(m.minutes.Seconds) * time.Second).String()
+	if missing := m.minutes.Unanswered; len(missing) > 0 {
+		text += ", without " + words.SomeOf(missing)
+	}
+	return line{text: text + ":", look: faint}
 }
 
 func fit(text string, width int) string {
@@ -298,7 +311,7 @@ func (m *model) footLines(width int, plain bool) []line {
 // keys returns the help line for the keyboard shortcuts, with as many of them as fit into width.
 func (m *model) keys(width int) string {
 	text := "q quit"
-	all := []string{"j/k select", "s sort", "r reverse", "/ filter", "p pause"}
+	all := []string{"j/k select", "s sort", "r reverse", "/ filter", "p pause", "m minutes"}
 	if !m.routes {
 		all = append([]string{"d drain", "u undrain"}, all...)
 	}
