@@ -231,7 +231,8 @@ func (s *scene) hosts(flowOf flows) table {
 
 func (s *scene) exposed() table {
 	t := table{empty: "no listener", columns: slices.Concat([]column{textColumn("Listener", ""), textColumn("Address", "span"),
-		textColumn("Protocol", ""), numberColumn("Ready", amount), numberColumn("Connections", amount)}, flowColumns,
+		textColumn("Protocol", ""), numberColumn("Ready", amount), numberColumn("Connections", amount)},
+		flowColumns[:len(flowColumns)-1], // the total of errors would leave no room for the bytes
 		[]column{numberColumn("In/s", byteSize), numberColumn("Out/s", byteSize)})}
 	flowOf := s.flowsOfKnown(s.Traffic.Listeners, s.before.Traffic.Listeners)
 	for _, l := range s.Status.Listeners {
@@ -246,7 +247,7 @@ func (s *scene) exposed() table {
 		}
 		cells := f.cells(textCell(l.Name), textCell(bind), textCell(l.Protocol), ready, numberCell(l.Connections))
 		t.rows = append(t.rows, row{key: "listener " + l.Name, isFailing: s.hasProblem(api.AboutListener, l.Name) || f.isFailing(),
-			cells: append(cells, f.rate(f.now.BytesIn, f.before.BytesIn), f.rate(f.now.BytesOut, f.before.BytesOut))})
+			cells: append(cells[:len(cells)-1], f.rate(f.now.BytesIn, f.before.BytesIn), f.rate(f.now.BytesOut, f.before.BytesOut))})
 	}
 	for _, v := range s.Status.Services {
 		cells := slices.Repeat([]cell{noValue}, len(t.columns))
