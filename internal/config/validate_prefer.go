@@ -5,7 +5,8 @@ import "slices"
 // prefer checks the conditions of a split's pools.
 func (v *validator) prefer(r *Route) {
 	if r.Prefer != nil && r.Promote != nil {
-		v.errorf(&r.Prefer, CodePromote, "remove one of them", "promote compares pools that get the same kind of requests, but prefer selects them")
+		v.errorf(&r.Prefer, CodePromote, "remove one of them",
+			"promote compares pools that get the same kind of requests, but prefer selects them")
 	}
 	for _, name := range keys(r.Prefer) {
 		at, i := v.keyAt(&r.Prefer, name), slices.IndexFunc(r.Split, func(s WeightedRef) bool { return s.Pool == name })

@@ -110,8 +110,8 @@ func (s *Server) AdmitsSame(other *Server) bool {
 		return s == other
 	}
 	return s.clientFiles == other.clientFiles && s.config.ClientAuth == other.config.ClientAuth &&
-		s.config.MinVersion == other.config.MinVersion && s.allowsCBC == other.allowsCBC && slices.Equal(s.usageExempt, other.usageExempt) &&
-		maps.EqualFunc(s.byName, other.byName, (*Server).AdmitsSame)
+		s.config.MinVersion == other.config.MinVersion && s.allowsCBC == other.allowsCBC &&
+		slices.Equal(s.usageExempt, other.usageExempt) && maps.EqualFunc(s.byName, other.byName, (*Server).AdmitsSame)
 }
 
 // verifyClients makes the listener request client certificates.

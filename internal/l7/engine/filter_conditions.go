@@ -15,8 +15,8 @@ import (
 // filters. Conditions are thus evaluated only once, and a filter runs either all of its phases or none. A test in
 // each phase would cost every request time, and a new phase could forget it.
 
-// selectFilters returns the chain without the filters that the request skips, apart from late ones. If it returns an error, the request must
-// be rejected, and the returned chain contains only the filters that may see the rejected request.
+// selectFilters returns the chain without the filters that the request skips, apart from late ones. If it returns an error, the
+// request must be rejected, and the returned chain contains only the filters that may see the rejected request.
 func (x *Exchange) selectFilters(c *Chain) (_ *Chain, err error) {
 	if c.variants == nil {
 		return c, nil

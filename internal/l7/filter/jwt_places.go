@@ -76,7 +76,8 @@ func (p tokenPlaces) find(s *l7.Session) (string, error) {
 // something. The same-origin policy prevents neither. The test follows http.CrossOriginProtection.
 func mayBeForged(s *l7.Session) bool {
 	r := s.Request
-	if onlyReads := r.Method == "GET" || r.Method == "HEAD" || r.Method == "OPTIONS"; onlyReads && r.Upgrade == "" || stock.Of(s).TrustsOrigin {
+	onlyReads := r.Method == "GET" || r.Method == "HEAD" || r.Method == "OPTIONS"
+	if onlyReads && r.Upgrade == "" || stock.Of(s).TrustsOrigin {
 		return false
 	}
 	if site := r.Header.Get("sec-fetch-site"); site != "" {

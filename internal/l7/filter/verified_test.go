@@ -64,7 +64,8 @@ func TestAConditionMatchesTheMembersOfAListAndOtherClaimsWhole(t *testing.T) {
 		value any
 		want  int
 	}{
-		{"role", "admin", 200}, {"role", []string{"x", "admin"}, 200}, {"role", "cn=a,dc=b", 200}, {"role", []string{"x", "cn=a,dc=b"}, 200},
+		{"role", "admin", 200}, {"role", []string{"x", "admin"}, 200},
+		{"role", "cn=a,dc=b", 200}, {"role", []string{"x", "cn=a,dc=b"}, 200},
 		{"role", "x,admin", 403}, {"role", "x admin", 403}, {"role", "admin ", 403}, {"role", "%61dmin", 403}, {"role", nil, 403},
 		{"role", []string{"x,admin"}, 403}, {"role", []string{"cn=a", "dc=b"}, 403}, {"role", []any{[]string{"admin"}, "admin"}, 403},
 		{"scope", "read write", 200}, {"scope", []string{"read", "write"}, 200},
@@ -122,7 +123,9 @@ func TestNobodyGetsWhatTheirTokenDoesNotGrant(t *testing.T) {
 		return strings.NewReplacer("OWN", own, "DENY", denyAll, "ROLE", role, "DIR", dir).Replace(`
 listeners: { web: { bind: "127.0.0.1:1", filters: [` + common + `] } }
 routes:
-  - { match: { path: /admin }, filters: [OWN{ DENY, when: { header: { x-role: banned } } }, { DENY, unless: { header: { x-role: ROLE } } }], pool: app }
+  - match: { path: /admin }
+    filters: [OWN{ DENY, when: { header: { x-role: banned } } }, { DENY, unless: { header: { x-role: ROLE } } }]
+    pool: app
   - match: { path: =/index.html }
     filters: [OWN{ DENY, when: { header: { x-role: banned } } }, { DENY, unless: { header: { x-role: ROLE } } }]
     files: DIR
@@ -168,7 +171,8 @@ routes:
 
 func TestAPreferredPoolIgnoresStickyCookiesAndNeedsABackend(t *testing.T) {
 	t.Parallel()
-	routes := "routes: [{ filters: [" + namesClaims + "], split: { app: 1, canary: 0 }, prefer: { canary: { header: { x-tenant: acme } } } }]"
+	routes := "routes: [{ filters: [" + namesClaims +
+		"], split: { app: 1, canary: 0 }, prefer: { canary: { header: { x-tenant: acme } } } }]"
 	g := startGateway(t, routes)
 	g.Configure(routes + strings.ReplaceAll(g.pools, "{ backends", "{ sticky: { cookie: lb }, backends"))
 	cookies := map[string]string{}
@@ -199,7 +203,8 @@ func TestConditionsThatCannotWorkAreRefused(t *testing.T) {
 		"match: { header: { x-role: a } }, filters: [" + namesClaims + "], pool: app":                     "before any filter runs",
 		"filters: [jwt: { issuer: a, audience: a, keys: k, query: 'a*' }], pool: app":                     "cannot carry a token",
 	} {
-		c, err := proxytest.Parse(All, "routes: [{ "+route+" }]\npools: { app: { backends: ['10.0.0.1:1'] }, canary: { backends: ['10.0.0.2:1'] } }")
+		const pools = "pools: { app: { backends: ['10.0.0.1:1'] }, canary: { backends: ['10.0.0.2:1'] } }"
+		c, err := proxytest.Parse(All, "routes: [{ "+route+" }]\n"+pools)
 		if err == nil {
 			err = config.AbsentHeaders(c, nil)
 		}
@@ -213,7 +218,8 @@ func TestATokenMayComeFromACookieOrAParameter(t *testing.T) {
 	t.Parallel()
 	g := startGateway(t, `routes: [{ filters: [cors: { origins: "https://app.example", credentials: true }, `+namesClaims+"], pool: app }]")
 	good, other := g.token(nil), g.token(jwt.MapClaims{"sub": "bob"})
-	const webSocket = "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ=="
+	const webSocket = "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13" +
+		"\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ=="
 	for head, want := range map[string]string{
 		"GET /?a=1&t=GOOD&T=x&b;t=y&c":                           "200 /?a=1&c|Bearer GOOD|",
 		"GET /?t=GOOD&t=GOOD\r\nAuthorization: Basic eA==":       "200 /|Bearer GOOD|",
@@ -235,7 +241,8 @@ func TestATokenMayComeFromACookieOrAParameter(t *testing.T) {
 		"GET /\r\nCookie: token=GOOD\r\nOrigin: null" + webSocket:                "403 ",
 		"POST /\r\nCookie: token=GOOD\r\nSec-Fetch-Site: same-site":              "403 ",
 	} {
-		line, fields, _ := strings.Cut(strings.NewReplacer("GOOD", url.QueryEscape(good), "OTHER", other).Replace(head)+"\r\nHost: a", "\r\n")
+		sent := strings.NewReplacer("GOOD", url.QueryEscape(good), "OTHER", other).Replace(head)
+		line, fields, _ := strings.Cut(sent+"\r\nHost: a", "\r\n")
 		res := sendHead(t, g.Addr, line+" HTTP/1.1\r\n"+fields)
 		if got := fmt.Sprint(res.StatusCode, " ", strings.ReplaceAll(res.Header.Get("X-Seen"), good, "GOOD")); got != want {
 			t.Errorf("%q: got %q, want %q", head, got, want)

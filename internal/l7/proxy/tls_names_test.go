@@ -50,8 +50,8 @@ func TestOnlyItsOwnCAsClientsReachAVerifiedName(t *testing.T) {
 	model := namesModel{"p.example": "red", "*.b2b.example": "blue"}
 	var labs [2]*lab
 	for i := range labs {
-		labs[i] = startLabTLS(t, a, labOptions{stock: true, files: map[string][]byte{"red.pem": cas["red"].PEM(), "blue.pem": cas["blue"].PEM()}},
-			model.document(backend))
+		files := map[string][]byte{"red.pem": cas["red"].PEM(), "blue.pem": cas["blue"].PEM()}
+		labs[i] = startLabTLS(t, a, labOptions{stock: true, files: files}, model.document(backend))
 		if err := labs[i].proxy.SetTicketKeys([][32]byte{{1}}); err != nil {
 			t.Fatal(err)
 		}
@@ -74,7 +74,8 @@ func TestOnlyItsOwnCAsClientsReachAVerifiedName(t *testing.T) {
 		}
 		isNew := len(open) == 0 || random.IntN(2) == 0
 		if isNew {
-			c := connection{serverName: oneOf("a.example", "p.example", "P.Example", "x.b2b.example", "y.b2b.example", ""), holder: oneOf("red", "blue", "none")}
+			c := connection{serverName: oneOf("a.example", "p.example", "P.Example", "x.b2b.example", "y.b2b.example", "")}
+			c.holder = oneOf("red", "blue", "none")
 			conn, err := tls.Dial("tcp", labs[random.IntN(2)].addr, &tls.Config{
 				ServerName: c.serverName, InsecureSkipVerify: true, ClientSessionCache: sessions[c.holder],
 				MaxVersion: [...]uint16{tls.VersionTLS12, tls.VersionTLS13}[step/100%2],
@@ -110,7 +111,8 @@ func TestOnlyItsOwnCAsClientsReachAVerifiedName(t *testing.T) {
 		entry := model.entryOf(host)
 		isGranted := entry == model.entryOf(c.serverName) && (entry == "" || model[entry] == c.holder)
 		if status == 200 && (!isGranted || (subject != "") != (entry != "")) || isNew && isGranted && status != 200 {
-			t.Fatalf("seed %d, step %d: %s at %q asks for %q with %v, and gets %d as %q", seed, step, c.holder, c.serverName, host, model, status, subject)
+			t.Fatalf("seed %d, step %d: %s at %q asks for %q with %v, and gets %d as %q",
+				seed, step, c.holder, c.serverName, host, model, status, subject)
 		}
 		if status == 200 && subject != "" {
 			servedWithCertificate++
@@ -194,7 +196,8 @@ func TestNoCoalescedConnectionReachesAVerifiedName(t *testing.T) {
 		if c.hasCertificate {
 			secure.Certificates = []tls.Certificate{clients.pair("me")}
 		}
-		overTCP, overQUIC := &http.Transport{TLSClientConfig: secure.Clone(), ForceAttemptHTTP2: true}, &http3.Transport{TLSClientConfig: secure}
+		overTCP := &http.Transport{TLSClientConfig: secure.Clone(), ForceAttemptHTTP2: true}
+		overQUIC := &http3.Transport{TLSClientConfig: secure}
 		for transport, address := range map[http.RoundTripper]string{overTCP: l.addr, overQUIC: l.udp} {
 			r := newRequest(t, "GET", "/", nil)
 			r.URL.Host, r.Host = address, c.host
