@@ -147,13 +147,18 @@ func askOn(c *peer, head string) (status int, subject string) {
 func TestNoOtherListenerServesAVerifiedName(t *testing.T) {
 	t.Parallel()
 	a, clients := newAuthority("ca"), newAuthority("clients")
-	document := listenerTLS(", names: { p.example: { client_ca: ca.pem } }", startBackend(t, func(http.ResponseWriter, *http.Request) {}))
+	backend := startBackend(t, func(http.ResponseWriter, *http.Request) {})
+	document := listenerTLS(`, names: { p.example: { client_ca: ca.pem }, "*.b2b.example": { client_ca: ca.pem } }`, backend)
 	certificates := document[strings.Index(document, "certificates:"):strings.Index(document, ", names:")]
 	document = strings.NewReplacer(
-		"listeners: {", `listeners: { plain: { bind: "127.0.0.1:2" }, other: { bind: "127.0.0.1:3", protocol: https, tls: { `+certificates+" } },",
+		"listeners: {", `listeners: { plain: { bind: "127.0.0.1:2" },
+  other: { bind: "127.0.0.1:3", protocol: https, tls: { `+certificates+" } },",
 		"routes:\n", `routes:
   - { match: { host: p.example, not: { certificate: { dns: "~^courier\\." } }, path: /orders }, respond: { status: 403 } }
   - { match: { listener: other, host: p.example, path: /open }, pool: app }
+  - { match: { listener: [plain, other], host: "*.example", path: /wide }, pool: app }
+  - { match: { listener: other, host: "*.b2b.example", path: /narrow }, pool: app }
+  - { match: { sni: p.example, path: /sni }, pool: app }
 `).Replace(document)
 	l := startLabTLS(t, a, labOptions{files: map[string][]byte{"ca.pem": clients.PEM()}}, document)
 	addresses := map[string]string{"web": l.addListener("web"), "other": l.addListener("other"), "plain": l.addListener("plain")}
@@ -164,6 +169,8 @@ func TestNoOtherListenerServesAVerifiedName(t *testing.T) {
 		{"web", "courier.example", "p.example/orders", 200}, {"web", "baker.example", "p.example/orders", 403},
 		{"other", "courier.example", "p.example/", 421}, {"other", "", "p.example/open", 200}, {"other", "", "a.example/", 200},
 		{"plain", "", "p.example/", 403}, {"plain", "", "p.example/.well-known/acme-challenge/a", 403}, {"plain", "", "a.example/", 200},
+		{"plain", "", "p.example/wide", 403}, {"other", "", "x.b2b.example/wide", 421}, {"plain", "", "a.example/wide", 200},
+		{"other", "", "x.b2b.example/narrow", 200},
 	} {
 		host, path, _ := strings.Cut(c.url, "/")
 		l.addr = addresses[c.listener]
@@ -171,10 +178,32 @@ func TestNoOtherListenerServesAVerifiedName(t *testing.T) {
 		if c.listener == "plain" {
 			conn = l.dial()
 		} else {
-			conn, _ = l.dialTLS(&tls.Config{ServerName: host, InsecureSkipVerify: true, Certificates: []tls.Certificate{clients.pair("me", "x.example", c.client)}})
+			pair := clients.pair("me", "x.example", c.client)
+			conn, _ = l.dialTLS(&tls.Config{ServerName: host, InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}})
 		}
 		if got, _ := askOn(conn, "/"+path+" HTTP/1.1\r\nHost: "+host); got != c.want {
 			t.Errorf("%s at %s on %s: got %d, want %d", c.client, c.url, c.listener, got, c.want)
+		}
+	}
+	l.addr = addresses["other"]
+	conn, _ := l.dialTLS(&tls.Config{ServerName: "P.example", InsecureSkipVerify: true})
+	for path, want := range map[string]int{"/sni": 421, "/": 200} {
+		if got, _ := askOn(conn, path+" HTTP/1.1\r\nHost: a.example"); got != want {
+			t.Errorf("a.example%s with the server name p.example: got %d, want %d", path, got, want)
+		}
+	}
+}
+
+func TestThePlainListenerServesANameWhoseCertificateIsOptional(t *testing.T) {
+	t.Parallel()
+	backend := startBackend(t, func(http.ResponseWriter, *http.Request) {})
+	document := listenerTLS(", client_ca: ca.pem, names: { p.example: { client_ca: ca.pem, client_auth: optional } }", backend)
+	document = strings.Replace(document, "listeners: {", `listeners: { plain: { bind: "127.0.0.1:2" },`, 1)
+	l := startLabTLS(t, newAuthority("ca"), labOptions{files: map[string][]byte{"ca.pem": newAuthority("clients").PEM()}}, document)
+	l.addr = l.addListener("plain")
+	for host, want := range map[string]int{"p.example": 200, "a.example": 403} {
+		if got, _ := askOn(l.dial(), "/ HTTP/1.1\r\nHost: "+host); got != want {
+			t.Errorf("%s: got %d, want %d", host, got, want)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func NewHTTPS(sites []*Site, files *Files) (_ *HTTPS, err error) {
 		if site.logins, err = loginsOf(site.Config.Filters, site.Roles, files); err != nil {
 			return nil, err
 		}
-		isNeeded = isNeeded || site.demandsCertificate() || site.logins != nil || site.Table.hasLogins
+		isNeeded = isNeeded || site.demandsCertificate("") || site.logins != nil || site.Table.hasLogins
 		if site.Config.Protocol == config.ListenHTTPS {
 			h.secure = append(h.secure, site)
 			if t := site.Config.TLS; t != nil && len(t.Names) > 0 {
@@ -102,11 +102,11 @@ func (h *HTTPS) Check(s *l7.Session, host h1.Authority, route *Rule, isDecrypted
 	mayRedirect := isPlainThroughout(s, plain.Config)
 	// A proxy that nobody has listed would loop too. Its report can be believed, because a liar exposes only its own password.
 	protectsLogin := mayRedirect && hasCertificate && (s.Trusted() || !isDecrypted)
-	if !protectsLogin && !secure.demandsCertificate() {
+	if !protectsLogin && !secure.demandsCertificate(host.Name) {
 		return nil
 	}
 	isServed, asks := secure.try(s, host, route)
-	switch needsCertificate := isServed && secure.demandsCertificate() && (hasCertificate || !secure.isForeign(route)); {
+	switch needsCertificate := isServed && secure.demandsCertificate(host.Name) && (hasCertificate || !secure.isForeign(route)); {
 	case needsCertificate && !mayRedirect:
 		return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.NeedsHTTPS, Err: errNeedsCertificate}
 	case needsCertificate:
@@ -143,9 +143,11 @@ func (h *HTTPS) siteFor(s *l7.Session, host string) (best *Site, hasCertificate 
 	return best, bestRank >= certified
 }
 
-func (site *Site) demandsCertificate() bool {
+// demandsCertificate reports whether the listener's own client_ca keeps clients from a host. For the hosts in tls.names, see
+// checkVerifiedName.
+func (site *Site) demandsCertificate(host string) bool {
 	t := site.Config.TLS
-	return t != nil && t.ClientCA != "" && t.ClientAuth != "optional"
+	return t != nil && t.OwnVerification().IsRequired() && config.ByServerName(t.Names, host) == nil
 }
 
 // isForeign reports whether a route belongs to a site without HTTPS: it lists its hosts, and none has a certificate here.

@@ -17,17 +17,14 @@ var errVerifiedElsewhere = errors.New("another listener demands a client certifi
 
 // checkVerifiedName keeps the other listeners from serving a host for which one listener's tls.names demands a certificate.
 func (h *HTTPS) checkVerifiedName(s *l7.Session, host h1.Authority, route *Rule) *l7.Error {
-	var owner *Site
-	for _, site := range h.named {
-		clients := config.ByServerName(site.Config.TLS.Names, host.Name)
-		if clients != nil && site.Config.Name == s.Request.Listener {
-			return nil // certs.Server.Serves has decided
-		}
-		if owner == nil && clients.IsRequired() {
-			owner = site
-		}
+	if route == nil || route.Config.IsClosed() || route.isOnlyForChallenge(s.Request) {
+		return nil
 	}
-	if owner == nil || route == nil || route.isOpenOnPurpose(s.Request) {
+	owner := h.ownerOf(host.Name, s.Request.Listener, route)
+	if owner == nil && len(route.Config.Match.SNI) > 0 { // such a route serves the name whatever the Host is
+		owner = h.ownerOf(strings.ToLower(s.Request.ServerName), s.Request.Listener, route)
+	}
+	if owner == nil {
 		return nil
 	}
 	switch plain := h.plain[s.Request.Listener]; {
@@ -39,11 +36,34 @@ func (h *HTTPS) checkVerifiedName(s *l7.Session, host h1.Authority, route *Rule)
 	return &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.NeedsHTTPS, Err: errVerifiedElsewhere}
 }
 
-// isOpenOnPurpose reports whether a route may answer for such a host without a certificate. It may if it names its listeners
-// and hosts, serves no content, or is only for a CA's challenges.
-func (r *Rule) isOpenOnPurpose(req *l7.Request) bool {
+// ownerOf returns another listener that demands a certificate for a name, or nil if this listener's route may serve the name.
+func (h *HTTPS) ownerOf(name, listener string, route *Rule) (owner *Site) {
+	for _, site := range h.named {
+		clients := config.ByServerName(site.Config.TLS.Names, name)
+		if clients != nil && site.Config.Name == listener {
+			return nil // certs.Server.Serves has decided
+		}
+		if owner == nil && clients.IsRequired() && !route.opensOnPurpose(name, site.Config.TLS) {
+			owner = site
+		}
+	}
+	return owner
+}
+
+// opensOnPurpose reports whether a route names its listeners, and a name in t.Names. A wildcard that is wider than the name's
+// entry does not count, because it may have been written for the other hosts.
+func (r *Rule) opensOnPurpose(name string, t *config.ServerTLS) bool {
+	names := func(written string) bool {
+		host := canonicalHost(written)
+		coversName := strings.HasPrefix(host, ".") && strings.HasSuffix(name, host)
+		return host == name || coversName && config.ByServerName(t.Names, "*"+host) == config.ByServerName(t.Names, name)
+	}
 	m := &r.Config.Match
+	return len(m.Listener) > 0 && (slices.ContainsFunc(m.Host, names) || slices.ContainsFunc(m.SNI, names))
+}
+
+// isOnlyForChallenge reports whether a request is a CA's challenge, and the route has only paths in /.well-known.
+func (r *Rule) isOnlyForChallenge(req *l7.Request) bool {
 	isOther := func(path string) bool { return !strings.HasPrefix(path, "/.well-known") }
-	return len(m.Listener) > 0 && len(m.Host) > 0 || r.Config.IsClosed() ||
-		certs.ChallengeToken(req) != "" && !slices.ContainsFunc(m.Paths(), isOther)
+	return certs.ChallengeToken(req) != "" && !slices.ContainsFunc(r.Config.Match.Paths(), isOther)
 }
