@@ -1,7 +1,9 @@
 package config
 
 import (
+	"cmp"
 	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -31,23 +33,34 @@ func (v *validator) verifiedNames(l *Listener) {
 		}
 	}
 	l.TLS.Names = byName
+	open := l.openPools()
 	for _, name := range keys(byName) {
-		if pool := l.PoolFor(name); byName[name].IsRequired() && l.servesAnybody(pool) {
+		if pool := open[byName[name]]; pool != "" {
 			v.errorNode(places[name], CodeListenerPool, "give the name a pool of its own in server_names",
 				"clients without a certificate reach pool %q too, by sending another server name than %q", pool, name)
 		}
 	}
 }
 
-// servesAnybody reports whether a listener without routes sends clients to a pool without asking for a certificate.
-func (l *Listener) servesAnybody(pool string) bool {
-	if pool == "" || l.Protocol.HasRoutes() || l.TLS.ClientCA != "" {
-		return false
+// openPools returns the entries of tls.names that demand a certificate in vain, each with a pool that its clients share with
+// clients who have none. A listener with routes has no such entries.
+func (l *Listener) openPools() map[*ClientVerification]string {
+	if l.Protocol.HasRoutes() {
+		return nil
 	}
-	for name, other := range l.ServerNames {
-		if other == pool && !l.TLS.AsksForCertificate(name) {
-			return true
+	// Any other name is treated like one of these.
+	names := slices.Concat([]string{""}, keys(l.TLS.Names), keys(l.ServerNames))
+	isOpen := map[string]bool{}
+	for _, name := range names {
+		if !cmp.Or(ByServerName(l.TLS.Names, name), l.TLS.OwnVerification()).IsRequired() {
+			isOpen[l.PoolFor(name)] = true
 		}
 	}
-	return pool == l.Pool
+	pools := map[*ClientVerification]string{}
+	for _, name := range names {
+		if clients, pool := ByServerName(l.TLS.Names, name), l.PoolFor(name); clients.IsRequired() && pool != "" && isOpen[pool] {
+			pools[clients] = pool
+		}
+	}
+	return pools
 }
