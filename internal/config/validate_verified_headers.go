@@ -1,11 +1,15 @@
 package config
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // A condition finds a header that only filters set if one of them has verified it before: the proxy then tests the condition
 // at its filter's turn. Otherwise it never finds the header, so that a limit for a certain user would never apply, for example.
 
-// conditionsOnIdentity rejects the conditions on such a header that no earlier filter verifies.
+// conditionsOnIdentity rejects the conditions on such a header that no earlier filter verifies. Other spellings of its name are
+// left to AbsentHeaders, because stored configurations may have them.
 func (v *validator) conditionsOnIdentity() {
 	c := v.config
 	identity := c.removedHeaders().identity
@@ -16,7 +20,7 @@ func (v *validator) conditionsOnIdentity() {
 	check := func(r *Route, filters []FilterSpec) {
 		for i := range filters {
 			for name := range filters[i].TestedHeaders {
-				if hasName(identity, name) && !c.isVerifiedBy(r, filters[:i], name) {
+				if hasSpelling(identity, name) && !c.isVerifiedBy(r, filters[:i], name) {
 					v.errorNode(filters[i].place, CodeMatch, hint, "the condition of %s never finds header %q: "+
 						"only a filter can set it, and no earlier filter verifies it", filters[i].Name, name)
 				}
@@ -39,7 +43,12 @@ func (c *Config) isVerifiedBy(r *Route, filters []FilterSpec, name string) bool 
 
 // Verifies reports whether one of the filters sets a header that the conditions of later filters can test.
 func Verifies(filters []FilterSpec, name string) bool {
-	return slices.ContainsFunc(filters, func(f FilterSpec) bool { return hasName(f.reserved.Verified, name) })
+	return slices.ContainsFunc(filters, func(f FilterSpec) bool { return hasSpelling(f.reserved.Verified, name) })
+}
+
+// hasSpelling is like hasName, but tells x_role from x-role. A filter sets only one of them, so no condition finds the other.
+func hasSpelling(names []string, name string) bool {
+	return slices.ContainsFunc(names, func(other string) bool { return strings.EqualFold(other, name) })
 }
 
 // TestedHeaders yields the names of the headers that the conditions compare, in lower case.

@@ -80,6 +80,8 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 			r.explain(i)
 			if x.Filters()[c.filterIndex].Skipped {
 				i.answer(telemetry.CachePass, "the request skips the cache filter because of its when or unless")
+			} else if x.SelectsByUser(append([]int{c.filterIndex}, c.selecting...)) {
+				i.out.Verdict += "; a verified user may get another response, and only its Cache-Status tells which"
 			}
 		}
 	})

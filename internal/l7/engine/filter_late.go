@@ -35,6 +35,13 @@ func verifierOf(filters []Filter, header string) *Filter {
 // isPending reports whether the filter has a late condition that may still hold.
 func (f *Filter) isPending() bool { return f.late != nil && !f.Skipped }
 
+// SelectsByUser reports whether a verified header decides the request's pool, or whether one of these filters runs.
+func (x *Exchange) SelectsByUser(filters []int) bool {
+	testsUser := func(p preference) bool { return slices.ContainsFunc(p.condition.Headers(), x.View.Cleaner.IsIdentity) }
+	return slices.ContainsFunc(x.Route.preferred, testsUser) ||
+		slices.ContainsFunc(filters, func(i int) bool { return x.Filters()[i].late != nil })
+}
+
 // takeTurn tests the late condition of filter i. It returns false if it has rejected the request.
 func (x *Exchange) takeTurn(i int) bool {
 	applies, err := x.meets(x.chain.Filters[i].late)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/testing/proxytest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
@@ -210,6 +211,37 @@ func TestConditionsThatCannotWorkAreRefused(t *testing.T) {
 		}
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", route, err, want)
+		}
+	}
+}
+
+// Such a denial would never apply. A stored configuration that has one must still start.
+func TestAnotherSpellingOfAVerifiedHeaderIsRefusedInEdits(t *testing.T) {
+	t.Parallel()
+	const denial = "{ " + denyAll + ", when: { header: { x_role: banned } } }"
+	for _, filters := range []string{namesClaims + ", " + denial, denial + ", " + namesClaims} {
+		c, err := proxytest.Parse(All, "routes: [{ filters: ["+filters+"], pool: app }]\npools: { app: { backends: ['10.0.0.1:1'] } }")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := config.AbsentHeaders(c, nil); len(got) != 1 {
+			t.Errorf("%s: got %v, want one refusal", filters, got)
+		}
+	}
+}
+
+func TestTheCacheSaysThatItCannotExplainAUsersKey(t *testing.T) {
+	t.Parallel()
+	const edit = "{ headers: { request: { set: { x-edition: staff } } }, when: { header: { x-role: staff } } }"
+	for route, want := range map[string]bool{
+		"cache], split: { app: 1, canary: 0 }, prefer: { canary: { header: { x-tenant: acme } } }": true,
+		"cache], split: { app: 1, canary: 0 }, prefer: { canary: { header: { x-beta: a } } }":      false,
+		edit + ", cache], pool: app": true,
+	} {
+		g := startGateway(t, "routes: [{ filters: ["+namesClaims+", "+route+" }]")
+		e, err := g.ExplainCache(t.Context(), api.CacheQuery{Listener: "web", Scheme: "http", Host: "a", Target: "/", Method: "GET"})
+		if err != nil || strings.Contains(e.Verdict, "verified user") != want {
+			t.Errorf("%s: got %q, %v", route, e.Verdict, err)
 		}
 	}
 }

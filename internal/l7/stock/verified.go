@@ -78,6 +78,6 @@ func (f *Filter) Verified() (names []string) {
 
 // Verifies reports whether Verified has a name.
 func (f *Filter) Verifies(name string) bool {
-	isSame := func(own string) bool { return httpfield.SameName(own, name) && !httpfield.BelongsToClient(own) }
+	isSame := func(own string) bool { return strings.EqualFold(own, name) && !httpfield.BelongsToClient(own) }
 	return (f.Request != nil || f.Subrequest != nil) && slices.ContainsFunc(f.Identity, isSame)
 }
