@@ -21,6 +21,9 @@ func (e *explanation) stream(l *config.Listener, serverName string) {
 	e.out.Pool, e.out.Target = pool, "pool "+pool
 	e.out.Balance = e.pool(pool)
 	e.out.Verdict = fmt.Sprintf("listener %s forwards the connection%s: %s", l.Name, how, e.streamVerdict())
+	if how == "" {
+		e.noteCertificate(l, serverName)
+	}
 	if serverName == "" && len(l.ServerNames)+len(l.Passthrough) > 0 {
 		e.out.Verdict += fmt.Sprintf("; use tls://NAME:%d to see the pool of a server name", l.Bind.Port())
 	}
