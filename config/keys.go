@@ -719,9 +719,9 @@ type AdminSettings struct {
 	// Unix socket with read-only access for every user of the host, or `off`. It does not show
 	// the configuration file. Default: off.
 	ReadOnlySocket string `key:"read_only_socket"`
-	// Group whose members may read the state, drain backends, override their weights, and register backends in pools
-	// with `register`. If the group exists, lbd opens a separate socket for its members, such as lbd-deploy.sock, in the
-	// directory of the admin socket.
+	// Group whose members may read the state, drain backends and override their weights. They may also register backends
+	// in pools with `register`. If the group exists, lbd opens a separate socket for its members, such as lbd-deploy.sock,
+	// in the directory of the admin socket.
 	// Default: lbd-deploy.
 	DeployGroup string `key:"deploy_group"`
 	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. The

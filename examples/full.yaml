@@ -138,7 +138,7 @@ cache: # Memory and disks for the HTTP cache, which is used by routes with the `
 
 admin: # Admin API, metrics and dashboard
   socket: /run/lbd/lbd.sock # Unix socket of the admin API, for root and the group lbd-admin
-  deploy_group: lbd-deploy # Group whose members may read the state, drain backends, override their weights, and register backends in pools with `register`
+  deploy_group: lbd-deploy # Group whose members may read the state, drain backends and override their weights
   read_only_socket: /run/lbd/lbd-ro.sock # Unix socket with read-only access for every user of the host, or `off`
   http: "127.0.0.1:9900" # Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`
   names: [lb.example] # Further host names under which `http` serves the dashboard
