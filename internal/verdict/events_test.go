@@ -47,8 +47,8 @@ func (d *diary) record(length time.Duration, others []api.Problem, flows ...flow
 	}
 }
 
-func (d *diary) failures() (sum uint64) {
-	for _, n := range d.nodes[0].failures {
+func (s *simulation) failures() (sum uint64) {
+	for _, n := range s.nodes[0].failures {
 		sum += n
 	}
 	return sum
@@ -84,6 +84,27 @@ func TestEventsGiveTheRealBeginningLengthAndLosses(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestTheEventsOfAQuietSiteCoverAllItsErrors(t *testing.T) {
+	d := &diary{simulation: simulate(t, 1, 1), tracker: NewTracker(nil)}
+	d.record(time.Minute, nil, served("shop", 5))
+	d.record(time.Minute, nil)
+	began := d.now
+	for range 5 {
+		for before := d.failures(); d.failures() == before; {
+			if d.failures() == 0 {
+				began = d.now
+			}
+			d.record(Step, nil, answered("shop", 0.05, 500))
+		}
+		d.record(20*time.Second, nil)
+	}
+	d.record(2*time.Minute, nil, served("shop", 5))
+	want := fmt.Sprintf("from %s UTC, and %d attempts failed;", began.UTC().Format(time.TimeOnly), d.failures())
+	if len(d.events) != 2 || !strings.Contains(d.events[1].Detail, want) {
+		t.Errorf("got %+v, want a start and %q", d.events, want)
 	}
 }
 
@@ -139,5 +160,18 @@ func TestABackendThatReturnsIsNotBlamedForItsEarlierErrors(t *testing.T) {
 	s.run(Step, served("shop", 400).at("b:80"), answered("shop", 10, 500).at("a:80"))
 	s.nodes[0].history.Report("n1", nil, nil) // it is down
 	s.run(3*Step, served("shop", 400).at("b:80"))
+	s.want()
+}
+
+func TestOneErrorAfterABackendsReturnDoesNotReviveItsEarlierOnes(t *testing.T) {
+	s := simulate(t, 1, 1)
+	s.run(time.Minute, served("shop", 20))
+	s.run(Step, served("shop", 400).at("b:80"), answered("shop", 10, 500).at("a:80"))
+	s.run(3*Step, served("shop", 400).at("b:80"))
+	s.nodes[0].history.Report("n1", nil, nil) // it is down
+	for before := s.failures(); s.failures() == before; {
+		s.run(time.Second, served("shop", 400).at("b:80"), served("shop", 10).at("a:80"), answered("shop", 0.5, 500).at("a:80"))
+	}
+	s.run(Step, served("shop", 400).at("b:80"), served("shop", 10).at("a:80"))
 	s.want()
 }

@@ -9,6 +9,7 @@ import (
 type lastFailure struct {
 	failures, requests uint64
 	streak             uint64 // attempts since then
+	beforeReturn       uint64 // the failures that it had when it was last out of service
 	wasHigh            bool   // the short window has since had too many failures
 	isSettled          bool   // the problem has since ended, or the backend has been out of service
 }
@@ -21,8 +22,11 @@ func (h *History) noteLastFailures(loads []stats.BackendLoad) {
 			continue
 		}
 		f := h.lastFailures[l.ID]
-		if f == nil || f.failures != l.Failures {
-			f = &lastFailure{failures: l.Failures, requests: l.Requests}
+		if f == nil || f.failures > l.Failures { // the counters may begin again
+			f = new(lastFailure)
+		}
+		if f.failures != l.Failures {
+			*f = lastFailure{failures: l.Failures, requests: l.Requests, beforeReturn: f.beforeReturn}
 		}
 		f.streak = l.Requests - min(l.Requests, f.requests)
 		all[l.ID] = f
@@ -31,14 +35,14 @@ func (h *History) noteLastFailures(loads []stats.BackendLoad) {
 }
 
 // addStreaks sets Backend.Streak. It also drops settled failures from the long window. Otherwise they would raise a new
-// problem when their backend returns, or when the successes before them leave the window.
+// problem when their backend returns and fails once, or when the successes before them leave the window.
 func (h *History) addStreaks(r *Report, inService map[terms.BackendID]bool) {
 	for id, f := range h.lastFailures {
 		short, long := r.Short.Backends[id], r.Long.Backends[id]
 		_, serves := inService[id]
 		switch {
 		case !serves:
-			f.isSettled = true
+			f.isSettled, f.beforeReturn = true, f.failures
 		case tally{failed: short.Failures, requests: short.Requests}.isHigh():
 			f.wasHigh = true
 		case f.wasHigh && !(tally{failed: long.Failures, requests: long.Requests}).isHigh():
@@ -47,7 +51,7 @@ func (h *History) addStreaks(r *Report, inService map[terms.BackendID]bool) {
 		if long.Failures == 0 {
 			continue
 		}
-		long.Streak = float64(f.streak)
+		long.Failures, long.Streak = min(long.Failures, float64(f.failures-f.beforeReturn)), float64(f.streak)
 		if f.isSettled {
 			long.Failures, long.Streak = 0, 0
 		}

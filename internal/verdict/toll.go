@@ -2,6 +2,7 @@ package verdict
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,17 +27,18 @@ func (h *History) Toll(subject api.Subject, kind string, since time.Time) Toll {
 		return h.tollOfOutage(subject, since)
 	}
 	if route, isRoute := routeOf(subject); isRoute && kind == kindErrors {
-		return h.tollOfErrors(since, func(c *stats.Cause) bool { return c.Route == route })
+		return h.tollOfErrors(since, h.unservedSteps(route), func(c *stats.Cause) bool { return c.Route == route })
 	}
 	if pool, isPool := subject.Name(api.AboutPool); isPool && kind == api.KindUnusable {
 		// The application's own errors have no reason. The pool's problem goes on even if no request arrives.
-		return Toll{Lost: h.tollOfErrors(since, func(c *stats.Cause) bool { return c.Pool == pool && c.Reason != "" }).Lost}
+		return Toll{Lost: h.tollOfErrors(since, 0, func(c *stats.Cause) bool { return c.Pool == pool && c.Reason != "" }).Lost}
 	}
 	return Toll{}
 }
 
-// tollOfErrors takes the beginning from errorAge, so that rare earlier errors do not prolong a problem.
-func (h *History) tollOfErrors(since time.Time, counts func(*stats.Cause) bool) (t Toll) {
+// tollOfErrors takes the beginning from errorAge, so that rare earlier errors do not prolong a problem. The errors of a quiet
+// site are all rare, so it includes those of the newest steps in which nothing was served.
+func (h *History) tollOfErrors(since time.Time, unserved int, counts func(*stats.Cause) bool) (t Toll) {
 	var failed series
 	for _, f := range h.Failures {
 		if !f.Cause.Rejected && counts(&f.Cause) {
@@ -49,9 +51,20 @@ func (h *History) tollOfErrors(since time.Time, counts func(*stats.Cause) bool) 
 		if n > 0 && t.Ended.IsZero() {
 			t.Began, t.Ended = endOf(step+errorAge(failed[step:])+1), endOf(step)
 		}
+		if began := endOf(step + 1); n > 0 && step < unserved && began.Before(t.Began) {
+			t.Began = began
+		}
 		t.Lost += float64(n)
 	}
 	return t
+}
+
+// unservedSteps returns the number of the newest steps in which a route has served no request.
+func (h *History) unservedSteps(route string) int {
+	if r := h.Routes[route]; r != nil && len(r.Served) > 0 {
+		return max(slices.IndexFunc(r.Served, func(n uint32) bool { return n > 0 }), 0)
+	}
+	return steps
 }
 
 // stepsSince returns the number of complete steps since a time.
