@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+
+	"github.com/cirque-lb/lb/internal/api"
 )
 
 // This file builds the dashboard's tables of what the nodes run and hold.
@@ -55,12 +57,15 @@ func (s *scene) workers() table {
 func (s *scene) certificates() table {
 	t := table{columns: []column{textColumn("Names", "wide"), textColumn("Used by", ""), textColumn("Issuer", "wide"),
 		textColumn("Expires", "span"), numberColumn("Left", timeSpan), textColumn("Renewal", "wide")}}
-	for _, c := range s.Certificates {
+	isReplaced := api.Replaced(s.Certificates, s.Traffic.Time)
+	for i, c := range s.Certificates {
 		rest := c.NotAfter.Sub(s.Traffic.Time)
 		left, expires := numberCell(rest.Seconds()).in(good), dateAndTime(c.NotAfter)
 		switch {
 		case c.IsPlaceholder():
 			left, expires = textCell("not issued").in(bad), ""
+		case s.Traffic.Time.After(c.OverdueAt()) && isReplaced(&s.Certificates[i]):
+			left.text, left.tone = "replaced", soft
 		case rest <= 0:
 			left = textCell("expired").in(bad)
 		case s.Traffic.Time.After(c.CriticalAt()):

@@ -138,15 +138,17 @@ func (lc *Lifecycle) tickCertificates() bool {
 }
 
 // expiryWarnings returns problems for certificates that are invalid or about to expire, and notes for those whose
-// renewal is overdue.
+// renewal is overdue. It leaves out those that have been replaced.
 func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []string) {
 	const most = 5
 	line := func(c api.Certificate, how string) string {
 		return fmt.Sprintf("%s of %s (%s) %s on %s",
 			certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
 	}
-	for _, c := range r.certs {
+	isReplaced := api.Replaced(r.certs, now)
+	for i, c := range r.certs {
 		switch left := c.NotAfter.Sub(now); {
+		case now.After(c.OverdueAt()) && isReplaced(&r.certs[i]):
 		case left >= 0 && now.After(c.CriticalAt()) && len(problems) < most:
 			do := r.howToReplace(c.File)
 			if c.Renewal != nil {
@@ -189,19 +191,22 @@ func (r running) howToReplace(cert string) string {
 }
 
 // fileSamples returns metrics for the number of file reloads and for each listener's earliest certificate expiry and
-// overdue renewal. These two leave out ACME certificates, which have their own metrics.
+// overdue renewal. These two leave out ACME certificates, which have their own metrics, and replaced ones.
 func (lc *Lifecycle) fileSamples(s *Snapshot) []stats.Sample {
 	all := []stats.Sample{
 		{Name: "lbd_file_renewals_total", Labels: []string{"result", "applied"}, Value: float64(lc.fileReloads.applied.Load())},
 		{Name: "lbd_file_renewals_total", Labels: []string{"result", "rejected"}, Value: float64(lc.fileReloads.rejected.Load())},
 	}
 	first, overdue := map[string]time.Time{}, map[string]time.Time{}
-	counts := map[string]int{}
-	for _, c := range s.Certificates() {
+	counts, isReplaced := map[string]int{}, api.Replaced(s.Certificates(), lc.now())
+	for i, c := range s.Certificates() {
 		if c.Listener == "" {
 			continue
 		}
 		counts[c.Listener]++
+		if isReplaced(&s.Certificates()[i]) {
+			continue
+		}
 		if end, ok := first[c.Listener]; c.Renewal == nil && (!ok || c.NotAfter.Before(end)) {
 			first[c.Listener] = c.NotAfter
 		}
