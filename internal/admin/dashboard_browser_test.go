@@ -150,7 +150,7 @@ func TestTheDashboardInScenes(t *testing.T) {
 	for _, scene := range []func(*browser, *staged, func()){
 		anOutageLeadsAndIsAlwaysInView, frozenWorkersAreAnOutage, certificatesShowTheirStates, theGraphsShowLonePointsPacketsAndGaps,
 		theHistoryIsTrue, quietSitesAreRankedAndTheAddressKeepsTheChoices, aSearchSaysWhereItsHitsAre, aSelectionFreezesNothing,
-		thePageStaysWhereItIs,
+		thePageStaysWhereItIs, backticksInAPatternStayText,
 	} {
 		node := newStaged()
 		s := httptest.NewServer(ReadOnly(node, Options{}))
@@ -163,6 +163,7 @@ func TestTheDashboardInScenes(t *testing.T) {
 func anOutageLeadsAndIsAlwaysInView(b *browser, node *staged, open func()) {
 	node.change(func(p *play) {
 		p.withSites()
+		p.status.Routes[437].Label = "shop"
 		p.status.Problems = []api.Problem{{Subject: "config", Text: "is rejected"}, {Subject: "route shop", Text: "has errors", Pages: true}}
 		for _, backend := range p.backends {
 			p.status.Problems = append(p.status.Problems,
@@ -172,6 +173,8 @@ func anOutageLeadsAndIsAlwaysInView(b *browser, node *staged, open func()) {
 	open()
 	b.Until("the outage comes first", `$("#problem-list li").textContent.startsWith("route shop has errors")`)
 	b.Until("backends that only fail are not green", `tile("Backends up").className === "bad" && $("#routes [data-head=Usable]").matches(".bad")`)
+	b.Until("only the failing site is marked",
+		`column("routes", "#")[0] === "438" && document.querySelectorAll("#routes .failing").length === 1`)
 	for _, width := range []int{1280, 390} {
 		b.resize(width, 800)
 		b.Run(`$("#events").scrollIntoView({ behavior: "instant" })`, nil)
@@ -285,7 +288,8 @@ func aSearchSaysWhereItsHitsAre(b *browser, node *staged, open func()) {
 	}
 	node.change(func(p *play) {
 		p.status.Routes = []Route{{Index: 1, Label: "many", Name: "many", Match: "host " + strings.Join(many, "|"), Hosts: many},
-			{Index: 2, Label: "shops", Name: "shops", Match: "host *.shop.example", Hosts: []string{"*.shop.example"}},
+			{Index: 2, Label: "shops", Name: "shops", Match: "host *.shop.example|outlet.example",
+				Hosts: []string{"*.shop.example", "outlet.example"}},
 			{Index: 3, Label: "shops", Name: "shops", Match: "host ~^store", Hosts: []string{"~^store"}}}
 		listeners := p.traffic
 		p.traffic = func(seconds float64) Traffic {
@@ -298,11 +302,22 @@ func aSearchSaysWhereItsHitsAre(b *browser, node *staged, open func()) {
 	b.Until("a route with many hosts stays small", `column("routes", "Route")[0].length < 100`)
 	b.Until("only their own row has the errors of routes that share a name", `column("routes", "Errors/s").map(Math.round).join() === "NaN,5,NaN,NaN" &&
 		[...document.querySelectorAll("#routes .failing")].map((tr) => tr.cells[1].textContent).join() === "shops: all 2 routes together"`)
-	for host, want := range map[string][]string{"site39.example": {"1"}, "a.b.shop.example": {"-", "2"}, "store.example": {"-", "3"}} {
+	for host, want := range map[string][]string{"site39.example": {"1"}, "a.b.shop.example": {"-", "2"}, "store.example": {"-", "3"},
+		"outlet.example": {"-", "2"}} {
 		b.Run(fmt.Sprintf("type(%q)", host), nil)
 		b.Until("the search finds "+host, fmt.Sprintf(`column("routes", "#").join() === %q && inView($("#hits")) &&
 			$("#hits a[href='#routes']").textContent === "%d in Routes"`, strings.Join(want, ","), len(want)))
 	}
+}
+
+func backticksInAPatternStayText(b *browser, node *staged, open func()) {
+	const route = "route 'path ~^/(`a`|<b>)'"
+	node.change(func(p *play) {
+		p.status.Problems = []api.Problem{{Subject: route, Text: "has errors", Do: "fix it (`lbd validate`), and run `lbctl why`"}}
+	})
+	open()
+	b.Until("only the commands are code", fmt.Sprintf(`$("#problem-list").innerText.startsWith(%q) &&
+		[...document.querySelectorAll("#problems code")].map((e) => e.textContent).join() === "lbd validate,lbctl why"`, route))
 }
 
 func aSelectionFreezesNothing(b *browser, node *staged, open func()) {

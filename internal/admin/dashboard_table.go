@@ -43,7 +43,7 @@ type row struct {
 	cells     []cell
 
 	// The search also finds these.
-	hidden string   // a text that is too long to show
+	hidden string   // a text that is too long to show, or the conditions of a group's routes
 	hosts  []string // the names that these patterns match
 }
 

@@ -150,9 +150,9 @@ func (s *scene) routes(flowOf flows) table {
 	for i := range s.Status.Routes {
 		sharing[s.Status.Routes[i].Label]++
 	}
-	groups := map[string]int{} // the index of each group's row
+	groups, conditions := map[string]int{}, map[string][]string{} // the index of each group's row, and its routes' conditions
 	for _, r := range s.Status.Routes {
-		f, usable, name, key := flowOf(r.Label), s.usable(r.Target), r.Label, r.Label
+		f, name, key := flowOf(r.Label), r.Label, r.Label
 		if r.Name != "" {
 			name = r.Name + ": " + shortened(r.Match, maxMatchText)
 		}
@@ -164,9 +164,10 @@ func (s *scene) routes(flowOf flows) table {
 				t.rows = append(t.rows, row{key: key, isFailing: isTroubled || f.isFailing(), cells: f.cells(noValue, title, cell{}, noValue)})
 			}
 			group := &t.rows[groups[key]]
-			group.hosts = append(group.hosts, r.Hosts...)
+			group.hosts, conditions[key] = append(group.hosts, r.Hosts...), append(conditions[key], r.Match)
 			f, isTroubled, key = noFlow, false, key+" "+r.Match
 		}
+		usable := s.usable(r.Target, isTroubled || f.isFailing())
 		cells := f.cells(numberCell(r.Index), textCell(name).in(toneIf(isTroubled, bad)),
 			textCell(strings.Join(append(slices.Clip(r.Filters), r.Target), " → ")), usable)
 		if sharing[r.Label] > 1 {
@@ -174,6 +175,9 @@ func (s *scene) routes(flowOf flows) table {
 		}
 		t.rows = append(t.rows, row{key: key, isFailing: isTroubled || usable.tone == bad || f.isFailing(), cells: cells,
 			hidden: r.Match, hosts: r.Hosts})
+	}
+	for key, i := range groups {
+		t.rows[i].hidden = strings.Join(conditions[key], " ")
 	}
 	special := map[string]string{stats.NoRoute: "requests without a route", stats.Other: "further routes"}
 	for _, c := range s.Traffic.Routes {
@@ -192,8 +196,9 @@ func shortened(text string, characters int) string {
 	return fmt.Sprintf("%.*s…", characters, text)
 }
 
-// usable counts the usable backends of the pools in a Route.Target. A backend with a problem does not make it green.
-func (s *scene) usable(target string) cell {
+// usable counts the usable backends of the pools in a Route.Target. A backend with a problem does not make it green. It makes it
+// red only for a route that fails, because the errors of one site give a problem to the backends that all others share.
+func (s *scene) usable(target string, routeFails bool) cell {
 	kind, names, _ := strings.Cut(target, " ")
 	if kind != "pool" && kind != "split" {
 		return noValue
@@ -206,7 +211,7 @@ func (s *scene) usable(target string) cell {
 			continue
 		}
 		c.text, c.value = strings.TrimPrefix(c.text+", "+partCell(p.Usable, p.Backends).text, ", "), c.value+float64(p.Usable)
-		if p.Usable <= s.troubled[name] {
+		if p.Usable == 0 || routeFails && p.Usable <= s.troubled[name] {
 			c.tone = bad
 		} else if (p.Usable < p.Backends || s.troubled[name] > 0) && c.tone != bad {
 			c.tone = warn

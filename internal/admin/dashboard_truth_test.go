@@ -1,11 +1,17 @@
 package admin
 
 import (
+	"context"
 	"encoding/json"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
@@ -56,6 +62,15 @@ func TestTheLastMinutesKeepTheRateOfANodeThatCoversLessTime(t *testing.T) {
 	}
 }
 
+func TestANodeWithoutTheLastMinutesIsNamedTooOld(t *testing.T) {
+	old := httptest.NewServer(http.HandlerFunc(notFoundReadOnly))
+	defer old.Close()
+	client := DialWith("old", func(context.Context) (net.Conn, error) { return net.Dial("tcp", old.Listener.Addr().String()) })
+	if _, err := client.LastMinutes(t.Context()); err == nil || !strings.Contains(err.Error(), "too old") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestTheGapsOfTheGraphsNameNodesWithoutAPast(t *testing.T) {
 	now := time.Now()
 	ago := func(d time.Duration) []Point { return []Point{{Time: now.Add(-d).UnixMilli()}} }
@@ -79,5 +94,30 @@ func TestTheHitRatioOfAQuietSiteOutlastsItsLastRequest(t *testing.T) {
 		longBefore: with(now.Add(-time.Minute), 1)})
 	if !slices.Contains(o.look.Numbers, headline{"Cache hits", shownCell{"100 %"}}) || o.tables["cache"].rows[0].cells[2].value != 1 {
 		t.Errorf("got %v and %v", o.look.Numbers, o.tables["cache"].rows)
+	}
+}
+
+func TestOneFailingSiteDoesNotMarkTheOthersOfItsPool(t *testing.T) {
+	status := Status{Pools: []Pool{{Name: "app", Backends: 1, Usable: 1}},
+		Routes:   []Route{{Label: "blog", Target: "pool app"}, {Label: "shop", Target: "pool app"}},
+		Problems: []api.Problem{{Subject: "route shop", Text: "has errors", Related: []string{"backend app/a:80 has errors"}}}}
+	rows := newOverview(&scene{DashboardState: DashboardState{evidence: evidence{Status: status},
+		Backends: []Backend{{ID: "app/a:80", Pool: "app", State: "up"}}}}).tables["routes"].rows
+	const usable = 3
+	if blog, shop := rows[0], rows[1]; blog.isFailing || blog.cells[usable].tone != warn || !shop.isFailing || shop.cells[usable].tone != bad {
+		t.Errorf("got %+v", rows)
+	}
+}
+
+func TestAReplacedCertificateIsNotMarked(t *testing.T) {
+	now := time.Now()
+	until := func(end time.Time) api.Certificate {
+		return api.Certificate{Listener: "tls", Names: []string{"a.example"}, NotBefore: end.AddDate(0, -3, 0), NotAfter: end}
+	}
+	s := scene{DashboardState: DashboardState{Counters: Counters{Traffic: Traffic{Time: now}},
+		Certificates: []api.Certificate{until(now.Add(time.Hour)), until(now.AddDate(0, 2, 0))}}}
+	const left = 4
+	if old := s.certificates().rows[0]; old.isFailing || old.cells[left].text != "replaced" {
+		t.Errorf("got %+v", old)
 	}
 }

@@ -3,7 +3,9 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -25,7 +27,11 @@ type LastMinutes struct {
 
 // LastMinutes returns the counts of the last minutes.
 func (c *Client) LastMinutes(ctx context.Context) (m LastMinutes, err error) {
-	return m, c.get(ctx, lastMinutesPath, &m)
+	err = c.get(ctx, lastMinutesPath, &m)
+	if e, ok := errors.AsType[*Error](err); ok && e.Code == CodeNotFound && strings.HasSuffix(e.Detail, lastMinutesPath) {
+		e.Detail, e.Hint = "the node's lbd is too old to count the last minutes", "upgrade it, or leave out --minutes"
+	}
+	return m, err
 }
 
 // sumLastMinutes keeps each node's rates. A node covers less time than the others after its upgrade.

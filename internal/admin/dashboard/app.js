@@ -72,12 +72,12 @@ function showHits(tables) {
 }
 
 /**
- * Shows a text whose commands stand in backticks.
+ * Shows a text whose commands stand in backticks. One within a word, as in the pattern of a route, stays text.
  * @param {Element} item
  * @param {string} text
  */
 function showAdvice(item, text) {
-  showList(item, text.split("`"), (i) => element(i % 2 ? "code" : "span"), (part, words) => showText(part, words));
+  showList(item, text.split(/(?<=^|\s\(?)`([^`]+)`/), (i) => element(i % 2 ? "code" : "span"), (part, words) => showText(part, words));
 }
 
 /** @param {string} trouble why the values are not current, or "" if they are */
