@@ -161,9 +161,10 @@ var helps = map[string]string{
 	"lbd_steered_binds":         "Addresses that the workers listen on.",
 	"lbd_steered_vips":          "VIPs whose packets XDP steers.",
 	"lbd_workers":               "Worker processes by state.",
-	"lbd_certificate_first_expiry_timestamp_seconds": "Earliest expiry time among the certificates that a listener reads from files.",
+	"lbd_certificate_first_expiry_timestamp_seconds": "Earliest expiry time among the certificates that a listener reads from files, " +
+		"except old ones beside their renewals.",
 	"lbd_certificate_first_overdue_timestamp_seconds": "Earliest time at which a certificate that a listener reads from a file " +
-		"should have been renewed: when a sixth of its lifetime is left, but at most 14 days.",
+		"should have been renewed: when a sixth of its lifetime is left, but at most 14 days. Old ones beside their renewals do not count.",
 	"lbd_certificates":                  "Certificates of a listener.",
 	"lbd_ejections_total":               "Ejections of backends because their requests failed.",
 	"lbd_file_renewals_total":           "Changes of certificates, keys and other referenced files on disk, by result.",
