@@ -107,6 +107,7 @@ func (b *bench) once(ctx context.Context, r row, at *proxy, length time.Duration
 const (
 	plainLead = 80 * time.Millisecond
 	tlsLead   = 300 * time.Millisecond // for up to 64 handshakes
+	longLead  = 2 * time.Second        // for the repeat of a round that began too early
 	trail     = 20 * time.Millisecond
 )
 
@@ -116,6 +117,16 @@ func (b *bench) inTheMiddle(ctx context.Context, r row, at *proxy, length time.D
 	if r.on == onTLS {
 		lead = tlsLead
 	}
+	c, err := b.afterLead(ctx, r, at, lead, length)
+	if errors.Is(err, errNotServing) {
+		return b.afterLead(ctx, r, at, longLead, length)
+	}
+	return c, err
+}
+
+var errNotServing = errors.New("no request has reached the origin")
+
+func (b *bench) afterLead(ctx context.Context, r row, at *proxy, lead, length time.Duration) (cost, error) {
 	ended := make(chan error, 1)
 	go func() {
 		_, err := r.load(ctx, b, r.url(at), lead+length+trail)
@@ -131,7 +142,7 @@ func (b *bench) inTheMiddle(ctx context.Context, r row, at *proxy, length time.D
 		return cost{}, err
 	}
 	if last <= first {
-		return cost{}, fmt.Errorf("no request has reached the origin in %v; raise -length", length)
+		return cost{}, fmt.Errorf("%w in %v; raise -length", errNotServing, length)
 	}
 	return after.since(before, last-first), nil
 }
