@@ -15,13 +15,13 @@
   unit: µs
   table: "µs of CPU per request: median (spread)"
   row: HTTP/2 (16 x 10) -> HTTP/1
-  bars: [{ name: Cirque, column: lbd }, { name: nginx, column: nginx }, { name: HAProxy, column: HAProxy }, { name: Pingora, column: Pingora }]
+  bars: [{ name: Cirque, column: lbd }, { name: nginx, column: nginx }, { name: HAProxy, column: HAProxy }, { name: h2o, column: h2o }]
 - title: CPU time per HTTP/1 request
   detail: 1 KiB responses on a busy proxy
   unit: µs
   table: "µs of CPU per request: median (spread)"
   row: HTTP/1 -> HTTP/1
-  bars: [{ name: Cirque, column: lbd }, { name: nginx, column: nginx }, { name: HAProxy, column: HAProxy }, { name: Pingora, column: Pingora }]
+  bars: [{ name: Cirque, column: lbd }, { name: nginx, column: nginx }, { name: HAProxy, column: HAProxy }, { name: h2o, column: h2o }]
 - title: CPU time to forward a TCP packet
   detail: and its reply, on virtual interfaces; DSR carries no reply
   unit: ns
