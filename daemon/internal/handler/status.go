@@ -152,7 +152,7 @@ func routesOf(c *config.Config, canaries map[string]float64, counted stats.Break
 		label := r.Label()
 		all = append(all,
 			admin.Route{Index: i + 1, Label: label, Name: r.Name, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
-				Filters: filterNames(r.Filters), Target: targetText(r, canaries), Classes: classes[label]})
+				Hosts: r.Match.Host, Filters: filterNames(r.Filters), Target: targetText(r, canaries), Classes: classes[label]})
 	}
 	return all
 }
