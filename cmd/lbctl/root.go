@@ -15,10 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb/internal/admin"
-	"github.com/cirque-lb/lb/internal/config"
 )
 
 // While lbctl waits for a response, it regularly probes whether lbd is alive. The request times out only if lbd answers
@@ -151,9 +149,6 @@ func checkFlags(cmd *cobra.Command) (err error) {
 	return err
 }
 
-// systemSocket is the admin socket of the packaged lbd.
-const systemSocket = "/run/lbd/lbd.sock"
-
 // noun returns a command that groups subcommands. When run without a subcommand, it lists the available ones.
 func noun(name, short string, verbs ...*cobra.Command) *cobra.Command {
 	n := &cobra.Command{Use: name, Short: short}
@@ -182,53 +177,6 @@ func (c *ctl) client() *admin.Client {
 		c.remote = admin.DialWith(address, func(ctx context.Context) (net.Conn, error) { return dialSSH(ctx, address) })
 	}
 	return c.remote
-}
-
-// socket returns the address at which to reach lbd. --addr has priority, then LBCTL_ADDR. Without either, a user who
-// runs their own lbd gets its socket, and other users get the system-wide one. A user without access to the admin
-// socket may get the deploy socket instead (see permitted). If no lbd runs, a Go program may.
-func (c *ctl) socket() string {
-	if a := cmp.Or(c.address, os.Getenv("LBCTL_ADDR")); a != "" {
-		return strings.TrimPrefix(a, "unix://")
-	}
-	cfg, err := config.Parse(nil, config.Options{})
-	if err != nil {
-		return permitted(systemSocket)
-	}
-	if _, err := os.Stat(cfg.Admin.Socket); err != nil {
-		if _, err := os.Stat(systemSocket); err == nil {
-			return permitted(systemSocket)
-		}
-		if socket := c.programSocket(cfg.Node.RunDir, filepath.Dir(systemSocket)); socket != "" {
-			return permitted(socket)
-		}
-	}
-	return permitted(cfg.Admin.Socket)
-}
-
-// programSocket returns the socket of the only Go program that runs beside one of these directories, or "".
-func (c *ctl) programSocket(runDirs ...string) string {
-	for _, dir := range runDirs {
-		sockets, _ := filepath.Glob(dir + ".*/lbd.sock") // an invalid pattern matches nothing
-		if len(sockets) == 1 {
-			return sockets[0]
-		}
-		if len(sockets) > 1 {
-			if c.errs != nil {
-				fmt.Fprintln(c.errs, "Several programs have a socket. Choose one with --addr:", strings.Join(sockets, " "))
-			}
-			break
-		}
-	}
-	return ""
-}
-
-// permitted returns the admin socket, or the deploy socket if that is the only one to which the user may connect.
-func permitted(socket string) string {
-	if deploy := admin.DeploySocket(socket); unix.Access(socket, unix.W_OK) != nil && unix.Access(deploy, unix.W_OK) == nil {
-		return deploy
-	}
-	return socket
 }
 
 // withTimeout returns the context for a request of a command.

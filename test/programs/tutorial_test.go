@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/programtest"
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -21,6 +23,9 @@ var fenced = regexp.MustCompile("(?s)```(\\w+)\n(.*?)```")
 // testTutorial follows the tutorial on free ports. Its commands download modules, which the hosts of the other pages cannot.
 func testTutorial(t *testing.T, site *programtest.Site) {
 	testenv.NeedPrograms(t, "python3", "curl")
+	if os.Getuid() != 0 && unix.Access("/run/lbd/lbd.sock", unix.W_OK) == nil {
+		t.Skip("the tutorial's lbctl would upgrade this host's lbd")
+	}
 	root, err := filepath.Abs("../..")
 	must(t, err)
 	home, err := site.NewHome()
