@@ -1,6 +1,7 @@
 package terms
 
 import (
+	"cmp"
 	"strconv"
 )
 
@@ -30,6 +31,11 @@ type BackendID struct {
 }
 
 func (id BackendID) String() string { return id.Pool + "/" + id.Address }
+
+// Compare orders backends by pool, and then by address as a text.
+func (id BackendID) Compare(other BackendID) int {
+	return cmp.Or(cmp.Compare(id.Pool, other.Pool), cmp.Compare(id.Address, other.Address))
+}
 
 // MarshalText writes "pool/address".
 func (id BackendID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
@@ -242,7 +243,11 @@ func (h *History) place(at stats.Place, isServed bool) *placeHistory {
 	return all[key]
 }
 
-func placeKey(at stats.Place) string { return string(at.Kind) + " " + string(subjectOf(at)) }
+func placeKey(at stats.Place) string { return subjectKey(at.Kind, subjectOf(at)) }
+
+func subjectKey(kind stats.AttemptKind, subject api.Subject) string {
+	return string(kind) + " " + string(subject)
+}
 
 func byWeight(a, b weightedCause) int { return cmp.Compare(a.Weight, b.Weight) }
 

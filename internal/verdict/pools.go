@@ -36,7 +36,7 @@ func (r *Report) summarize() {
 			r.suspects = append(r.suspects, id)
 		}
 	}
-	slices.SortFunc(r.suspects, compareIDs)
+	slices.SortFunc(r.suspects, terms.BackendID.Compare)
 	for _, id := range slices.Backward(r.suspects) {
 		pool := r.pools[id.Pool]
 		if r.Long.Backends[id].isSlow() {

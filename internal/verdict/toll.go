@@ -74,7 +74,7 @@ func (h *History) stepsSince(t time.Time) int {
 
 func (h *History) tollOfOutage(subject api.Subject, since time.Time) Toll {
 	for _, kind := range []stats.AttemptKind{stats.RequestAttempts, stats.HandshakeAttempts, stats.ConnectionAttempts} {
-		key := string(kind) + " " + string(subject) // see placeKey
+		key := subjectKey(kind, subject)
 		switch p := cmp.Or(h.Places[key], h.Hosts[key]); {
 		case p == nil:
 		case p.Outage != nil:

@@ -73,10 +73,6 @@ func (w *Window) addBackends(now, then stats.Stats, inService map[terms.BackendI
 	}
 }
 
-func compareIDs(a, b terms.BackendID) int {
-	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
-}
-
 func isBackendsRejection(c stats.Cause) bool {
 	return c.Rejected && c.Backend != "" && (c.Reason == "" || c.Reason == stats.RedirectLoop)
 }

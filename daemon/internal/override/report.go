@@ -1,7 +1,6 @@
 package override
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -80,9 +79,7 @@ func fittingCounts(all map[terms.BackendID]int) map[terms.BackendID]int {
 
 // fitting sorts the backends by name, and returns as many as fit into listSize.
 func fitting(all []terms.BackendID) []terms.BackendID {
-	slices.SortFunc(all, func(a, b terms.BackendID) int {
-		return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
-	})
+	slices.SortFunc(all, terms.BackendID.Compare)
 	size := 0
 	for i, id := range all {
 		size += len(id.Pool) + len(id.Address) + 40

@@ -11,7 +11,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/cirque-lb/lb/internal/api"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -81,7 +80,7 @@ func (l List) Find(id terms.BackendID) (_ api.Registration, ok bool) {
 }
 
 func (l List) search(id terms.BackendID) (int, bool) {
-	return slices.BinarySearchFunc(l.Backends, id, func(r api.Registration, id terms.BackendID) int { return compareIDs(r.ID, id) })
+	return slices.BinarySearchFunc(l.Backends, id, func(r api.Registration, id terms.BackendID) int { return r.ID.Compare(id) })
 }
 
 // removal returns the last removal of a backend. If that is not known, the result has only the ID.
@@ -90,10 +89,6 @@ func (l List) removal(id terms.BackendID) (_ api.Registration, isKnown bool) {
 		return l.Removals[i], true
 	}
 	return api.Registration{ID: id}, false
-}
-
-func compareIDs(a, b terms.BackendID) int {
-	return cmp.Or(strings.Compare(a.Pool, b.Pool), strings.Compare(a.Address, b.Address))
 }
 
 // With returns the list in which r is added, or replaces an earlier registration. Like Without and WithMissing, it returns
@@ -128,7 +123,7 @@ func (l List) Without(id terms.BackendID, by string) List {
 func (l List) WithMissing(some []api.Registration) List {
 	edited := l
 	edited.Backends = slices.Concat(l.Backends, some)
-	slices.SortStableFunc(edited.Backends, func(a, b api.Registration) int { return compareIDs(a.ID, b.ID) })
+	slices.SortStableFunc(edited.Backends, func(a, b api.Registration) int { return a.ID.Compare(b.ID) })
 	edited.Backends = slices.CompactFunc(edited.Backends, func(a, b api.Registration) bool { return a.ID == b.ID })
 	if len(edited.Backends) == len(l.Backends) {
 		return l
