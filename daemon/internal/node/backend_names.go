@@ -40,7 +40,7 @@ func (n *Node) savedOverridesAfter(then running) (_ map[terms.BackendID]state.Ad
 	if then.trial != nil { // see followBackendOverrides
 		return n.backends.State().Backends, false
 	}
-	return n.backends.State().After(then.config, n.booted.Node.Name)
+	return n.backends.State().After(then.knownBackends(), n.booted.Node.Name)
 }
 
 // byAddress returns the overrides in saved, keyed by address. An override for a host name is replaced by one override

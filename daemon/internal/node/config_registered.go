@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/daemon/internal/override"
 	"github.com/cirque-lb/lb/daemon/internal/registered"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
@@ -188,6 +189,14 @@ func admitted(c *config.Config, l registered.List) (byPool map[string][]config.B
 		byPool[r.ID.Pool] = append(byPool[r.ID.Pool], config.Backend{Address: r.ID.Address, Weight: r.Weight, Backup: r.Backup, Registered: true})
 	}
 	return byPool, unused
+}
+
+func (r running) knownBackends() override.Known {
+	k := override.Known{Config: r.config}
+	for _, u := range r.unused { // sorted like the list
+		k.Unused = append(k.Unused, u.ID)
+	}
+	return k
 }
 
 // RegisteredBy returns who has registered a backend, or "" if it is not registered.

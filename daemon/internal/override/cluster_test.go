@@ -86,7 +86,7 @@ func (n *node) start() {
 	if warning != "" {
 		n.cluster.t.Fatalf("%s", warning)
 	}
-	n.Configure(n.config, !n.cluster.files)
+	n.Configure(Known{Config: n.config}, !n.cluster.files)
 }
 
 func (n *node) reinstall() {
@@ -98,7 +98,7 @@ func (n *node) reinstall() {
 
 func (n *node) configure(c *config.Config) {
 	n.config = c
-	n.Configure(c, !n.cluster.files)
+	n.Configure(Known{Config: c}, !n.cluster.files)
 }
 
 func (n *node) Roster() (all []api.Peer) {
@@ -411,7 +411,7 @@ func TestEachNodeEndsTheDrainOfARemovedBackendWhenItReturns(t *testing.T) {
 	}
 	c.drainedOn("abz")
 	for _, n := range c.nodes { // no gossip arrives meanwhile
-		after, anyEnds := n.State().After(listing(first), n.name)
+		after, anyEnds := n.State().After(Known{Config: listing(first)}, n.name)
 		n.configure(listing(first))
 		if is := n.State().Backends[first]; !anyEnds || after[first].Drain || is.Drain {
 			t.Errorf("node %s has predicted %+v, and has %+v", n.name, after[first], is)

@@ -25,7 +25,6 @@ import (
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
-	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/terms"
@@ -84,8 +83,8 @@ type Controller struct {
 	file   datadir.Writer
 
 	mu      sync.Mutex // guards the fields below, and writes to current; never held during I/O
-	config  *config.Config
-	shared  bool // the node runs the cluster's shared configuration
+	known   Known      // zero until Configure
+	shared  bool       // the node runs the cluster's shared configuration
 	serving bool
 
 	exchanging sync.Mutex // guards the fields below; locked before mu
@@ -154,14 +153,14 @@ func (s *State) Preview(o api.BackendOverride, node string) map[terms.BackendID]
 	return next.overrides(node)
 }
 
-// After returns a node's overrides as they would be after Configure(c), and reports whether any would end. They do if c
-// lists a backend again that was removed.
-func (s *State) After(c *config.Config, node string) (_ map[terms.BackendID]state.Admin, anyEnds bool) {
+// After returns a node's overrides as they would be after Configure(k), and reports whether any would end. They do if k
+// has a backend again that was removed.
+func (s *State) After(k Known, node string) (_ map[terms.BackendID]state.Admin, anyEnds bool) {
 	r := s.replica
 	if !r.hasEnding() {
 		return s.Backends, false
 	}
-	r.observe(finder(c))
+	r.observe(k.finder())
 	return r.inForce(node, time.Time{}, false), len(r.Table.Marks) < len(s.replica.Table.Marks) // no drain is new, so the time is unused
 }
 
@@ -188,7 +187,7 @@ func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) 
 	now := c.opts.Now()
 	next.inForce(c.opts.Node, now, false)
 	c.mu.Lock()
-	find := finder(c.config)
+	find := c.known.finder()
 	c.mu.Unlock()
 	if find != nil {
 		next.observe(find)
@@ -215,37 +214,13 @@ func (c *Controller) write(r replica) error {
 // Configure tells the Controller about the running configuration. The caller must report every configuration, without
 // skipping any. The argument `shared` is true if the node runs the cluster's shared configuration. Configure does not
 // wait for the disk.
-func (c *Controller) Configure(now *config.Config, shared bool) {
+func (c *Controller) Configure(now Known, shared bool) {
 	c.mu.Lock()
-	same := c.config == now
-	c.config, c.shared = now, shared
+	same := c.known.Config == now.Config && slices.Equal(c.known.Unused, now.Unused)
+	c.known, c.shared = now, shared
 	c.mu.Unlock()
 	if !same {
 		c.report(c.update(c.opts.Now(), func(*replica) {}))
-	}
-}
-
-// finder returns a function that says whether a backend is listed in c, was discovered, or is absent. If c is nil,
-// finder returns nil.
-func finder(c *config.Config) func(terms.BackendID) presence {
-	if c == nil {
-		return nil
-	}
-	pools := map[string]map[string]presence{}
-	return func(id terms.BackendID) presence {
-		if p := c.Pool(id.Pool); p != nil && pools[id.Pool] == nil {
-			pools[id.Pool] = map[string]presence{}
-			for _, b := range p.Backends {
-				pools[id.Pool][b.Address] = listed
-				if b.Found && !b.Registered || b.Name != "" {
-					pools[id.Pool][b.Address] = discovered
-				}
-			}
-			for _, name := range p.Names {
-				pools[id.Pool][name] = listed
-			}
-		}
-		return pools[id.Pool][id.Address]
 	}
 }
 
@@ -256,7 +231,7 @@ func (c *Controller) update(now time.Time, change func(*replica)) (old, next *St
 	old = c.State()
 	r := old.replica
 	change(&r)
-	if find := finder(c.config); find != nil {
+	if find := c.known.finder(); find != nil {
 		r.observe(find)
 	}
 	backends := r.inForce(c.opts.Node, now, !c.serving)

@@ -33,8 +33,8 @@ func (c *Controller) exchange() {
 			if collects {
 				r.collect(*c.reported.Load(), peers)
 			}
-			// Reading c.config is safe here, because c.update holds c.mu while it calls this function.
-			if collects && c.config != nil {
+			// Reading c.known is safe here, because c.update holds c.mu while it calls this function.
+			if collects && c.known.Config != nil {
 				r.retain(peers, c.shared)
 			}
 		}))

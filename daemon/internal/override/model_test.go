@@ -190,8 +190,8 @@ func (m *model) restart(t *rapid.T) {
 
 func (m *model) removeAndAdd(t *rapid.T) {
 	n := m.pick(t)
-	n.Configure(withoutFirst, true)
-	n.Configure(n.config, true)
+	n.Configure(Known{Config: withoutFirst}, true)
+	n.Configure(Known{Config: n.config}, true)
 	m.memory[n] = m.memory[n].union(past{{id: first, after: m.memory[n]}: true})
 }
 
