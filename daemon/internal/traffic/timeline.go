@@ -137,6 +137,9 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 	for n, then, busy := 1, totalsOf(first), false; ; n++ {
 		select {
 		case <-ctx.Done():
+			if busy { // the next supervisor counts from its own start, so the step in progress would be lost
+				r.Count(r.options.Workers.Stats())
+			}
 			return
 		case <-pace.After(step):
 		}

@@ -157,6 +157,22 @@ func TestTheNextRecorderContinuesTheFileUnlessItIsDamaged(t *testing.T) {
 	})
 }
 
+func TestTheNextRecorderHasTheRequestsOfTheUnfinishedStep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "points")
+		_, w := record(t, file, 80, 2*step+3*time.Second)
+		want := w.Stats().Routes.Total
+		next, _ := record(t, file, 0, step)
+		var got uint64
+		for _, n := range next.history.Routes["shop"].Requests {
+			got += uint64(n)
+		}
+		if got != want {
+			t.Errorf("the history has %d of %d requests", got, want)
+		}
+	})
+}
+
 func TestPointsStayInOrderIfTheClockIsSetBack(t *testing.T) {
 	var r Timeline
 	for _, at := range []int64{1000, 6000, 11000, 5000} {
