@@ -29,7 +29,7 @@ type Monitor struct {
 	// ignores them, because they would distort the comparison between backends. The flag is set if the policy makes no
 	// such comparison.
 	countsBound atomic.Bool
-	reorder     atomic.Bool // see Reorders
+	randomPicks atomic.Int32 // see PicksAtRandom
 	_           [64]byte
 
 	successes atomic.Int64 // successes of backends that are not suspended, counted only during episodes

@@ -39,6 +39,8 @@ const (
 	confirmAfter = 250 * time.Millisecond
 	firstTrial   = 200 * time.Millisecond
 	trialsToPass = 3 // consecutive successful trials
+	// randomRounds is the number of picks per backend that are random after a repeated failure. See PicksAtRandom.
+	randomRounds = 2
 	// If the other backends' success rate is below poolPassesTrials, one successful trial is enough. At such a rate,
 	// even a backend as good as the others would seldom pass trialsToPass trials in a row.
 	poolPassesTrials = 0.8
@@ -190,13 +192,13 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		m.failures++
 		e.excluded.failures++
 	}
-	if e.own.failures > 1 {
-		m.reorder.Store(true)
-	}
 	evidence, isAlike := m.compare(s)
 	if isAlike {
 		m.setStanding(s, healthy)
 		return false
+	}
+	if e.own.failures > 1 {
+		m.randomPicks.Store(int32(randomRounds * len(m.members)))
 	}
 	if evidence < evidenceToSuspend || m.hasExcuse(s, now, o) {
 		return false
@@ -231,10 +233,10 @@ func (m *Monitor) hasExcuse(s *Stats, now time.Duration, o *Outcome) bool {
 	return gaveUpInQueue && (hasFarFasterPeer || isSwamped)
 }
 
-// Reorders reports whether any backend has had a repeated failure since the last call. If so, the caller should set
-// PickOptions.OutOfTurn for its next pick, with a probability of one half. This breaks up patterns: if good and bad
+// PicksAtRandom reports whether the caller should set PickOptions.OutOfTurn for its next pick. The evidence against a
+// backend is valid only if the backend gets a fair sample of the requests, which turns do not guarantee: if good and bad
 // requests alternated in a pool of two, one backend would get all the bad requests and look broken.
-func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
+func (m *Monitor) PicksAtRandom() bool { return m.randomPicks.Load() > 0 && m.randomPicks.Add(-1) >= 0 }
 
 func (m *Monitor) mayEject(now time.Duration) bool {
 	most := max(1, int(m.policy.MaxEjected*float64(len(m.members))+1e-9))

@@ -39,8 +39,8 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *Tried) (*Backend, 
 		if key, ok := client.HashKey(p.Config.Hash); ok {
 			o.Key, hasKey = key, true
 		}
-	} else if p.monitor.Reorders() {
-		o.OutOfTurn = t.random.Uint64()%2 == 0
+	} else {
+		o.OutOfTurn = p.monitor.PicksAtRandom()
 	}
 	if c.ignoresHealth {
 		t.Tally.Event("lbd_pool_panic_requests_total", "pool", p.Name, "reason", string(lb.PoolPanic))
