@@ -134,7 +134,10 @@ func TestTheAdaptiveLimitServesVisitorsInASuddenFlood(t *testing.T) {
 	const quietP95 = 400 * time.Millisecond
 	pools := []incident{{nodes: 3}, {nodes: 3, timeShares: true}, {nodes: 1}, {nodes: 1, timeShares: true}}
 	kinds := []agent{withoutPass, withOnePass, withScripts, posingAsTool}
-	for _, scrapers := range kinds[:testenv.Amount(len(kinds), 1)] {
+	if !testenv.Thorough() {
+		kinds = kinds[:1]
+	}
+	for _, scrapers := range kinds {
 		t.Run(string(scrapers), func(t *testing.T) {
 			protected, mostP95 := visitorKinds, 2*quietP95
 			if scrapers == withScripts || scrapers == posingAsTool {

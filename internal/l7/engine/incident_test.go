@@ -22,21 +22,30 @@ func measured(f fault) incident {
 
 func (in incident) summary(t *testing.T) summary { return in.run(t).between(in.from, in.until) }
 
-// summaries runs an incident with several seeds, for a mean.
-func (in incident) summaries(t *testing.T) (all []summary) {
-	for in.seed = range 3 {
+// summaries runs an incident with so many seeds, for a mean.
+func (in incident) summaries(t *testing.T, seeds int) (all []summary) {
+	for in.seed = range uint64(seeds * *surgeRuns) {
 		all = append(all, in.summary(t))
 	}
 	return all
 }
 
+func meanFailed(all []summary) float64 { return mean(all, func(s summary) float64 { return s.failed }) }
+
+func meanShares(all []summary) (shares []float64) {
+	for i := range all[0].shares {
+		shares = append(shares, mean(all, func(s summary) float64 { return s.shares[i] }))
+	}
+	return shares
+}
+
 func TestClientsDoNotNoticeASickBackend(t *testing.T) {
 	oneQueue := measured(noFault)
 	oneQueue.weights, oneQueue.load = []int{5}, 0.84
-	p99, failed := func(s summary) time.Duration { return s.p99 }, func(s summary) float64 { return s.failed }
-	ideal := oneQueue.summaries(t)
-	for _, f := range []fault{noFault, slow, pauses, fails, hangs} {
-		if got := measured(f).summaries(t); mean(got, p99) > mean(ideal, p99)*6/5 || mean(got, failed) > 0.002 {
+	p99 := func(s summary) time.Duration { return s.p99 }
+	ideal := oneQueue.summaries(t, 3)
+	for f, seeds := range map[fault]int{noFault: 3, slow: 3, pauses: 3, fails: 3, hangs: 10} {
+		if got := measured(f).summaries(t, seeds); mean(got, p99) > mean(ideal, p99)*6/5 || meanFailed(got) > 0.002 {
 			t.Errorf("%s: %v; one queue has %v", f, got, ideal)
 		}
 	}
@@ -99,8 +108,9 @@ func TestWeightsHoldAtEveryLoad(t *testing.T) {
 	for _, weights := range [][]int{{1, 1, 1}, {1, 2, 3}, {1, 19}} {
 		for _, load := range []float64{0.003, 0.1, 0.5, 0.9} {
 			in := incident{weights: weights, load: load, dearer: 20, end: time.Duration(float64(7*time.Second) / load)}
-			if got := in.run(t).between(0, in.end); slices.Min(got.shares) < 0.8 || slices.Max(got.shares) > 1.2 {
-				t.Errorf("weights %v, load %v: %v", weights, load, got)
+			in.until = in.end
+			if shares := meanShares(in.summaries(t, 4)); slices.Min(shares) < 0.8 || slices.Max(shares) > 1.2 {
+				t.Errorf("weights %v, load %v: the shares are %.2f", weights, load, shares)
 			}
 		}
 	}
@@ -109,7 +119,7 @@ func TestWeightsHoldAtEveryLoad(t *testing.T) {
 // meanWait returns how long the pages of an incident wait for a worker, on average over several seeds.
 func (in incident) meanWait(t *testing.T) time.Duration {
 	var total, pages time.Duration
-	for in.seed = range 8 {
+	for in.seed = range uint64(32 * *surgeRuns) {
 		for _, r := range in.run(t).requests {
 			if r.kind == page {
 				total, pages = total+r.took-r.work, pages+1
@@ -147,6 +157,20 @@ func TestARequestThatFailsEverywhereEjectsNoBackend(t *testing.T) {
 			t.Errorf("%+v ejected %v", in, s.ejected)
 		} else if got := s.between(0, in.end); in.end > window && slices.Min(got.shares) < 0.7 {
 			t.Errorf("%+v: %v", in, got)
+		}
+	}
+}
+
+// Turns alone would give all bad requests to one backend.
+func TestAlternatingGoodAndBadRequestsEjectNoBackend(t *testing.T) {
+	for _, keys := range []string{"", "balance: round_robin,"} {
+		for _, load := range []float64{0.05, 0.3, 0.7} {
+			in := incident{weights: equal(2), load: load, broken: -1, keys: keys, end: time.Duration(float64(10*time.Second) / load)}
+			for in.seed = range testenv.Amount[uint64](60, 8) {
+				if s := in.run(t); len(s.ejected) > 0 {
+					t.Errorf("%q, load %v, seed %d: ejected %v", keys, load, in.seed, s.ejected)
+				}
+			}
 		}
 	}
 }
@@ -232,7 +256,7 @@ func TestMissingPagesDoNotHideAHungBackend(t *testing.T) {
 	for _, missing := range []float64{0.3, 1} {
 		in := measured(hangs)
 		in.weights, in.load, in.missing = equal(2), 0.1, missing
-		if got := in.summary(t); got.shares[0] > 0.1 {
+		if got := in.summaries(t, 10); meanShares(got)[0] > 0.1 {
 			t.Errorf("%v missing: %v", missing, got)
 		}
 	}
@@ -278,13 +302,16 @@ func TestASlowDatabaseDoesNotHideAFailingBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for _, f := range []fault{fails, hangs} {
 		for _, factor := range []int{3, 10} {
-			for _, at := range []time.Duration{40, 60, 70} { // before, with and after the fault
-				in := incident{seed: 1, weights: equal(3), workers: 32, work: 600 * time.Millisecond, load: 0.4, writes: 1,
+			var runs []summary
+			for seed := range uint64(9 * *surgeRuns) {
+				at := []time.Duration{40, 60, 70}[seed%3] // before, with and after the fault
+				in := incident{seed: seed, weights: equal(3), workers: 32, work: 600 * time.Millisecond, load: 0.4, writes: 1,
 					timeout: 10 * time.Second, slowerBy: factor, slowdownAt: at * time.Second,
 					fault: f, sick: 1, from: time.Minute, until: 3 * time.Minute, end: 3 * time.Minute}
-				if got := in.run(t).between(2*time.Minute, in.end); got.failed > 0.01 {
-					t.Errorf("%s, and %d times slower from %v on: %v", f, factor, in.slowdownAt, got)
-				}
+				runs = append(runs, in.run(t).between(2*time.Minute, in.end))
+			}
+			if meanFailed(runs) > 0.01 {
+				t.Errorf("%s, and %d times slower: %v", f, factor, runs)
 			}
 		}
 	}
@@ -299,7 +326,7 @@ func longOutage(load float64, timeout time.Duration) incident {
 
 func TestAQueueThatDrainsSlowlyIsNotTakenForASlowDatabase(t *testing.T) {
 	testenv.SkipIfShort(t)
-	if got := longOutage(0.95, 10*time.Second).summary(t); got.failed > 0.5 {
+	if got := longOutage(0.95, 10*time.Second).summaries(t, 4); meanFailed(got) > 0.5 {
 		t.Error(got)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
-var surgeRuns = flag.Int("surge-runs", 1, "multiplies the number of seeds with which each surge runs")
+var surgeRuns = flag.Int("surge-runs", 1, "multiplies the number of seeds with which each surge or incident runs")
 
 // mean averages a value over several runs. A single run can be far from it, so a limit for one run would fit only its seed, and
 // fail after any change that shifts the random numbers.
@@ -101,7 +101,10 @@ func TestAnOverloadedPoolServesItsRegularVisitors(t *testing.T) {
 		{"five times, three nodes", 0.01, 1000 * ms, threeNodes(incident{crowd: 4.4})},
 		{"long crowd, three nodes", 0.01, 600 * ms, threeNodes(incident{crowd: 1.4, until: 90 * time.Second})},
 	}
-	for _, c := range cases[:testenv.Amount(len(cases), 3)] {
+	if !testenv.Thorough() {
+		cases = cases[:3]
+	}
+	for _, c := range cases {
 		c.until = cmp.Or(c.until, 20*time.Second)
 		got := meanOfSurges(t, c.incident, 3)
 		if got.failed > c.failed || got.p95 > c.p95 || got.goodput < 0.95 || got.failedAfterwards > 0.005 || got.p95Afterwards > 1500*ms {
@@ -128,7 +131,7 @@ func TestASlightOverloadFailsNoRegularVisitor(t *testing.T) {
 // Polls that share their class with the pages mislead the limit in about a third of the runs, so one run says little.
 func TestLongPollsCostFewRegularVisitorsInACrowd(t *testing.T) {
 	testenv.SkipIfShort(t)
-	got := meanOfSurges(t, incident{crowd: 1.4, polls: 0.4}, 10)
+	got := meanOfSurges(t, incident{crowd: 1.4, polls: 0.4}, 20)
 	if got.failed > 0.06 || got.goodput < 0.95 || got.failedAfterwards > 0.005 || got.limitedFor > 45*time.Second {
 		t.Error(got)
 	}
@@ -162,7 +165,8 @@ func TestAPoolComesBackFromACollapse(t *testing.T) {
 		if testing.Short() && name != "three tries" {
 			continue
 		}
-		for seed := range *surgeRuns {
+		var unlimited []summary
+		for seed := range 3 * *surgeRuns {
 			timeout := in.timeout
 			in := surge(in, seed)
 			in.fault, in.timeout = hangs, timeout
@@ -171,9 +175,10 @@ func TestAPoolComesBackFromACollapse(t *testing.T) {
 				t.Errorf("%s, seed %d: %v", name, seed, got)
 			}
 			in.keys = ""
-			if got := in.run(t).between(recovered, in.end); got.failed < 0.3 {
-				t.Errorf("%s, seed %d: the pool needs no limit: %v", name, seed, got)
-			}
+			unlimited = append(unlimited, in.run(t).between(recovered, in.end))
+		}
+		if meanFailed(unlimited) < 0.3 {
+			t.Errorf("%s: the pool needs no limit: %v", name, unlimited)
 		}
 	}
 }
