@@ -27,7 +27,8 @@ run: ## the quickstart: lbd with three demo backends; no root
 
 # Most tests wait for timers and other processes, so several run per CPU, and the slowest packages begin first.
 # RAPID_CHECKS is the number of cases per property test. make check runs vet, and compiles the packages without tests.
-# After a short run, REPEAT=thorough or REPEAT=rights leaves out the tests that would only do the same again.
+# After a short run, REPEAT=rights leaves out the tests that would only do the same again. REPEAT=thorough does that for
+# LBD_TEST_THOROUGH=once, which runs all tests with the short run's amounts.
 SLOWEST = ./daemon ./internal/l7/proxy ./l4 ./cmd/lbctl ./daemon/internal/acme ./daemon/internal/etcdmember ./cluster
 PRODUCT = . ./bpf/... ./cluster/... ./cmd/... ./config/... ./daemon/... ./health/... ./internal/... ./l4/... ./l7/...
 ifdef LBD_TEST_THOROUGH
@@ -40,7 +41,7 @@ else
 TESTED     = $(PRODUCT)
 TEST_FLAGS = -parallel 8 -short
 endif
-test: export RAPID_CHECKS ?= $(if $(LBD_TEST_THOROUGH),100,10)
+test: export RAPID_CHECKS ?= $(if $(filter-out once,$(LBD_TEST_THOROUGH)),100,10)
 test: export LBD_TEST_BIN = $(CURDIR)/bin
 test: build ## the short tests, as root with those for packets; LBD_TEST_THOROUGH=1 runs all; ARGS=-count=1 ignores earlier results
 	@$(GO) tool -n pebble >/dev/null && $(GO) tool -n pebble-challtestsrv >/dev/null # build the test CA before tests wait for it
@@ -117,7 +118,7 @@ help: ## list the targets
 e2e: ## a suite that ends with a verdict: SUITE=name ARGS=flags; without SUITE, the list
 	@test/suite e2e "$(SUITE)" $(ARGS)
 
-release: ## as root: test this commit for a release, in about 2 hours; ARGS=names runs only these suites
+release: ## as root: test this commit for a release, in about 3 hours; ARGS=names runs only these suites
 	@test/release $(ARGS)
 
 bench: ## a suite that ends with numbers: SUITE=name ARGS=flags; without SUITE, the list

@@ -11,7 +11,7 @@ import (
 // TestMain limits the tests that run at once, whatever -parallel says: each further one needs more
 // copies of the programs, and each copy takes the verifier half a second.
 func TestMain(m *testing.M) {
-	if !testenv.Thorough() {
+	if !testenv.Longest() {
 		flag.Set("rapid.checks", "8") // a case plans tables of 65537 rows many times
 	}
 	flag.Parse()

@@ -1,6 +1,6 @@
 // Command testselect prints the arguments with which go test repeats only the tests that can behave differently in another run.
 //
-//	testselect -seen PATTERNS thorough PACKAGES    those that ask for the length of the run, or draw RAPID_CHECKS cases
+//	testselect -seen PATTERNS thorough PACKAGES    those that a short run skips or shortens; the amounts must be the same
 //	testselect -seen PATTERNS rights PACKAGES      those that ask for a right, or start another process
 //
 // PATTERNS names the packages of the earlier run. All tests of the other packages are selected.
@@ -22,7 +22,7 @@ const testenv = "github.com/cirque-lb/lb/internal/testing/testenv"
 
 // reasons has the declarations whose use selects a test.
 var reasons = map[string][]symbol{
-	"thorough": {{"testing", "Short"}, {testenv, "Thorough"}, {"pgregory.net/rapid", "Check"}},
+	"thorough": {{"testing", "Short"}, {testenv, "Thorough"}},
 	"rights":   {{testenv, "Need"}, {testenv, "Has"}, {testenv, "Binary"}, {"os/exec", "Command"}, {"os/exec", "CommandContext"}},
 }
 

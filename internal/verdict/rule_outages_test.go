@@ -737,7 +737,8 @@ func TestAHundredHealthySitesRaiseNoOutageInAMonth(t *testing.T) {
 	}
 	listener, badDays := placeHistory{Place: stats.Place{Listener: "web"}}, map[int]bool{}
 	listener.blame(weightedCause{})
-	for step := range int(30 * stepsPerDay) {
+	days := testenv.Amount(30, 5)
+	for step := range days * int(stepsPerDay) {
 		now := time.Unix(1e9, 0).Add(time.Duration(step) * Step)
 		advance := func(p *placeHistory, name any) {
 			if n := p.advance(now, min(step, keptSteps)); n > 0 {
@@ -758,13 +759,13 @@ func TestAHundredHealthySitesRaiseNoOutageInAMonth(t *testing.T) {
 		advance(&listener, "listener")
 	}
 	if len(badDays) > 0 {
-		t.Errorf("%d of 30 days had a false outage", len(badDays))
+		t.Errorf("%d of %d days had a false outage", len(badDays), days)
 	}
 	var found []time.Duration
 	for i := range sites {
 		s, step := &sites[i], 0
 		for ; s.history.Outage == nil && step < longestWindow; step++ {
-			was := s.step(r, int(30*stepsPerDay)+step)
+			was := s.step(r, days*int(stepsPerDay)+step)
 			s.history.Now = attempts{nLost: was[nLost] + was[nClients], nFirstLosses: was[nFirstLosses] + was[nClients]}
 			s.history.advance(time.Time{}, keptSteps)
 		}

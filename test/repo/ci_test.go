@@ -26,8 +26,9 @@ func submatches(t *testing.T, file, pattern string) (all []string) {
 func TestHostedCIRunsEveryPart(t *testing.T) {
 	t.Parallel()
 	defined := submatches(t, ".ci/run", `(?m)^part_(\w+)\(\)`)
-	if local := strings.Fields(submatches(t, ".ci/run", `(?m)^parts=\((.*)\)`)[0]); !slices.Equal(local, defined) {
-		t.Errorf(".ci/run runs %v, but defines %v", local, defined)
+	lists := submatches(t, ".ci/run", `(?m)^(?:named_)?parts=\(([^)]*)\)`)
+	if local := strings.Fields(strings.Join(lists, " ")); !slices.Equal(local, defined) {
+		t.Errorf(".ci/run lists %v, but defines %v", local, defined)
 	}
 	if hosted := strings.Split(submatches(t, ".github/workflows/ci.yml", `part: \[(.*)\]`)[0], ", "); !slices.Equal(hosted, defined) {
 		t.Errorf("ci.yml runs %v, but .ci/run defines %v", hosted, defined)

@@ -31,7 +31,7 @@ func TestEveryAcknowledgedEditTakesEffectOnce(t *testing.T) {
 
 // Each step waits for a disk, so the usual run is short.
 func init() {
-	if testenv.Thorough() {
+	if testenv.Longest() {
 		return
 	}
 	if err := errors.Join(flag.Set("rapid.checks", "3"), flag.Set("rapid.steps", "20")); err != nil {

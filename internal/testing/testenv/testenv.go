@@ -1,8 +1,9 @@
-// Package testenv gives tests the binaries that they run, and decides which tests a run includes. There are three lengths:
+// Package testenv gives tests the binaries that they run, and decides which tests a run includes. There are four lengths:
 //
 //   - `make test` passes -short, which keeps the quick unit tests and one test with real daemons for each feature.
 //   - A plain `go test` adds the slower variations, which call SkipIfShort.
-//   - LBD_TEST_THOROUGH=1 adds the long scenarios, which call NeedThorough, and makes the random tests longer.
+//   - LBD_TEST_THOROUGH=once adds the long scenarios, which call NeedThorough. So every test runs, as in CI.
+//   - LBD_TEST_THOROUGH=1 also gives the tests more rounds, more random cases and larger inputs, as before a release.
 //
 // A test calls Need for the rights that a host may deny, and NeedPrograms for other software.
 //
@@ -18,15 +19,23 @@ import (
 	"testing"
 )
 
-// Thorough reports whether this is the long run.
-func Thorough() bool { return os.Getenv("LBD_TEST_THOROUGH") != "" }
+const thoroughVariable = "LBD_TEST_THOROUGH"
 
-// Amount returns a number of rounds, a size or a duration: the first one in the long run, else the second one.
-func Amount[T any](thorough, short T) T {
-	if Thorough() {
-		return thorough
+// Thorough reports whether this run includes every test and every case of a table.
+func Thorough() bool { return os.Getenv(thoroughVariable) != "" }
+
+// Longest reports whether the tests also get their large amounts.
+func Longest() bool {
+	length := os.Getenv(thoroughVariable)
+	return length != "" && length != "once"
+}
+
+// Amount returns a number of rounds, a size or a duration: the first one in the longest run, else the second one.
+func Amount[T any](longest, usual T) T {
+	if Longest() {
+		return longest
 	}
-	return short
+	return usual
 }
 
 // Seed returns the seed for a test or suite with random events: LBD_TEST_SEED if that is set, and otherwise a new one
