@@ -15,7 +15,7 @@ SYSTEM      := $(shell uname -s)
 NEEDS_LINUX  = $(if $(filter-out Linux,$(SYSTEM)),$(error lbd needs Linux, and this is $(SYSTEM); vagrant/ has virtual machines))
 
 .DEFAULT_GOAL := build
-.PHONY: run test build lab deb image dist check race fuzz generate clean help e2e bench release
+.PHONY: run test build lab deb image dist check macos race fuzz generate clean help e2e bench release
 
 ## Use
 
@@ -77,12 +77,14 @@ dist: ## all packages, archives and images in dist/, with checksums; KEY=file si
 
 # errcheck omits tests and suites: their clients and backends find a failed write by the missing response.
 check: export GOGC = 400
-check: ## go.mod, vet, staticcheck, errcheck, gofmt, and the build of lbctl and the filter API for macOS
+check: ## go.mod, vet, staticcheck, errcheck and gofmt
 	$(GO) mod tidy -diff
 	$(GO) vet ./...
 	$(GO) tool staticcheck ./...
 	$(GO) tool errcheck -ignoretests -ignoregenerated -exclude test/repo/errcheck.txt $$($(GO) list ./... | grep -Ev '/(bench|test|testing)/')
 	@out=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$out" ] || { echo "gofmt wants to change:"; echo "$$out"; exit 1; }
+
+macos: ## check that lbctl and the filter API compile for macOS
 	GOOS=darwin GOARCH=arm64 $(GO) build ./cmd/lbctl ./config ./daemon ./daemon/daemontest ./l7 ./l7/nethttp ./packaging/completion
 
 PACKAGES ?= ./...

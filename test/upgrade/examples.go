@@ -89,6 +89,10 @@ func (e examples) compile(ctx context.Context) (err error) {
 	return err
 }
 
+// replacedVersion is what go mod tidy writes for a replaced module. The version is part of the key in Go's build cache, so with
+// this one, the tests of examples/programs and of the tutorial share the compiled packages.
+const replacedVersion = "v0.0.0-00010101000000-000000000000"
+
 // useThisTree lets a module build on this tree, with the checksums of its dependencies.
 func useThisTree(ctx context.Context, dir string) error {
 	root, err := os.Getwd()
@@ -100,7 +104,7 @@ func useThisTree(ctx context.Context, dir string) error {
 		return err
 	}
 	own, _ := os.ReadFile(filepath.Join(dir, "go.sum")) // a new module has none
-	_, err = command(ctx, dir, "go", "mod", "edit", "-require", module+"@v0.0.0", "-replace", module+"="+root)
+	_, err = command(ctx, dir, "go", "mod", "edit", "-require", module+"@"+replacedVersion, "-replace", module+"="+root)
 	return errors.Join(err, os.WriteFile(filepath.Join(dir, "go.sum"), slices.Concat(own, sums), 0o644))
 }
 
