@@ -302,16 +302,17 @@ func TestASlowDatabaseDoesNotHideAFailingBackend(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for _, f := range []fault{fails, hangs} {
 		for _, factor := range []int{3, 10} {
-			var runs []summary
-			for seed := range uint64(9 * *surgeRuns) {
-				at := []time.Duration{40, 60, 70}[seed%3] // before, with and after the fault
-				in := incident{seed: seed, weights: equal(3), workers: 32, work: 600 * time.Millisecond, load: 0.4, writes: 1,
+			for _, at := range []time.Duration{40, 60, 70} { // before, with and after the fault
+				in := incident{weights: equal(3), workers: 32, work: 600 * time.Millisecond, load: 0.4, writes: 1,
 					timeout: 10 * time.Second, slowerBy: factor, slowdownAt: at * time.Second,
 					fault: f, sick: 1, from: time.Minute, until: 3 * time.Minute, end: 3 * time.Minute}
-				runs = append(runs, in.run(t).between(2*time.Minute, in.end))
-			}
-			if meanFailed(runs) > 0.01 {
-				t.Errorf("%s, and %d times slower: %v", f, factor, runs)
+				var runs []summary
+				for in.seed = range uint64(4 * *surgeRuns) {
+					runs = append(runs, in.run(t).between(2*time.Minute, in.end))
+				}
+				if meanFailed(runs) > 0.01 {
+					t.Errorf("%s, and %d times slower from %v on: %v", f, factor, in.slowdownAt, runs)
+				}
 			}
 		}
 	}
