@@ -268,8 +268,24 @@ func (r *rig) client() *admin.Client { return admin.Dial(filepath.Join(r.work, "
 // until polls, because the event happens in another process.
 func (r *rig) until(what string, done func() bool) {
 	if !poll.Sparingly(patience, done) {
-		log, _ := os.ReadFile(filepath.Join(r.work, "lbd.log"))
-		r.ts.Fatalf("waiting until %s\n%s", what, log)
+		r.giveUp(what)
+	}
+}
+
+func (r *rig) giveUp(what string) {
+	log, _ := os.ReadFile(filepath.Join(r.work, "lbd.log"))
+	r.ts.Fatalf("waiting until %s\n%s", what, log)
+}
+
+// repeat runs lbctl until done accepts its exit status and output.
+func (r *rig) repeat(args []string, want string, done func(status int, output string) bool) {
+	var out strings.Builder
+	if !poll.Sparingly(patience, func() bool {
+		out.Reset()
+		status := run(context.Background(), scripted(r.ts, args), strings.NewReader(""), &out, &out)
+		return done(status, out.String())
+	}) {
+		r.giveUp(fmt.Sprintf("lbctl %v %s; its last output:\n%s", args, want, &out))
 	}
 }
 
@@ -349,12 +365,7 @@ func (r *rig) send(args []string) {
 func (r *rig) within(args []string) {
 	want, err := regexp.Compile(args[0])
 	r.ts.Check(err)
-	var out strings.Builder
-	r.until(fmt.Sprintf("lbctl %v prints %s", args[1:], args[0]), func() bool {
-		out.Reset()
-		run(context.Background(), scripted(r.ts, args[1:]), strings.NewReader(""), &out, &out)
-		return want.MatchString(out.String())
-	})
+	r.repeat(args[1:], "prints "+args[0], func(_ int, output string) bool { return want.MatchString(output) })
 }
 
 // fetch URL CODE [BODY] asks through the balancer.
@@ -462,12 +473,7 @@ func (r *rig) scrape() []byte {
 
 // await CODE ARGS… runs lbctl until it exits so.
 func (r *rig) await(args []string) {
-	var out strings.Builder
-	r.until(fmt.Sprintf("lbctl %v", args), func() bool {
-		out.Reset()
-		all := scripted(r.ts, args[1:])
-		return strconv.Itoa(run(context.Background(), all, strings.NewReader(""), &out, &out)) == args[0]
-	})
+	r.repeat(args[1:], "exits with "+args[0], func(status int, _ string) bool { return strconv.Itoa(status) == args[0] })
 }
 
 // match TEXT PATTERN… wants ARGS… to be in a remembered text, !ARG not to be.
