@@ -106,7 +106,8 @@ func wanted(voters []seat, nodes int) int {
 
 // blocksMaintenance reports whether the store would lose its quorum if the voters marked as leaving were stopped. If
 // so, those voters must give up their votes first. If not, they stay members, and can vote again as soon as they are
-// back.
+// back. A leaving voter counts even if it does not seem to work: one that has just been promoted or restarted already
+// votes before its record says so.
 func blocksMaintenance(voters []seat) bool {
 	staying := len(filter(voters, seat.stays))
 	return slices.ContainsFunc(voters, seat.leaves) && staying > 0 && staying <= len(voters)/2
@@ -126,7 +127,7 @@ func dismiss(s seat, voters []seat) step {
 }
 
 func (s seat) stays() bool       { return s.working && !s.leaving }
-func (s seat) leaves() bool      { return s.working && s.leaving }
+func (s seat) leaves() bool      { return s.leaving }
 func (s seat) uncertain() bool   { return !s.working && !s.lost && !s.leaving && s.down < suspectAfter }
 func (s seat) replaceable() bool { return s.leaving || s.down >= replaceAfter }
 

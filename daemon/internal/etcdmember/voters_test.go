@@ -20,6 +20,7 @@ type model struct {
 type modelNode struct {
 	member            // ID 0: none
 	up, leaving, lost bool
+	unreported        bool // it has just begun to vote, and its record does not say so yet
 	down              time.Duration
 }
 
@@ -42,6 +43,7 @@ func (m *model) elect() {
 func (m *model) pass(d time.Duration) {
 	for _, n := range m.nodes {
 		n.down += d
+		n.unreported = n.unreported && d == 0
 		if n.works() || n.ID == 0 {
 			n.down = 0
 		}
@@ -59,8 +61,8 @@ func (m *model) step() verb {
 	var spares []spare
 	for _, n := range m.nodes {
 		if n.ID != 0 {
-			seats = append(seats, seat{member: n.member, leader: n == m.leader, working: n.up && !n.lost, lost: n.lost && n.up,
-				leaving: n.leaving, down: n.down})
+			seats = append(seats, seat{member: n.member, leader: n == m.leader, working: n.up && !n.lost && !n.unreported,
+				lost: n.lost && n.up, leaving: n.leaving, down: n.down})
 		} else if n.up && !n.leaving {
 			spares = append(spares, spare{name: n.Node})
 		}
@@ -75,9 +77,9 @@ func (m *model) step() verb {
 	case s.verb == add && m.count(func(n *modelNode) bool { return n.Learner }) == 0:
 		n.ID, n.Learner, n.Started, n.down = uint64(at+1), true, true, 0
 	case s.verb == promote && n.Learner && n.up && !n.lost:
-		n.Learner, n.down = false, 0
+		n.Learner, n.unreported, n.down = false, true, 0
 	case s.verb == remove && n != m.leader:
-		n.member, n.lost = member{Node: n.Node}, false
+		n.member, n.lost, n.unreported = member{Node: n.Node}, false, false
 	case s.verb == lead && n.works() && n != m.leader:
 		m.leader = n
 	default:
@@ -144,7 +146,7 @@ func TestTheChoiceOfVotersKeepsTheQuorumAndSettles(t *testing.T) {
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"crash":       change(func(n *modelNode) { n.up = false }),
-			"start":       change(func(n *modelNode) { n.up, n.leaving = true, false }),
+			"start":       change(func(n *modelNode) { n.up, n.leaving, n.unreported = true, false, n.votes() }),
 			"drain":       change(func(n *modelNode) { n.leaving = true }),
 			"lose data":   change(func(n *modelNode) { n.lost = n.ID != 0 }),
 			"step":        func(*rapid.T) { m.step() },
@@ -180,6 +182,14 @@ func TestAVoterKeepsItsVoteUnlessTheStoreGainsByItsRemoval(t *testing.T) {
 		if got := next([]seat{a, b, voter(3, c.third)}, c.spares); got.verb != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got.verb, c.want)
 		}
+	}
+}
+
+// The leader promotes a learner before it hears that the learner's node is stopping.
+func TestTheSecondVoterGivesUpItsVoteEvenIfItHasOnlyJustGotIt(t *testing.T) {
+	first, second := seat{member: member{ID: 1}, leader: true, working: true}, seat{member: member{ID: 2}, leaving: true}
+	if got := next([]seat{first, second}, nil); got != (step{remove, second.member}) {
+		t.Errorf("got %+v, want the removal of the second voter", got)
 	}
 }
 
