@@ -61,5 +61,5 @@ func (c adminHandler) LastPoint(ctx context.Context) (admin.Status, []admin.Back
 	last := c.parts.Timeline.Last()
 	r := c.read(c.parts.Node.WithNATFlows(last.Stats))
 	counters := admin.Counters{Traffic: trafficOf(r, c.parts.Node.Packets(), last.Time), Cache: cacheOf(r.counters.Samples)}
-	return c.wholeStatus(ctx, r), withRemoved(r.backends, r.counters), counters
+	return c.wholeStatus(ctx, r), withRemoved(r.backends, r.counters, r.snapshot.Overrides.Backends), counters
 }
