@@ -12,7 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [test, container, check, lint, kernel, lab, upgrade, thorough, race, macos]
+        part: [test, check, container, lint, kernel, lab, upgrade, thorough, race, macos]
     name: ${{ matrix.part }}
     runs-on: ubuntu-latest
     timeout-minutes: 60
