@@ -45,8 +45,11 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	}
 	defer context.AfterFunc(m.process.life, cancel)()
 	err := m.updateRoster(ctx)
+	var s step
 	if err == nil {
-		s := next(m.seats(), m.spares())
+		s, err = m.plan(ctx)
+	}
+	if err == nil {
 		if s.verb == rest || s.verb == wait {
 			return s.verb == wait
 		}
@@ -58,6 +61,16 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 		m.report("change the members of the store", err)
 	}
 	return true
+}
+
+// plan returns the leader's next step.
+func (m *Manager) plan(ctx context.Context) (step, error) {
+	seats := m.seats()
+	s := next(seats, m.spares())
+	if s.verb == remove && slices.ContainsFunc(seats, func(b seat) bool { return b.member == s.member && b.leaving && b.working }) {
+		return m.nextAfterDeparture(ctx, s.member.ID)
+	}
+	return s, nil
 }
 
 // takeOver moves etcd's leadership to this node if lbd is down on the leader's node. Membership changes would otherwise

@@ -4,8 +4,8 @@
 //
 // Each node has a Manager. The Manager learns by gossip which store exists (records.go), and runs the node's member of
 // that store, if any (member.go). The Manager on the leader's node makes membership changes (lead.go), and a pure
-// function decides which change comes next (voters.go). found.go creates a store, and upkeep.go handles compaction and
-// backups.
+// function decides which change comes next (voters.go). departure.go decides when a node may stop, found.go creates a
+// store, and upkeep.go handles compaction and backups.
 //
 // All methods may be called concurrently, and only Create, Recover and Release wait for the store. Start at
 // Manager.round.
@@ -42,7 +42,6 @@ const (
 	// clientProbeEvery is how often a node that runs no etcd member probes the store. Such nodes probe less often,
 	// because a site can have hundreds of them.
 	clientProbeEvery = 5 * time.Second
-	releaseTimeout   = 20 * time.Second
 )
 
 // Cluster is the node's gossip layer.
@@ -81,6 +80,7 @@ type Manager struct {
 	saveErr  error // the error from the last save, or nil
 	claim    identity
 	stopped  bool // Stop was called, so no member may start again
+	returned bool // the store has no departure that this node has announced
 	peers    map[string]peer
 	received gossip.Cache[record]
 	failures map[string]string // the last error logged for each operation
@@ -116,6 +116,7 @@ type connection struct {
 // A view is an immutable snapshot of the Manager's state, for other goroutines to read.
 type view struct {
 	shared, own     *clientv3.Client
+	member          bool  // this node has a member, which need not be running
 	voter           bool  // the local member is a voter and reaches a quorum
 	err             error // why there is no client in view.shared
 	status          api.StoreStatus
@@ -231,6 +232,7 @@ func (m *Manager) round(ctx context.Context) (hurry bool) {
 		m.hadQuorum = m.probed
 	}
 	m.join()
+	m.withdrawDeparture(ctx)
 	m.publish()
 	hurry = m.lead(ctx)
 	m.connect()
@@ -366,7 +368,10 @@ func (m *Manager) votersWork() bool {
 
 // publishView publishes a new view for other goroutines, and closes any clients that are no longer used.
 func (m *Manager) publishView() {
-	v := &view{shared: m.shared, own: m.own, voter: m.serving && m.own != nil, status: m.status(), opened: m.opened}
+	v := &view{
+		shared: m.shared, own: m.own, member: m.saved.Member != 0, voter: m.serving && m.own != nil,
+		status: m.status(), opened: m.opened,
+	}
 	running, _ := v.status.Voters()
 	if running > m.runningVoters || m.noQuorum == errNotProbed {
 		m.started = time.Now()
@@ -430,58 +435,6 @@ func (m *Manager) missingVoters() int {
 		return 0
 	}
 	return missing
-}
-
-// Release waits until the store can keep its quorum without this node, which is draining or stopping. If no membership
-// change can achieve that, Release does not wait.
-func (m *Manager) Release(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
-	defer cancel()
-	if m.view.Load().own == nil {
-		return nil
-	}
-	err := m.do(ctx, func(ctx context.Context) error {
-		for {
-			m.round(ctx)
-			if m.released() {
-				return nil
-			}
-			if err := sleep(ctx, hurryEvery); err != nil {
-				return err
-			}
-		}
-	})
-	if err != nil {
-		return fmt.Errorf("hand over the vote in the store: %w", err)
-	}
-	return nil
-}
-
-// released reports whether this node can go, because no further membership change is pending or possible.
-func (m *Manager) released() bool {
-	if m.saved.Member == 0 || !m.leaving() {
-		return true
-	}
-	voters := m.saved.Roster.voters()
-	if m.noQuorum != nil {
-		// A short loss of quorum may just be an election, or a busy node that looks dead. So keep waiting until the
-		// loss has lasted for a while and at least half of the voters are down.
-		return time.Since(m.hadQuorum) > suspectAfter &&
-			len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
-	}
-	return next(m.seats(), m.spares()).verb == rest
-}
-
-// Stop calls Release and then stops the local member, before lbd exits. If ctx ends first, the member is stopped when
-// Run returns.
-func (m *Manager) Stop(ctx context.Context) error {
-	m.stopping.Store(true)
-	return errors.Join(m.Release(ctx), m.do(ctx, func(context.Context) error {
-		m.stopped = true
-		m.stopProcess()
-		m.publish()
-		return nil
-	}))
 }
 
 func (m *Manager) close() {

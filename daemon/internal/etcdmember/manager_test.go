@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -176,6 +177,58 @@ func TestTwoNodesKeepTheirQuorumThroughMaintenance(t *testing.T) {
 	b.stop()
 	s.write(a)
 	s.verify()
+}
+
+func TestTheLastNodeKeepsTheQuorumIfTheOthersStopAtOnce(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	for name, stays := range map[string]int{"the leader stays": 0, "a follower stays": 2} {
+		t.Run(name, func(t *testing.T) {
+			s := newStore(t, 3)
+			s.await("each node has heard that all voters work", func() bool {
+				return !slices.ContainsFunc(s.nodes, func(h *host) bool { return slices.ContainsFunc(h.currentSeats(), seat.uncertain) })
+			})
+			last := s.nodes[stays]
+			var stopping sync.WaitGroup
+			for _, h := range filter(s.nodes, func(h *host) bool { return h != last }) {
+				stopping.Go(h.stop)
+			}
+			stopping.Wait()
+			s.write(last)
+			s.awaitVoters(last.name)
+			s.verify()
+		})
+	}
+}
+
+func TestOneOfTwoVotersThatStopsJustAfterACrashGivesUpItsVote(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newStore(t, 2)
+	a, b := s.nodes[0], s.nodes[1]
+	b.powerOff()
+	b.start()
+	b.stop()
+	s.write(a)
+	s.verify()
+}
+
+func TestAVoterThatReturnsDelaysNoOtherDrain(t *testing.T) {
+	testenv.SkipIfShort(t)
+	s := newStore(t, 3)
+	b := s.nodes[1]
+	b.draining.Store(true)
+	s.await("b may go", func() bool { return b.Release(t.Context()) == nil })
+	key := departureKey(b.state().Member)
+	// Without its lease, only b can end the announcement.
+	s.try(b, func(ctx context.Context, c *clientv3.Client) error { _, err := c.Put(ctx, key, ""); return err })
+	b.draining.Store(false)
+	s.try(b, func(ctx context.Context, c *clientv3.Client) error {
+		got, err := c.Get(ctx, key)
+		if err == nil && got.Count > 0 {
+			return errors.New("the departure is still announced")
+		}
+		return err
+	})
 }
 
 func TestTheStoreReturnsAfterAllNodesHaveStopped(t *testing.T) {

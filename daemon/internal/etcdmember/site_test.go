@@ -190,6 +190,11 @@ func (h *host) state() (s saved) {
 	return s
 }
 
+func (h *host) currentSeats() (all []seat) {
+	must(h.site.t, h.do(context.Background(), func(context.Context) error { all = h.seats(); return nil }))
+	return all
+}
+
 func (h *host) mountSmallDisk() {
 	t := h.site.t
 	testenv.Need(t, testenv.Mounts)

@@ -26,6 +26,8 @@ type seat struct {
 	lost    bool           // the node lacks the member's data, or cannot run the member
 	down    time.Duration  // time since a voter last worked, or since a learner was added
 	moved   netip.AddrPort // the node's new address; zero if it has not changed
+	// departure is the store's revision at which the voter was announced as leaving, or 0. See departure.go.
+	departure int64
 }
 
 // A spare is a live node that is not a member yet, but is eligible.
@@ -131,12 +133,15 @@ func (s seat) leaves() bool      { return s.leaving }
 func (s seat) uncertain() bool   { return !s.working && !s.lost && !s.leaving && s.down < suspectAfter }
 func (s seat) replaceable() bool { return s.leaving || s.down >= replaceAfter }
 
-// byDispensability sorts voters by the cost of removing them, cheapest first.
+// byDispensability sorts voters by the cost of removing them, cheapest first. The voter with the earliest departure may
+// already be stopping, so the store cannot rely on it to remove another.
 func byDispensability(a, b seat) int {
 	rank := func(s seat) int {
-		return slices.Index([]bool{!s.working && s.replaceable(), !s.working, s.leaving && !s.leader, s.leaving, !s.leader, true}, true)
+		return slices.Index([]bool{
+			!s.working && s.replaceable(), !s.working, s.departure > 0, s.leaving && !s.leader, s.leaving, !s.leader, true,
+		}, true)
 	}
-	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.down, a.down))
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.departure, b.departure), cmp.Compare(b.down, a.down))
 }
 
 func filter[T any](all []T, keep func(T) bool) []T {

@@ -193,6 +193,27 @@ func TestTheSecondVoterGivesUpItsVoteEvenIfItHasOnlyJustGotIt(t *testing.T) {
 	}
 }
 
+func TestTheVoterThatWasFirstToDepartIsFirstToLoseItsVote(t *testing.T) {
+	departs := func(id uint64, at int64) seat {
+		return seat{member: member{ID: id}, leader: id == 1, working: true, leaving: at > 0, departure: at}
+	}
+	for _, c := range []struct {
+		departures [3]int64
+		verb       verb
+		id         uint64
+	}{
+		{[3]int64{0, 7, 8}, remove, 2},
+		{[3]int64{0, 8, 7}, remove, 3},
+		{[3]int64{8, 7, 0}, remove, 2},
+		{[3]int64{7, 8, 0}, lead, 3},
+	} {
+		got := next([]seat{departs(1, c.departures[0]), departs(2, c.departures[1]), departs(3, c.departures[2])}, nil)
+		if got.verb != c.verb || got.member.ID != c.id {
+			t.Errorf("%v: got %s %d, want %s %d", c.departures, got.verb, got.member.ID, c.verb, c.id)
+		}
+	}
+}
+
 func TestNodesAgreeOnOneStoreInAnyOrderAndNoIncarnationIsUsedTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := make([]identity, 4)
