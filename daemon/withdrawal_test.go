@@ -89,6 +89,7 @@ type accessModel struct {
 	onDisk  map[string]admitted // what the copies in the first host's directory grant; a deleted file has no entry
 	byPut   map[string]bool     // the files that put wrote last
 	texts   map[string]string   // the contents of the shared files
+	ignored map[string]bool     // the files whose copies the adopting node no longer follows
 	tokens  map[*host]int       // the person whose name is in $TOKEN
 	shared  bool
 	full    *host // the host whose data_dir takes no writes, or nil
@@ -256,8 +257,14 @@ func (m *accessModel) put() {
 	file, path := guardFiles[m.random.IntN(len(guardFiles))], filepath.Join(m.t.TempDir(), "new")
 	who, text := m.draw(file)
 	m.must(os.WriteFile(path, []byte(text), 0o600))
-	if m.change("put", file+"="+path) && text != m.texts[file] {
+	if !m.change("put", file+"="+path) {
+		return
+	}
+	if text != m.texts[file] {
 		m.inForce[file], m.texts[file], m.byPut[file] = who, text, true
+	}
+	if local, err := os.ReadFile(filepath.Join(m.hosts[0].dir, file)); err != nil || string(local) != text {
+		m.ignored[file] = true
 	}
 }
 
@@ -279,10 +286,14 @@ func (m *accessModel) apply() {
 		m.checkFiles(conflicts, false) // the adopting node may follow the other files, and share their edits by itself
 		args = append(args, "--force")
 	}
-	if m.change(args...) {
-		for file, text := range changed {
+	isApplied := m.change(args...)
+	for file, text := range changed {
+		if isApplied || !m.ignored[file] { // the node shares the edits of followed files, even if it cannot save them
 			m.inForce[file], m.texts[file], m.byPut[file] = m.onDisk[file], text, false
 		}
+	}
+	if !isApplied {
+		m.check(true)
 	}
 }
 
@@ -335,6 +346,7 @@ func (m *accessModel) admitAll() {
 // start runs the hosts, whose files have no objects yet.
 func (m *accessModel) start() {
 	m.onDisk, m.byPut, m.texts, m.tokens = map[string]admitted{}, map[string]bool{}, map[string]string{}, map[*host]int{}
+	m.ignored = map[string]bool{}
 	crls := make([][]byte, len(m.people))
 	for i := range m.people {
 		m.people[i], crls[i] = newPerson(i)
