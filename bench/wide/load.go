@@ -84,7 +84,7 @@ func (s *subject) run(addr string, l load, length time.Duration) (r result, err 
 		return r, err
 	}
 	if l.tokens != nil {
-		l.tokens.get(int(s.next.Load()) + l.count)
+		l.tokens.prepare(int(s.next.Load()) + l.count)
 	}
 	v.bytes.Store(0)
 	var begun, done atomic.Int64

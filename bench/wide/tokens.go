@@ -32,7 +32,15 @@ type tokens struct {
 	users int
 }
 
-// get returns the token of request number n. It signs those of all earlier requests too, so a round can get its last one in advance.
+// prepare signs the tokens of all requests up to number n, so that a round need not wait for them.
+func (t *tokens) prepare(n int) {
+	if t.users > 0 {
+		n = min(n, t.users-1)
+	}
+	t.get(n)
+}
+
+// get returns the token of request number n. It signs those of all earlier requests too.
 func (t *tokens) get(n int) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
