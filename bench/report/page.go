@@ -156,13 +156,25 @@ func (p page) withNotes(at int, notes []string) page {
 func (p page) record(command string, r result) (page, error) {
 	for at, own := range p.commands() {
 		if own == command {
+			before := p.rows()
 			if err := p.update(at, parsePage(r.output)); err != nil {
 				return p, errors.Join(err, r.exit)
+			}
+			if r.exit != nil && p.rows() < before {
+				return p, fmt.Errorf("it has failed before its last row: %w", r.exit)
 			}
 			return p.withNotes(at, r.notes()), nil
 		}
 	}
 	return p, nil
+}
+
+// rows counts the rows of all tables.
+func (p page) rows() (n int) {
+	for _, b := range p {
+		n += len(b.table)
+	}
+	return n
 }
 
 const machineLabel = "**Machine:** "

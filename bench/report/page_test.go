@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -32,6 +33,23 @@ func TestALoopOverProxiesFillsOneTable(t *testing.T) {
 	err := p.update(3, parsePage(headings+"| a | 1 | 2 |\nnoise\n"+headings+"| b | 3 | 4 |\n"))
 	if want := strings.Replace(example, "| old | 9 | |", "| a | 1 | 2 |\n| b | 3 | 4 |", 1); err != nil || p.String() != want {
 		t.Errorf("got %v and:\n%s\nwant:\n%s", err, p, want)
+	}
+}
+
+func TestARunThatFailsHalfwayReplacesNoTable(t *testing.T) {
+	const first = "| µs | lbd | nginx |\n|---|---|---|\n| a | 1 | 2 |\n"
+	whole := strings.Replace(example, "| old | 9 | |", "| a | 9 | |\n| b | 9 | |", 1)
+	for _, c := range []struct {
+		result
+		isRefused bool
+	}{
+		{result{output: first, exit: errors.New("exit status 1")}, true},
+		{result{output: first + "| b | 3 | 4 |\n", exit: errors.New("exit status 1")}, false},
+		{result{output: first}, false},
+	} {
+		if _, err := parsePage(whole).record("make bench", c.result); (err != nil) != c.isRefused {
+			t.Errorf("%+v: got %v", c.result, err)
+		}
 	}
 }
 
