@@ -71,6 +71,9 @@ func (s *subject) run(addr string, l load, length time.Duration) (r result, err 
 	v := &visitors{load: l, addr: addr, site: s.site, next: &s.next}
 	defer v.close()
 	sessions := make([]session, cmp.Or(l.connections, 32))
+	if l.tokens != nil { // before the sessions open, because signing can outlast their idle timeout
+		l.tokens.prepare(int(s.next.Load()) + len(sessions) + l.count)
+	}
 	var opening errgroup.Group // side by side, so that no backlog of events waits for the first sessions
 	for i := range sessions {
 		opening.Go(func() (err error) {
@@ -82,9 +85,6 @@ func (s *subject) run(addr string, l load, length time.Duration) (r result, err 
 	}
 	if err := opening.Wait(); err != nil {
 		return r, err
-	}
-	if l.tokens != nil {
-		l.tokens.prepare(int(s.next.Load()) + l.count)
 	}
 	v.bytes.Store(0)
 	var begun, done atomic.Int64
