@@ -15,8 +15,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/google/renameio/v2"
-
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -143,7 +142,7 @@ func (c *Cluster) saveIdentity() {
 	c.mu.Unlock()
 	err := os.MkdirAll(filepath.Dir(file), 0o700)
 	if err == nil {
-		err = renameio.WriteFile(file, text, 0o600) // the file holds a private key
+		err = atomicfile.Write(file, text, 0o600) // the file holds a private key
 	}
 	if err != nil {
 		c.options.Log.Error("the identity of this node will not survive a restart", "file", file, "error", err)

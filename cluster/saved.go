@@ -10,9 +10,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/gossip"
 	"github.com/cirque-lb/lb/internal/steering"
 )
@@ -149,7 +148,7 @@ func (c *Cluster) saveState() {
 	if !s.SeedAgreed {
 		return
 	}
-	if err := renameio.WriteFile(c.options.StateFile, plainJSON(s), 0o600); err != nil { // the seed is a secret
+	if err := atomicfile.Write(c.options.StateFile, plainJSON(s), 0o600); err != nil { // the seed is a secret
 		c.options.Log.Error("cannot save the epochs", "file", c.options.StateFile, "error", err)
 	}
 }

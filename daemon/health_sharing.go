@@ -12,10 +12,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/health"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/state"
@@ -120,7 +119,7 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 		if text == kept {
 			return
 		}
-		if err := renameio.WriteFile(healthFile(d.config), []byte(text), 0o600); err != nil {
+		if err := atomicfile.Write(healthFile(d.config), []byte(text), 0o600); err != nil {
 			d.log.Warn("health results will not survive a restart", "err", err)
 		}
 		kept = text

@@ -10,8 +10,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
+
+	"github.com/cirque-lb/lb/internal/atomicfile"
 )
 
 // settings manages one kind of host setting, such as sysctls. It changes the values, and restores the original values
@@ -99,5 +100,5 @@ func (s *settings) save(values map[string]string) error {
 		return ignoring(fs.ErrNotExist, os.Remove(s.file))
 	}
 	text, _ := json.Marshal(values)
-	return renameio.WriteFile(s.file, text, 0o600)
+	return atomicfile.Write(s.file, text, 0o600)
 }

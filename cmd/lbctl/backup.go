@@ -8,14 +8,15 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 
 	agefile "filippo.io/age"
-	"github.com/google/renameio/v2"
 	"github.com/spf13/cobra"
 
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 )
 
 // backupWorkFactor is log2 of scrypt's cost. The value is the default of the age library, and needs about a second and
@@ -42,6 +43,10 @@ node's listener drains; and the certificates and accounts that lbd obtained by A
 The file is in age(1) format. It does not include the node's configuration file, the
 files that the node's own settings refer to, or the cluster key.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			file, err := backupFile(args[0])
+			if err != nil {
+				return err
+			}
 			passphrase, err := c.passphrase(cmd.Context(), passphraseFile, true)
 			if err != nil {
 				return err
@@ -56,7 +61,7 @@ files that the node's own settings refer to, or the cluster key.`,
 			if err != nil {
 				return err
 			}
-			if err := renameio.WriteFile(args[0], text, 0o600, renameio.WithStaticPermissions(0o600)); err != nil {
+			if err := atomicfile.Write(file, text, 0o600); err != nil {
 				return fmt.Errorf("write the backup: %w", err)
 			}
 			return c.printResult(backupWritten{args[0], len(text)}, args[0], "%s holds the state of the cluster, %d bytes",
@@ -64,6 +69,18 @@ files that the node's own settings refer to, or the cluster key.`,
 		}}
 	passphraseFlag(cmd, &passphraseFile)
 	return cmd
+}
+
+// backupFile returns the file that a backup to path replaces. The backup is renamed into place, which would destroy a link
+// or a device, such as /dev/stdout.
+func backupFile(path string) (string, error) {
+	switch info, err := os.Stat(path); {
+	case err != nil: // a new file; the write reports any other cause
+		return path, nil
+	case !info.Mode().IsRegular():
+		return "", usage{fmt.Errorf("%s is not a regular file: name a file, such as cluster.backup", path)}
+	}
+	return filepath.EvalSymlinks(path)
 }
 
 func (c *ctl) restore() *cobra.Command {

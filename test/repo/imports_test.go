@@ -37,6 +37,9 @@ var forbiddenImports = []struct {
 		[]string{"l4"}, []string{"l7", "internal/l7"}, "the fast path also runs on hosts without a proxy",
 	}, {
 		[]string{"cmd/lbctl"}, []string{"internal/admin/scrape"}, "initialising Prometheus would be a quarter of a short command's time",
+	}, {
+		[]string{"cluster", "cmd", "daemon", "health", "internal/admin", "internal/l7", "l4", "l7"},
+		[]string{"github.com/google/renameio"}, "its defaults can expose secrets; use internal/atomicfile",
 	},
 }
 
@@ -52,7 +55,7 @@ func TestNoPackageHasAForbiddenImport(t *testing.T) {
 			}
 		}
 		for _, dir := range rule.imported {
-			if dir != "net/http" && len(importsBelow(t, dir)) == 0 {
+			if isOwn := dir != "net/http" && !strings.Contains(dir, "."); isOwn && len(importsBelow(t, dir)) == 0 {
 				t.Errorf("%s has no code, so its rule forbids nothing", dir)
 			}
 		}

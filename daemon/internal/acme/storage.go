@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/google/renameio/v2"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 )
 
 // Record is one value that is replicated to all nodes of a cluster. The value is an account, the state of an order, or
@@ -344,7 +344,7 @@ func (s *Storage) write(records ...Record) error {
 func (s *Storage) writeFile(path string, text []byte) error {
 	err := os.MkdirAll(s.dir, 0o700)
 	if err == nil {
-		err = renameio.WriteFile(path, text, 0o600, renameio.WithTempDir(s.dir))
+		err = atomicfile.Write(path, text, 0o600)
 	}
 	return err
 }

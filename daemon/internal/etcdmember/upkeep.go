@@ -12,10 +12,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/google/renameio/v2"
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/cirque-lb/lb/internal/atomicfile"
 )
 
 // Intervals and bounds of the upkeep.
@@ -120,7 +121,7 @@ func writeBackup(ctx context.Context, c *clientv3.Client, path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	f, err := renameio.NewPendingFile(path, renameio.WithPermissions(0o600), renameio.WithTempDir(filepath.Dir(path)))
+	f, err := atomicfile.Create(path, 0o600)
 	if err != nil {
 		return err
 	}

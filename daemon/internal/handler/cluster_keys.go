@@ -9,11 +9,10 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/cirque-lb/lb/cluster"
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/terms"
 )
 
@@ -154,7 +153,7 @@ func (r *Keyring) save(keys []cluster.Key) error {
 	if was, err := os.Stat(r.File); err == nil {
 		mode = was.Mode().Perm()
 	}
-	if err := renameio.WriteFile(r.File, []byte(text), mode); err != nil {
+	if err := atomicfile.Write(r.File, []byte(text), mode); err != nil {
 		return keyProblem(http.StatusInsufficientStorage, admin.CodeState, "free disk space, or give lbd write permission",
 			"%v; the keys are unchanged", err)
 	}

@@ -13,9 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/clientaddr"
 	"github.com/cirque-lb/lb/internal/terms"
 )
@@ -122,7 +121,7 @@ func (r *ring) rewrite() error {
 	for _, e := range all {
 		text = append(text, line(e)...)
 	}
-	if err := renameio.WriteFile(r.path, text, 0o600); err != nil {
+	if err := atomicfile.Write(r.path, text, 0o600); err != nil {
 		return fmt.Errorf("save the events: %w", err)
 	}
 	f, err := os.OpenFile(r.path, os.O_WRONLY|os.O_APPEND, 0)

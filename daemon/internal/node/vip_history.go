@@ -8,9 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
@@ -69,7 +68,7 @@ func (h *vipHistory) save(file string) error {
 	if err != nil || file == "" {
 		return err
 	}
-	return renameio.WriteFile(file, text, 0o600)
+	return atomicfile.Write(file, text, 0o600)
 }
 
 func (n *Node) loadVIPHistory() {

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 	"github.com/cirque-lb/lb/internal/stats"
 )
@@ -91,7 +91,7 @@ func (sv *Supervisor) writeCrashReport(w *worker) string {
 	text, err := json.MarshalIndent(c, "", "  ")
 	path := filepath.Join(sv.options.RunDir, fmt.Sprintf("crash-%d-%d.json", c.Time.UnixMilli(), w.pid))
 	if err == nil {
-		err = renameio.WriteFile(path, text, 0o600, renameio.WithTempDir(sv.options.RunDir))
+		err = atomicfile.Write(path, text, 0o600)
 	}
 	if err != nil {
 		sv.options.Log.Warn("save a worker's crash report", "err", err)

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/renameio/v2"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 )
 
 // When an operator drains a worker, the other workers take over its slots, and as many of its connections as can be
@@ -152,7 +152,7 @@ func (sv *Supervisor) drainsPath() string { return filepath.Join(sv.options.RunD
 func (sv *Supervisor) saveDrains(set *workerSet, places map[int]time.Time) error {
 	text, err := json.Marshal(drainFile{set.number, places})
 	if err == nil {
-		err = renameio.WriteFile(sv.drainsPath(), text, 0o600, renameio.WithTempDir(sv.options.RunDir))
+		err = atomicfile.Write(sv.drainsPath(), text, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("save the drain: %w", err)

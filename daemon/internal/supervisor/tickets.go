@@ -12,9 +12,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/cirque-lb/lb/daemon/internal/control"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
@@ -61,7 +60,7 @@ func ownSecret(runDir string) ([]byte, error) {
 	}
 	secret = make([]byte, 32)
 	rand.Read(secret) // it never returns an error
-	if err := renameio.WriteFile(path, secret, 0o600, renameio.WithTempDir(runDir)); err != nil {
+	if err := atomicfile.Write(path, secret, 0o600); err != nil {
 		return nil, fmt.Errorf("save the secret of session tickets: %w", err)
 	}
 	return secret, nil

@@ -11,17 +11,15 @@ import (
 	"log/slog"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/google/renameio/v2"
-
 	"github.com/cirque-lb/lb/internal/admin"
 	"github.com/cirque-lb/lb/internal/api"
+	"github.com/cirque-lb/lb/internal/atomicfile"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/pace"
 	"github.com/cirque-lb/lb/internal/stats"
@@ -198,7 +196,7 @@ func (r *Timeline) save() {
 		text, err := json.Marshal(content)
 		r.mu.Unlock()
 		if err == nil {
-			err = renameio.WriteFile(file, text, 0o600, renameio.WithTempDir(filepath.Dir(file)))
+			err = atomicfile.Write(file, text, 0o600)
 		}
 		if err != nil {
 			r.options.Log.Warn("the traffic of the last hour will not survive a restart", "err", err)
