@@ -302,7 +302,7 @@ func (lc *Lifecycle) storeError(err error) error {
 	case errors.Is(err, api.ErrNoStore) && now.owner == datadir.OwnedFile:
 		return ownedByFile(now.file)
 	case errors.Is(err, api.ErrNoStore):
-		return wrap(NoQuorum, "lbd creates it by itself when most nodes are up; nothing was changed")
+		return wrap(NoQuorum, "lbd creates it by itself a few seconds after most nodes are up; nothing was changed")
 	case errors.Is(err, sharedconfig.ErrJoining):
 		return wrap(NoQuorum, "use another node, or repeat the command when `lbctl status` lists the store; nothing was changed")
 	case errors.Is(err, sharedconfig.ErrMinority):

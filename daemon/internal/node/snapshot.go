@@ -284,7 +284,7 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 			fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
 	if s.Owner == datadir.OwnedShared && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
-		notes = append(notes, "the configuration cannot be edited yet: lbd creates its store when most nodes are up")
+		notes = append(notes, "the configuration cannot be edited yet: lbd creates its store a few seconds after most nodes are up")
 	}
 	if t := s.Trial; t != nil {
 		notes = append(notes,

@@ -233,7 +233,8 @@ func (f *follower) tendLock(ctx context.Context, v view) {
 }
 
 // offer writes this node's shared configuration to a store that lacks it, such as a new store or a store restored from
-// a backup. The revision is not renumbered from 1, so that revision numbers never go backwards.
+// a backup. A revision of an earlier store keeps its number, so that revision numbers never go backwards. One that was made
+// without a store gets the next number, which is 1 in a new store.
 func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
 		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")
