@@ -13,7 +13,7 @@ require (
 	github.com/golang-jwt/jwt/v5 v5.5.0
 	github.com/google/go-cmp v0.7.0
 	github.com/google/renameio/v2 v2.0.2
-	github.com/gopacket/gopacket v1.8.1
+	github.com/gopacket/gopacket v1.8.2
 	github.com/hashicorp/memberlist v0.7.0
 	github.com/klauspost/compress v1.21.1
 	github.com/maxmind/mmdbwriter v1.2.0
