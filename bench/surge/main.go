@@ -3,7 +3,7 @@
 // HAProxy that is tuned by hand for this very pool.
 //
 // The pool can serve 120 requests a second, and 100 regular visitors use 60 % of that. An event begins after 10 s and lasts
-// for 30 s. The subjects of a row run at the same time, each with backends of its own. scrapers.go has a second table.
+// for 30 s. The subjects of a row run side by side, each with backends of its own. scrapers.go has a second table.
 package main
 
 import (
@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"sync"
 
@@ -205,12 +206,22 @@ func (r row) cells() []string {
 // can have ten thousand open files.
 const jobVariable = "SURGE_JOB"
 
+// From heavyLoad on, a measurement's clients, proxies and backends can take most of a core. If more of them ran at once than
+// the host has cores, the host would be the bottleneck, and not the pool.
+const heavyLoad = 5
+
 func measureRows(rows []row) error {
 	var all sync.WaitGroup
 	errs := make([]error, len(rows)*len(rows[0].results))
+	slots := make(chan struct{}, len(errs))
+	if slices.ContainsFunc(rows, func(r row) bool { return r.load >= heavyLoad }) {
+		slots = make(chan struct{}, runtime.NumCPU())
+	}
 	for i, r := range rows {
 		for k := range r.results {
+			slots <- struct{}{}
 			all.Go(func() {
+				defer func() { <-slots }()
 				c := exec.Command("/proc/self/exe", "-lbd", *binary)
 				c.Env = append(os.Environ(), fmt.Sprintf("%s=%d %d", jobVariable, slices.Index(scenarios, r.scenario), k))
 				c.Stderr = os.Stderr

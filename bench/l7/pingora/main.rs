@@ -21,7 +21,7 @@ impl ProxyHttp for ToOrigin {
     fn new_ctx(&self) {}
 
     async fn upstream_peer(&self, _: &mut Session, _: &mut ()) -> Result<Box<HttpPeer>> {
-        Ok(Box::new(HttpPeer::new(self.0.as_str(), false, String::new())))
+        Ok(Box::new(HttpPeer::new(self.0.as_str(), false, String::new())?))
     }
 
     async fn upstream_request_filter(&self, s: &mut Session, r: &mut RequestHeader, _: &mut ()) -> Result<()> {
