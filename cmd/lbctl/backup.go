@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 
 	agefile "filippo.io/age"
@@ -43,9 +42,9 @@ node's listener drains; and the certificates and accounts that lbd obtained by A
 The file is in age(1) format. It does not include the node's configuration file, the
 files that the node's own settings refer to, or the cluster key.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			file, err := backupFile(args[0])
-			if err != nil {
-				return err
+			// The backup is renamed into place, which would destroy a link or a device, such as /dev/stdout.
+			if info, err := os.Lstat(args[0]); err == nil && !info.Mode().IsRegular() {
+				return usage{fmt.Errorf("%s is not a regular file: name a file, such as cluster.backup", args[0])}
 			}
 			passphrase, err := c.passphrase(cmd.Context(), passphraseFile, true)
 			if err != nil {
@@ -61,7 +60,7 @@ files that the node's own settings refer to, or the cluster key.`,
 			if err != nil {
 				return err
 			}
-			if err := atomicfile.Write(file, text, 0o600); err != nil {
+			if err := atomicfile.Write(args[0], text, 0o600); err != nil {
 				return fmt.Errorf("write the backup: %w", err)
 			}
 			return c.printResult(backupWritten{args[0], len(text)}, args[0], "%s holds the state of the cluster, %d bytes",
@@ -69,18 +68,6 @@ files that the node's own settings refer to, or the cluster key.`,
 		}}
 	passphraseFlag(cmd, &passphraseFile)
 	return cmd
-}
-
-// backupFile returns the file that a backup to path replaces. The backup is renamed into place, which would destroy a link
-// or a device, such as /dev/stdout.
-func backupFile(path string) (string, error) {
-	switch info, err := os.Stat(path); {
-	case err != nil: // a new file; the write reports any other cause
-		return path, nil
-	case !info.Mode().IsRegular():
-		return "", usage{fmt.Errorf("%s is not a regular file: name a file, such as cluster.backup", path)}
-	}
-	return filepath.EvalSymlinks(path)
 }
 
 func (c *ctl) restore() *cobra.Command {
